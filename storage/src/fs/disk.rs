@@ -28,6 +28,7 @@ mod file;
 #[cfg(target_os = "linux")]
 mod linux;
 mod lock;
+mod pin;
 #[cfg(target_os = "linux")]
 mod proc;
 mod record;
@@ -209,6 +210,14 @@ impl Fs for DiskFs {
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         Ok(Box::new(Lock::take(self.dirs())?))
+    }
+
+    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        Ok(Box::new(pin::take(self.dirs())?))
+    }
+
+    fn is_pinned(&self) -> bool {
+        pin::is_taken(self.dirs())
     }
 
     fn lock_holder(&self) -> Option<String> {

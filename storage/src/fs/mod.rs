@@ -220,6 +220,27 @@ pub trait Fs: Send + Sync + fmt::Debug {
         self.lock_holder().map_or(LockState::Free, LockState::Held)
     }
 
+    /// Asks the writer, which may be another process, not to delete or recycle segments and
+    /// snapshots until the returned guard is dropped or this process dies. Any number of pins can
+    /// exist at once. A pin changes nothing on disk.
+    ///
+    /// The writer may still delete files that were obsolete before this call, and it ignores pins
+    /// when its disk is full.
+    ///
+    /// # Errors
+    /// `WouldBlock` during a concurrent [`Fs::is_pinned`]; try again. `Unsupported` by default.
+    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns whether any process holds a [pin](Fs::pin), or false if that cannot be determined.
+    ///
+    /// The writer calls this *after* it has chosen the files to delete. A reader that pins later
+    /// sees a log that no longer needs those files, so no lock has to cover the deletion.
+    fn is_pinned(&self) -> bool {
+        false
+    }
+
     /// Closes files [at rest](File::rest) that nobody used since the last call. A storage may do nothing,
     /// as here.
     fn close_idle(&self) {}

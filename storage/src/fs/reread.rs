@@ -326,6 +326,14 @@ impl Fs for Reread {
         self.0.fs.lock()
     }
 
+    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        self.0.fs.pin()
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.0.fs.is_pinned()
+    }
+
     fn lock_holder(&self) -> Option<String> {
         self.0.fs.lock_holder()
     }

@@ -96,6 +96,8 @@ struct Shared {
     hook: Mutex<Option<Hook>>,
     /// The thread that is in the hook: its own calls pass the gate.
     inside: Mutex<Option<ThreadId>>,
+    /// Each guard returned by [`Fs::pin`] holds a clone.
+    pins: Arc<()>,
 }
 
 impl SimFs {
@@ -107,7 +109,12 @@ impl SimFs {
 
     fn with(state: State) -> Self {
         let state = Mutex::new(state);
-        let shared = Shared { state, hook: Mutex::new(None), inside: Mutex::new(None) };
+        let shared = Shared {
+            state,
+            hook: Mutex::new(None),
+            inside: Mutex::new(None),
+            pins: Arc::default(),
+        };
         Self { shared: Arc::new(shared) }
     }
 
@@ -407,6 +414,14 @@ impl Fs for SimFs {
             Ok(state.locks_taken)
         })?;
         Ok(Box::new(Lock { fs: self.clone(), token }))
+    }
+
+    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        Ok(Box::new(Arc::clone(&self.shared.pins)))
+    }
+
+    fn is_pinned(&self) -> bool {
+        Arc::strong_count(&self.shared.pins) > 1
     }
 
     fn lock_holder(&self) -> Option<String> {

@@ -16,6 +16,7 @@
 mod errno;
 mod file;
 mod lock;
+mod pin;
 mod system;
 
 use std::{
@@ -24,7 +25,7 @@ use std::{
     io::ErrorKind,
     os::windows::fs::OpenOptionsExt,
     path::{Path, PathBuf, absolute},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -64,6 +65,8 @@ pub struct DiskFs {
     given: PathBuf,
     /// The same, whatever the working directory is later.
     root: PathBuf,
+    /// Serializes probes for pins, which would otherwise mistake each other for a pin.
+    pin_probe: Mutex<()>,
 }
 
 impl DiskFs {
@@ -73,7 +76,7 @@ impl DiskFs {
         let given = root.into();
         // Only an empty path has no absolute one; each call says so then.
         let root = absolute(&given).unwrap_or_default();
-        Self { given, root }
+        Self { given, root, pin_probe: Mutex::default() }
     }
 
     /// The path of a directory that may be used.
@@ -201,6 +204,15 @@ impl Fs for DiskFs {
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         let dirs = Dir::ALL.into_iter().filter_map(|dir| self.dir(dir).ok());
         Ok(Box::new(Lock::take(&self.root, dirs)?))
+    }
+
+    fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        Ok(Box::new(pin::take(&self.root)?))
+    }
+
+    fn is_pinned(&self) -> bool {
+        let _probing = self.pin_probe.lock().unwrap_or_else(PoisonError::into_inner);
+        pin::is_taken(&self.root)
     }
 
     fn lock_holder(&self) -> Option<String> {

@@ -43,6 +43,8 @@ pub(super) struct Dirs {
     root: OnceLock<Arc<File>>,
     /// Whether the log's lock was taken through the root's handle.
     pub(super) locked: Arc<AtomicBool>,
+    /// Serializes probes for pins, which would otherwise mistake each other for a pin.
+    pub(super) pin_probe: Mutex<()>,
     /// In the order of [`Dir::ALL`]; that of the root is not used.
     subs: [Sub; Dir::ALL.len()],
 }
@@ -62,6 +64,7 @@ impl Dirs {
             syncs: Syncs::default(),
             root: OnceLock::new(),
             locked: Arc::default(),
+            pin_probe: Mutex::default(),
             subs: Default::default(),
         }
     }

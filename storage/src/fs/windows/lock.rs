@@ -24,12 +24,12 @@ use windows_sys::Win32::Storage::FileSystem::{
 
 use super::{
     file::{open, regular},
-    system::{Share, try_lock, unlock},
+    system::{LockByte, Share, try_lock, unlock},
 };
 use crate::fs::{Access, LockState, holder};
 
 /// The file whose lock is the log's lock.
-const LOCK: &str = "LOCK";
+pub(super) const LOCK: &str = "LOCK";
 /// More than this of `LOCK` is never read.
 pub(super) const HOLDER_LEN_MAX: usize = 256;
 /// How long a lock that another process has is tried for.
@@ -53,7 +53,7 @@ impl Lock {
         let file = open_lock(&root.join(LOCK))
             .map_err(|error| io::Error::new(error.kind(), format!("{LOCK}: {error}")))?;
         let start = Instant::now();
-        while !try_lock(&file, Share::Nobody)? {
+        while !try_lock(&file, LockByte::Writer, Share::Nobody)? {
             if start.elapsed() >= PATIENCE || read(&file).is_some_and(|text| is_own(&text)) {
                 return Err(ErrorKind::WouldBlock.into());
             }
@@ -76,7 +76,7 @@ impl Drop for Lock {
         // Still locked here; so that nobody is told of a holder that has gone in peace.
         let _ = self.file.set_len(0);
         // Closed files are unlocked too, but later.
-        let _ = unlock(&self.file);
+        let _ = unlock(&self.file, LockByte::Writer);
     }
 }
 
@@ -121,11 +121,11 @@ pub(super) fn state(root: &Path) -> LockState {
         Err(error) => return LockState::Unknown(format!("{LOCK} cannot be read: {error}")),
         Ok(file) => file,
     };
-    match try_lock(&file, Share::Lookers) {
+    match try_lock(&file, LockByte::Writer, Share::Lookers) {
         Ok(true) => {
             // Nobody can take it now, and whoever let go of it in peace removed the text before.
             let text = read(&file);
-            let _ = unlock(&file);
+            let _ = unlock(&file, LockByte::Writer);
             text.map_or(LockState::Free, LockState::Stale)
         }
         Ok(false) => {

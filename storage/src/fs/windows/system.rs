@@ -24,8 +24,15 @@ use windows_sys::Win32::{
     System::IO::{OVERLAPPED, OVERLAPPED_0, OVERLAPPED_0_0},
 };
 
-/// The byte that is locked: 1 GiB behind the beginning, where no file that is locked has anything.
-const LOCKED_AT: u32 = 1 << 30;
+/// The offset of a lockable byte of `LOCK`. Locked bytes cannot be read, so both lie far past the
+/// end of the file.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LockByte {
+    /// Locked by the process that has the log open.
+    Writer = 1 << 30,
+    /// Locked by running backups.
+    Pin,
+}
 
 /// Who else may have a lock at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,12 +44,12 @@ pub(super) enum Share {
 }
 
 /// Locks the byte; false where somebody has it.
-pub(super) fn try_lock(file: &File, share: Share) -> io::Result<bool> {
+pub(super) fn try_lock(file: &File, byte: LockByte, share: Share) -> io::Result<bool> {
     let flags = match share {
         Share::Nobody => LOCKFILE_FAIL_IMMEDIATELY | LOCKFILE_EXCLUSIVE_LOCK,
         Share::Lookers => LOCKFILE_FAIL_IMMEDIATELY,
     };
-    let mut place = place();
+    let mut place = place(byte);
     // SAFETY: the handle is open as long as `file` is borrowed, and std opens files for calls that are
     // over when they return, so `place` outlives the call.
     let done = unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut place) };
@@ -54,14 +61,14 @@ pub(super) fn try_lock(file: &File, share: Share) -> io::Result<bool> {
 }
 
 /// Lets go of the byte.
-pub(super) fn unlock(file: &File) -> io::Result<()> {
-    let mut place = place();
+pub(super) fn unlock(file: &File, byte: LockByte) -> io::Result<()> {
+    let mut place = place(byte);
     // SAFETY: as in `try_lock`.
     succeeded(unsafe { UnlockFileEx(file.as_raw_handle(), 0, 1, 0, &raw mut place) })
 }
 
-fn place() -> OVERLAPPED {
-    let at = OVERLAPPED_0_0 { Offset: LOCKED_AT, OffsetHigh: 0 };
+fn place(byte: LockByte) -> OVERLAPPED {
+    let at = OVERLAPPED_0_0 { Offset: byte as u32, OffsetHigh: 0 };
     OVERLAPPED { Anonymous: OVERLAPPED_0 { Anonymous: at }, ..OVERLAPPED::default() }
 }
 

@@ -1,0 +1,41 @@
+//! [`Fs::pin`](crate::fs::Fs::pin) on Unix: a shared `flock` on the `tmp/` directory.
+//!
+//! The lock needs neither write access nor free space, and the kernel releases it when the process
+//! dies. The root directory and `LOCK` cannot be used, because the writer locks both exclusively.
+//! The writer probes for pins by taking the exclusive lock and releasing it at once.
+
+use std::{
+    fs::File,
+    io::{self, ErrorKind},
+    sync::{Arc, PoisonError},
+};
+
+use fs2::FileExt as Flock;
+
+use super::dirs::Dirs;
+use crate::fs::Dir;
+
+/// A lock on `tmp/`, held until dropped.
+pub(super) struct Guard(Arc<File>);
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process shares the descriptor until it calls exec.
+        let _ = Flock::unlock(&*self.0);
+    }
+}
+
+/// Takes a pin. Fails with `WouldBlock` during a probe.
+pub(super) fn take(dirs: &Dirs) -> io::Result<Guard> {
+    let dir = dirs.get(Dir::Tmp)?;
+    Flock::try_lock_shared(&*dir)?;
+    Ok(Guard(dir))
+}
+
+/// Returns whether any process holds a pin, or false if the probe fails.
+pub(super) fn is_taken(dirs: &Dirs) -> bool {
+    let _probing = dirs.pin_probe.lock().unwrap_or_else(PoisonError::into_inner);
+    let Ok(dir) = dirs.get(Dir::Tmp) else { return false };
+    let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(Guard(dir)));
+    probe.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+}
