@@ -4,7 +4,13 @@
 //! On a live log the answer is of yesterday as soon as it is given: a name that is listed may be gone
 //! when it is opened, and whoever meets that looks again.
 
-use std::{any::Any, collections::BTreeMap, io::ErrorKind, path::PathBuf};
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    io::{self, ErrorKind},
+    path::PathBuf,
+    sync::{Arc, PoisonError, RwLock},
+};
 
 use crate::{
     entry::{Index, Term},
@@ -147,6 +153,30 @@ pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn Any + Send + Sync>> {
             Error::io("lock", fs.root(), e)
         }
     })
+}
+
+/// Permission to modify the directory, for handles that can outlive the directory lock.
+///
+/// The engine revokes it before it releases the lock, because another owner may then open the log.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WritePermit {
+    is_revoked: Arc<RwLock<bool>>,
+}
+
+impl WritePermit {
+    /// Runs `modify` unless the permit was revoked. Calls must not be nested.
+    pub(crate) fn run<T>(&self, modify: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let is_revoked = self.is_revoked.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_revoked {
+            return Err(io::Error::other("the log was closed; reopen it and use a new handle"));
+        }
+        modify()
+    }
+
+    /// Waits for running modifications and rejects all later ones.
+    pub(crate) fn revoke(&self) {
+        *self.is_revoked.write().unwrap_or_else(PoisonError::into_inner) = true;
+    }
 }
 
 /// What makes a directory no place for a new log.

@@ -46,6 +46,7 @@ impl Drop for Engine {
             // A thread that panicked has said so on stderr; nothing of the log depends on it.
             let _ = thread.join();
         }
+        self.wal.snapshots.permit().revoke();
     }
 }
 

@@ -47,6 +47,8 @@ impl Ticket {
 /// Writes are visible at once and durable after [`Log::sync`] or [`Syncer::wait`]. An error from a
 /// write or a sync means *unknown*: what was written may or may not be there after a restart.
 ///
+/// Dropping the last handle waits for I/O in progress and then releases the directory lock.
+///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
 /// # let path = dir.path().join("n1");
@@ -488,7 +490,11 @@ impl Syncer {
         let result = self.wal.sync();
         if !self.wal.options.background {
             self.wal.watermark.run_callbacks();
-            self.wal.mark_damaged();
+            // A syncer can outlive the directory lock.
+            let _ = self.wal.snapshots.permit().run(|| {
+                self.wal.mark_damaged();
+                Ok(())
+            });
         }
         result
     }
@@ -501,15 +507,26 @@ impl Syncer {
 
     /// Calls `callback` once the write is durable, or will never be. Callbacks run in the order of
     /// their tickets, once each, on a thread of the log (without `Options::background`: in the next
-    /// [`Syncer::sync`]). They may not call into the log.
+    /// [`Syncer::sync`], or as soon as the log is closed). They may not call into the log.
+    ///
+    /// A callback also runs if it is registered after the log was closed. A panic in one callback
+    /// does not affect the others.
     pub fn notify(&self, ticket: Ticket, callback: impl FnOnce(Result<()>) + Send + 'static) {
-        self.wal.watermark.notify(ticket.0, Box::new(callback));
-        if self.wal.options.background {
-            self.wal.callbacks.call_once(|| {
-                let wal = Arc::clone(&self.wal);
-                // Not joined: it ends once the log is closed and the last callback has run.
-                drop(spawn("hardlog-sync", move || wal.watermark.serve(&|| wal.sync())));
-            });
+        let watermark = &self.wal.watermark;
+        let needs_thread = watermark.notify(ticket.0, Box::new(callback));
+        if !self.wal.options.background {
+            if watermark.is_closed() {
+                watermark.run_callbacks();
+            }
+        } else if needs_thread {
+            let wal = Arc::clone(&self.wal);
+            // Not joined: it exits once the log is closed and the last callback has run.
+            if spawn("hardlog-sync", move || wal.watermark.serve(&|| wal.sync())).is_none() {
+                watermark.cancel_callback_thread();
+                // A sync error that stops the log reaches the callbacks through the watermark.
+                let _ = self.wal.sync();
+                watermark.run_callbacks();
+            }
         }
     }
 }

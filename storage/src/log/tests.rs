@@ -1,5 +1,7 @@
 use std::sync::mpsc;
 
+mod shutdown;
+
 use super::*;
 use crate::{
     ReadMode,

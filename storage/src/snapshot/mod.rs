@@ -45,7 +45,7 @@ pub use self::{
 };
 use crate::{
     batch::{SnapshotMark, groups::Number},
-    directory,
+    directory::{self, WritePermit},
     entry::{EntryId, Index, LogId, Term},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, File, Found, Fs, Kind, SyncPoint},
@@ -57,6 +57,8 @@ use crate::{
 const NAME_TRIES: u32 = 1000;
 
 /// The snapshots of one log. Cheap to clone; any thread may use it.
+///
+/// After the log is closed or dropped, its store can still read snapshots but cannot modify them.
 #[derive(Clone, Debug)]
 pub struct SnapshotStore {
     inner: Arc<Inner>,
@@ -71,6 +73,7 @@ pub(crate) struct Inner {
     omit_sync: Option<SyncPoint>,
     /// Numbers the unfinished files.
     begun: AtomicU64,
+    permit: WritePermit,
 }
 
 /// Group, index and term that the name of a snapshot says, and the length of its file.
@@ -109,8 +112,14 @@ impl SnapshotStore {
     pub fn new(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
         let (chunk_size, omit_sync) = (options.snapshot_chunk, options.omit_sync);
         let chunk_size = chunk_size.clamp(format::CHUNK_MIN, format::CHUNK_MAX);
-        let begun = AtomicU64::new(0);
-        Self { inner: Arc::new(Inner { fs, log_id, group: 0, chunk_size, omit_sync, begun }) }
+        let (begun, permit) = (AtomicU64::new(0), WritePermit::default());
+        let inner = Inner { fs, log_id, group: 0, chunk_size, omit_sync, begun, permit };
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// The permit that this store shares with its clones, group stores and writers.
+    pub(crate) fn permit(&self) -> &WritePermit {
+        &self.inner.permit
     }
 
     /// The snapshots of the group with this number, in a directory of many. This store is that of the log which
@@ -129,6 +138,7 @@ impl SnapshotStore {
                 chunk_size: *chunk_size,
                 omit_sync: *omit_sync,
                 begun: AtomicU64::new(0),
+                permit: self.permit().clone(),
             }),
         }
     }
@@ -309,8 +319,7 @@ impl SnapshotStore {
             if !unfinished || kind == Kind::Directory {
                 continue;
             }
-            // DURABILITY: no directory sync: a name that comes back is removed again.
-            match self.inner.fs.unlink(Dir::Snapshots, &name) {
+            match self.inner.remove(&name) {
                 Ok(()) => removed.push(format!("{}/{name}", Dir::Snapshots.name())),
                 Err(e) => {
                     tracing::warn!(name, error = %e, "an unfinished snapshot could not be removed");
@@ -360,7 +369,7 @@ impl Inner {
     fn remove(&self, name: &str) -> Result<()> {
         // DURABILITY: no directory sync. Where the name comes back after a power cut, it still counts for
         // nothing, and goes with the next removal.
-        match self.fs.unlink(Dir::Snapshots, name) {
+        match self.permit.run(|| self.fs.unlink(Dir::Snapshots, name)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => {
                 Err(Error::io("unlink", self.path(name), e))
             }
@@ -382,7 +391,7 @@ impl Inner {
             let number = self.begun.fetch_add(1, Ordering::Relaxed);
             let name = layout::unfinished_name(&snapshot, number);
             tries += 1;
-            match self.fs.create(Dir::Snapshots, &name) {
+            match self.permit.run(|| self.fs.create(Dir::Snapshots, &name)) {
                 Ok(file) => return Ok((file, name)),
                 // A leftover whose unlink failed, or another store's: the next number is free.
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists && tries < NAME_TRIES => {}

@@ -150,17 +150,20 @@ impl SnapshotWriter {
         // DURABILITY: the bytes before the name. A name that survives a power cut without its bytes
         // would be a snapshot that the log counts on and nobody has.
         if self.store.omit_sync != Some(SyncPoint::Snapshot) {
-            self.file.sync().map_err(|e| Error::io("sync", &path, e))?;
+            self.store.permit.run(|| self.file.sync()).map_err(|e| Error::io("sync", &path, e))?;
         }
         let name = self.store.name(self.id.index, self.id.term);
-        let fs = &self.store.fs;
+        let Inner { fs, permit, .. } = &*self.store;
         let named = self.store.path(&name);
-        fs.rename((Dir::Snapshots, &self.unfinished), (Dir::Snapshots, &name))
+        permit
+            .run(|| fs.rename((Dir::Snapshots, &self.unfinished), (Dir::Snapshots, &name)))
             .map_err(|e| Error::io("rename", &named, e))?;
         self.placed = true;
         // DURABILITY: the name before the mark.
         if self.store.omit_sync != Some(SyncPoint::SnapshotName) {
-            fs.sync_dir(Dir::Snapshots).map_err(|e| Error::io("sync directory of", &named, e))?;
+            permit
+                .run(|| fs.sync_dir(Dir::Snapshots))
+                .map_err(|e| Error::io("sync directory of", &named, e))?;
         }
         Ok(SnapshotMark { id: self.id, size: self.offset, crc: trailer.file_crc })
     }
@@ -201,7 +204,7 @@ impl SnapshotWriter {
 
     /// Writes at the end of the file; a failure is remembered.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let done = write_full(&*self.file, bytes, self.offset);
+        let done = self.store.permit.run(|| write_full(&*self.file, bytes, self.offset));
         match &done {
             Ok(()) => self.offset += bytes.len() as u64,
             Err(e) => self.failed = Some(format!("write {}: {e}", self.unfinished)),
@@ -236,7 +239,7 @@ impl Drop for SnapshotWriter {
         if !self.placed {
             // DURABILITY: no directory sync. Where the name comes back after a power cut, the next
             // open of the log removes the file; the same holds where the unlink fails.
-            let _ = self.store.fs.unlink(Dir::Snapshots, &self.unfinished);
+            let _ = self.store.remove(&self.unfinished);
         }
     }
 }

@@ -140,7 +140,9 @@ impl Stream {
 
     /// The active segment takes no byte more.
     pub(crate) fn spend(&mut self, why: String) {
-        self.halt = Some(Halt::Spent(why));
+        if self.check_poison().is_ok() {
+            self.halt = Some(Halt::Spent(why));
+        }
     }
 
     /// No segment takes a byte more before the next open.

@@ -18,7 +18,11 @@
 //! INVARIANT: while anybody waits, somebody leads, or the first of those who wait will in a moment.
 //! INVARIANT: callbacks run in the order of their tickets, once each, outside all locks.
 
-use std::{collections::VecDeque, time::Instant};
+use std::{
+    collections::VecDeque,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Instant,
+};
 
 use prim::{
     Arc, AtomicBool, AtomicU8, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, Thread, pause,
@@ -97,6 +101,10 @@ struct Queue {
     expected: Crowd,
     helper: Helper,
     callbacks: VecDeque<(u64, Callback)>,
+    /// A callback thread was requested and has not exited.
+    has_callback_thread: bool,
+    /// A thread is running a callback, so no other thread may start the next one.
+    is_in_callback: bool,
     failed: Option<String>,
     closed: bool,
 }
@@ -134,6 +142,8 @@ impl Queue {
             expected: Crowd::new(),
             helper: Helper::default(),
             callbacks: VecDeque::new(),
+            has_callback_thread: false,
+            is_in_callback: false,
             failed: None,
             closed: false,
         }
@@ -327,6 +337,8 @@ impl Watermark {
                 drop(lead);
                 queue = self.lock();
             } else if queue.closed {
+                // A sync that is still running must hand off to a waiter, not to this thread.
+                queue.helper = Helper::Missing;
                 return;
             } else {
                 queue = self.crowd.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -342,61 +354,88 @@ impl Watermark {
         queue.failed.as_ref().map(|why| Err(Error::Poisoned { why: why.clone() }))
     }
 
-    /// Adds a callback behind all of lower or equal ticket.
-    pub(crate) fn notify(&self, ticket: u64, callback: Callback) {
+    /// Queues a callback after all callbacks with a lower or equal ticket.
+    ///
+    /// Returns true if no callback thread is running. The caller then starts one that runs
+    /// [`Self::serve`], or calls [`Self::cancel_callback_thread`].
+    pub(crate) fn notify(&self, ticket: u64, callback: Callback) -> bool {
         let mut queue = self.lock();
         let at = queue.callbacks.partition_point(|(other, _)| *other <= ticket);
         queue.callbacks.insert(at, (ticket, callback));
+        let needs_thread = !std::mem::replace(&mut queue.has_callback_thread, true);
         drop(queue);
         self.work.notify_all();
+        needs_thread
     }
 
-    /// Runs every callback whose fate is known. One thread at a time may call it.
+    /// Records that the callback thread could not be started.
+    #[cfg(not(loom))]
+    pub(crate) fn cancel_callback_thread(&self) {
+        self.lock().has_callback_thread = false;
+    }
+
+    /// Whether [`Self::close`] was called.
+    #[cfg(not(loom))]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
+    /// Runs every callback whose outcome is known. Returns at once if another thread is doing so.
     pub(crate) fn run_callbacks(&self) {
-        loop {
-            let mut queue = self.lock();
-            let known = |(ticket, _): &(u64, Callback)| self.outcome(&queue, *ticket);
-            let Some(result) = queue.callbacks.front().and_then(known) else { return };
-            let Some((_, callback)) = queue.callbacks.pop_front() else { return };
-            drop(queue);
-            callback(result);
+        let mut queue = self.lock();
+        while !queue.is_in_callback
+            && let Some(&(ticket, _)) = queue.callbacks.front()
+            && let Some(result) = self.outcome(&queue, ticket)
+        {
+            queue = self.run_first_callback(queue, result);
         }
     }
 
-    /// The callback thread: syncs whenever a callback waits for it, until the log is closed.
+    /// Runs the first callback with the queue unlocked.
+    fn run_first_callback<'a>(
+        &'a self,
+        mut queue: MutexGuard<'a, Queue>,
+        result: Result<()>,
+    ) -> MutexGuard<'a, Queue> {
+        let Some((_, callback)) = queue.callbacks.pop_front() else { return queue };
+        queue.is_in_callback = true;
+        drop(queue);
+        // The panic hook reports a panic. The callbacks of other groups must still run.
+        drop(catch_unwind(AssertUnwindSafe(|| callback(result))));
+        let mut queue = self.lock();
+        queue.is_in_callback = false;
+        queue
+    }
+
+    /// The callback thread: syncs whenever a callback is waiting. Exits once the log is closed and
+    /// the queue is empty.
     pub(crate) fn serve(&self, sync: &dyn Fn() -> Result<()>) {
         loop {
-            let queue = self.lock();
-            let Some((ticket, _)) = queue.callbacks.front() else {
+            let mut queue = self.lock();
+            let Some(&(ticket, _)) = queue.callbacks.front() else {
                 if queue.closed {
+                    queue.has_callback_thread = false;
                     return;
                 }
                 drop(self.work.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner));
                 continue;
             };
-            let ticket = *ticket;
-            let hopeless = queue.closed && self.outcome(&queue, ticket).is_none();
             drop(queue);
-            if hopeless {
-                self.fail("the log was closed");
-            } else if let Err(e) = self.wait(ticket, sync) {
-                // A disk that is full for now: say so, and try again with the next callback.
-                self.drop_front(ticket, e);
+            if let Err(e) = self.wait(ticket, sync) {
+                // The error may be temporary, such as a full disk, so the next callback retries.
+                self.fail_first_callback(ticket, e);
             }
             self.run_callbacks();
         }
     }
 
-    /// Gives the first callback the error that its sync met, unless its fate is known meanwhile.
-    fn drop_front(&self, ticket: u64, error: Error) {
-        let mut queue = self.lock();
-        let changed = queue.callbacks.front().is_none_or(|(front, _)| *front != ticket);
-        if changed || self.outcome(&queue, ticket).is_some() {
-            return;
+    /// Passes a sync error to the first callback, unless its outcome has become known meanwhile.
+    fn fail_first_callback(&self, ticket: u64, error: Error) {
+        let queue = self.lock();
+        let is_first = queue.callbacks.front().is_some_and(|(front, _)| *front == ticket);
+        if is_first && !queue.is_in_callback && self.outcome(&queue, ticket).is_none() {
+            drop(self.run_first_callback(queue, Err(error)));
         }
-        let Some((_, callback)) = queue.callbacks.pop_front() else { return };
-        drop(queue);
-        callback(Err(error));
     }
 
     /// The log is closed: waiters and callbacks that are not served by now never will be.

@@ -392,21 +392,6 @@ impl Wal {
             tracing::debug!(segment = id, error = %e, "no index file");
         }
     }
-
-    /// The log's owner is gone: nothing is written or synced any more.
-    pub(crate) fn shut(&self) {
-        self.wake.stop();
-        self.scrub_wake.stop();
-        {
-            // Not lost with this process's memory, nor written after the lock is gone.
-            let mut writer = self.writer();
-            if let Err(e) = writer.stream.flush() {
-                tracing::warn!(error = %e, "what was gathered could not be written");
-            }
-            writer.stream.poison("the log was closed".to_owned());
-        }
-        self.watermark.close();
-    }
 }
 
 #[cfg(test)]

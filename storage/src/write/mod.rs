@@ -91,7 +91,6 @@ pub(crate) struct Wal {
     pub(crate) watermark: Watermark,
     pub(crate) wake: Wake,
     pub(crate) scrub_wake: Wake,
-    pub(crate) callbacks: Once,
     pub(crate) helper: Once,
     /// Whoever has a share in it keeps all files: see [`Wal::hold`].
     holds: Arc<()>,
@@ -135,7 +134,6 @@ impl Wal {
             published,
             wake: Wake::default(),
             scrub_wake: Wake::default(),
-            callbacks: Once::new(),
             helper: Once::new(),
             holds: Arc::default(),
         }
@@ -158,6 +156,25 @@ impl Wal {
 
     fn is_held(&self) -> bool {
         Arc::strong_count(&self.holds) > 1
+    }
+
+    /// Stops all writes and syncs, and completes the remaining waiters and callbacks.
+    pub(crate) fn shut(&self) {
+        self.wake.stop();
+        self.scrub_wake.stop();
+        {
+            // Wait for a running sync: if it fails, it creates a segment, and that must not happen
+            // after the directory lock is released.
+            let (_lane, mut writer) = (self.lane(), self.writer());
+            if let Err(e) = writer.stream.flush() {
+                tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
+            }
+            writer.stream.poison("the log was closed".to_owned());
+        }
+        self.watermark.close();
+        if !self.options.background {
+            self.watermark.run_callbacks();
+        }
     }
 
     /// Where the log is, for messages.

@@ -1,76 +1,89 @@
-use std::{sync::Arc, thread, time::Duration};
+//! Hand-offs between waiters and the flusher thread. Each test forces its interleaving.
+
+use std::{sync::Arc, thread};
 
 use super::*;
 
-/// A disk that takes a moment for each sync.
-#[derive(Default)]
-struct Disk {
-    written: AtomicU64,
-    syncs: AtomicU64,
-}
-
-impl Disk {
-    fn sync(&self, watermark: &Watermark) -> Result<()> {
-        let seq = self.written.load(Ordering::Acquire);
-        thread::sleep(Duration::from_millis(1));
-        self.syncs.fetch_add(1, Ordering::Relaxed);
-        watermark.advance(seq);
+/// Lets the first sync finish only after [`CROWD`] more threads are waiting and `meanwhile` has
+/// run. Returns the results of those threads and the number of syncs that they ran themselves.
+fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64) {
+    let syncs = AtomicU64::new(0);
+    let sync = || {
+        syncs.fetch_add(1, Ordering::Relaxed);
+        watermark.advance(2);
         Ok(())
-    }
-
-    fn commit(&self, watermark: &Watermark) {
-        let ticket = self.written.fetch_add(1, Ordering::AcqRel) + 1;
-        watermark.wait(ticket, &|| self.sync(watermark)).expect("a healthy disk");
-        assert!(watermark.durable() >= ticket);
-    }
+    };
+    let results = thread::scope(|scope| {
+        let waiters = Mutex::new(Vec::new());
+        let first_sync = || {
+            let waiter = |_| scope.spawn(|| watermark.wait(2, &sync));
+            waiters.lock().unwrap().extend((0..CROWD).map(waiter));
+            wait_until(|| watermark.lock().next.count == CROWD);
+            meanwhile();
+            watermark.advance(1);
+            Ok(())
+        };
+        watermark.wait(1, &first_sync).unwrap();
+        waiters.into_inner().unwrap().into_iter().map(|waiter| waiter.join().unwrap()).collect()
+    });
+    (results, syncs.into_inner())
 }
 
-#[test]
-fn a_crowd_gets_a_thread_that_leads_and_shares_its_syncs() {
-    const THREADS: u64 = 3 * CROWD as u64;
-    const EACH: u64 = 40;
-    let (disk, watermark) = (Arc::new(Disk::default()), Arc::new(Watermark::new(0)));
-    let work = || {
-        thread::scope(|scope| {
-            for _ in 0..THREADS {
-                scope.spawn(|| (0..EACH).for_each(|_| disk.commit(&watermark)));
-            }
-        });
-    };
-    disk.commit(&watermark);
-    assert!(!watermark.misses_helper(), "nobody else was there");
-    work();
-    assert!(watermark.misses_helper());
-
-    let (its_disk, its_watermark) = (Arc::clone(&disk), Arc::clone(&watermark));
-    let helper = thread::spawn(move || {
-        let led = AtomicU64::new(0);
-        its_watermark.help(&|| {
-            led.fetch_add(1, Ordering::Relaxed);
-            its_disk.sync(&its_watermark)
-        });
-        led.into_inner()
-    });
-    while watermark.misses_helper() {
+fn wait_until(condition: impl Fn() -> bool) {
+    while !condition() {
         thread::yield_now();
     }
-    work();
-    watermark.close();
-    assert!(helper.join().expect("no panic") > 0, "it leads");
-    let syncs = disk.syncs.load(Ordering::Relaxed);
-    assert!(syncs < 2 * THREADS * EACH / 4, "{syncs} syncs");
+}
+
+/// Starts the flusher. The thread returns the number of syncs that it ran.
+fn start_flusher(watermark: &Arc<Watermark>, sync: fn(&Watermark)) -> thread::JoinHandle<u64> {
+    let shared = Arc::clone(watermark);
+    let flusher = thread::spawn(move || {
+        let syncs = AtomicU64::new(0);
+        shared.help(&|| {
+            syncs.fetch_add(1, Ordering::Relaxed);
+            sync(&shared);
+            Ok(())
+        });
+        syncs.into_inner()
+    });
+    wait_until(|| watermark.lock().helper == Helper::Idle);
+    flusher
 }
 
 #[test]
-fn a_helper_that_panics_leaves_nobody_waiting() {
-    let (disk, watermark) = (Disk::default(), Watermark::new(0));
-    let falls = || -> Result<()> { std::panic::resume_unwind(Box::new("without a message")) };
-    thread::scope(|scope| {
-        let helper = scope.spawn(|| watermark.help(&falls));
-        let commits = |_| scope.spawn(|| (0..40).for_each(|_| disk.commit(&watermark)));
-        let threads: Vec<_> = (0..3 * CROWD).map(commits).collect();
-        threads.into_iter().for_each(|thread| thread.join().expect("durable"));
+fn contention_requests_a_flusher_and_the_waiters_share_one_sync() {
+    let watermark = Watermark::new(0);
+    let (results, syncs) = contend(&watermark, &|| assert!(!watermark.misses_helper()));
+    assert!(results.iter().all(Result::is_ok) && watermark.misses_helper());
+    assert_eq!(syncs, 1);
+}
+
+#[test]
+fn under_contention_the_flusher_runs_one_sync_for_all_waiters() {
+    let watermark = Arc::new(Watermark::new(0));
+    let flusher = start_flusher(&watermark, |watermark| watermark.advance(2));
+    let (results, syncs) = contend(&watermark, &|| {});
+    watermark.close();
+    assert!(results.iter().all(Result::is_ok));
+    assert_eq!((flusher.join().unwrap(), syncs), (1, 0));
+}
+
+#[test]
+fn waiters_sync_themselves_after_the_flusher_panics() {
+    let watermark = Arc::new(Watermark::new(0));
+    let flusher = start_flusher(&watermark, |_| std::panic::resume_unwind(Box::new(())));
+    let (results, _) = contend(&watermark, &|| {});
+    assert!(results.iter().all(Result::is_ok) && flusher.join().is_err());
+}
+
+#[test]
+fn waiters_return_if_the_flusher_exits_during_a_sync() {
+    let watermark = Arc::new(Watermark::new(0));
+    let flusher = start_flusher(&watermark, |_| {});
+    let (results, _) = contend(&watermark, &|| {
         watermark.close();
-        assert!(helper.join().is_err(), "there was a crowd");
+        wait_until(|| flusher.is_finished());
     });
+    assert_eq!((results.len(), flusher.join().unwrap()), (CROWD, 0));
 }
