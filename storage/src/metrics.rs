@@ -9,6 +9,7 @@
 //! | `raft_wal_sync_failures_total` | counter |
 //! | `raft_wal_scrubbed_bytes_total`, `raft_wal_damaged_batches_total` | counters |
 //! | `raft_wal_oldest_unverified_seconds` | gauge: age of the oldest byte not scrubbed yet |
+//! | `raft_wal_oldest_pending_io_seconds` | gauge: age of the oldest write or sync in progress |
 //! | `raft_wal_files_reused_total` | counter: files of trimmed segments that became segments again |
 //! | `raft_wal_recovery_duration_seconds` | histogram |
 //! | `raft_wal_recovery_dropped_bytes_total` | counter: bytes that open went on without |
@@ -53,6 +54,8 @@ pub fn describe() {
     }
     let age = "Age of the oldest byte of the log that was not scrubbed since it was written.";
     describe_gauge!("raft_wal_oldest_unverified_seconds", Unit::Seconds, age);
+    let age = "Age of the oldest write or sync that is still in progress; 0 if there is none.";
+    describe_gauge!("raft_wal_oldest_pending_io_seconds", Unit::Seconds, age);
 }
 
 pub(crate) fn batch_written(bytes: usize) {
@@ -89,9 +92,17 @@ pub(crate) fn recovered(took: Duration, dropped: u64) {
     count("raft_wal_recovery_dropped_bytes_total", dropped);
 }
 
-#[cfg(feature = "metrics")]
 pub(crate) fn oldest_unverified(age: Duration) {
-    metrics::gauge!("raft_wal_oldest_unverified_seconds").set(age.as_secs_f64());
+    set("raft_wal_oldest_unverified_seconds", age);
+}
+
+pub(crate) fn oldest_pending_io(age: Duration) {
+    set("raft_wal_oldest_pending_io_seconds", age);
+}
+
+#[cfg(feature = "metrics")]
+fn set(name: &'static str, age: Duration) {
+    metrics::gauge!(name).set(age.as_secs_f64());
 }
 
 #[cfg(feature = "metrics")]
@@ -105,7 +116,7 @@ fn record(name: &'static str, took: Duration) {
 }
 
 #[cfg(not(feature = "metrics"))]
-pub(crate) fn oldest_unverified(_: Duration) {}
+fn set(_: &'static str, _: Duration) {}
 
 #[cfg(not(feature = "metrics"))]
 fn count(_: &'static str, _: u64) {}

@@ -7,7 +7,7 @@ use std::{any::Any, sync::Arc, thread::JoinHandle};
 
 use crate::{
     open::{Opened, report::RecoveryReport},
-    write::{Wal, keeper, scrub},
+    write::{Wal, keeper, scrub, wake::Wake},
 };
 
 /// A directory that is open. It ends with the last handle, and syncs nothing then.
@@ -15,6 +15,8 @@ use crate::{
 pub(crate) struct Engine {
     wal: Arc<Wal>,
     threads: Vec<JoinHandle<()>>,
+    /// Stops the stall monitor.
+    monitor_wake: Arc<Wake>,
     /// Held as long as the directory is open.
     _lock: Box<dyn Any + Send + Sync>,
 }
@@ -25,13 +27,16 @@ impl Engine {
         let Opened { wal, lock, report } = opened;
         let wal = Arc::new(wal);
         let mut threads = Vec::new();
+        let monitor_wake = Arc::<Wake>::default();
         if wal.options.background {
             let keeper = Arc::downgrade(&wal);
             threads.extend(spawn("hardlog-keeper", move || keeper::run(&keeper)));
             let scrubber = Arc::downgrade(&wal);
             threads.extend(spawn("hardlog-scrub", move || scrub::run(&scrubber)));
+            let (wal, wake) = (Arc::clone(&wal), Arc::clone(&monitor_wake));
+            threads.extend(spawn("hardlog-monitor", move || super::monitor::run(&wal, &wake)));
         }
-        (Arc::new(Self { wal, threads, _lock: lock }), report)
+        (Arc::new(Self { wal, threads, monitor_wake, _lock: lock }), report)
     }
 
     pub(crate) const fn wal(&self) -> &Arc<Wal> {
@@ -42,6 +47,7 @@ impl Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         self.wal.shut();
+        self.monitor_wake.stop();
         for thread in self.threads.drain(..) {
             // A thread that panicked has said so on stderr; nothing of the log depends on it.
             let _ = thread.join();

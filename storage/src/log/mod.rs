@@ -8,6 +8,7 @@ mod appender;
 mod awaited;
 mod engine;
 pub(crate) mod groups;
+mod monitor;
 mod raft;
 
 use std::{borrow::Cow, ops::Range, path::Path, sync::Arc};
@@ -245,6 +246,12 @@ impl Log {
     #[must_use]
     pub fn log_id(&self) -> LogId {
         self.wal().log_id.of_group(self.reader.published.number)
+    }
+
+    /// Identifies the directory. All groups in it return the same value.
+    #[must_use]
+    pub fn directory_id(&self) -> LogId {
+        self.wal().log_id
     }
 
     /// Largest batch in bytes, head and tables included; an entry must fit one.

@@ -67,6 +67,14 @@ pub struct LogReader {
 }
 
 impl LogReader {
+    /// The age of the oldest write, sync or rotation in progress in this directory, if any.
+    ///
+    /// Takes no lock, so a health check can call it while the disk is stalled.
+    #[must_use]
+    pub fn oldest_pending_io(&self) -> Option<std::time::Duration> {
+        self.published.memory.pending_io.oldest()
+    }
+
     /// First index of the window.
     #[must_use]
     pub fn first_log_index(&self) -> Index {

@@ -18,6 +18,7 @@ use crate::{
         places::Places,
         recent::{Kept, Recent},
     },
+    stream::stall::PendingIo,
 };
 
 /// What is shared of a directory, whosever log is read.
@@ -28,12 +29,14 @@ pub(crate) struct Memory {
     pub(super) on_damage: OnDamage,
     recent_max: u64,
     recent: Mutex<Recent>,
+    pub(crate) pending_io: Arc<PendingIo>,
 }
 
 impl Memory {
     pub(crate) fn new(root: PathBuf, options: &Options, recent: Recent) -> Self {
         let Options { on_damage, recent_max, .. } = *options;
-        Self { root, on_damage, recent_max, recent: Mutex::new(recent) }
+        let pending_io = Arc::new(PendingIo::new());
+        Self { root, on_damage, recent_max, recent: Mutex::new(recent), pending_io }
     }
 
     pub(crate) fn recent(&self) -> MutexGuard<'_, Recent> {

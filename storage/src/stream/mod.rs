@@ -11,6 +11,7 @@ pub(crate) mod gather;
 pub(crate) mod reach;
 pub(crate) mod rounds;
 pub(crate) mod spares;
+pub(crate) mod stall;
 pub(crate) mod watermark;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use self::{
     gather::Gathered,
     reach::{Covered, Reach},
+    stall::{IoSlot, PendingIo},
 };
 use crate::{
     batch::{
@@ -60,6 +62,7 @@ pub(crate) struct Stream {
     brought: u64,
     /// Up to here the disk has begun to write.
     begun: u64,
+    pub(crate) pending_io: Arc<PendingIo>,
 }
 
 /// Why nothing can be written.
@@ -106,6 +109,7 @@ impl Stream {
             syncing: false,
             gathered: Gathered::default(),
             brought: 0,
+            pending_io: Arc::new(PendingIo::new()),
         }
     }
 
@@ -202,6 +206,7 @@ impl Stream {
         }
         let end = if entries && self.tight { end.max(segment.fence() + 1) } else { end };
         while segment.fence() < end {
+            let _io = self.pending_io.begin(IoSlot::Writer);
             // A whole number of pages: any other length shows that a file was cut.
             let len = size.max(end).next_multiple_of(PAGE);
             let prepared = match much {
@@ -258,6 +263,7 @@ impl Stream {
     fn begin_early(&mut self) {
         let (from, end) = (self.begun, self.reach.end());
         if end - from >= EARLY {
+            let _io = self.pending_io.begin(IoSlot::Writer);
             // DURABILITY: a hint, on which nothing relies: the sync has less to do.
             self.active().file.write_back(from, end - from);
             self.begun = end;
@@ -280,6 +286,7 @@ impl Stream {
         let (need, size) = (self.written_to(end), self.options.segment_size);
         // Where nothing prepares space ahead, a segment that is not full has room for it all the same.
         while self.active().fence() < need && need <= size {
+            let _io = self.pending_io.begin(IoSlot::Writer);
             if let Err(e) = self.active().fill_step(size, STEP) {
                 tracing::debug!(error = %e, "no room for a marker");
                 return Ok(false);
@@ -316,7 +323,10 @@ impl Stream {
         let segment = Arc::clone(segment);
         bytes.fill_to(written_len(&segment, bytes.len(), offset));
         let before = self.gathered.up_to(offset);
-        let written = bytes.with(before, |all| segment.write(all, offset - before.len() as u64));
+        let written = bytes.with(before, |all| {
+            let _io = self.pending_io.begin(IoSlot::Writer);
+            segment.write(all, offset - before.len() as u64)
+        });
         self.gathered.forget();
         written.inspect_err(|e| self.spend(e.to_string()))
     }
@@ -332,6 +342,7 @@ impl Stream {
         let segment = Arc::clone(self.active());
         let written = self.gathered.give(|bytes, at| {
             bytes.resize(written_len(&segment, bytes.len(), at), 0);
+            let _io = self.pending_io.begin(IoSlot::Writer);
             segment.write(&[bytes], at)
         });
         written.inspect_err(|e| self.spend(e.to_string()))

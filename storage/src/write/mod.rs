@@ -109,7 +109,9 @@ impl Wal {
     ) -> Self {
         let snapshots = SnapshotStore::new(Arc::clone(&fs), log_id, &options);
         let root = fs.root().to_path_buf();
-        let memory = Arc::new(Memory::new(root, &options, recent));
+        let mut memory = Memory::new(root, &options, recent);
+        memory.pending_io = Arc::clone(&stream.pending_io);
+        let memory = Arc::new(memory);
         let oldest = stream.chain()[0].id();
         let members = Members::new(roster, &memory, oldest);
         let published = Arc::clone(members.first());

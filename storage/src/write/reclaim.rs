@@ -14,6 +14,7 @@ use crate::{
     layout::{SegmentId, index_name, segment_name},
     segment::Segment,
     snapshot::Marked,
+    stream::stall::IoSlot,
     write::{Wal, Writer},
 };
 
@@ -96,6 +97,7 @@ impl Wal {
 
     fn remove_segments(&self, writer: &mut Writer, gone: Vec<Arc<Segment>>) {
         for segment in gone {
+            let _io = self.memory.pending_io.begin(IoSlot::Writer);
             let id = segment.id();
             if let Err(e) = segment.leave() {
                 tracing::warn!(segment = id, error = %e, "a trimmed segment stays until the next open");

@@ -39,7 +39,7 @@ use crate::{
         header::{Header, Predecessor},
         segment_path,
     },
-    stream::Placed,
+    stream::{Placed, stall::IoSlot},
     write::{Lane, Wal, Writer, chores::Turn, members::Living},
 };
 
@@ -185,6 +185,7 @@ impl Wal {
 
     /// Makes the successor, and goes on in it.
     fn succeed(&self, writer: &mut Writer, next: Takeover, need: Need) -> Result<()> {
+        let _io = self.memory.pending_io.begin(IoSlot::Writer);
         let logs = Logs::of(writer, &next);
         let plan = logs.plan(writer, &next);
         let mut made =

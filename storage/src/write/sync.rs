@@ -9,7 +9,7 @@ use crate::{
     metrics,
     read::recent::Kept,
     segment::Segment,
-    stream::{Spent, reach::Covered},
+    stream::{Spent, reach::Covered, stall::IoSlot},
     write::{Lane, Wal, Writer},
 };
 
@@ -91,6 +91,7 @@ impl Wal {
         if self.options.omit_sync == Some(point) {
             return Ok(());
         }
+        let _io = self.memory.pending_io.begin(IoSlot::Sync);
         // DURABILITY: each caller says which promise rests on this call.
         segment.file.sync().map_err(|e| Error::io("sync", &segment.path, e))
     }
