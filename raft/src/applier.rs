@@ -71,6 +71,8 @@ pub(crate) struct Photographer {
     pub(crate) busy: Arc<AtomicBool>,
     /// Bytes of entries after which a snapshot is due.
     pub(crate) every_bytes: u64,
+    /// Raises `every_bytes` to this multiple of the latest snapshot's size.
+    pub(crate) size_factor: u32,
     /// Bytes applied since the last one.
     pub(crate) since: u64,
     /// Entries after which a snapshot is due; 0 for never.
@@ -216,7 +218,9 @@ impl<S: StateMachine> Applier<S> {
     fn snapshot_if_due(&mut self, last: EntryId) {
         let Photographer { since, every_bytes, entries, every_entries, .. } = &self.photographer;
         let many = *every_entries > 0 && entries >= every_entries;
-        if since >= every_bytes || many {
+        let size = || self.reader.snapshot_mark().map_or(0, |mark| mark.size);
+        let factor = u64::from(self.photographer.size_factor);
+        if since >= every_bytes && *since >= size().saturating_mul(factor) || many {
             self.photograph(last);
         }
     }

@@ -19,7 +19,7 @@ use hardlog::{
     Batch, Class, EntryId, Error as LogError, HardState, Index, Log, LogId, SnapshotStore, Term,
     hard_state::slots::{
         ABSTAIN_SLOT, CONFIGURATION_SLOTS as STACK_SLOTS, FIRST_MEMBERS_SLOT as FIRST_SLOT,
-        MENDED_SLOT, VOTE_IN_DOUBT,
+        MAYBE_LOST_SLOT, MENDED_SLOT, VOTE_IN_DOUBT,
     },
     repair::Patient,
 };
@@ -205,6 +205,7 @@ fn first_membership(log: &mut Log, first: &Membership) -> Result<Membership, Err
 fn begin_after(log: &mut Log, id: EntryId, configuration: &Configuration) -> Result<(), LogError> {
     let mut batch = Batch::new();
     batch.reset(id.index + 1, Some(id));
+    keep_maybe_lost(&mut batch, log);
     let hard_state = log.hard_state();
     batch.hard_state(HardState { commit: hard_state.commit.max(id.index), ..hard_state });
     put_configurations(&mut batch, std::slice::from_ref(configuration));
@@ -297,6 +298,31 @@ pub(crate) fn doubt_vote(log: &mut Log) -> Result<(), Error> {
     log.save_meta(ABSTAIN_SLOT, Class::Promise, VOTE_IN_DOUBT).map_err(Error::Log)?;
     // DURABILITY: the next start must know it.
     log.sync().map_err(Error::Log)
+}
+
+/// The lowest index that this or an earlier open may have lost, unless the node has recovered.
+pub(crate) fn maybe_lost(log: &Log) -> Option<Index> {
+    log.maybe_lost().into_iter().chain(kept_maybe_lost(log)).min()
+}
+
+fn kept_maybe_lost(log: &Log) -> Option<Index> {
+    let value = log.meta(MAYBE_LOST_SLOT).filter(|value| !value.is_empty())?;
+    Some(value.first_chunk().map_or(1, |index| Index::from_le_bytes(*index)))
+}
+
+/// Copies the log's `maybe_lost` to its slot, where a trim or reset in `batch` does not clear it.
+pub(crate) fn keep_maybe_lost(batch: &mut Batch, log: &Log) {
+    if let Some(index) = maybe_lost(log).filter(|index| kept_maybe_lost(log) != Some(*index)) {
+        batch.meta(MAYBE_LOST_SLOT, Class::Promise, index.to_le_bytes().to_vec());
+    }
+}
+
+/// Clears both the log's `maybe_lost` and its copy.
+pub(crate) fn clear_maybe_lost(batch: &mut Batch, log: &Log) {
+    batch.acknowledge_loss();
+    if kept_maybe_lost(log).is_some() {
+        batch.meta(MAYBE_LOST_SLOT, Class::Promise, Bytes::new());
+    }
 }
 
 /// Adds to a batch that the node has caught up.

@@ -29,8 +29,9 @@ pub struct Config {
     pub check_quorum: bool,
     /// A new leader appends an empty entry, so that the entries before it commit (section 8).
     pub leader_no_op: bool,
-    /// Ticks for which a write may stay un-synced before the disk counts as hung: a leader then
-    /// steps down, a follower does not campaign. 60 by default; 0 for never.
+    /// Ticks without a completed sync after which the disk counts as stalled: a leader steps down,
+    /// and a follower does not campaign. On a disk that is steadily slow, the limit rises to four
+    /// times the recent sync time. 60 by default; 0 for never.
     pub disk_ticks_max: u32,
     /// Largest command, in bytes. 8 MiB by default. Must fit one batch of the log.
     pub command_bytes_max: u64,
@@ -77,6 +78,37 @@ pub struct Config {
     pub mutation: Option<Mutation>,
 }
 
+/// How a node handles power cuts, slow disks and large state. Start from [`Policy::default`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Policy {
+    /// How long a node with `maybe_lost` waits for absent voters before it votes without them,
+    /// which can lose committed entries. The period starts when a majority without a leader is
+    /// reachable. 30 s by default; zero never waits, and `None` waits until an operator ends it.
+    pub maybe_lost_grace: Option<Duration>,
+    /// Bytes of entries before its latest snapshot that a leader retains for a follower that is
+    /// catching up. The default, `None`, is twice the snapshot's size and at least 64 MiB.
+    pub catch_up_bytes_max: Option<u64>,
+    /// Raises the snapshot interval in bytes to this multiple of the latest snapshot's size. With
+    /// 2, snapshots of a state of steady size cost at most half a byte per byte of log. The default, 0, keeps
+    /// the configured interval.
+    pub snapshot_size_factor: u32,
+    /// Whether a leader transfers leadership if its disk is persistently much slower than those of
+    /// a quorum of followers. True by default.
+    pub slow_leader_transfer: bool,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            maybe_lost_grace: Some(Duration::from_secs(30)),
+            catch_up_bytes_max: None,
+            snapshot_size_factor: 0,
+            slow_leader_transfer: true,
+        }
+    }
+}
+
 /// Bugs that others had, to see whether the simulator would find them. Never set one outside of
 /// tests.
 #[doc(hidden)]
@@ -102,6 +134,8 @@ pub enum Mutation {
     HoleAcknowledged,
     /// A node that lost the end of its log votes as if it had not.
     VoteAfterLoss,
+    /// A node clears `maybe_lost` as soon as it follows a leader and holds its own commit index.
+    LossClearedAtCommit,
 }
 
 /// Why a configuration was refused.

@@ -21,9 +21,12 @@
 //! - The log is trimmed only in the batch that marks the snapshot, or after it.
 
 mod heal;
+mod maybe_lost;
+mod monitor;
 mod notes;
 pub(crate) mod orders;
 mod renewal;
+mod retention;
 mod save;
 mod sizes;
 #[cfg(test)]
@@ -40,16 +43,19 @@ use hardlog::{Batch, Error as LogError, Index, Log, SnapshotMark, Syncer, Term, 
 
 use self::{
     heal::Healing,
+    monitor::Monitor,
     notes::Unsynced,
     orders::{Order, Orders},
     renewal::Renewal,
+    retention::Retention,
     sizes::Sizes,
     transfer::Transfers,
 };
 use crate::{
     boot::{self, Seen},
     call::{Call, ProposeError},
-    core::{Core, Install, RoleName},
+    config::Policy,
+    core::{Core, Install, PeerState, RoleName},
     durable::{Durable, Ledger, Promise, SaveNumber},
     error::Error,
     heal::{Ask, Give, Pace},
@@ -72,6 +78,8 @@ pub(crate) struct Output {
     pub(crate) carry: Vec<Carry>,
     /// New numbers of this node, and who is to hear them.
     pub(crate) numbers: Vec<(NodeId, u64)>,
+    /// This node's state, and the peers to send it to.
+    pub(crate) states: Vec<(NodeId, PeerState)>,
     /// What others are asked for, since the log lacks it.
     pub(crate) asks: Vec<(NodeId, Ask)>,
     /// Answers of this driver to others.
@@ -101,6 +109,7 @@ pub(crate) struct Parts {
     pub(crate) board: Arc<Board>,
     /// How fast others are asked for what the log lacks; none if it is not healed.
     pub(crate) heal: Option<Pace>,
+    pub(crate) policy: Policy,
 }
 
 /// Drives one node.
@@ -142,7 +151,7 @@ pub(crate) struct Driver {
     /// Peers as their last hello showed them, and whether the log has yet to be told.
     seen: Seen,
     seen_is_news: bool,
-    /// The term in which the log was opened, while it may have lost something.
+    /// The term in which the log was opened, while the node abstains.
     loss_term: Option<Term>,
     /// An operator accepted a loss: there is no vote before that is made up for.
     abstains: bool,
@@ -152,6 +161,13 @@ pub(crate) struct Driver {
     healing: Option<Healing>,
     voice: Voice,
     unsynced: Unsynced,
+    policy: Policy,
+    retention: Retention,
+    monitor: Monitor,
+    /// The log still records `maybe_lost`, although the core may have recovered.
+    maybe_lost_is_stored: bool,
+    /// Ticks until the leader may be asked for its last index again.
+    ask_again_ticks: u32,
 }
 
 impl Driver {
@@ -167,10 +183,15 @@ impl Driver {
             orders: Orders::default(),
             seen: boot::seen(&parts.log).unwrap_or_default(),
             seen_is_news: false,
-            loss_term: parts.log.maybe_lost().map(|_| opened_in).or(abstains.then_some(opened_in)),
+            loss_term: abstains.then_some(opened_in),
             abstains,
             whole_since: None,
             renewal,
+            policy: parts.policy,
+            retention: Retention::default(),
+            monitor: Monitor::new(Arc::clone(&parts.board)),
+            maybe_lost_is_stored: false,
+            ask_again_ticks: 0,
             healing: parts.heal.map(|pace| Healing::new(pace, parts.board)),
             core: parts.core,
             syncer: parts.log.syncer(),
@@ -198,6 +219,7 @@ impl Driver {
             unsynced,
         };
         driver.remember_loss();
+        driver.restore_maybe_lost();
         if driver.healing.is_some() {
             driver.core.lacks(&[], parts.applied);
             driver.look_for_holes();
@@ -252,6 +274,11 @@ impl Driver {
         self.tell();
     }
 
+    pub(crate) fn peer_state(&mut self, from: NodeId, state: PeerState) {
+        self.core.on_peer_state(from, state);
+        self.tell();
+    }
+
     pub(crate) fn tick(&mut self, out: &mut Output) {
         self.core.tick();
         self.renewal.tick();
@@ -264,6 +291,15 @@ impl Driver {
         self.transfers.retain(&self.core, out);
         for to in self.transfers.tick(out) {
             self.core.snapshot_failed(to);
+        }
+        self.tick_retention(out);
+        self.tick_orders();
+        self.tick_monitor();
+        self.replace_slow_leader();
+        self.ask_leader_last(out);
+        // Peers base votes on the state, so a disk that may have been rolled back must not send it.
+        if self.renewal.is_known() {
+            out.states.extend(self.core.take_peer_states());
         }
     }
 
@@ -279,7 +315,9 @@ impl Driver {
 
     pub(crate) fn order(&mut self, order: Order, out: &mut Output) {
         match order {
-            Order::Change(change, call) => self.change(&change, call),
+            Order::Change(change, call) => self.check_and_change(change, call),
+            Order::ForceChange(change, call) => self.change(&change, call),
+            Order::EndGrace(call) => self.end_grace(call),
             Order::Transfer(to, call) => self.hand_over(to, call),
             Order::Snapshot => out.apply.push(Apply::Snapshot),
         }
@@ -405,6 +443,8 @@ impl Driver {
         self.dispatch(out);
         self.forget_what_others_lead();
         self.answer_orders();
+        self.measure_lag();
+        self.log_risky_vote();
         self.tell();
         Ok(())
     }
@@ -427,6 +467,7 @@ impl Driver {
             match self.log.snapshot_mark() {
                 Some(mark) => {
                     self.transfers.begin(to, mark.id, out);
+                    self.retention.sends_snapshot(to, mark.id.index, self.log.first_log_index());
                     self.tell_snapshot("sending", mark.id);
                 }
                 None => self.core.snapshot_failed(to),
@@ -434,6 +475,9 @@ impl Driver {
         }
         for (to, id, offset) in chunks_wanted {
             self.transfers.wanted(to, id, offset, out);
+        }
+        for (_, chunk) in &chunks {
+            self.monitor.receives_snapshot(chunk.offer.id.index);
         }
         let received = chunks.into_iter().map(|(from, chunk)| Carry::Received { from, chunk });
         out.carry.extend(received);
@@ -456,8 +500,14 @@ impl Driver {
 
     /// Hands the applier what it may apply, and then the reads that waited for it.
     fn dispatch(&mut self, out: &mut Output) {
-        if self.apply_to > self.dispatched && self.restore.is_none() {
-            let to = self.apply_to;
+        let mut to = self.apply_to;
+        if self.core.role() == RoleName::Leader && self.core.disk_lags() {
+            // DURABILITY: a committed entry is durable on a majority, which need not include the
+            // leader, so clients do not wait for its slow disk. After a crash the state machine
+            // restarts from a marked snapshot, and a mark never survives without the entries before it.
+            to = to.max(self.core.commit().min(self.log.next_log_index().saturating_sub(1)));
+        }
+        if to > self.dispatched && self.restore.is_none() {
             let count = self.waiting.partition_point(|waiting| waiting.index <= to);
             let waiting = self.waiting.drain(..count).collect();
             out.apply.push(Apply::Entries { to, waiting });
@@ -478,6 +528,13 @@ impl Driver {
         let term = self.core.term();
         while self.waiting.front().is_some_and(|waiting| !leads || waiting.term != term) {
             self.waiting.pop_front();
+        }
+        if !leads && self.core.disk_hangs() {
+            // These reads wait for entries that the stalled disk may never accept.
+            let leader = self.core.leader();
+            for (_, call) in self.ready_reads.drain(..) {
+                call.answer(Err(ProposeError::NotLeader { leader }));
+            }
         }
     }
 }

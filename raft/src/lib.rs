@@ -65,7 +65,7 @@ mod work;
 
 pub use self::{
     call::{OrderError, ProposeError},
-    config::Config,
+    config::{Config, Policy},
     core::{Core, Identity, LogView, Refused, Slot},
     error::Error,
     member::Member,
@@ -75,5 +75,5 @@ pub use self::{
     ready::Ready,
     role::RoleName,
     state_machine::{Command, FrozenSnapshot, StateMachine},
-    status::{Cluster, Follower, Health, Standing, Status},
+    status::{Cluster, ElectionWait, Follower, Health, Standing, Status},
 };

@@ -508,6 +508,9 @@ impl Runner {
         for (peer, number) in out.numbers.drain(..) {
             self.transport.tell(peer, Notice::Number(number));
         }
+        for (peer, state) in out.states.drain(..) {
+            self.transport.tell(peer, Notice::State(state));
+        }
         // A thread that is gone has reported why, and that ends this one.
         for job in out.apply.drain(..) {
             let _gone = self.applier.send(job);
@@ -562,6 +565,7 @@ impl Runner {
                 (false, 0) => Standing::Whole,
                 (false, _) => Standing::Lacks,
             };
+            self.driver.publish(status);
             status.lacks = condition.lacks;
             status.waits_for = condition.waits_for.map(|id| id.index);
         });

@@ -63,6 +63,31 @@ pub struct Status {
     /// The first entry that none of the others gives for now: it has to come from a member that is
     /// down.
     pub waits_for: Option<Index>,
+    /// The lowest index that a torn write may have lost. Until the node has caught up with a
+    /// leader, it votes only after hearing from all voters or after the grace period.
+    pub maybe_lost: Option<Index>,
+    /// Set while `maybe_lost`, on this node or a peer, delays an election.
+    pub election_wait: Option<ElectionWait>,
+    /// Set if this node has voted after the grace period since it started. Committed entries from
+    /// this index on may have been lost in that election.
+    pub at_risk_from: Option<Index>,
+    /// A leader is known, and this node is far behind it: it is receiving a snapshot, has not yet
+    /// reached the leader's commit index, or trails it by more than eight election timeouts.
+    pub catching_up: bool,
+    /// The leader's commit index, as far as this node knows it.
+    pub leader_commit: Option<Index>,
+    /// Syncs currently take at least the shortest election timeout.
+    pub disk_slow: bool,
+}
+
+/// An election that is delayed to protect entries which only an absent voter may still hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ElectionWait {
+    /// The voters that have not reported their logs or, if all have, those with a newer log.
+    pub voters: BTreeSet<NodeId>,
+    /// The rest of the grace period. `None` if it is unlimited, or if no majority is reachable.
+    pub remaining: Option<Duration>,
 }
 
 /// What a node with a damaged disk may do.
@@ -104,6 +129,12 @@ impl Status {
             standing: Standing::Whole,
             lacks: 0,
             waits_for: None,
+            maybe_lost: None,
+            election_wait: None,
+            at_risk_from: None,
+            catching_up: false,
+            leader_commit: None,
+            disk_slow: false,
         }
     }
 }
@@ -126,7 +157,7 @@ impl Standing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
-    /// A write has not been synced for longer than
+    /// Writes are waiting, and no sync has completed within the limit described at
     /// [`Config::disk_ticks_max`](crate::Config::disk_ticks_max).
     pub disk_hangs: bool,
     /// How long ago the node's thread last came round: a tick at most, unless it hangs, or waits
@@ -215,6 +246,7 @@ impl Board {
         self.update(|status| {
             status.role = RoleName::Follower;
             status.leader = None;
+            (status.election_wait, status.catching_up) = (None, false);
             status.error = Some(error.to_string());
             status.disowned_by = match error {
                 Error::Disowned { by } => Some(*by),
@@ -228,6 +260,7 @@ impl Board {
         self.update(|status| {
             status.role = RoleName::Follower;
             status.leader = None;
+            (status.election_wait, status.catching_up) = (None, false);
             status.disowned_by = refused_by;
             status.standing = Standing::Replace;
             (status.lacks, status.waits_for) = (0, None);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use hardlog::{EntryId, Term};
 
-use super::{Core, LogView, Role, TERM_MAX, quorum::Tally};
+use super::{Core, LogView, Role, TERM_MAX, maybe_lost::Ballot, quorum::Tally};
 use crate::{
     config::Config,
     durable::SaveNumber,
@@ -35,6 +35,7 @@ impl<L: LogView> Core<L> {
     pub(super) fn restart_election_timer(&mut self) {
         let Config { election_ticks_min: min, election_ticks_max: max, .. } = self.config;
         self.election_elapsed = 0;
+        self.slow_disk.awaits_result = false;
         self.election_timeout = self.rng.between(min, max);
     }
 
@@ -168,7 +169,7 @@ impl<L: LogView> Core<L> {
     }
 
     fn ask_for_votes(&mut self, transfer: bool) {
-        self.restart_election_timer();
+        self.await_election_result();
         let Some(term) = self.next_term(transfer) else {
             self.leader = None;
             self.role = Role::Follower;
@@ -201,7 +202,7 @@ impl<L: LogView> Core<L> {
 
     fn count_pre_votes(&mut self) {
         let Role::PreCandidate(candidate) = &self.role else { return };
-        match self.membership().tally(|id| candidate.answers.get(&id).copied()) {
+        match self.tally(candidate, !self.must_defer(self.own_ballot(true))) {
             Tally::Won => self.ask_for_votes(false),
             Tally::Lost => {
                 self.become_follower(self.term, None, "a majority would not vote for it")
@@ -228,10 +229,44 @@ impl<L: LogView> Core<L> {
 
     fn count_votes(&mut self) {
         let Role::Candidate(candidate) = &self.role else { return };
-        match self.membership().tally(|id| candidate.answers.get(&id).copied()) {
-            Tally::Won => self.become_leader(),
-            Tally::Lost => self.become_follower(self.term, None, "a majority votes against it"),
+        let ballot = self.own_ballot(false);
+        match self.tally(candidate, !self.must_defer(ballot)) {
+            Tally::Won => {
+                if self.tally(candidate, false) != Tally::Won {
+                    self.record_risk(ballot);
+                }
+                self.become_leader();
+            }
+            Tally::Lost => {
+                self.slow_disk.awaits_result = false;
+                self.become_follower(self.term, None, "a majority votes against it");
+            }
             Tally::Open => {}
         }
+    }
+
+    /// Counts again, because a node with `maybe_lost` may now be allowed to count its own vote.
+    pub(super) fn recount(&mut self) {
+        self.count_votes();
+        self.count_pre_votes();
+    }
+
+    /// Whether `voter` supports this node in the election or pre-vote that it is running.
+    pub(super) fn has_granted(&self, voter: NodeId) -> bool {
+        match &self.role {
+            Role::PreCandidate(candidate) | Role::Candidate(candidate) => {
+                candidate.answers.get(&voter) == Some(&true)
+            }
+            Role::Follower | Role::Leader(_) => false,
+        }
+    }
+
+    fn own_ballot(&self, pre_vote: bool) -> Ballot {
+        Ballot { candidate: self.id, last: self.log.last_id(), pre_vote }
+    }
+
+    fn tally(&self, candidate: &Candidate, with_own_vote: bool) -> Tally {
+        let counts = |id| with_own_vote || id != self.id;
+        self.membership().tally(|id| candidate.answers.get(&id).copied().filter(|_| counts(id)))
     }
 }

@@ -5,7 +5,8 @@ use hardlog::{Entry, EntryId, Index, Term};
 
 use super::{
     Configuration, Core, LogView, Slot, Violation,
-    notes::{ABSTAINS, LEADER_ALIVE, LOG_BEHIND, OLDER_TERM},
+    maybe_lost::Ballot,
+    notes::{ABSTAINS, DEFERRED, LEADER_ALIVE, LOG_BEHIND, OLDER_TERM},
 };
 use crate::{
     config::Mutation,
@@ -44,6 +45,9 @@ impl<L: LogView> Core<L> {
         }
         self.is_counted_on(last);
         let granted = term > self.term && self.may_vote_for(last);
+        if granted && self.must_defer(Ballot { candidate: from, last, pre_vote: true }) {
+            return self.note_vote(from, (term, true), Some(DEFERRED));
+        }
         let refused = if term > self.term { self.why_not(last) } else { OLDER_TERM };
         self.note_vote(from, (term, true), (!granted).then_some(refused));
         // Binds nobody, so nothing has to be durable before it leaves.
@@ -63,9 +67,18 @@ impl<L: LogView> Core<L> {
         };
         self.is_counted_on(last);
         let granted = free && !self.abstains && self.may_vote_for(last);
+        self.record_log_report(from, self.term, last);
         if granted {
-            self.vote = Some(from);
-            self.restart_election_timer();
+            let ballot = Ballot { candidate: from, last, pre_vote: false };
+            if self.must_defer(ballot) {
+                // A refusal would be final. Without a reply the candidate asks again.
+                return self.note_vote(from, (self.term, false), Some(DEFERRED));
+            }
+            self.record_risk(ballot);
+            match self.vote.replace(from) {
+                None => self.await_election_result(),
+                Some(_) => self.election_elapsed = 0,
+            }
         }
         let refused = match (free, self.vote) {
             (true, _) => self.why_not(last),
@@ -137,7 +150,9 @@ impl<L: LogView> Core<L> {
         let (conflict_term, conflict_index) = match self.log.term_at(prev.index) {
             Slot::Present(term) if term == prev.term => return None,
             // It may have acknowledged what stood here instead. The leader has to count and send that anew.
-            Slot::Present(_) if self.forgot_in().is_some() => (None, self.commit + 1),
+            Slot::Present(_) if self.forgot_in().is_some() || self.maybe_lost.is_some() => {
+                (None, self.surely_held() + 1)
+            }
             Slot::Present(term) => {
                 let start = self.log.run_start(term, prev.index);
                 (Some(term), start)
@@ -197,7 +212,7 @@ impl<L: LogView> Core<L> {
             let rejected = self.ends_before(hole, self.log.last_index());
             self.promise(from, Body::AppendReply(rejected));
         }
-        self.promise(from, Body::HeartbeatReply { round });
+        self.answer_heartbeat(from, round);
     }
 
     // ---- snapshots

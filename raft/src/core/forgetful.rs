@@ -44,11 +44,13 @@ impl<L: LogView> Core<L> {
     pub(crate) fn leader_ends_at(&mut self, term: Term, last: Index) {
         if term == self.term {
             self.forgotten.end = Some((term, last));
+            self.record_leader_last(last);
         }
     }
 
     /// This log equals that of the leader up to `matched`.
     pub(super) fn has_matched(&mut self, matched: Index) {
+        self.record_match(matched);
         let whole =
             self.forgotten.end.is_some_and(|(term, end)| term == self.term && matched >= end);
         if whole {
@@ -59,7 +61,10 @@ impl<L: LogView> Core<L> {
     /// Up to where the log is what this node acknowledged. A lost end may have replaced entries that stand in
     /// the log of a forgetful node, so there only what is committed counts.
     pub(crate) fn surely_held(&self) -> Index {
-        self.forgotten.since.map_or_else(|| self.log.last_index(), |_| self.commit)
+        match self.forgotten.since {
+            Some(_) => self.commit,
+            None => self.verified_index().unwrap_or(self.log.last_index()),
+        }
     }
 
     /// The entry that makes a forgetful node the only voter, if it is not committed.

@@ -12,6 +12,7 @@ use super::{
     lease::Lease,
     log_view::{Overlay, entry_bytes},
     progress::{Limits, Peer, Progress},
+    slow_disk::Sampler,
 };
 use crate::{
     config::{Config, Mutation},
@@ -44,6 +45,7 @@ pub(super) struct Leader {
     pub(super) stuck_ticks: u32,
     reads: Reads,
     pub(super) lease: Lease,
+    pub(super) sampler: Sampler,
 }
 
 /// A leadership that is being handed over.
@@ -95,10 +97,12 @@ impl<L: LogView> Core<L> {
             stuck_ticks: 0,
             reads: Reads::default(),
             lease: Lease::default(),
+            sampler: Sampler::default(),
         }));
         self.tell_the_removed();
         self.leader = Some(self.id);
         (self.outpaced, self.counted_on) = (0, false);
+        self.slow_disk.reset_backoff();
         self.election_elapsed = 0;
         self.note_role("a majority votes for it");
         if self.config.leader_no_op {
@@ -123,12 +127,14 @@ impl<L: LogView> Core<L> {
                 return;
             }
         }
-        let (last, ticks_max) = (self.log.last_index(), self.config.election_ticks_min);
+        let last = self.log.last_index();
+        let ticks_max = self.config.election_ticks_min.saturating_add(self.sync_allowance());
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.values_mut().for_each(|peer| peer.tick(last, ticks_max));
         let (commit, left) = (self.commit, TOLD_HEARTBEATS * self.config.heartbeat_ticks);
         leader.peers.retain(|_, peer| peer.stays(commit, left));
         self.tick_transfer();
+        self.tick_sampler();
         self.promote_learners();
         let Role::Leader(leader) = &mut self.role else { return };
         leader.heartbeat_elapsed += 1;

@@ -35,19 +35,21 @@ mod holes;
 mod leader;
 mod lease;
 mod log_view;
+mod maybe_lost;
 mod notes;
+mod peer_state;
 pub mod progress;
 mod reconfigure;
 mod refused;
 mod rng;
 mod saves;
+mod slow_disk;
 #[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
 use hardlog::{EntryId, HardState, Index, Term};
 
-pub(crate) use self::rng::Rng;
 use self::{
     candidate::Candidate,
     configurations::Configurations,
@@ -55,14 +57,18 @@ use self::{
     holes::Holes,
     leader::Leader,
     log_view::Overlay,
+    maybe_lost::{MaybeLost, RiskyVote},
     notes::{LEADER_ALIVE, Notes, OLDER_TERM},
+    peer_state::PeerStates,
     saves::Saves,
+    slow_disk::SlowDisk,
 };
 pub use self::{
     follower::Install,
     log_view::{LogView, Slot},
     refused::{Refused, Violation},
 };
+pub(crate) use self::{peer_state::PeerState, rng::Rng};
 // Their paths from the time when they stood in here.
 use crate::{
     config::{Config, Mutation},
@@ -118,6 +124,10 @@ pub struct Core<L> {
     saves: Saves,
     holes: Holes,
     forgotten: Forgotten,
+    maybe_lost: Option<MaybeLost>,
+    risky_vote: Option<RiskyVote>,
+    peers: PeerStates,
+    slow_disk: SlowDisk,
     violation: Option<Violation>,
     /// What the next [`Ready`] carries.
     out: Ready,
@@ -188,6 +198,10 @@ impl<L: LogView> Core<L> {
             saves: Saves::new(saved, log.last_index()),
             holes: Holes::default(),
             forgotten: Forgotten::default(),
+            maybe_lost: None,
+            risky_vote: None,
+            peers: PeerStates::default(),
+            slow_disk: SlowDisk::default(),
             violation: None,
             out: Ready::default(),
             notes: None,
@@ -205,13 +219,17 @@ impl<L: LogView> Core<L> {
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.saves.tick(self.is_dirty());
+        self.tick_peer_states();
         if matches!(self.role, Role::Leader(_)) {
             self.tick_leader();
             return;
         }
-        self.election_elapsed = self.election_elapsed.saturating_add(1);
         self.pause_ticks = self.pause_ticks.saturating_sub(1);
-        if self.election_elapsed < self.election_timeout {
+        if self.election_waits_for_disk() {
+            return;
+        }
+        self.election_elapsed = self.election_elapsed.saturating_add(1);
+        if u64::from(self.election_elapsed) < self.election_deadline() {
             self.tick_election();
             return;
         }
@@ -270,6 +288,7 @@ impl<L: LogView> Core<L> {
         if message.body.is_from_leader() && !self.follow(from) {
             return;
         }
+        self.observe_peer(&message);
         self.dispatch(message);
     }
 
@@ -316,6 +335,7 @@ impl<L: LogView> Core<L> {
             Role::Leader(_) => self.advance_commit(),
             Role::Follower | Role::PreCandidate(_) => {}
         }
+        self.check_recovered();
     }
 
     /// What the log was opened with is not durable yet, since there is no room for it: nothing rests
@@ -369,6 +389,10 @@ impl<L: LogView> Core<L> {
     /// Who this is.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
     }
 
     /// The current term.
@@ -490,6 +514,7 @@ impl<L: LogView> Core<L> {
         }
         if leader.is_some() {
             (self.outpaced, self.counted_on) = (0, false);
+            self.slow_disk.reset_backoff();
             self.restart_election_timer();
         }
         if news {
@@ -523,6 +548,10 @@ impl<L: LogView> Core<L> {
             Body::PreVote { .. } => {
                 self.note_ignored_vote(message, OLDER_TERM);
                 Body::PreVoteReply { granted: false }
+            }
+            Body::VoteReply { granted: true } => {
+                self.slow_disk.saw_late_vote = true;
+                return;
             }
             Body::PreVoteReply { .. }
             | Body::VoteReply { .. }

@@ -35,6 +35,12 @@ impl<L: LogView> Core<L> {
     /// # Errors
     /// Why it was not taken.
     pub fn propose_membership(&mut self, change: &Change) -> Result<EntryId, Refused> {
+        let next = self.check_change(change)?;
+        Ok(self.append_membership(next))
+    }
+
+    /// Returns the membership that `change` would produce, if it can be proposed now.
+    pub(crate) fn check_change(&self, change: &Change) -> Result<Membership, Refused> {
         let leader = self.leading()?;
         if leader.transfer.is_some() {
             return Err(Refused::Transferring);
@@ -56,7 +62,7 @@ impl<L: LogView> Core<L> {
         if self.log.tail_bytes() >= self.config.unsaved_bytes_max {
             return Err(Refused::Busy);
         }
-        Ok(self.append_membership(next))
+        Ok(next)
     }
 
     fn leading(&self) -> Result<&Leader, Refused> {
@@ -247,7 +253,7 @@ impl<L: LogView> Core<L> {
         self.leading().ok()?.transfer.as_ref().map(|transfer| transfer.to)
     }
 
-    fn best_heir(&self) -> Option<NodeId> {
+    pub(super) fn best_heir(&self) -> Option<NodeId> {
         let leader = self.leading().ok()?;
         let voters = leader.peers.iter().filter(|(id, _)| self.membership().is_voter(**id));
         // One that is gone may hold everything all the same.
@@ -258,13 +264,21 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn tick_transfer(&mut self) {
+        let ticks_max = self.transfer_ticks_max();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         transfer.elapsed += 1;
-        if transfer.elapsed > self.config.election_ticks_max {
+        if transfer.elapsed > ticks_max {
             leader.transfer = None;
         }
         self.hand_over();
+    }
+
+    /// A transfer blocks proposals. It gets extra time for syncs only if the followers are slow too.
+    fn transfer_ticks_max(&self) -> u32 {
+        let only_leader_is_slow = self.leading().is_ok_and(|leader| leader.sampler.last_was_slow);
+        let allowance = if only_leader_is_slow { 0 } else { self.sync_allowance() };
+        self.config.election_ticks_max.saturating_add(allowance)
     }
 
     /// Tells the target to campaign once its log equals this one; again if that seems lost.

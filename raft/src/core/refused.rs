@@ -27,7 +27,8 @@ pub enum Refused {
     /// is: two leaders could then change different things at once.
     #[error("another change is under way, or the leader has committed nothing yet")]
     ChangeUnderWay,
-    /// The node has not caught up: as a voter it would hold everybody up.
+    /// The node lags or does not respond, and the change depends on it: it would become a voter, or
+    /// the remaining voters would have no live majority without it.
     #[error("node {0} has not caught up")]
     NotCaughtUp(NodeId),
     /// The change makes no sense.

@@ -6,13 +6,15 @@
 
 use std::collections::VecDeque;
 
-use hardlog::{HardState, Index};
+use hardlog::{HardState, Index, Term};
 
 use super::{Core, LogView};
 use crate::{durable::SaveNumber, trace::What};
 
 /// Election timeouts for which a node whose disk is full or does not read does not campaign.
 const PAUSE_TIMEOUTS: u32 = 10;
+/// A sync that spans this many ticks is slow. A fast one can span a single tick by chance.
+pub(super) const SLOW_TICKS: u32 = 2;
 
 #[derive(Debug)]
 pub(super) struct Saves {
@@ -25,12 +27,18 @@ pub(super) struct Saves {
     durable_index: Index,
     /// Ticks for which something has been waiting to be taken.
     dirty_ticks: u32,
+    durable_term: Term,
+    /// Ticks for which saves have been waiting without any of them becoming durable.
+    stalled_ticks: u32,
+    /// A decaying maximum of recent sync times. Zero after a fast sync.
+    sync_ticks: u32,
 }
 
 #[derive(Debug)]
 struct Pending {
     number: SaveNumber,
     last: Index,
+    term: Term,
     ticks: u32,
 }
 
@@ -44,13 +52,17 @@ impl Saves {
             durable_number: 0,
             durable_index: last,
             dirty_ticks: 0,
+            durable_term: hard_state.term,
+            stalled_ticks: 0,
+            sync_ticks: 0,
         }
     }
 
     /// What recovery found is not known to be durable: it is the first save, and is pending.
     pub(super) fn found_undurable(&mut self) -> SaveNumber {
         let (number, last) = (self.next, std::mem::take(&mut self.durable_index));
-        self.pending.push_back(Pending { number, last, ticks: 0 });
+        let term = std::mem::take(&mut self.durable_term);
+        self.pending.push_back(Pending { number, last, term, ticks: 0 });
         self.next += 1;
         number
     }
@@ -72,10 +84,23 @@ impl Saves {
         self.durable_number
     }
 
+    pub(super) fn durable_term(&self) -> Term {
+        self.durable_term
+    }
+
+    pub(super) fn stalled_ticks(&self) -> u32 {
+        self.stalled_ticks
+    }
+
+    pub(super) fn sync_ticks(&self) -> u32 {
+        self.sync_ticks
+    }
+
     /// The log took the next save.
     pub(super) fn accepted(&mut self, hard_state: HardState, last: Index) {
         self.hard_state = hard_state;
-        self.pending.push_back(Pending { number: self.next, last, ticks: self.dirty_ticks });
+        let (term, ticks) = (hard_state.term, self.dirty_ticks);
+        self.pending.push_back(Pending { number: self.next, last, term, ticks });
         self.next += 1;
         self.dirty_ticks = 0;
     }
@@ -106,12 +131,19 @@ impl Saves {
                 break;
             }
             self.durable_index = self.durable_index.max(pending.last);
+            self.durable_term = pending.term;
             self.pending.pop_front();
+        }
+        if number > self.durable_number {
+            let ticks = std::mem::take(&mut self.stalled_ticks);
+            self.sync_ticks = if ticks < SLOW_TICKS { 0 } else { ticks.max(self.sync_ticks / 2) };
         }
         self.durable_number = self.durable_number.max(number);
     }
 
     pub(super) fn tick(&mut self, dirty: bool) {
+        let waits = dirty || !self.pending.is_empty();
+        self.stalled_ticks = if waits { self.stalled_ticks.saturating_add(1) } else { 0 };
         self.dirty_ticks = if dirty { self.dirty_ticks.saturating_add(1) } else { 0 };
         for pending in &mut self.pending {
             pending.ticks = pending.ticks.saturating_add(1);
@@ -136,6 +168,7 @@ impl<L: LogView> Core<L> {
         let shared = self.log.abandon().unwrap_or(0);
         self.configurations.abandon();
         self.holes.abandon();
+        self.restart_handshake();
         self.saves.truncated(self.log.last_index() + 1);
         // What was committed after that is not what the log holds there now.
         self.commit = self.commit.min(shared).max(self.saves.hard_state().commit);
@@ -161,8 +194,7 @@ impl<L: LogView> Core<L> {
 
     /// The disk has not answered for so long that it counts as hung.
     pub(crate) fn disk_hangs(&self) -> bool {
-        let max = self.config.disk_ticks_max;
-        max > 0 && self.saves.oldest_age() > max
+        self.config.disk_ticks_max > 0 && self.saves.stalled_ticks() > self.stall_ticks_max()
     }
 
     /// For a while this node leaves elections to others, if there are any.

@@ -186,7 +186,7 @@ impl Driver {
             return;
         }
         let mut errands = Vec::new();
-        if self.core.forgot_in().is_some()
+        if (self.core.forgot_in().is_some() || self.core.needs_leader_last())
             && let Some(leader) = self.core.leader()
         {
             let ask = Ask::End { term: self.core.term(), last: self.core.surely_held() };
@@ -203,7 +203,12 @@ impl Driver {
 
     /// Another node answers.
     pub(super) fn given(&mut self, from: NodeId, give: Give, out: &mut Output) {
-        let Some(healing) = &mut self.healing else { return };
+        let Some(healing) = &mut self.healing else {
+            if let Given::End { term, last } = give.given {
+                self.core.leader_ends_at(term, last);
+            }
+            return;
+        };
         let Some((_, give)) = healing.asker.answered(from, give) else { return };
         healing.answered = true;
         match give.given {

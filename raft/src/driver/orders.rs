@@ -2,15 +2,22 @@
 //!
 //! A change is answered once its entry is committed, a transfer once this node leads no more, or
 //! the core gave it up. Whoever asks while the node cannot is told why at once.
+//!
+//! A change of the voters takes effect as soon as it is appended, and cannot be undone without a
+//! majority of the new voters. Unless it is forced, it is therefore proposed only after such a
+//! majority has responded. Earlier responses do not count, because a node may have just failed.
 
 use hardlog::{EntryId, Index, Term};
 
 use super::Driver;
 use crate::{
     call::Call,
-    core::{Change, Refused, RoleName, Slot},
+    core::{Change, Refused, RoleName, Slot, quorum::Tally},
     message::NodeId,
 };
+
+/// Election timeouts within which a majority of the new voters must respond.
+const CHECK_TIMEOUTS: u32 = 2;
 
 /// Who waits for an order, and may be refused by the core.
 pub(crate) type Answer<T> = Call<Result<T, Refused>>;
@@ -23,17 +30,96 @@ pub(crate) enum Order {
     Transfer(Option<NodeId>, Answer<NodeId>),
     /// Take a snapshot now.
     Snapshot,
+    /// Change the membership even if that leaves no live majority.
+    ForceChange(Change, Answer<Index>),
+    /// End the `maybe_lost` grace period; the answer is whether an election was being delayed.
+    EndGrace(Answer<bool>),
 }
 
 /// Orders that are being carried out.
 #[derive(Default)]
 pub(super) struct Orders {
+    checking: Option<CheckedChange>,
     changes: Vec<(EntryId, Answer<Index>)>,
     /// The term that is to end, who is to take over, who waits.
     transfer: Option<(Term, NodeId, Answer<NodeId>)>,
 }
 
+/// A change that waits for responses from a majority of the new voters.
+struct CheckedChange {
+    change: Change,
+    call: Answer<Index>,
+    /// The commit index when the change was requested. A voter without it cannot help to commit.
+    commit: Index,
+    ticks: u32,
+}
+
 impl Driver {
+    pub(super) fn check_and_change(&mut self, change: Change, call: Answer<Index>) {
+        if self.orders.checking.is_some() {
+            return call.answer(Ok(Err(Refused::ChangeUnderWay)));
+        }
+        self.check(CheckedChange { change, call, commit: self.core.commit(), ticks: 0 });
+    }
+
+    pub(super) fn tick_orders(&mut self) {
+        if let Some(pending) = self.orders.checking.take() {
+            self.check(CheckedChange { ticks: pending.ticks + 1, ..pending });
+        }
+    }
+
+    /// Proposes the change, refuses it, or keeps it until the next tick.
+    fn check(&mut self, pending: CheckedChange) {
+        let ticks_max = self.core.config().election_ticks_max.saturating_mul(CHECK_TIMEOUTS);
+        match self.missing_voter(&pending) {
+            Ok(None) => self.change(&pending.change, pending.call),
+            Ok(Some(_)) if pending.ticks < ticks_max.saturating_add(self.core.sync_allowance()) => {
+                self.orders.checking = Some(pending);
+            }
+            Ok(Some(id)) => pending.call.answer(Ok(Err(Refused::NotCaughtUp(id)))),
+            Err(refused) => pending.call.answer(Ok(Err(refused))),
+        }
+    }
+
+    /// Returns a voter that is not known to be live, if the change would leave no live majority.
+    fn missing_voter(&self, pending: &CheckedChange) -> Result<Option<NodeId>, Refused> {
+        let next = self.core.check_change(&pending.change)?;
+        let is_live = |id| match self.core.followers().and_then(|peers| peers.get(&id)) {
+            Some(peer) => peer.quiet_ticks() < pending.ticks && peer.matched >= pending.commit,
+            None => id == self.core.id(),
+        };
+        let same_voters = next.voters() == self.core.membership().voters();
+        if same_voters || next.tally(|id| Some(is_live(id))) == Tally::Won {
+            return Ok(None);
+        }
+        Ok(next.voters().iter().chain(next.outgoing().iter()).find(|id| !is_live(*id)))
+    }
+
+    pub(super) fn end_grace(&mut self, call: Answer<bool>) {
+        let ended = self.core.end_grace();
+        if ended {
+            tracing::warn!(
+                "an operator ended the maybe_lost grace period; a plain majority elects"
+            );
+        }
+        call.answer(Ok(Ok(ended)));
+    }
+
+    /// Warns if this leader was found to be slow, and transfers leadership if the policy allows it.
+    pub(super) fn replace_slow_leader(&mut self) {
+        let Some(slow) = self.core.take_slow_leader() else { return };
+        let to = slow.successor;
+        let transfers =
+            self.policy.slow_leader_transfer && self.core.transfer_leadership(Some(to)).is_ok();
+        let action = if transfers { "transferring" } else { "consider transferring" };
+        tracing::warn!(
+            "the leader's disk is slow: an entry took {:?} to become durable here and at most {:?} \
+             on a quorum of followers; {action} leadership to node {to}",
+            self.duration(slow.own_ticks.into()),
+            self.duration(slow.quorum_ticks.into())
+        );
+    }
+
     pub(super) fn change(&mut self, change: &Change, mut call: Answer<Index>) {
         match self.core.propose_membership(change) {
             Ok(id) => {

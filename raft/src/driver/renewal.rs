@@ -136,6 +136,11 @@ impl Renewal {
         self.is_known
     }
 
+    /// The last result of [`Renewal::may_promise`].
+    pub(super) fn is_known(&self) -> bool {
+        self.is_known
+    }
+
     /// A promise that the disk covers: it leaves, or is kept for now.
     pub(super) fn release(&mut self, message: Message, out: &mut Vec<Message>) {
         if self.is_known || !binds(&message.body) {

@@ -111,10 +111,7 @@ impl Driver {
             self.put_numbers(&mut batch, saves);
         }
         if self.has_made_up_for_loss() {
-            batch.acknowledge_loss();
-            if self.abstains {
-                boot::put_caught_up(&mut batch);
-            }
+            boot::put_caught_up(&mut batch);
         }
         if let Some(mark) = self.due_mark() {
             batch.snapshot_mark(mark);
@@ -123,6 +120,7 @@ impl Driver {
                 batch.trim_before(to);
             }
         }
+        self.put_maybe_lost(&mut batch);
         batch
     }
 
@@ -161,11 +159,12 @@ impl Driver {
     }
 
     /// First index to keep once a snapshot up to `index` is marked: some entries stay for followers
-    /// that are a little behind, and those after a snapshot that is on its way.
+    /// that are a little behind, and those that a follower needs to catch up.
     /// On a full disk nothing stays: whoever is behind is sent a snapshot.
     pub(super) fn trim_to(&self, index: Index) -> Index {
         let end = index + 1;
         let kept = end.saturating_sub(self.keep_behind).max(self.sizes.keep_from(end));
+        let kept = kept.min(self.retention.floor());
         // Nobody can be sent what is lacking, so it need not stay.
         let kept = kept.max(self.last_hole(index).map_or(0, |hole| hole + 1));
         let from = if self.full_ticks.is_some() { end } else { kept };
@@ -184,24 +183,30 @@ impl Driver {
         self.trim_behind_snapshot();
     }
 
-    /// Drops what need not stay behind the snapshot that the log marks.
-    pub(super) fn trim_behind_snapshot(&mut self) {
+    /// Drops what need not stay behind the snapshot that the log marks. Returns false if the
+    /// log did not accept the trim.
+    pub(super) fn trim_behind_snapshot(&mut self) -> bool {
         let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let (first, to) = (self.log.first_log_index(), self.trim_to(marked));
         if marked == 0 || to <= first || self.due_mark().is_some() {
-            return;
+            return true;
         }
         // By itself: with entries beside it the batch might find no room either.
         let mut batch = Batch::new();
         batch.trim_before(to);
+        boot::keep_maybe_lost(&mut batch, &self.log);
         let mut told = self.told(None);
         told.push(What::TrimPrefix { first: to });
         match self.log.try_write(&batch) {
             Ok(ticket) => {
                 self.tell_written(told, ticket);
                 self.trimmed(first, ticket);
+                true
             }
-            Err(error) => tracing::debug!(%error, "nothing can be trimmed for now"),
+            Err(error) => {
+                tracing::debug!(%error, "nothing can be trimmed for now");
+                false
+            }
         }
     }
 
@@ -231,11 +236,13 @@ impl Driver {
         self.note_whole(ticket);
         if self.abstains && !boot::abstains(&self.log) {
             tracing::info!("the node has caught up and votes again");
-            self.abstains = false;
+            (self.abstains, self.loss_term) = (false, None);
             self.remember_loss();
         }
-        if self.log.maybe_lost().is_none() && !self.abstains {
-            self.loss_term = None;
+        if self.cleared_maybe_lost() {
+            // DURABILITY: safety does not need this sync, but without it the next restart could
+            // find the flag again and delay an election.
+            self.ask_for_sync(ticket);
         }
         if std::mem::take(&mut self.seen_is_news) {
             // DURABILITY: what a peer showed of itself outlives a restart of all: the slot is a

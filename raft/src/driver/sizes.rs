@@ -6,12 +6,14 @@
 //!
 //! Above: the driver, which trims. Below: nothing.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
 use hardlog::{Entry, Index};
 
 /// Blocks into which the bound is divided.
 const BLOCKS: u64 = 32;
+/// Keeps estimates accurate if the bound is very large.
+const BLOCK_BYTES_MAX: u64 = 1 << 20;
 /// What an entry counts besides its payload.
 const ENTRY_OVERHEAD: u64 = 32;
 
@@ -34,10 +36,11 @@ impl Sizes {
         while self.blocks.back().is_some_and(|(begin, _)| *begin >= first) {
             self.blocks.pop_back();
         }
+        let block_max = (self.bytes_max / BLOCKS).min(BLOCK_BYTES_MAX);
         for entry in entries {
             let bytes = entry.payload.len() as u64 + ENTRY_OVERHEAD;
             match self.blocks.back_mut() {
-                Some((_, block)) if *block + bytes <= self.bytes_max / BLOCKS => *block += bytes,
+                Some((_, block)) if *block + bytes <= block_max => *block += bytes,
                 _ => self.blocks.push_back((entry.index(), bytes)),
             }
         }
@@ -48,6 +51,16 @@ impl Sizes {
         while self.blocks.get(1).is_some_and(|(next, _)| *next <= first) {
             self.blocks.pop_front();
         }
+    }
+
+    /// Estimates the bytes of the entries in `range`, in a log that ends before `next_index`.
+    pub(super) fn bytes_in(&self, range: Range<Index>, next_index: Index) -> u64 {
+        let ends = self.blocks.iter().skip(1).map(|(first, _)| *first).chain([next_index]);
+        let shares = self.blocks.iter().zip(ends).map(|((first, bytes), end)| {
+            let count = end.min(range.end).saturating_sub(range.start.max(*first));
+            bytes / end.saturating_sub(*first).max(1) * count
+        });
+        shares.sum()
     }
 
     /// First index to keep where a snapshot reaches up to `end`, which is not part of it.

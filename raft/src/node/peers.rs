@@ -189,6 +189,7 @@ impl Runner {
                 peers.silent = Some((who.into_iter().collect(), Instant::now()));
             }
             Notice::Silent(_) => {}
+            Notice::State(state) => self.driver.peer_state(from, state),
             // The transport keeps it.
             Notice::Number(_) => {}
         }

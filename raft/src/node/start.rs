@@ -28,7 +28,7 @@ use super::{
 use crate::{
     applier::{self, Applier, Photographer},
     boot::{self, Boot},
-    config::Config,
+    config::{Config, Policy},
     core::{Identity, Membership},
     courier::Courier,
     driver::{Driver, Parts},
@@ -212,7 +212,16 @@ impl Seed {
         self.spawn("snapshots", write)?;
         let (every_bytes, every_entries) =
             (self.config.snapshot_every_bytes, self.config.raft.snapshot_every_entries);
-        Ok(Photographer { views, busy, every_bytes, since: 0, every_entries, entries: 0 })
+        let size_factor = Policy::default().snapshot_size_factor;
+        Ok(Photographer {
+            views,
+            busy,
+            every_bytes,
+            size_factor,
+            since: 0,
+            every_entries,
+            entries: 0,
+        })
     }
 
     /// Connects to the others. Without `deliver` the node takes no part yet.
@@ -270,6 +279,7 @@ impl Seed {
             numbers,
             board: Arc::clone(&self.handle.board),
             heal: self.healing.pace(&config.raft).filter(|_| self.heals),
+            policy: Policy::default(),
         })
     }
 

@@ -175,7 +175,8 @@ impl Ward {
         input.reads.into_iter().for_each(|call| call.answer(Err(nobody)));
         for order in input.orders {
             match order {
-                Order::Change(_, call) => call.answer(refused),
+                Order::Change(_, call) | Order::ForceChange(_, call) => call.answer(refused),
+                Order::EndGrace(call) => call.answer(Ok(Ok(false))),
                 Order::Transfer(_, call) => call.answer(refused),
                 Order::Snapshot => {}
             }

@@ -23,8 +23,8 @@ use crate::{
     applier::{self, Applier, Photographer, Picture},
     boot::{self, Boot},
     call::{Call, ProposeError},
-    config::Config,
-    core::{Core, Identity, Membership, RoleName},
+    config::{Config, Policy},
+    core::{Core, Identity, Membership, PeerState, RoleName},
     courier::Courier,
     driver::{Driver, Output, Parts, orders::Order},
     error::Error,
@@ -56,6 +56,7 @@ pub(super) struct Birth {
     /// Whom the cluster begins with; nobody for a node that is to be added.
     pub(super) voters: Vec<NodeId>,
     pub(super) config: Config,
+    pub(super) policy: Policy,
     pub(super) options: Options,
     /// Whether it fetches what its log lacks.
     pub(super) heals: bool,
@@ -73,6 +74,8 @@ pub(super) struct Birth {
 struct Talk {
     /// What it asks for.
     asks: Vec<(NodeId, Ask)>,
+    /// Its state, and the peers to send it to.
+    states: Vec<(NodeId, PeerState)>,
     /// What it answers.
     gives: Vec<(Process, Give)>,
     /// The process of each other node that asked last.
@@ -124,7 +127,7 @@ pub(super) struct Machine {
 impl Machine {
     /// Opens the log and starts the node, as a process would.
     pub(super) fn start(birth: Birth) -> Result<(Self, RecoveryReport), Error> {
-        let Birth { id, config, disk, .. } = birth;
+        let Birth { id, config, policy, disk, .. } = birth;
         let (mut log, report) = open(&disk, birth.options, birth.heals)?;
         birth.voice.note(|| What::recovered(&report));
         start::all_durable(&log)?;
@@ -138,7 +141,7 @@ impl Machine {
         let board = Arc::new(Board::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(1 << 30));
         let installed = Arc::<AtomicU64>::default();
-        let (photographer, views) = photographer(birth.snapshot_every_bytes, &config);
+        let (photographer, views) = photographer(birth.snapshot_every_bytes, &config, policy);
         let busy = Arc::clone(&photographer.busy);
         let applier = Applier {
             machine,
@@ -158,7 +161,6 @@ impl Machine {
         let identity = Identity { id, voters, seed: birth.seed };
         let core = boot.core(&log, identity, config.clone());
         let acquaintance = acquaintance(id, &log, &inbox, birth.pace)?;
-        let told = Arc::clone(&installed);
         let driver = Driver::new(Parts {
             core,
             log,
@@ -166,11 +168,12 @@ impl Machine {
             keep_behind: birth.keep_behind,
             keep_behind_bytes: config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
-            installed,
+            installed: Arc::clone(&installed),
             voice: birth.voice,
             numbers: Arc::clone(&acquaintance.numbers),
             board,
             heal: birth.heals.then_some(PACE),
+            policy,
         });
         let machine = Self {
             disk,
@@ -179,7 +182,7 @@ impl Machine {
             applier,
             courier,
             inbox,
-            installed: told,
+            installed,
             views,
             busy,
             applies: VecDeque::new(),
@@ -314,6 +317,7 @@ impl Machine {
         self.carries.extend(out.carry);
         self.numbers.extend(out.numbers);
         self.talk.asks.extend(out.asks);
+        self.talk.states.extend(out.states);
         let process = |to| (to, self.talk.askers.get(&to).copied().unwrap_or(0));
         self.talk.gives.extend(out.gives.into_iter().map(|(to, give)| (process(to), give)));
         out.send
@@ -322,6 +326,21 @@ impl Machine {
     /// Its new numbers, and who is to hear them.
     pub(super) fn take_numbers(&mut self) -> Vec<(NodeId, u64)> {
         std::mem::take(&mut self.numbers)
+    }
+
+    pub(super) fn take_states(&mut self) -> Vec<(NodeId, PeerState)> {
+        std::mem::take(&mut self.talk.states)
+    }
+
+    pub(super) fn peer_state(&mut self, from: NodeId, state: PeerState) {
+        self.driver.peer_state(from, state);
+    }
+
+    /// The part of the status that the driver fills in.
+    pub(super) fn status(&self) -> Status {
+        let mut status = Status::new(self.core().id());
+        self.driver.publish(&mut status);
+        status
     }
 
     // ---- healing
@@ -414,11 +433,15 @@ fn open(disk: &SimFs, options: Options, heals: bool) -> Result<(Log, RecoveryRep
     Log::open_on(Arc::new(disk.clone()), options.on_damage(on_damage)).map_err(Error::Log)
 }
 
-fn photographer(every_bytes: u64, config: &Config) -> (Photographer, Receiver<Picture>) {
+fn photographer(
+    every_bytes: u64,
+    config: &Config,
+    policy: Policy,
+) -> (Photographer, Receiver<Picture>) {
     let (views, taken) = channel();
     let (busy, every_entries) = (Arc::default(), config.snapshot_every_entries);
-    let (since, entries) = (0, 0);
-    (Photographer { views, busy, every_bytes, since, every_entries, entries }, taken)
+    let (since, entries, size_factor) = (0, 0, policy.snapshot_size_factor);
+    (Photographer { views, busy, every_bytes, size_factor, since, every_entries, entries }, taken)
 }
 
 /// What the transport of a node knows of itself and of others. Its peers are not its own choice

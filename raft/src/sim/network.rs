@@ -52,6 +52,14 @@ struct Link {
     clogged_until: Micros,
 }
 
+/// The sender and receiver of a packet, and whether it is a reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Route {
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
+    pub(super) reply: bool,
+}
+
 /// All links.
 #[derive(Debug)]
 pub(super) struct Network {
@@ -119,10 +127,20 @@ impl Network {
         now: Micros,
         rng: &mut Rng,
     ) -> [Option<Micros>; 2] {
-        let weather = &self.weather;
-        let reply = is_reply(&message.body);
+        let route = Route { from: message.from, to: message.to, reply: is_reply(&message.body) };
+        self.arrivals_on(route, now, rng)
+    }
+
+    /// The same for anything else that is sent over a link.
+    pub(super) fn arrivals_on(
+        &self,
+        route: Route,
+        now: Micros,
+        rng: &mut Rng,
+    ) -> [Option<Micros>; 2] {
+        let (weather, Route { from, to, reply }) = (&self.weather, route);
         let lost = chance(rng, weather.loss) || (reply && chance(rng, weather.reply_loss));
-        if lost || !self.lets_through(message.from, message.to) {
+        if lost || !self.lets_through(from, to) {
             return [None, None];
         }
         let arrives = |rng: &mut Rng| {
@@ -133,7 +151,7 @@ impl Network {
             if reply && chance(rng, weather.reply_late) {
                 delay += between(rng, (200_000, 2_200_000));
             }
-            let link = self.links.get(&(message.from, message.to)).copied().unwrap_or_default();
+            let link = self.links.get(&(from, to)).copied().unwrap_or_default();
             Some((now + delay).max(link.clogged_until + delay))
         };
         let first = arrives(rng);

@@ -214,7 +214,7 @@ fn change(stage: &mut Stage, leader: NodeId, now: &Membership, change: Change) -
     let Some(machine) = stage.machine(leader) else { return false };
     let before = machine.core().last_id();
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = machine.order(Order::Change(change, call));
+    let sent = machine.order(Order::ForceChange(change, call));
     let taken = machine.core().last_id() != before;
     stage.ordered(leader, sent);
     taken

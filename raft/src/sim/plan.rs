@@ -21,7 +21,7 @@ use super::{
     stage::{NumbersBug, PatientBug, Setting},
 };
 use crate::{
-    config::{Config, Mutation},
+    config::{Config, Mutation, Policy},
     sessions::Limits,
     trace::Tracer,
 };
@@ -391,6 +391,7 @@ fn setting(rng: &mut Rng, bug: Option<Bug>) -> Setting {
     Setting {
         size,
         config,
+        policy: Policy::default(),
         options,
         snapshot_every_bytes: [300, 2000, 20_000, 1 << 30][rng.below(4)],
         keep_behind: [0, 1, 5, 50][rng.below(4)],

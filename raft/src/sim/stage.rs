@@ -16,6 +16,7 @@ mod heal;
 mod loss;
 mod meeting;
 mod patient;
+mod peer_states;
 mod roster;
 mod rot;
 mod seat;
@@ -47,7 +48,7 @@ use super::{
 };
 use crate::{
     codec::{Bincode, Codec},
-    config::Config,
+    config::{Config, Policy},
     core::Membership,
     message::{Body, Message, NodeId},
     numbers::Pace,
@@ -62,6 +63,8 @@ pub struct Setting {
     pub size: u64,
     /// How they play Raft.
     pub config: Config,
+    /// How upgraded nodes handle power cuts, slow disks and large state.
+    pub policy: Policy,
     /// How their logs work.
     pub options: Options,
     /// Bytes of entries after which a snapshot is taken.
@@ -128,6 +131,7 @@ impl Setting {
         Self {
             size,
             config: Config::production(),
+            policy: Policy::default(),
             options: Options::new().background(false).segment_size(256 << 10).snapshot_chunk(4096),
             snapshot_every_bytes: 1 << 30,
             keep_behind: 0,

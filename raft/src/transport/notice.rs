@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::{decode_small, encode_small},
+    core::PeerState,
     member::Member,
     message::NodeId,
 };
@@ -32,6 +33,8 @@ pub(crate) enum Notice {
     /// The sender's new number for the receiver: see `numbers`. A lost one is made up for by the
     /// greeting of the next connection.
     Number(u64),
+    /// The sender's log position and election state: see `core::peer_state`.
+    State(PeerState),
 }
 
 impl Notice {
@@ -42,6 +45,7 @@ impl Notice {
             Self::Reached(_) => 1,
             Self::Silent(_) => 2,
             Self::Number(_) => 3,
+            Self::State(_) => 4,
         }
     }
 
@@ -68,6 +72,7 @@ mod tests {
             Notice::Reached(address),
             Notice::Silent(vec![3]),
             Notice::Number(9),
+            Notice::State(PeerState::default()),
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();

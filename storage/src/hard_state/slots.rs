@@ -25,6 +25,9 @@ pub const ABSTAIN_SLOT: u64 = 8;
 pub const NUMBERS_SLOT: u64 = 9;
 /// Not empty while the slots for configurations may be out of date: the log was mended.
 pub const MENDED_SLOT: u64 = 10;
+/// A copy of `maybe_lost` (a little-endian `u64`) that a trim does not clear. Empty or missing once
+/// the node has caught up with a leader.
+pub const MAYBE_LOST_SLOT: u64 = 11;
 
 /// The value of [`ABSTAIN_SLOT`] where damage may have hidden a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];

@@ -294,7 +294,7 @@ fn a_lone_voter_whose_loss_was_accepted_goes_on_with_what_is_left() {
 }
 
 #[test]
-fn what_may_be_lost_is_acknowledged_once_a_later_term_has_committed_and_not_before() {
+fn what_may_be_lost_is_acknowledged_once_the_log_matches_the_leaders_last_index() {
     let (mut rig, leader) = led();
     let follower = 1 + leader % 3;
     let lost = |rig: &mut Rig| rig.machine(follower).driver.log().maybe_lost();
@@ -312,9 +312,6 @@ fn what_may_be_lost_is_acknowledged_once_a_later_term_has_committed_and_not_befo
     assert!(lost(&mut rig).is_some(), "no power cut left doubts");
     rig.settle("in the same term");
     assert_eq!(rig.leader(), Some(leader));
-    assert!(lost(&mut rig).is_some(), "this leader may have counted what was lost");
-    rig.kill(leader);
-    rig.settle("in a later term");
     assert_eq!(lost(&mut rig), None);
     rig.check();
 }

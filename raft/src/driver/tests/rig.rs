@@ -19,11 +19,11 @@ use hardlog::{
 
 use super::super::{Driver, Output, Parts, orders::Order};
 use crate::{
-    Command, Config, Error, FrozenSnapshot, ProposeError, RoleName, StateMachine,
+    Command, Config, Error, FrozenSnapshot, Policy, ProposeError, RoleName, StateMachine,
     applier::{self, Applier, Photographer, Picture},
     boot::Boot,
     call::Call,
-    core::{Change, Core, Identity, Membership},
+    core::{Change, Core, Identity, Membership, PeerState},
     courier::Courier,
     heal::{Ask, Give, Given, Giver, Pace as HealPace},
     identity,
@@ -97,6 +97,7 @@ pub(super) struct Machine {
     busy: Arc<AtomicBool>,
     applies: VecDeque<Apply>,
     asks: Vec<(NodeId, Ask)>,
+    states: Vec<(NodeId, PeerState)>,
     /// Peers that it can ask.
     _connected: Vec<Connected>,
     /// Why it stopped.
@@ -105,6 +106,7 @@ pub(super) struct Machine {
 
 pub(super) struct Rig {
     pub(super) config: Config,
+    pub(super) policy: Policy,
     pub(super) machines: BTreeMap<NodeId, Machine>,
     pub(super) wire: Vec<Message>,
     pub(super) cut: Vec<NodeId>,
@@ -130,6 +132,7 @@ impl Rig {
     pub(super) fn new(size: u64, seed: u64, snapshot_every_bytes: u64) -> Self {
         let mut rig = Self {
             config: Config { snapshot_chunk_bytes: 64, ..Config::production() },
+            policy: Policy::default(),
             machines: BTreeMap::new(),
             wire: Vec::new(),
             cut: Vec::new(),
@@ -186,6 +189,7 @@ impl Rig {
                 views: views_sender,
                 busy: Arc::clone(&busy),
                 every_bytes: self.snapshot_every_bytes,
+                size_factor: self.policy.snapshot_size_factor,
                 since: 0,
                 every_entries: 0,
                 entries: 0,
@@ -208,6 +212,7 @@ impl Rig {
         let connected = others.map(|peer| numbers.connected(peer)).collect();
         let driver = Driver::new(Parts {
             numbers,
+            policy: self.policy,
             board,
             heal: self.heals.then_some(HealPace { second: 5, bytes: 1 << 20 }),
             core,
@@ -229,6 +234,7 @@ impl Rig {
             busy,
             applies: VecDeque::new(),
             asks: Vec::new(),
+            states: Vec::new(),
             _connected: connected,
             failed: None,
         };
@@ -317,7 +323,7 @@ impl Rig {
         let before = machine.core().last_id();
         if machine.failed.is_none() {
             let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-            let order = Order::Change(change.clone(), call);
+            let order = Order::ForceChange(change.clone(), call);
             machine.driver.order(order, &mut Output::default());
         }
         let taken = self.machine(id).core().last_id() != before;
@@ -357,9 +363,14 @@ impl Rig {
         self.answer();
     }
 
-    /// Questions about what is lacking are answered.
-    fn answer(&mut self) {
+    /// Delivers peer states and answers repair requests.
+    pub(super) fn answer(&mut self) {
         for id in 1..=self.size {
+            for (to, state) in std::mem::take(&mut self.machine(id).states) {
+                if !self.cut.contains(&id) && !self.cut.contains(&to) {
+                    self.machine(to).driver.peer_state(id, state);
+                }
+            }
             for (to, ask) in std::mem::take(&mut self.machine(id).asks) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
                     let give = self.machine(to).answer(id, &ask);
@@ -424,6 +435,12 @@ impl Rig {
         })
     }
 
+    pub(super) fn status(&self, id: NodeId) -> Status {
+        let mut status = Status::new(id);
+        self.machines[&id].driver.publish(&mut status);
+        status
+    }
+
     pub(super) fn state(&self, id: NodeId) -> &[String] {
         &self.machines[&id].applier.machine.state
     }
@@ -481,6 +498,7 @@ impl Machine {
     fn carry_out(&mut self, out: Output) -> Vec<Message> {
         self.applies.extend(out.apply);
         self.asks.extend(out.asks);
+        self.states.extend(out.states);
         while let Some(job) = self.applies.pop_front() {
             match self.applier.work(job) {
                 Ok(None) => {}

@@ -142,6 +142,7 @@ impl Stage {
             config: self.setting.config.clone(),
             options: self.setting.options.clone(),
             heals: false,
+            policy: self.setting.policy,
             disk,
             machine: Box::new(Nobody),
             seed,

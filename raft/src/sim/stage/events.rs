@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use super::{Seat, Stage};
 use crate::{
+    core::PeerState,
     heal::{Ask, Give},
     message::{Message, NodeId},
     sim::{
@@ -34,6 +35,8 @@ pub(super) enum Event {
     Ask(Process, NodeId, Box<Ask>),
     /// A node gives it.
     Give(NodeId, Process, Box<Give>),
+    /// The state of a process reaches a node.
+    State(Process, NodeId, Box<PeerState>),
 }
 
 /// A message on its way: its number in the trace, and the life of the process that sent it.
@@ -93,6 +96,7 @@ impl Stage {
             Event::Nurse(id, life) => self.nurse(id, life),
             Event::Ask(by, id, ask) => self.asked(by, id, &ask),
             Event::Give(from, to, give) => self.given(from, to, *give),
+            Event::State(from, to, state) => self.deliver_state(from, to, *state),
         }
     }
 
@@ -241,6 +245,7 @@ impl Stage {
             (machine.take_numbers(), machine.take_asks(), machine.take_gives());
         self.send(sent);
         self.ask(id, asks);
+        self.send_states(id);
         self.give(id, gives);
         for (to, number) in numbers {
             self.tell_number(id, to, number);

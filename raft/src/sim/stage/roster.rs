@@ -30,6 +30,7 @@ impl Stage {
         let is_old = chance(&mut self.rng, self.setting.old_nodes);
         let mut seat = Seat::new(disk, tick * rate / 1000, joining);
         seat.is_old = is_old;
+        seat.is_legacy = is_old || chance(&mut self.rng, self.setting.old_nodes);
         self.seats.insert(id, seat);
         self.start(id);
         id

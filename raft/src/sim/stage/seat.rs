@@ -31,8 +31,6 @@ use crate::{
 
 /// States of a disk after a power cut to choose from.
 const IMAGES_MAX: usize = 6;
-/// Starts at which an old node is upgraded, in thousandths.
-const UPGRADES: u64 = 300;
 /// Ticks that a leader gets to notice that its disk hangs, beyond what it was configured to wait.
 const NOTICE_TICKS: u64 = 3;
 
@@ -94,6 +92,8 @@ pub(in crate::sim) struct Seat {
     pub(in crate::sim) backup: Option<SimFs>,
     /// It speaks version 3 between nodes, as version 0.1.0 does, until it is upgraded.
     pub(in crate::sim) is_old: bool,
+    /// It runs either earlier release: it votes despite `maybe_lost` and exchanges no peer states.
+    pub(in crate::sim) is_legacy: bool,
     /// It began without knowing of any cluster.
     pub(super) joining: bool,
     /// It is out of the game for good.
@@ -142,6 +142,7 @@ impl Seat {
             noticed: false,
             backup: None,
             is_old: false,
+            is_legacy: false,
             joining,
             retired: false,
             stays_down: false,
@@ -249,13 +250,14 @@ impl Stage {
         }
         let voters = if seat.joining { Vec::new() } else { (1..=self.setting.size).collect() };
         seat.life += 1;
-        seat.is_old = seat.is_old && !chance(&mut self.rng, UPGRADES);
+        seat.maybe_upgrade(&mut self.rng);
         self.starts += 1;
         let shadow = Checks::watch_disk(&seat.disk);
         let started = Machine::start(Birth {
             id,
             voters,
             config: self.setting.config.clone(),
+            policy: seat.policy(self.setting.policy),
             options: self.setting.options.clone().create_if_missing(!seat.born),
             heals: self.setting.heals && !seat.is_old,
             disk: seat.disk.clone(),
@@ -372,6 +374,7 @@ impl Stage {
             _ => (seat.ticks, durable),
         };
         seat.hangs_since = Some((since, durable));
+        let max = seat.machine.as_ref().map_or(max, |machine| machine.core().stall_ticks_max());
         if seat.ticks - since > u64::from(max) + NOTICE_TICKS {
             self.judge(breach(18, format!("node {id} leads on while its disk hangs")));
         }

@@ -1,0 +1,262 @@
+//! The election rule for a node whose log reported `maybe_lost` when it was opened.
+//!
+//! Such a node may have acknowledged entries that it no longer has, so comparing a candidate's log
+//! with its own proves too little. It cannot simply abstain, because a power cut can put every node
+//! in this state. Instead it votes for a candidate, itself included, only if one of these holds:
+//!
+//! 1. Every other voter has reported a log that is no newer than the candidate's. If any voter
+//!    still has a committed entry, the candidate then has it too.
+//! 2. The candidate's last entry is from a later term than the one in which the log was opened. The
+//!    leader of that term had every entry that was committed with this node's help.
+//! 3. The grace period has expired, or an operator has ended it. This can lose committed entries.
+//!
+//! The voter enforces the rule, not the candidate. A majority without `maybe_lost` is therefore
+//! never delayed, and a candidate that runs an earlier release cannot bypass the rule.
+//!
+//! INVARIANT: a report counts for a vote only if its sender has durably reached the election's term
+//! or a later term than the loss. Otherwise the sender could acknowledge an entry after reporting,
+//! and the old leader could commit it together with an acknowledgement that this node has lost.
+//!
+//! The state ends when the log durably matches the leader's last index, requested after the restart
+//! (see `forgetful`), or durably holds a committed entry of a later term.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hardlog::{EntryId, Index, Term};
+
+use super::{Core, LogView, Slot};
+use crate::{config::Mutation, message::NodeId};
+
+#[derive(Debug)]
+pub(super) struct MaybeLost {
+    /// The lowest index that may have been lost.
+    index: Index,
+    /// The term in which the log was opened. No lost acknowledgement is from a later term.
+    term: Term,
+    /// Ticks left in the grace period, or `None` if it is unlimited.
+    grace_left: Option<u64>,
+    /// The full length of the grace period.
+    grace_ticks: Option<u64>,
+    reports: BTreeMap<NodeId, LogReport>,
+    handshake: Handshake,
+}
+
+/// The end of another node's log, as that node reported it.
+#[derive(Clone, Copy, Debug)]
+struct LogReport {
+    durable_term: Term,
+    last: EntryId,
+    received_tick: u64,
+}
+
+/// Progress towards matching the log of the leader of one term.
+#[derive(Clone, Copy, Debug, Default)]
+struct Handshake {
+    term: Term,
+    leader_last: Option<Index>,
+    matched: Index,
+}
+
+/// A request for this node's vote.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ballot {
+    pub(super) candidate: NodeId,
+    pub(super) last: EntryId,
+    pub(super) pre_vote: bool,
+}
+
+/// A vote that was cast only because the grace period was over.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RiskyVote {
+    pub(crate) term: Term,
+    pub(crate) candidate: NodeId,
+    /// Entries from this index on may have been committed and yet be missing on the candidate.
+    pub(crate) first_index: Index,
+    /// The voters that may hold those entries.
+    pub(crate) voters: BTreeSet<NodeId>,
+}
+
+impl<L: LogView> Core<L> {
+    /// Records at startup that entries from `index` on may have been lost.
+    pub(crate) fn set_maybe_lost(&mut self, index: Index, grace_ticks: Option<u64>) {
+        // Before its first term a node has acknowledged nothing.
+        self.maybe_lost = (self.term > 0).then(|| MaybeLost {
+            index,
+            term: self.term,
+            grace_left: grace_ticks,
+            grace_ticks,
+            reports: BTreeMap::new(),
+            handshake: Handshake::default(),
+        });
+    }
+
+    /// The lowest index that may have been lost, until the node has recovered.
+    pub(crate) fn maybe_lost(&self) -> Option<Index> {
+        self.maybe_lost.as_ref().map(|loss| loss.index)
+    }
+
+    /// The most recent vote since startup that put committed entries at risk.
+    pub(crate) fn risky_vote(&self) -> Option<&RiskyVote> {
+        self.risky_vote.as_ref()
+    }
+
+    // ---- voting
+
+    pub(super) fn record_log_report(&mut self, from: NodeId, durable_term: Term, last: EntryId) {
+        let Some(loss) = &mut self.maybe_lost else { return };
+        if loss.reports.get(&from).is_none_or(|known| known.durable_term <= durable_term) {
+            loss.reports.insert(from, LogReport { durable_term, last, received_tick: self.ticks });
+        }
+    }
+
+    /// The other nodes that may have formed a quorum with this one for an entry that it lost.
+    pub(super) fn possible_holders(&self) -> BTreeSet<NodeId> {
+        let mut holders = BTreeSet::new();
+        let Some(loss) = self.maybe_lost.as_ref().filter(|_| !self.voters().is_empty()) else {
+            return holders;
+        };
+        for configuration in self.configurations().iter().rev() {
+            let membership = &configuration.membership;
+            holders.extend(membership.voters().iter().chain(membership.outgoing().iter()));
+            // The lost write may have truncated an uncommitted configuration from an earlier term.
+            // In that case the lost entries were committed under the previous configuration.
+            if self.log.term_at(configuration.index).present() == Some(loss.term) {
+                break;
+            }
+        }
+        holders.remove(&self.id);
+        holders
+    }
+
+    /// The last entry that `voter` reported, if the report is good enough for a vote or pre-vote.
+    fn reported_last(&self, voter: NodeId, pre_vote: bool) -> Option<EntryId> {
+        let loss = self.maybe_lost.as_ref()?;
+        let report = loss.reports.get(&voter)?;
+        let applies_now = match pre_vote {
+            true => self.is_recent(report.received_tick),
+            false => report.durable_term >= self.term,
+        };
+        (applies_now || report.durable_term > loss.term).then_some(report.last)
+    }
+
+    /// The voters that may hold a committed entry which both this node and the candidate lack.
+    fn unconfirmed_voters(&self, ballot: Ballot) -> BTreeSet<NodeId> {
+        if self.maybe_lost.as_ref().is_none_or(|loss| ballot.last.term > loss.term) {
+            return BTreeSet::new();
+        }
+        let no_newer = |id: EntryId| (id.term, id.index) <= (ballot.last.term, ballot.last.index);
+        let mut voters = self.possible_holders();
+        voters.retain(|voter| {
+            // A granted vote is a report too, and the only one that earlier releases send.
+            let granted = ballot.candidate == self.id && self.has_granted(*voter);
+            let reported = self.reported_last(*voter, ballot.pre_vote).is_some_and(no_newer);
+            *voter != ballot.candidate && !granted && !reported
+        });
+        voters
+    }
+
+    /// Whether this node must wait for more reports before it supports the candidate.
+    pub(super) fn must_defer(&self, ballot: Ballot) -> bool {
+        !self.unconfirmed_voters(ballot).is_empty() && !self.grace_is_over()
+    }
+
+    /// Records the entries that a vote for this candidate puts at risk, if any.
+    pub(super) fn record_risk(&mut self, ballot: Ballot) {
+        let voters = self.unconfirmed_voters(ballot);
+        if let Some(index) = self.maybe_lost().filter(|_| !voters.is_empty()) {
+            let (term, candidate) = (self.term, ballot.candidate);
+            let first_index = index.max(self.commit + 1);
+            self.risky_vote = Some(RiskyVote { term, candidate, first_index, voters });
+        }
+    }
+
+    // ---- the grace period
+
+    /// The voters that have not reported or, if all have, those with a newer log than this node's.
+    pub(super) fn awaited_voters(&self) -> BTreeSet<NodeId> {
+        if self.grace_is_over() || !self.is_leaderless() {
+            return BTreeSet::new();
+        }
+        let own = Ballot { candidate: self.id, last: self.log.last_id(), pre_vote: true };
+        let unconfirmed = self.unconfirmed_voters(own);
+        let mut absent = unconfirmed.clone();
+        absent.retain(|voter| self.reported_last(*voter, true).is_none());
+        if absent.is_empty() { unconfirmed } else { absent }
+    }
+
+    fn grace_is_over(&self) -> bool {
+        self.maybe_lost.as_ref().is_none_or(|loss| loss.grace_left == Some(0))
+            || self.operator_ended_grace()
+    }
+
+    /// Ticks until the grace period expires, if it is limited and running.
+    pub(super) fn grace_left(&self) -> Option<u64> {
+        self.maybe_lost.as_ref()?.grace_left.filter(|_| self.majority_is_leaderless())
+    }
+
+    /// Advances the grace period, which restarts whenever there is a leader or no majority.
+    pub(super) fn tick_grace(&mut self) {
+        let runs = self.maybe_lost.is_some() && self.majority_is_leaderless();
+        let Some(loss) = &mut self.maybe_lost else { return };
+        let left = loss.grace_left.map(|ticks| ticks.saturating_sub(1));
+        loss.grace_left = if runs { left } else { loss.grace_ticks };
+        self.recount();
+    }
+
+    // ---- recovery
+
+    fn handshake(&self) -> Option<Handshake> {
+        let known = self.maybe_lost.as_ref()?.handshake;
+        let fresh = Handshake { term: self.term, ..Handshake::default() };
+        Some(if known.term == self.term { known } else { fresh })
+    }
+
+    fn update_handshake(&mut self, update: impl FnOnce(&mut Handshake)) {
+        if let (Some(mut handshake), Some(loss)) = (self.handshake(), &mut self.maybe_lost) {
+            update(&mut handshake);
+            loss.handshake = handshake;
+        }
+    }
+
+    /// Whether the current leader has yet to be asked for its last index.
+    pub(crate) fn needs_leader_last(&self) -> bool {
+        self.handshake().is_some_and(|handshake| handshake.leader_last.is_none())
+    }
+
+    pub(super) fn record_leader_last(&mut self, last: Index) {
+        self.update_handshake(|known| known.leader_last = known.leader_last.or(Some(last)));
+    }
+
+    pub(super) fn record_match(&mut self, matched: Index) {
+        self.update_handshake(|known| known.matched = known.matched.max(matched));
+    }
+
+    /// Starts the handshake again, because entries that matched were never written.
+    pub(super) fn restart_handshake(&mut self) {
+        self.update_handshake(|known| *known = Handshake::default());
+    }
+
+    /// With `maybe_lost`, the index up to which the log is known to equal the leader's. A lost
+    /// write may have replaced later entries, so a heartbeat must not commit them.
+    pub(super) fn verified_index(&self) -> Option<Index> {
+        self.handshake().map(|handshake| handshake.matched.max(self.commit))
+    }
+
+    /// Ends the state if the durable log has everything that this node may have acknowledged.
+    pub(super) fn check_recovered(&mut self) {
+        let (Some(loss), Some(handshake)) = (&self.maybe_lost, self.handshake()) else { return };
+        let durable = self.saves.durable_index();
+        let verified = handshake.matched.max(self.commit).min(durable);
+        let target = match self.config.has(Mutation::LossClearedAtCommit) {
+            true => self.leader.map(|_| self.commit),
+            false => handshake.leader_last,
+        };
+        let committed = self.log.term_at(self.commit.min(durable));
+        let later_term = matches!(committed, Slot::Present(term) if term > loss.term);
+        // An older leader could still replace the matching entries if the term were forgotten.
+        let matches = target.is_some_and(|last| verified >= last) && self.term_is_durable();
+        if matches || later_term {
+            self.maybe_lost = None;
+        }
+    }
+}

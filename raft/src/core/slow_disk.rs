@@ -1,0 +1,197 @@
+//! Keeps a cluster available when syncs are slow.
+//!
+//! - Timeouts that span a sync grow with the node's measured sync time, and elections back off. A
+//!   follower's timeout for noticing a dead leader does not change, and neither do leases.
+//! - A follower answers heartbeats during a slow sync, so that its leader keeps its quorum.
+//! - A leader that is persistently slower than a quorum of its followers transfers leadership. The
+//!   test is relative, so leadership stays where it is if all disks are slow.
+//!
+//! `saves` measures the sync time, in ticks.
+
+use hardlog::Index;
+
+use super::{Core, LogView, Role, saves::SLOW_TICKS};
+use crate::message::{Body, NodeId};
+
+/// Syncs that one save may have to wait for: three for a segment rotation, and its own.
+const SYNCS_PER_SAVE: u32 = 4;
+/// The longest sync that timeouts adapt to, in election timeouts.
+const SYNC_TIMEOUTS_MAX: u32 = 8;
+/// Elections in a row that use the normal timeout, because a single split vote is common.
+const ELECTIONS_WITHOUT_BACKOFF: u32 = 2;
+/// How often a timeout is doubled at most.
+const DOUBLINGS_MAX: u32 = 4;
+/// How many times longer than a quorum of followers a slow leader needs for an entry. Equal disks
+/// differ by up to a factor of two, depending on whether a sync was already running.
+const SLOW_LEADER_FACTOR: u32 = 4;
+/// Consecutive slow samples, and their total length in election timeouts, before a transfer.
+const SLOW_SAMPLES_MIN: u32 = 3;
+const SLOW_TIMEOUTS_MIN: u32 = 5;
+
+/// State that outlives a role.
+#[derive(Debug, Default)]
+pub(super) struct SlowDisk {
+    /// The election timer was started by a vote, so it has to span other nodes' syncs.
+    pub(super) awaits_result: bool,
+    /// A vote arrived after its election had been abandoned.
+    pub(super) saw_late_vote: bool,
+    /// Elections in which this node voted since it last knew a leader.
+    elections: u32,
+    last_early_reply_tick: u64,
+    /// How often this node was found to be a slow leader. Each time doubles the evidence needed.
+    findings: u32,
+    finding: Option<SlowLeader>,
+}
+
+/// Compares the leader's disk with its followers', one entry at a time.
+#[derive(Debug, Default)]
+pub(super) struct Sampler {
+    /// The last index at the previous tick.
+    last_index: Index,
+    sample: Option<Sample>,
+    /// In the last sample, the leader was much slower than a quorum of followers.
+    pub(super) last_was_slow: bool,
+    slow_samples: u32,
+    slow_ticks: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    index: Index,
+    ticks: u32,
+    /// Ticks until a quorum of followers had the entry.
+    quorum_ticks: u32,
+    /// The most advanced follower at that moment.
+    fastest: Option<NodeId>,
+}
+
+/// Evidence that the leader's disk is much slower than its followers'.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlowLeader {
+    pub(crate) own_ticks: u32,
+    pub(crate) quorum_ticks: u32,
+    pub(crate) successor: NodeId,
+}
+
+impl SlowDisk {
+    pub(super) fn reset_backoff(&mut self) {
+        (self.elections, self.saw_late_vote) = (0, false);
+    }
+}
+
+impl<L: LogView> Core<L> {
+    /// Ticks to add to a timeout that spans one save. Zero on a fast disk.
+    pub(crate) fn sync_allowance(&self) -> u32 {
+        let limit = self.config.election_ticks_max.saturating_mul(SYNC_TIMEOUTS_MAX);
+        self.saves.sync_ticks().min(limit).saturating_mul(SYNCS_PER_SAVE)
+    }
+
+    /// Ticks without a completed sync after which the disk counts as stalled.
+    pub(crate) fn stall_ticks_max(&self) -> u32 {
+        self.config.disk_ticks_max.max(self.sync_allowance())
+    }
+
+    /// The duration of recent syncs or of the running one, whichever is longer.
+    pub(crate) fn sync_ticks(&self) -> u32 {
+        self.saves.sync_ticks().max(self.saves.stalled_ticks())
+    }
+
+    /// Whether syncs take long enough to be measured in ticks.
+    pub(crate) fn disk_lags(&self) -> bool {
+        self.sync_ticks() >= SLOW_TICKS
+    }
+
+    pub(super) fn term_is_durable(&self) -> bool {
+        self.saves.durable_term() == self.term
+    }
+
+    // ---- elections
+
+    /// Restarts the election timer after this node's first vote in a term.
+    pub(super) fn await_election_result(&mut self) {
+        self.restart_election_timer();
+        let state = &mut self.slow_disk;
+        state.awaits_result = true;
+        // Without pre-vote, an isolated node fails elections that no longer timeout would win.
+        if self.config.pre_vote || std::mem::take(&mut state.saw_late_vote) {
+            state.elections = state.elections.saturating_add(1);
+        }
+    }
+
+    /// Whether the election timer is suspended, because this node's term or vote is being synced.
+    pub(super) fn election_waits_for_disk(&self) -> bool {
+        self.leader.is_none() && self.saves.stalled_ticks() >= SLOW_TICKS
+    }
+
+    /// The randomized election timeout, extended while the result of a vote is outstanding.
+    pub(super) fn election_deadline(&self) -> u64 {
+        let timeout = u64::from(self.election_timeout);
+        if !self.slow_disk.awaits_result {
+            return timeout;
+        }
+        let doublings = self.slow_disk.elections.saturating_sub(ELECTIONS_WITHOUT_BACKOFF);
+        // Randomized like the timeout, or slow nodes would split the vote again and again.
+        let syncs = u64::from(self.sync_allowance()) * timeout;
+        let syncs = syncs / u64::from(self.config.election_ticks_max);
+        (timeout << doublings.min(DOUBLINGS_MAX)) + syncs
+    }
+
+    // ---- followers
+
+    /// Answers a heartbeat. The reply normally follows the pending acknowledgements, because the
+    /// leader takes it as a sign that they were lost. It depends only on the term, though.
+    pub(super) fn answer_heartbeat(&mut self, leader: NodeId, round: u64) {
+        let is_late = self.saves.oldest_age() >= self.config.heartbeat_ticks;
+        let is_due = is_late && self.slow_disk.last_early_reply_tick < self.ticks;
+        if is_due && self.term_is_durable() && !self.disk_hangs() {
+            self.slow_disk.last_early_reply_tick = self.ticks;
+            self.send(leader, Body::HeartbeatReply { round });
+        } else {
+            self.promise(leader, Body::HeartbeatReply { round });
+        }
+    }
+
+    // ---- leaders
+
+    /// Returns the evidence, once, after this leader was found to be slow.
+    pub(crate) fn take_slow_leader(&mut self) -> Option<SlowLeader> {
+        self.slow_disk.finding.take()
+    }
+
+    pub(super) fn tick_sampler(&mut self) {
+        let (last, fastest) = (self.log.last_index(), self.best_heir());
+        let Role::Leader(leader) = &mut self.role else { return };
+        let sampler = &mut leader.sampler;
+        // Followers would have a head start on an entry from before the previous tick.
+        let is_new = std::mem::replace(&mut sampler.last_index, last) < last;
+        let Some(sample) = &mut sampler.sample else {
+            let sample = Sample { index: last, ticks: 0, quorum_ticks: 0, fastest: None };
+            sampler.sample = is_new.then_some(sample);
+            return;
+        };
+        sample.ticks = sample.ticks.saturating_add(1);
+        if sample.fastest.is_none() {
+            let matched = |id| leader.peers.get(&id).map_or(0, |peer| peer.matched);
+            let agreed = self.configurations.newest().membership.agreed(matched);
+            sample.quorum_ticks = sample.ticks;
+            sample.fastest = fastest.filter(|_| agreed >= sample.index);
+        }
+        let durable = self.saves.durable_index();
+        let Some(sample) = sampler.sample.take_if(|sample| sample.index <= durable) else { return };
+        let is_slow = sample.ticks / SLOW_LEADER_FACTOR >= sample.quorum_ticks;
+        sampler.last_was_slow = is_slow;
+        if let Some(successor) = sample.fastest.filter(|_| is_slow) {
+            sampler.slow_samples += 1;
+            sampler.slow_ticks = sampler.slow_ticks.saturating_add(sample.ticks);
+            let timeouts = sampler.slow_ticks / self.config.election_ticks_max;
+            let timeouts_min = SLOW_TIMEOUTS_MIN << self.slow_disk.findings;
+            if sampler.slow_samples < SLOW_SAMPLES_MIN || timeouts < timeouts_min {
+                return;
+            }
+            let Sample { ticks: own_ticks, quorum_ticks, .. } = sample;
+            self.slow_disk.finding = Some(SlowLeader { own_ticks, quorum_ticks, successor });
+            self.slow_disk.findings = (self.slow_disk.findings + 1).min(DOUBLINGS_MAX);
+        }
+        (sampler.slow_samples, sampler.slow_ticks) = (0, 0);
+    }
+}

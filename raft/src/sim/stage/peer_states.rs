@@ -1,0 +1,72 @@
+//! Delivers peer states, and models the nodes of earlier releases that know nothing of them.
+//!
+//! States are lost, duplicated and delayed like Raft messages. A node of an earlier release is the
+//! current code with a grace period of zero, whose states are dropped in both directions.
+
+use std::time::Duration;
+
+use hardlog::fs::sim::Rng;
+
+use super::{Seat, Stage, events::Event};
+use crate::{
+    config::Policy,
+    core::PeerState,
+    message::NodeId,
+    sim::{
+        machine::Process,
+        network::{Route, chance},
+    },
+};
+
+/// Starts at which a node of an earlier release is upgraded, in thousandths.
+const UPGRADES: u64 = 300;
+
+impl Seat {
+    pub(super) fn maybe_upgrade(&mut self, rng: &mut Rng) {
+        if self.is_legacy && chance(rng, UPGRADES) {
+            (self.is_old, self.is_legacy) = (false, false);
+        }
+    }
+
+    /// The policy of this node in a cluster whose upgraded nodes use `upgraded`.
+    pub(super) fn policy(&self, upgraded: Policy) -> Policy {
+        let legacy = Policy {
+            maybe_lost_grace: Some(Duration::ZERO),
+            slow_leader_transfer: false,
+            ..Policy::default()
+        };
+        if self.is_legacy { legacy } else { upgraded }
+    }
+}
+
+impl Stage {
+    pub(super) fn send_states(&mut self, from: NodeId) {
+        let Some(seat) = self.seats.get_mut(&from) else { return };
+        let Some(machine) = &mut seat.machine else { return };
+        let (states, life) = (machine.take_states(), seat.life);
+        if seat.is_legacy || seat.amnesiac && self.setting.identity_checks {
+            return;
+        }
+        for (to, state) in states {
+            let route = Route { from, to, reply: !state.wants_reply };
+            let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
+            for at in arrivals.into_iter().flatten() {
+                self.plan(at, Event::State((from, life), to, Box::new(state.clone())));
+            }
+        }
+    }
+
+    pub(super) fn deliver_state(&mut self, sender: Process, to: NodeId, state: PeerState) {
+        let (from, _) = sender;
+        let understands = self.seats.get(&to).is_some_and(|seat| !seat.is_legacy);
+        if !understands || !self.network.lets_through(from, to) || !self.are_acquainted(sender, to)
+        {
+            return;
+        }
+        self.trace.note(self.now, &[from, to, 31], || format!("{from} -> {to}: {state:?}"));
+        if let Some(machine) = self.machine(to) {
+            machine.peer_state(from, state);
+            self.round_soon(to);
+        }
+    }
+}
