@@ -191,7 +191,7 @@ impl Runner {
             Notice::Silent(_) => {}
             Notice::State(state) => self.driver.peer_state(from, state),
             // The transport keeps it.
-            Notice::Number(_) => {}
+            Notice::Number(_) | Notice::Probe => {}
         }
     }
 

@@ -36,6 +36,8 @@ pub(super) struct Reached {
     pub(super) address: SocketAddr,
     pub(super) peer: Greeted,
     place: Place,
+    /// The route's generation when the connection was opened.
+    generation: u64,
 }
 
 impl Dialler {
@@ -51,13 +53,15 @@ impl Dialler {
                 match self.connect(address) {
                     Ok((wire, peer)) => {
                         self.route.found(place.clone(), address);
-                        return Ok(Reached { wire, address, peer, place });
+                        let generation = self.route.generation();
+                        return Ok(Reached { wire, address, peer, place, generation });
                     }
                     Err(error) => failures.push((address.to_string(), error)),
                 }
             }
         }
         Err(match failures.len() {
+            0 => io::Error::other("no address is configured for it"),
             1 => failures.remove(0).1,
             _ => {
                 let told: Vec<_> =
@@ -73,6 +77,7 @@ impl Dialler {
         // ended without a word, as when a machine loses its power.
         self.acquaintance.is_the_same(self.peer, open.peer.incarnation)
             && self.route.has(&open.place)
+            && self.route.generation() == open.generation
             && !open.wire.socket().has_ended()
     }
 

@@ -26,6 +26,7 @@ use super::{
     handshake::{Acquaintance, Hello},
     healing::{self, Answer},
     notice::{self, Notice},
+    probe,
 };
 use crate::{
     codec::{Bincode, Codec},
@@ -274,6 +275,7 @@ fn receive(
                 Some(Notice::Number(number)) => {
                     inbound.acquaintance.numbers.hear(peer.from, number);
                 }
+                Some(Notice::Probe) => probe::answer(stream.get_mut().as_mut()),
                 Some(notice) => (inbound.hooks.told)(peer.from, notice),
                 None => {}
             }

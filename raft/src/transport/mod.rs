@@ -28,6 +28,7 @@ mod notice;
 mod outbound;
 mod outbox;
 mod place;
+mod probe;
 mod route;
 #[cfg(test)]
 mod tests;
@@ -298,7 +299,9 @@ impl Transport {
     pub(crate) fn set_places(&mut self, peers: &BTreeMap<NodeId, Vec<Place>>) -> io::Result<()> {
         let mut peers = peers.clone();
         peers.remove(&self.settings.id);
-        for (id, places) in &mut peers {
+        peers.retain(|id, places| {
+            // A peer without a known address may still connect and announce one.
+            let unknown = places.is_empty();
             places.retain(|place| match place {
                 Place::At(address) if !self.settings.allows(address) => {
                     tracing::error!(peer = id, %address, "beyond loopback, and nothing is encrypted");
@@ -306,8 +309,8 @@ impl Transport {
                 }
                 Place::At(_) | Place::Named(_) => true,
             });
-        }
-        peers.retain(|_, places| !places.is_empty());
+            unknown || !places.is_empty()
+        });
         let old: Vec<_> = self.routes.lock().keys().copied().collect();
         for id in old.into_iter().filter(|id| !peers.contains_key(id)) {
             self.part_from(id);

@@ -35,6 +35,8 @@ pub(crate) enum Notice {
     Number(u64),
     /// The sender's log position and election state: see `core::peer_state`.
     State(PeerState),
+    /// Asks for one byte in reply on the same connection: see `probe`.
+    Probe,
 }
 
 impl Notice {
@@ -46,6 +48,7 @@ impl Notice {
             Self::Silent(_) => 2,
             Self::Number(_) => 3,
             Self::State(_) => 4,
+            Self::Probe => 5,
         }
     }
 
@@ -73,6 +76,7 @@ mod tests {
             Notice::Silent(vec![3]),
             Notice::Number(9),
             Notice::State(PeerState::default()),
+            Notice::Probe,
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();

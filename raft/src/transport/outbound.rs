@@ -19,6 +19,7 @@ use super::{
     frame,
     notice::{self, Notice},
     outbox::{Load, Numbered, Outbox},
+    probe::Prober,
 };
 use crate::{
     codec::{Bincode, Codec},
@@ -87,6 +88,7 @@ struct Line {
 
 struct Open {
     to: Reached,
+    prober: Prober,
     /// The peer can be told numbers over this connection.
     _connected: Option<Connected>,
 }
@@ -97,6 +99,10 @@ impl Line {
         let Load { messages, notices } = load;
         if !self.stands() && (self.link.lane == Lane::Control || !messages.is_empty()) {
             self.connect()?;
+        }
+        let probed = |open: &&mut Open| open.to.peer.speaks_4 && self.link.lane == Lane::Control;
+        if self.open.as_mut().filter(probed).is_some_and(|open| open.prober.start_probe()) {
+            self.append_notice(&Notice::Probe);
         }
         for notice in notices {
             self.append_notice(&notice);
@@ -118,7 +124,13 @@ impl Line {
     /// Whether there is a connection that the peer, as it runs now, has not left.
     fn stands(&mut self) -> bool {
         let dialler = &self.link.dialler;
-        let stands = self.open.as_mut().is_some_and(|open| dialler.stands(&mut open.to));
+        let Some(open) = &mut self.open else { return false };
+        let probed = open.prober.check(open.to.wire.as_mut());
+        if probed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            tracing::info!(peer = dialler.peer, "peer connection timed out; reconnecting");
+            dialler.route.invalidate_connections();
+        }
+        let stands = probed.is_ok() && dialler.stands(&mut open.to);
         if !stands {
             self.open = None;
         }
@@ -131,7 +143,7 @@ impl Line {
         let tells = to.peer.speaks_4 && self.link.lane == Lane::Control;
         let _connected = tells.then(|| dialler.acquaintance.numbers.connected(dialler.peer));
         let address = to.address;
-        self.open = Some(Open { to, _connected });
+        self.open = Some(Open { to, prober: Prober::default(), _connected });
         self.greet(address)
     }
 

@@ -41,11 +41,13 @@ struct Ways {
     /// The most likely one first.
     places: Vec<Place>,
     answered: Option<(Place, SocketAddr)>,
+    /// Connections of an earlier generation are presumed dead.
+    generation: u64,
 }
 
 impl Route {
     pub(super) fn new(places: Vec<Place>, outboxes: Vec<Arc<Outbox>>) -> Self {
-        Self { ways: Mutex::new(Ways { places, answered: None }), outboxes }
+        Self { ways: Mutex::new(Ways { places, answered: None, generation: 0 }), outboxes }
     }
 
     fn lock(&self) -> MutexGuard<'_, Ways> {
@@ -76,6 +78,15 @@ impl Route {
     /// Whether it may still be there.
     pub(super) fn has(&self, place: &Place) -> bool {
         self.lock().places.contains(place)
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.lock().generation
+    }
+
+    /// Makes every channel to the peer reconnect before its next write.
+    pub(super) fn invalidate_connections(&self) {
+        self.lock().generation += 1;
     }
 
     /// It answered there.

@@ -12,6 +12,7 @@ use hardlog::{Entry, EntryId};
 use super::*;
 use crate::trace::Tracer;
 
+mod dead;
 mod healing;
 mod hostile;
 mod reach;

@@ -59,6 +59,13 @@ impl Socket {
     /// longer than `write`.
     pub(super) fn settle(&mut self, write: Duration) -> io::Result<()> {
         self.deadline = None;
+        #[cfg(target_os = "linux")]
+        if let Err(error) =
+            socket2::SockRef::from(&self.stream).set_tcp_user_timeout(Some(super::probe::TIMEOUT))
+        {
+            // Some sandboxes lack the option. Probes still detect a dead peer there.
+            tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT on a peer connection");
+        }
         self.stream.set_read_timeout(None)?;
         self.stream.set_write_timeout(Some(write))
     }
@@ -76,13 +83,21 @@ impl Socket {
     /// Whether the other end has closed the connection: there is an end to be read then, or an error.
     /// For a connection on which the other end says nothing any more.
     pub(super) fn has_ended(&self) -> bool {
-        // Without waiting; nobody else uses this side of the connection meanwhile.
-        let looked = self.stream.set_nonblocking(true).and_then(|()| self.stream.peek(&mut [0]));
-        let stands = match looked {
-            Ok(read) => read > 0,
-            Err(error) => error.kind() == io::ErrorKind::WouldBlock,
-        };
-        self.stream.set_nonblocking(false).is_err() || !stands
+        self.has_input().is_err()
+    }
+
+    /// Whether a read would return data without blocking. The end of the stream is an error.
+    pub(super) fn has_input(&self) -> io::Result<bool> {
+        // No other thread uses this side of the connection.
+        self.stream.set_nonblocking(true)?;
+        let peeked = self.stream.peek(&mut [0]);
+        self.stream.set_nonblocking(false)?;
+        match peeked {
+            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(_) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// What is left until the deadline.
