@@ -72,7 +72,8 @@ fn is_fresh(log: &Log) -> bool {
     log.next_log_index() == 1 && log.hard_state() == HardState::default()
 }
 
-fn claim(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), LogError> {
+/// Writes the identity, durably.
+pub(crate) fn claim(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), LogError> {
     log.save_meta(NODE_SLOT, Class::Ordered, &encode(id, cluster))?;
     // DURABILITY: before the first promise is made in this node's name.
     log.sync()
@@ -85,7 +86,7 @@ fn encode(id: NodeId, cluster: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
-fn decode(bytes: &[u8]) -> Option<(NodeId, u64)> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<(NodeId, u64)> {
     let (version, rest) = bytes.split_first()?;
     let (id, rest) = rest.split_first_chunk()?;
     let (cluster, rest) = rest.split_first_chunk()?;

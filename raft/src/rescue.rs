@@ -7,13 +7,18 @@
 //!
 //! Only one log goes on. Two that are of different moments could hold different committed entries.
 //!
+//! [`Restore`] does the same with a backup, and gives the result a new identity.
+//!
 //! Above: programs that offer it to their operators. Below: the slots of the log.
+
+mod restore;
 
 use hardlog::{
     Batch, Class, Entry, EntryId, HardState, Log,
     hard_state::slots::{ABSTAIN_SLOT, DISOWNED_SLOT, NUMBERS_SLOT, SEEN_SLOT},
 };
 
+pub use self::restore::{Restore, RestoreError};
 use crate::{
     boot,
     core::TERM_MAX,

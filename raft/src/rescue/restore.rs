@@ -1,0 +1,251 @@
+//! Builds a new cluster from the backup of one node.
+//!
+//! The backup is only read. One snapshot and the entries after it are copied into a new log, which
+//! [`Rescue`] then turns into a single-node cluster. The new log has its own log id and cluster id.
+//! Old membership entries become no-ops, so it holds no address of the original cluster, and every
+//! command keeps its index.
+//!
+//! INVARIANT: a node refuses to start on the result of an interrupted restore. The new log starts
+//! at index 0 until it has a term, and its identity is written last.
+
+use std::{
+    collections::hash_map::RandomState, hash::BuildHasher, io, ops::ControlFlow, path::Path,
+    sync::Arc,
+};
+
+use hardlog::{
+    Batch, Class, Entry, EntryId, HardState, Index, Log, Options, SnapshotStore,
+    fs::{Fs, disk::DiskFs},
+    hard_state::slots::FIRST_MEMBERS_SLOT,
+    inspect::{Live, Outcome, Summary, Window},
+};
+
+use super::Rescue;
+use crate::{Configuration, Error, Member, Membership, NodeId, identity, payload::Payload};
+
+/// An upper bound on the bytes that an entry adds to a batch besides its payload.
+const ENTRY_OVERHEAD: u64 = 64;
+/// Entries are copied in batches of about this size.
+const BATCH_BYTES: u64 = 1 << 20;
+
+/// A verified plan to restore a backup as a new single-node cluster.
+///
+/// ```no_run
+/// use hardlog_raft::{LogOptions, rescue::Restore};
+///
+/// let restore = Restore::plan("backup/log", None)?;
+/// restore.write_to("data", LogOptions::new())?;
+/// println!("start node {} of cluster {}, then add nodes", restore.id, restore.cluster);
+/// # Ok::<(), hardlog_raft::rescue::RestoreError>(())
+/// ```
+pub struct Restore {
+    /// The id of the new node, 1 by default.
+    pub id: NodeId,
+    /// The id of the new cluster, random by default. It must differ from the original's.
+    pub cluster: u64,
+    source_cluster: u64,
+    index: Index,
+    /// The snapshot to start from, or index 0 to replay the log from its beginning.
+    base: EntryId,
+    source: Arc<dyn Fs>,
+    entries: Window,
+    snapshots: SnapshotStore,
+}
+
+/// Why a backup was not restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// The backup does not contain the state as of that index.
+    #[error(
+        "index {index} is not in the backup: the earliest reachable index is {earliest} and the \
+         latest is {latest}; choose one in that range, or use another backup"
+    )]
+    OutOfRange {
+        /// The requested index.
+        index: Index,
+        /// The start of the range that can be restored.
+        earliest: Index,
+        /// The end of that range, inclusive.
+        latest: Index,
+    },
+    /// Data that the restore needs is corrupt or missing.
+    #[error("the backup is corrupt: {0}; check it with `wal-tool verify`, or use another backup")]
+    Corrupt(String),
+    /// The backup was not written by a node of this crate.
+    #[error("the backup names no node and cluster; only logs of hardlog-raft can be restored")]
+    NotANode,
+    /// The new node id is 0, or the new cluster id is the original's.
+    #[error("the new cluster id must differ from the original's, and the node id must not be 0")]
+    Identity,
+    /// Reading the backup or writing the new log failed.
+    #[error(transparent)]
+    Log(#[from] hardlog::Error),
+    /// Copying the snapshot failed.
+    #[error("cannot copy the snapshot: {0}")]
+    Snapshot(#[source] io::Error),
+    /// The new log could not be made a single-node cluster.
+    #[error(transparent)]
+    Rescue(#[from] Error),
+}
+
+impl Restore {
+    /// Verifies that the log in `backup` contains the state as of `index`. Writes nothing.
+    ///
+    /// `index` defaults to the last entry, not to the stored commit index, which can lag behind
+    /// acknowledged writes. The last entries may therefore be writes that were never acknowledged.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub fn plan(backup: impl AsRef<Path>, index: Option<Index>) -> Result<Self, RestoreError> {
+        let source: Arc<dyn Fs> = Arc::new(DiskFs::new(backup.as_ref()));
+        let entries = Window::look(&*source)?;
+        let (report, summary) = (entries.report(), &entries.report().summary);
+        // Corruption may hide the end of the log, but it cannot have changed a committed prefix.
+        let trusted = matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
+            || index.is_some_and(|index| index <= summary.hard_state.commit);
+        let (Some(log_id), Some((first, next)), true) = (summary.log_id, summary.window, trusted)
+        else {
+            return Err(RestoreError::Corrupt(report.to_string()));
+        };
+        let owner = summary.meta.iter().find(|(slot, ..)| *slot == identity::NODE_SLOT);
+        let (_, source_cluster) =
+            owner.and_then(|(.., value)| identity::decode(value)).ok_or(RestoreError::NotANode)?;
+        let snapshots = SnapshotStore::new(Arc::clone(&source), log_id, &Options::new());
+        let bases = usable_bases(&snapshots, summary, first)?;
+        let (Some(oldest), Some(newest)) = (bases.first(), bases.last()) else {
+            let why = format!("no intact snapshot covers the entries before {first}");
+            return Err(RestoreError::Corrupt(why));
+        };
+        let (earliest, latest) = (oldest.index, newest.index.max(next.saturating_sub(1)));
+        let index = index.unwrap_or(latest);
+        let base = bases.iter().rfind(|base| (base.index..=latest).contains(&index));
+        let base = *base.ok_or(RestoreError::OutOfRange { index, earliest, latest })?;
+        let cluster = RandomState::new().hash_one(source_cluster);
+        let plan = Self { id: 1, cluster, source_cluster, index, base, source, entries, snapshots };
+        plan.for_each_entry(|_| Ok(()))?;
+        Ok(plan)
+    }
+
+    /// The index of the last entry that is restored.
+    #[must_use]
+    pub fn index(&self) -> Index {
+        self.index
+    }
+
+    /// The id of the cluster that the backup was taken from.
+    #[must_use]
+    pub fn source_cluster(&self) -> u64 {
+        self.source_cluster
+    }
+
+    /// Creates the new node's log in `dir`, which must not hold a log. After a failure, empty the
+    /// directory and try again.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub fn write_to(&self, dir: impl AsRef<Path>, options: Options) -> Result<(), RestoreError> {
+        self.write_on(Arc::new(DiskFs::new(dir.as_ref())), options)
+    }
+
+    pub(crate) fn write_on(&self, fs: Arc<dyn Fs>, options: Options) -> Result<(), RestoreError> {
+        let Self { id, cluster, .. } = *self;
+        if id == 0 || cluster == self.source_cluster {
+            return Err(RestoreError::Identity);
+        }
+        // The node records its address when it first leads.
+        let membership = Membership::of([(id, Member::default())]);
+        let mut log = Log::create_on(fs, options.first_index(0))?;
+        self.copy_base(&mut log, &membership)?;
+        self.copy_entries(&mut log)?;
+        let rescue = Rescue { id, cluster, others: Vec::new(), last: log.last_id(), membership };
+        rescue.carry_out(&mut log)?;
+        identity::claim(&mut log, id, cluster)?;
+        Ok(log.close()?)
+    }
+
+    fn copy_base(&self, log: &mut Log, membership: &Membership) -> Result<(), RestoreError> {
+        let snapshot = Some(self.base).filter(|base| base.index > 0);
+        let term = self.entries.report().summary.hard_state.term.max(self.base.term).max(1);
+        let mut batch = Batch::new();
+        batch.reset(self.base.index + 1, snapshot);
+        batch.save_hard_state(HardState { term, vote: None, commit: self.base.index });
+        batch.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, membership.encode());
+        if let Some(id) = snapshot {
+            let configuration = Configuration { index: id.index, membership: membership.clone() };
+            let mut writer = log.snapshots().begin(id, &configuration.encode())?;
+            io::copy(&mut self.snapshots.open(id)?, &mut writer).map_err(RestoreError::Snapshot)?;
+            // DURABILITY: the file is synced and has its name before the log marks it.
+            batch.mark_snapshot(writer.commit()?);
+        }
+        // DURABILITY: the rescue syncs this and the entries before the identity is written.
+        log.write(&batch)?;
+        Ok(())
+    }
+
+    fn copy_entries(&self, log: &mut Log) -> Result<(), RestoreError> {
+        let bytes_max = BATCH_BYTES.min(log.batch_max() / 2);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        self.for_each_entry(|mut entry| {
+            if Payload::is_membership(&entry) {
+                entry.payload = Payload::no_op();
+            }
+            let len = entry.payload.len() as u64 + ENTRY_OVERHEAD;
+            if bytes > 0 && bytes + len > bytes_max {
+                log.append(&std::mem::take(&mut batch))?;
+                bytes = 0;
+            }
+            bytes += len;
+            batch.push(entry);
+            Ok(())
+        })?;
+        if !batch.is_empty() {
+            log.append(&batch)?;
+        }
+        Ok(())
+    }
+
+    /// Visits the entries after the base, up to the restored index.
+    fn for_each_entry(
+        &self,
+        mut visit: impl FnMut(Entry) -> hardlog::Result<()>,
+    ) -> Result<(), RestoreError> {
+        let (mut next, mut result) = (self.base.index + 1, Ok(()));
+        self.entries.entries(&*self.source, next..=self.index, &mut |row| match row {
+            Live::Entry(entry) if entry.sound && entry.id.index == next && result.is_ok() => {
+                result = visit(Entry::new(next, entry.id.term, entry.payload.to_vec()));
+                next += 1;
+                ControlFlow::Continue(())
+            }
+            _ => ControlFlow::Break(()),
+        })?;
+        result?;
+        if next <= self.index {
+            return Err(RestoreError::Corrupt(format!("entry {next} cannot be read")));
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Debug for Restore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Restore")
+            .field("id", &self.id)
+            .field("cluster", &self.cluster)
+            .field("index", &self.index)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The states from which a log that starts at `first` can be replayed, oldest first.
+fn usable_bases(
+    snapshots: &SnapshotStore,
+    summary: &Summary,
+    first: Index,
+) -> hardlog::Result<Vec<EntryId>> {
+    // A snapshot newer than the mark was still being installed, and the log may contradict it.
+    let usable = first.saturating_sub(1)..=summary.mark.map_or(0, |mark| mark.id.index);
+    let ids = snapshots.list()?.into_iter().map(|snapshot| snapshot.id);
+    let intact = ids.filter(|id| usable.contains(&id.index) && snapshots.verify(*id).is_ok());
+    Ok((first == 1).then(EntryId::default).into_iter().chain(intact).collect())
+}
