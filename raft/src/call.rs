@@ -1,8 +1,13 @@
-//! A caller that waits for an answer, and the promise that it gets exactly one.
+//! Pending requests. Each caller gets exactly one answer, from the first thread that has one.
+//!
+//! All callbacks of the application run here, so this is also where their panics are caught.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use hardlog::EntryId;
@@ -64,33 +69,50 @@ type Placed = Box<dyn FnOnce(EntryId) + Send>;
 
 /// Answers its caller once; with `otherwise` if it is dropped before.
 pub(crate) struct Call<T> {
-    callback: Option<Callback<T>>,
-    /// Who wants to know where a command will stand.
-    placed: Option<Placed>,
+    caller: Arc<Mutex<Option<Caller<T>>>>,
     otherwise: ProposeError,
+}
+
+/// The callbacks of a request that has not been answered.
+struct Caller<T> {
+    done: Callback<T>,
+    placed: Option<Placed>,
     waiting: Arc<AtomicUsize>,
+}
+
+/// Lets the watchdog fail a call that a blocked thread owns.
+pub(crate) trait Abort: Send + Sync {
+    /// Fails the call, unless it has been answered or one of its callbacks is running.
+    fn abort(&self, error: ProposeError);
 }
 
 impl<T> Call<T> {
     /// A call that counts in `waiting` until it is answered.
     pub(crate) fn new(
         waiting: &Arc<AtomicUsize>,
-        callback: impl FnOnce(Result<T, ProposeError>) + Send + 'static,
+        done: impl FnOnce(Result<T, ProposeError>) + Send + 'static,
     ) -> Self {
         waiting.fetch_add(1, Ordering::Relaxed);
-        let callback: Callback<T> = Box::new(callback);
-        let waiting = Arc::clone(waiting);
-        let otherwise = ProposeError::Stopped;
-        Self { callback: Some(callback), placed: None, otherwise, waiting }
+        let caller = Caller { done: Box::new(done), placed: None, waiting: Arc::clone(waiting) };
+        Self { caller: Arc::new(Mutex::new(Some(caller))), otherwise: ProposeError::Stopped }
     }
 
-    /// Says where the command will stand as soon as that is known.
-    pub(crate) fn and_place(mut self, placed: impl FnOnce(EntryId) + Send + 'static) -> Self {
-        self.placed = Some(Box::new(placed));
+    /// Adds a callback that receives the id of the command's entry.
+    pub(crate) fn and_place(self, placed: impl FnOnce(EntryId) + Send + 'static) -> Self {
+        if let Some(caller) = &mut *self.lock() {
+            caller.placed = Some(Box::new(placed));
+        }
         self
     }
 
-    pub(crate) fn answer(mut self, result: Result<T, ProposeError>) {
+    pub(crate) fn abort_handle(&self) -> Weak<dyn Abort>
+    where
+        T: 'static,
+    {
+        Arc::<Mutex<_>>::downgrade(&self.caller)
+    }
+
+    pub(crate) fn answer(self, result: Result<T, ProposeError>) {
         self.finish(result);
     }
 
@@ -99,26 +121,56 @@ impl<T> Call<T> {
         self.otherwise = ProposeError::Unknown;
     }
 
-    /// The command stands in the log under this id, and may take effect.
+    /// The command was appended with this id, and may take effect.
     pub(crate) fn place(&mut self, id: EntryId) {
         self.may_happen();
-        if let Some(placed) = self.placed.take() {
-            placed(id);
+        // The lock is held during the callback, so that `done` cannot overtake it.
+        let mut caller = self.lock();
+        if let Some(placed) = caller.as_mut().and_then(|caller| caller.placed.take()) {
+            run_callback(|| placed(id));
         }
     }
 
-    fn finish(&mut self, result: Result<T, ProposeError>) {
-        if let Some(callback) = self.callback.take() {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
-            callback(result);
+    fn finish(&self, result: Result<T, ProposeError>) {
+        let caller = self.lock().take();
+        if let Some(caller) = caller {
+            caller.answer(result);
         }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Caller<T>>> {
+        self.caller.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<T> Drop for Call<T> {
     fn drop(&mut self) {
-        let otherwise = self.otherwise;
-        self.finish(Err(otherwise));
+        self.finish(Err(self.otherwise));
+    }
+}
+
+impl<T> Caller<T> {
+    fn answer(self, result: Result<T, ProposeError>) {
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        run_callback(|| (self.done)(result));
+    }
+}
+
+impl<T> Abort for Mutex<Option<Caller<T>>> {
+    fn abort(&self, error: ProposeError) {
+        let caller = self.try_lock().ok().and_then(|mut caller| caller.take());
+        if let Some(caller) = caller {
+            caller.answer(Err(error));
+        }
+    }
+}
+
+/// A callback has no access to the node's state, so the node is consistent after it panics.
+fn run_callback(callback: impl FnOnce()) {
+    if catch_unwind(AssertUnwindSafe(callback)).is_err() {
+        tracing::error!(
+            "a request callback panicked; its result is dropped and the node continues"
+        );
     }
 }
 
@@ -132,12 +184,14 @@ mod tests {
     fn whoever_asks_is_told_the_place_once_and_the_command_may_happen_from_then_on() {
         let waiting = Arc::new(AtomicUsize::new(0));
         let (sender, receiver) = channel();
-        let done = move |result: Result<u8, _>| assert_eq!(result, Err(ProposeError::Unknown));
+        let (results, result) = channel();
+        let done = move |result: Result<u8, _>| results.send(result).unwrap();
         let placed = move |id| sender.send(id).unwrap();
         let mut call = Call::new(&waiting, done).and_place(placed);
         call.place(EntryId::new(7, 2));
         call.place(EntryId::new(8, 2));
         drop(call);
+        assert_eq!(result.try_recv(), Ok(Err(ProposeError::Unknown)));
         assert_eq!(receiver.into_iter().collect::<Vec<_>>(), [EntryId::new(7, 2)]);
     }
 

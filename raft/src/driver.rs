@@ -253,6 +253,11 @@ impl Driver {
         &self.log
     }
 
+    /// For metadata slots that the driver itself never writes.
+    pub(crate) fn log_mut(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
     /// The log, for closing it.
     pub(crate) fn into_log(mut self) -> Log {
         let mut last = Batch::new();

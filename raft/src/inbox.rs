@@ -16,9 +16,10 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    call::Call,
+    call::{Call, ProposeError},
+    core::Refused,
     driver::orders::Order,
-    message::{Message, NodeId},
+    message::{Body, Message, NodeId},
     transport::Notice,
     work::Report,
 };
@@ -45,6 +46,22 @@ pub(crate) struct Input {
 }
 
 impl Input {
+    /// Refuses all client requests in this input, none of which has been proposed.
+    pub(crate) fn redirect(&mut self, leader: Option<NodeId>) {
+        let error = ProposeError::NotLeader { leader };
+        let refused = Ok(Err(Refused::NotLeader { leader }));
+        self.proposals.drain(..).for_each(|(_, call)| call.answer(Err(error)));
+        self.reads.drain(..).for_each(|call| call.answer(Err(error)));
+        for order in self.orders.drain(..) {
+            match order {
+                Order::Change(_, call) | Order::ForceChange(_, call) => call.answer(refused),
+                Order::EndGrace(call) => call.answer(Ok(Ok(false))),
+                Order::Transfer(_, call) => call.answer(refused),
+                Order::Snapshot => {}
+            }
+        }
+    }
+
     fn is_empty(&self) -> bool {
         let nothing_new = self.messages.is_empty() && !self.are_due();
         let nobody_asks = self.reads.is_empty() && self.orders.is_empty();
@@ -155,6 +172,31 @@ impl Inbox {
         let mut input = self.lock();
         input.woken = true;
         self.announce(input);
+    }
+
+    /// Removes the queued client requests, for a node that cannot serve them.
+    pub(crate) fn take_requests(&self) -> Input {
+        let mut input = self.lock();
+        input.proposal_bytes = 0;
+        Input {
+            proposals: std::mem::take(&mut input.proposals),
+            reads: std::mem::take(&mut input.reads),
+            orders: std::mem::take(&mut input.orders),
+            ..Input::default()
+        }
+    }
+
+    /// Drops all queued messages except the newest heartbeat, and returns a copy of that. This keeps
+    /// the connections flowing while the Raft thread is blocked; Raft resends what was dropped.
+    pub(crate) fn keep_newest_heartbeat(&self) -> Option<Message> {
+        let mut input = self.lock();
+        let is_heartbeat = |message: &Message| matches!(message.body, Body::Heartbeat { .. });
+        let heartbeats = input.messages.drain(..).filter(is_heartbeat);
+        let newest = heartbeats.max_by_key(|message| message.term);
+        input.messages.extend(newest.clone());
+        input.message_bytes = newest.as_ref().map_or(0, Message::weight);
+        self.room.notify_all();
+        newest
     }
 
     /// Nothing is taken any more; whoever waits for an answer to what is here is told so.

@@ -17,7 +17,8 @@
 //! - [`transport`]: messages between nodes over TCP.
 //! - [`node`]: threads, timer, handle; with it the driver, where a [`Ready`] meets the log, the
 //!   thread that owns the state machine, and the one that moves snapshots between nodes.
-//! - [`rescue`]: one node goes on where a majority is lost for good.
+//! - [`rescue`]: disaster recovery, from one surviving node or from a backup.
+//! - [`sessions`]: commands that are safe to retry.
 //! - [`metrics`]: what is counted and timed.
 //! - [`trace`]: what happened, event by event, for tools.
 //!
@@ -63,17 +64,28 @@ pub mod transport;
 pub mod view;
 mod work;
 
+pub use bytes::Bytes;
+pub use hardlog::{self, EntryId, Index, Options as LogOptions, RecoveryReport, Term};
+
 pub use self::{
     call::{OrderError, ProposeError},
     config::{Config, Policy},
     core::{Core, Identity, LogView, Refused, Slot},
     error::Error,
     member::Member,
-    membership::{Change, Configuration, Membership},
+    membership::{Change, ChangeError, Configuration, Membership},
     message::{Message, NodeId},
-    node::{Contacts, Handle, Healing, Node, NodeConfig},
+    node::{
+        ChangeRequest, Contacts, Handle, Healing, LeaderChanges, Leadership, Node, NodeConfig,
+        Response,
+    },
     ready::Ready,
     role::RoleName,
     state_machine::{Command, FrozenSnapshot, StateMachine},
     status::{Cluster, ElectionWait, Follower, Health, Standing, Status},
+    trace::Tracer,
 };
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

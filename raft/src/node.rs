@@ -8,49 +8,54 @@
 //! Above: the service. Below: the driver, which is not aware of threads or time.
 //!
 //! A node that meets an error which it cannot go on after stops by itself: it answers nobody, and
-//! [`Status::error`] says why. Dropping a [`Node`] is like killing its process; only
+//! [`Status::error`](crate::Status::error) says why. Dropping a [`Node`] is like killing its process; only
 //! [`Node::shutdown`] ends in an orderly way.
 
+mod changes;
+mod config;
+mod futures;
+mod handle;
 mod healing;
+mod leaders;
 mod mend;
 mod peers;
 mod recover;
+mod relocation;
 pub(crate) mod start;
 #[cfg(test)]
 mod tests;
 mod ward;
+mod watchdog;
 
 use std::{
-    collections::BTreeMap,
-    net::{SocketAddr, TcpListener},
-    path::PathBuf,
-    sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
-        mpsc::Sender,
-    },
+    sync::{Arc, Mutex, PoisonError, mpsc::Sender},
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use hardlog::{EntryId, Index, Log, LogReader, RecoveryReport};
+use hardlog::{Log, RecoveryReport};
 
-use self::{healing::Desk, peers::Peers, start::Seed};
-pub use self::{healing::Healing, peers::Contacts};
+pub use self::{
+    changes::ChangeRequest,
+    config::NodeConfig,
+    futures::Response,
+    handle::Handle,
+    healing::Healing,
+    leaders::{LeaderChanges, Leadership},
+    peers::Contacts,
+};
+use self::{changes::Origin, healing::Desk, peers::Peers, start::Seed};
 use crate::{
-    call::{Call, OrderError, ProposeError},
     config::Config,
-    core::{Change, Refused},
-    driver::{Driver, Output, orders::Order},
+    driver::{Driver, Output},
     error::Error,
     inbox::{Inbox, Input},
-    message::NodeId,
+    membership::Configuration,
     metrics::{self, Measured},
     state_machine::StateMachine,
-    status::{Board, Cluster, Health, Standing, Status},
-    trace::{Part, Tracer, Voice, What},
-    transport::{Notice, Refusals, Security, Transport},
+    status::{Board, Standing},
+    trace::{Part, Voice, What},
+    transport::{Notice, Transport},
     work::{Apply, Carry},
 };
 
@@ -60,35 +65,6 @@ const AGAIN: Duration = Duration::from_millis(1);
 /// would call an election before it has read what came meanwhile.
 const LATE_TICKS_MAX: u32 = 3;
 
-/// Everything that a node is started with.
-#[derive(Debug)]
-pub struct NodeConfig {
-    /// Its id, above 0. Never to be given to another node.
-    pub id: NodeId,
-    /// The cluster; nodes of different clusters refuse each other.
-    pub cluster: u64,
-    /// The addresses of all nodes of the cluster, itself among them.
-    pub peers: BTreeMap<NodeId, SocketAddr>,
-    /// The directory of its log.
-    pub dir: PathBuf,
-    /// How it plays Raft.
-    pub raft: Config,
-    /// How its log works. With `create_if_missing`, a directory that is lost is taken for a new
-    /// node, which has forgotten its promises: for the first start, for demos and tests.
-    pub log: hardlog::Options,
-    /// Bytes of entries after which a snapshot is taken.
-    pub snapshot_every_bytes: u64,
-    /// Entries that stay in the log behind a snapshot, for followers that are a little behind.
-    pub keep_behind: u64,
-    /// Where it listens; its own address among `peers` if not given.
-    pub listener: Option<TcpListener>,
-    /// Where everything worth seeing is told; [`Tracer::off`] for nowhere.
-    pub tracer: Tracer,
-    /// What protects the connections between nodes, such as `Tls` under feature `tls`. Without it
-    /// only loopback is allowed, unless [`Config::insecure`] says otherwise.
-    pub security: Option<Arc<dyn Security>>,
-}
-
 /// A running node.
 #[derive(Debug)]
 pub struct Node {
@@ -97,20 +73,6 @@ pub struct Node {
     /// Ends with the log, if the node did not fail.
     raft: Option<JoinHandle<Option<Log>>>,
     others: Arc<Mutex<Vec<JoinHandle<()>>>>,
-}
-
-/// Talks to a node. Cheap to clone; any thread may use it.
-#[derive(Clone)]
-pub struct Handle {
-    inbox: Arc<Inbox>,
-    board: Arc<Board>,
-    /// Once the log is open.
-    log: Arc<OnceLock<LogReader>>,
-    waiting: Arc<AtomicUsize>,
-    waiting_max: usize,
-    tracer: Tracer,
-    /// Calls that were told to the trace.
-    serials: Arc<AtomicU64>,
 }
 
 impl Node {
@@ -124,7 +86,7 @@ impl Node {
     }
 
     /// As [`Node::start`], where nodes have host names or the service says something of them, or where
-    /// the node is to get back from the others what its disk has damaged: see [`Status::standing`].
+    /// the node is to get back from the others what its disk has damaged: see [`Status::standing`](crate::Status::standing).
     ///
     /// # Errors
     /// As [`Node::start`].
@@ -154,7 +116,7 @@ impl Node {
     ///
     /// # Errors
     /// If the log's last sync fails, or a thread panicked. A node that had stopped by itself before
-    /// has said why in [`Status::error`].
+    /// has said why in [`Status::error`](crate::Status::error).
     pub fn shutdown(mut self) -> Result<(), Error> {
         match self.stop()? {
             // DURABILITY: nobody was promised what this sync covers; it spares the next open doubts.
@@ -190,185 +152,6 @@ impl Drop for Node {
     }
 }
 
-impl Handle {
-    /// Proposes a command. `done` is called once: with the reply of the state machine after the
-    /// command is durable on a majority and applied here, or with what prevented that.
-    ///
-    /// `done` runs on a thread of the node and must be quick: it holds up everybody else's.
-    pub fn propose(
-        &self,
-        data: Bytes,
-        done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
-    ) {
-        let call = self.call(|| told(&data), done);
-        if self.is_full() {
-            return call.answer(Err(ProposeError::Busy));
-        }
-        self.inbox.propose(data, call);
-    }
-
-    /// As [`Handle::propose`]; besides, `placed` is called once this node, as the leader, has put
-    /// the command into its log: with the index and term under which it will commit, should it
-    /// ever. It is not called where nothing happened, and always before `done`.
-    pub fn submit(
-        &self,
-        data: Bytes,
-        placed: impl FnOnce(EntryId) + Send + 'static,
-        done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
-    ) {
-        let call = self.call(|| told(&data), done).and_place(placed);
-        if self.is_full() {
-            return call.answer(Err(ProposeError::Busy));
-        }
-        self.inbox.propose(data, call);
-    }
-
-    /// Proposes commands in this order, as [`Handle::propose`] would one after the other, but taken
-    /// by the node in one piece: they become one batch of the log and share one sync, as far as
-    /// [`Config::unsaved_bytes_max`] allows. Each `done` is called once.
-    ///
-    /// Once there is no room for one of them, it and all after it are refused as
-    /// [`ProposeError::Busy`]: what takes effect has no such gaps.
-    pub fn propose_all<D>(&self, commands: impl IntoIterator<Item = (Bytes, D)>)
-    where
-        D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
-    {
-        let mut full = false;
-        let mut taken = Vec::new();
-        for (data, done) in commands {
-            let call = self.call(|| told(&data), done);
-            full = full || self.is_full();
-            if full {
-                call.answer(Err(ProposeError::Busy));
-            } else {
-                taken.push((data, call));
-            }
-        }
-        if !taken.is_empty() {
-            self.inbox.propose_all(taken);
-        }
-    }
-
-    /// Asks when the local state machine may be read so that the read is linearizable. `done` is
-    /// called once: without an error when everything that was committed before this call is
-    /// applied here.
-    ///
-    /// `done` runs on a thread of the node and must be quick. Without
-    /// [`Config::leader_no_op`] a new leader's reads wait until a command is committed.
-    pub fn read(&self, done: impl FnOnce(Result<(), ProposeError>) + Send + 'static) {
-        let call = self.call(|| "read".to_owned(), done);
-        if self.is_full() {
-            return call.answer(Err(ProposeError::Busy));
-        }
-        self.inbox.read(call);
-    }
-
-    /// Changes who takes part. `done` is called once: with the index of the entry once that is
-    /// committed, or with what prevented it. A learner that is to vote is promoted later, by itself;
-    /// a joint membership is left by itself: [`Handle::cluster`] shows both.
-    ///
-    /// `done` runs on a thread of the node and must be quick.
-    pub fn change_membership(
-        &self,
-        change: Change,
-        done: impl FnOnce(Result<Index, OrderError>) + Send + 'static,
-    ) {
-        let call = self.call(|| format!("{change:?}"), |result| done(flat(result)));
-        self.inbox.order(Order::Change(change, call));
-    }
-
-    /// Hands the leadership to a voter; to the one that has most of the log if none is named.
-    /// `done` is called once: with whoever leads or was to, once this node does not lead any more.
-    ///
-    /// `done` runs on a thread of the node and must be quick.
-    pub fn transfer_leadership(
-        &self,
-        to: Option<NodeId>,
-        done: impl FnOnce(Result<NodeId, OrderError>) + Send + 'static,
-    ) {
-        let call = self.call(|| format!("transfer to {to:?}"), |result| done(flat(result)));
-        self.inbox.order(Order::Transfer(to, call));
-    }
-
-    /// Takes a snapshot soon, whether one is due or not, and shortens the log then. Nothing happens
-    /// while one is being written. [`Status::snapshot`] shows when it is done.
-    pub fn take_snapshot(&self) {
-        self.inbox.order(Order::Snapshot);
-    }
-
-    /// Who takes part and, while this node leads, how far each is; never waits for the node, and
-    /// is a tick old at most.
-    #[must_use]
-    pub fn cluster(&self) -> Cluster {
-        self.board.cluster()
-    }
-
-    /// What the node says of itself; never waits for it.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        self.board.read()
-    }
-
-    /// Connections that the node ended for what they said; never waits for it, and is a tick old at
-    /// most.
-    #[must_use]
-    pub fn refusals(&self) -> Refusals {
-        self.board.refusals()
-    }
-
-    /// Logical bytes of the entries in its log: what they count for, not what files take. Adds them
-    /// up, so it takes the longer the longer the log is; never waits for the node.
-    #[must_use]
-    pub fn log_bytes(&self) -> u64 {
-        self.log.get().map_or(0, LogReader::live_bytes)
-    }
-
-    /// Whether the node gets on with its work; never waits for it.
-    #[must_use]
-    pub fn health(&self) -> Health {
-        self.board.health()
-    }
-
-    /// A call, of which the trace is told what is asked and what is answered.
-    fn call<T>(
-        &self,
-        op: impl FnOnce() -> String,
-        done: impl FnOnce(Result<T, ProposeError>) + Send + 'static,
-    ) -> Call<T> {
-        if !self.tracer.is_on() {
-            return Call::new(&self.waiting, done);
-        }
-        let (client, tracer) = (self.status().id, self.tracer.clone());
-        let serial = self.serials.fetch_add(1, Ordering::Relaxed) + 1;
-        tracer.note(0, || What::Call { client, serial, op: op().into() });
-        Call::new(&self.waiting, move |answer| {
-            let (ok, why) = (answer.is_ok(), answer.as_ref().err().map(ToString::to_string));
-            let result = why.map(Into::into);
-            tracer.note(0, || What::Return { client, serial, ok, result });
-            done(answer);
-        })
-    }
-
-    fn is_full(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > self.waiting_max
-    }
-}
-
-impl std::fmt::Debug for Handle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Handle").field("status", &self.status()).finish_non_exhaustive()
-    }
-}
-
-/// A command, of which a trace never shows the bytes.
-fn told(command: &Bytes) -> String {
-    format!("command of {} bytes", command.len())
-}
-
-fn flat<T>(result: Result<Result<T, Refused>, ProposeError>) -> Result<T, OrderError> {
-    result?.map_err(OrderError::Refused)
-}
-
 /// The raft thread's own state.
 struct Runner {
     peers: Peers,
@@ -384,6 +167,10 @@ struct Runner {
     /// Since when the node has lacked something.
     lacking: Option<Instant>,
     voice: Voice,
+    /// The newest configuration that was logged and published.
+    announced: Configuration,
+    /// Dropping this ends the watchdog thread.
+    _watchdog: Sender<()>,
     /// What the node was started with: it may have to go on in another way.
     seed: Seed,
 }
@@ -418,6 +205,7 @@ impl Runner {
     /// Others may need what the node has, though it takes part no longer.
     fn retire(mut self, error: &Error) -> Option<Log> {
         self.transport.shutdown();
+        self.seed.handle.leaders.publish(self.driver.core().term(), None);
         // The state machine and all that belongs to a member end here.
         let (mut seed, log) = self.into_parts();
         let given = seed.only_give(&log, error);
@@ -441,6 +229,10 @@ impl Runner {
                 return Ok(());
             }
             let told = !input.notices.is_empty();
+            if next_tick.elapsed() >= self.config.tick * LATE_TICKS_MAX {
+                // A lease that expired while this thread was blocked must not serve queued reads.
+                self.driver.time_was_lost();
+            }
             self.feed(input, &mut out)?;
             let mut late = 0;
             while Instant::now() >= next_tick {
@@ -454,20 +246,23 @@ impl Runner {
                 }
             }
             self.driver.pump(&mut out)?;
+            self.announce_membership(Origin::Protocol);
             self.meet_peers()?;
             if late > 0 {
                 self.lead_peers();
+                self.end_relocation();
             }
             self.carry_out(&mut out)?;
             // Where everybody is before who leads: clients are sent there at once.
             if late > 0 || told {
-                let moved = self.moved();
-                let mut lacking = self.desk.lacking();
-                lacking
-                    .extend((self.driver.condition().lacks > 0).then_some(self.driver.core().id()));
-                self.board.set_cluster(self.driver.core(), self.peers.silent(), moved, lacking);
+                self.publish_cluster();
             }
-            self.publish();
+            // After a stall the core's role is stale until it has read the inbox again.
+            if !self.seed.handle.watchdog.report_progress() {
+                self.publish();
+                let core = self.driver.core();
+                self.seed.handle.leaders.publish(core.term(), core.leader());
+            }
             if late > 0 {
                 self.board.set_refusals(self.transport.refusals());
                 self.measure();
@@ -476,6 +271,7 @@ impl Runner {
     }
 
     fn feed(&mut self, input: Input, out: &mut Output) -> Result<(), Error> {
+        self.seed.handle.watchdog.track_reads(&input.reads);
         for report in input.reports {
             self.driver.report(report, out)?;
         }
@@ -488,8 +284,11 @@ impl Runner {
                 self.carry_out(out)?;
             }
             self.driver.step(message);
+            self.announce_membership(Origin::Protocol);
         }
-        for (data, call) in self.inbox.proposals(self.driver.is_writing()) {
+        let proposals = self.inbox.proposals(self.driver.is_writing());
+        self.seed.handle.watchdog.track_writes(proposals.iter().map(|(_, call)| call));
+        for (data, call) in proposals {
             self.driver.propose(&data, call);
         }
         for call in input.reads {
@@ -497,8 +296,16 @@ impl Runner {
         }
         for order in input.orders {
             self.driver.order(order, out);
+            self.announce_membership(Origin::Request);
         }
         Ok(())
+    }
+
+    fn publish_cluster(&self) {
+        let core = self.driver.core();
+        let mut lacking = self.desk.lacking();
+        lacking.extend((self.driver.condition().lacks > 0).then_some(core.id()));
+        self.board.set_cluster(core, self.peers.silent(), self.address_overrides(), lacking);
     }
 
     fn carry_out(&mut self, out: &mut Output) -> Result<(), Error> {

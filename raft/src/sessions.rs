@@ -16,9 +16,12 @@
 //! INVARIANT: a command of a client that is forgotten, or whose serial is older than what is kept,
 //! is never applied: the answer says so, and what became of it is for the client to find out.
 //!
+//! Clients use [`Session`], which encodes requests and turns refusals into errors.
+//!
 //! Sessions are part of the snapshot. Their memory is bounded by [`Limits`]: sessions × replies ×
 //! bytes of a reply.
 
+mod client;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -29,7 +32,10 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use bytes::Bytes;
 
 use self::store::Table;
-pub use self::wire::{Answer, Request, WireError};
+pub use self::{
+    client::{Session, SessionError},
+    wire::{Answer, Request, WireError},
+};
 use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
 
 /// How much is remembered. All nodes of a cluster must have the same.

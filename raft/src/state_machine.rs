@@ -33,6 +33,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Replaces the state by what a view wrote.
     ///
+    /// The old state need not survive an error, so a large state machine can free it first.
+    ///
     /// # Errors
     /// If the bytes cannot be read or are no state; the node stops then.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
@@ -59,4 +61,11 @@ pub trait FrozenSnapshot: Send {
     /// # Errors
     /// Whatever `to` says; the snapshot is given up then.
     fn write_to(&self, to: &mut dyn io::Write) -> io::Result<()>;
+}
+
+/// A state that is already serialised. Suits states that are small enough to copy.
+impl FrozenSnapshot for Vec<u8> {
+    fn write_to(&self, to: &mut dyn io::Write) -> io::Result<()> {
+        to.write_all(self)
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! A node may be where this one was told at its start, where the log says, and where it says itself:
 //! all are tried, and it is where it answers. A node that says another address than the log has was
-//! moved, and once it is reached there the leader writes that down.
+//! moved, and once it is reached there the leader writes that down. A node that may be a copy ignores
+//! the addresses in its log: see `relocation`.
 //!
 //! Above: the node's thread. Below: the transport, which tries the places and carries the notices.
 
@@ -15,8 +16,9 @@ use std::{
 use bytes::Bytes;
 use hardlog::Index;
 
-use super::{NodeConfig, Runner};
+use super::{NodeConfig, Runner, changes::Origin, relocation};
 use crate::{
+    boot,
     core::{Change, Configuration, Membership, RoleName},
     error::Error,
     member::{ABOUT_MAX, Member},
@@ -62,6 +64,8 @@ impl Contacts {
 pub(super) struct Peers {
     /// Where each was when the node started, as it was told.
     given: BTreeMap<NodeId, Vec<Place>>,
+    /// Whether the addresses in the log are ignored.
+    relocated: bool,
     /// Where the log ended then.
     began_at: Index,
     /// The configurations that the transport knows.
@@ -95,9 +99,11 @@ impl Peers {
         contacts: &Contacts,
         first: &Membership,
         last: Index,
+        relocated: bool,
     ) -> Self {
         Self {
             given: contacts.places(config),
+            relocated,
             began_at: last,
             configured: Vec::new(),
             leaving: BTreeSet::new(),
@@ -111,6 +117,12 @@ impl Peers {
             silent: None,
             silent_told: 0,
         }
+    }
+
+    /// Whether node `own` may use the addresses in its log. A joining node first replays the
+    /// configurations from before it was added, which may be those of a copy's original.
+    fn trusts_log(&self, own: NodeId) -> bool {
+        !self.relocated && self.were_members.contains(&own)
     }
 
     pub(super) fn silent(&self) -> Option<&(BTreeSet<NodeId>, Instant)> {
@@ -149,10 +161,11 @@ impl Runner {
         let named = |id: &NodeId| configurations.iter().any(|c| c.membership.contains(*id));
         let mut peers = known.given.clone();
         for configuration in configurations {
+            known.were_members.extend(configuration.membership.members().keys());
+            let trusted = known.trusts_log(core.id());
             for (id, member) in configuration.membership.members() {
-                known.were_members.insert(*id);
                 let places = peers.entry(*id).or_default();
-                match member.address.map(Place::At) {
+                match member.address.filter(|_| trusted).map(Place::At) {
                     // What the log held at the start is older than what the node was told then.
                     Some(old) if configuration.index <= known.began_at => {
                         places.extend((!places.contains(&old)).then_some(old));
@@ -190,7 +203,7 @@ impl Runner {
             }
             Notice::Silent(_) => {}
             Notice::State(state) => self.driver.peer_state(from, state),
-            // The transport keeps it.
+            // The transport handles these.
             Notice::Number(_) | Notice::Probe => {}
         }
     }
@@ -206,7 +219,49 @@ impl Runner {
         // One at a time: the next follows once this is committed.
         if let Some((id, member)) = self.moved().pop_first() {
             self.driver.try_change(&Change::Update { id, member });
+            self.announce_membership(Origin::Moved(id));
+        } else if self.peers.relocated {
+            let mut stale = self.unconfirmed(self.driver.core().membership()).into_iter();
+            if let Some((id, member)) = stale.find(|(id, _)| !self.peers.said.contains_key(id)) {
+                self.driver.try_change(&Change::Update { id, member });
+                self.announce_membership(Origin::Moved(id));
+            }
         }
+    }
+
+    /// Trusts the addresses in the log again once all of them are confirmed and committed.
+    pub(super) fn end_relocation(&mut self) {
+        if !self.peers.relocated {
+            return;
+        }
+        let confirmed = |membership: &Membership| self.unconfirmed(membership).is_empty();
+        let ended = self.driver.core().configurations().iter().all(|c| confirmed(&c.membership))
+            // The log may not have taken the core's newest configuration yet.
+            && boot::members(|slot| self.driver.log().meta(slot)).is_ok_and(|m| confirmed(&m));
+        if relocation::record(self.driver.log_mut(), !ended) && ended {
+            self.peers.relocated = false;
+            self.peers.said_is_news = true;
+        }
+    }
+
+    /// The members whose stored address is not the announced or configured one, with the latter.
+    fn unconfirmed(&self, membership: &Membership) -> BTreeMap<NodeId, Member> {
+        let unconfirmed = membership.members().iter().filter_map(|(id, stored)| {
+            let configured = || self.seed.contacts.member(&self.seed.config, *id);
+            let current = self.peers.said.get(id).cloned().unwrap_or_else(configured);
+            (Some(stored.address?) != current.address).then_some((*id, current))
+        });
+        unconfirmed.collect()
+    }
+
+    /// The members that clients must not look for at their stored address.
+    pub(super) fn address_overrides(&self) -> BTreeMap<NodeId, Member> {
+        let mut overrides = match self.peers.trusts_log(self.driver.core().id()) {
+            true => BTreeMap::new(),
+            false => self.unconfirmed(self.driver.core().membership()),
+        };
+        overrides.append(&mut self.moved());
+        overrides
     }
 
     fn tell_who_is_silent(&mut self) {
@@ -225,7 +280,7 @@ impl Runner {
 
     /// The members that say another address of themselves than the log does, or something else, and
     /// are reached there.
-    pub(super) fn moved(&self) -> BTreeMap<NodeId, Member> {
+    fn moved(&self) -> BTreeMap<NodeId, Member> {
         let (core, peers) = (self.driver.core(), &self.peers);
         let (own, members) = (core.id(), core.membership().members());
         let is_there = |id: NodeId, address: SocketAddr| match id == own {

@@ -17,9 +17,10 @@ use bytes::Bytes;
 use hardlog::{Error as LogError, Log, LogId, LogReader, SnapshotStore, repair::Patient};
 
 use super::{
-    Desk, Handle, Runner,
+    Desk, Handle, NodeConfig, Runner,
     mend::Mended,
-    start::{Seed, open, ready_or_refused},
+    relocation::is_relocated,
+    start::{Booted, Seed, open, ready_or_refused},
     ward::Ward,
 };
 use crate::{
@@ -57,12 +58,14 @@ pub(super) struct Source {
     /// There is nothing to give, so the node connects to nobody: its peers would only refuse it.
     pub(super) silent: bool,
     members: Membership,
+    /// Whether the addresses of `members` are ignored.
+    relocated: bool,
     reader: LogReader,
     snapshots: SnapshotStore,
 }
 
 impl Source {
-    pub(super) fn of(log: &Log) -> Result<Self, Error> {
+    pub(super) fn of(log: &Log, config: &NodeConfig) -> Result<Self, Error> {
         Ok(Self {
             log_id: log.log_id(),
             incarnation: log.incarnation(),
@@ -71,12 +74,13 @@ impl Source {
             in_doubt: log.durable() < log.written(),
             silent: false,
             members: boot::members(|slot| log.meta(slot))?,
+            relocated: is_relocated(config, |slot| log.meta(slot))?,
             reader: log.reader(),
             snapshots: log.snapshots(),
         })
     }
 
-    fn of_patient(patient: &Patient) -> Result<Self, Error> {
+    fn of_patient(patient: &Patient, config: &NodeConfig) -> Result<Self, Error> {
         Ok(Self {
             log_id: patient.log_id(),
             incarnation: patient.incarnation(),
@@ -85,6 +89,7 @@ impl Source {
             in_doubt: false,
             silent: false,
             members: boot::members(|slot| patient.meta(slot))?,
+            relocated: is_relocated(config, |slot| patient.meta(slot))?,
             reader: patient.reader().map_err(Error::Log)?,
             snapshots: patient.snapshots(),
         })
@@ -94,7 +99,7 @@ impl Source {
     fn add_places(&self, places: &mut BTreeMap<NodeId, Vec<Place>>) {
         for (id, member) in self.members.members() {
             let (known, place) = (places.entry(*id).or_default(), member.address.map(Place::At));
-            known.extend(place.filter(|place| !known.contains(place)));
+            known.extend(place.filter(|place| !self.relocated && !known.contains(place)));
         }
     }
 
@@ -130,31 +135,27 @@ impl Seed {
     }
 
     /// None if the node is to end before it is a member.
-    fn heal<S: StateMachine>(
-        mut self,
-        found: Found,
-        mut machine: S,
-    ) -> Result<Option<Runner>, Error> {
-        let mut log = match found {
+    fn heal<S: StateMachine>(mut self, found: Found, machine: S) -> Result<Option<Runner>, Error> {
+        let log = match found {
             Found::Log(log) => log,
             Found::Patient(patient) => match self.mend(patient)? {
                 Some(log) => log,
                 None => return Ok(None),
             },
         };
-        let mut boot = self.boot(&mut log, &mut machine);
+        let Booted { mut log, mut machine, mut boot } = self.boot(log, machine)?;
         if let Err(error) = &boot
             && self.despite(error) == Some(Standing::Patient)
         {
             self.stands(Standing::Patient);
-            let mut ward = self.ward(&Source::of(&log)?, Standing::Patient)?;
+            let mut ward = self.ward(&Source::of(&log, &self.config)?, Standing::Patient)?;
             let fetched = ward.fetch_snapshot(&mut log);
             drop(ward);
-            boot = match fetched {
-                Ok(true) => self.boot(&mut log, &mut machine),
+            match fetched {
+                Ok(true) => Booted { log, machine, boot } = self.boot(log, machine)?,
                 Ok(false) => return Ok(None),
-                Err(error) => Err(error),
-            };
+                Err(error) => boot = Err(error),
+            }
         }
         match boot {
             Err(error) if self.despite(&error) == Some(Standing::Replace) => {
@@ -173,7 +174,7 @@ impl Seed {
             owner => owner.map(|_| None)?,
         };
         loop {
-            let source = Source::of_patient(&patient)?;
+            let source = Source::of_patient(&patient, &self.config)?;
             let never_again = patient.vote_in_doubt() || refused_by.is_some();
             let standing = if never_again { Standing::Replace } else { Standing::Patient };
             match refused_by {
@@ -231,7 +232,7 @@ impl Seed {
         };
         self.is_replaced(refused_by, error);
         let silent = log.next_log_index() == 1;
-        let source = Source { silent, ..Source::of(log)? };
+        let source = Source { silent, ..Source::of(log, &self.config)? };
         self.ward(&source, Standing::Replace)?.serve();
         Ok(())
     }

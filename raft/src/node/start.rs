@@ -7,7 +7,7 @@ use std::{
     net::TcpListener,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize},
+        atomic::{AtomicBool, AtomicU64},
         mpsc::{Sender, channel},
     },
     thread::{self, JoinHandle},
@@ -24,6 +24,7 @@ use hardlog::{
 use super::{
     Contacts, Desk, Handle, Healing, Node, NodeConfig, Peers, Runner,
     recover::{Found, Source},
+    relocation, watchdog,
 };
 use crate::{
     applier::{self, Applier, Photographer},
@@ -37,7 +38,7 @@ use crate::{
     inbox::Inbox,
     numbers::{Numbers, Pace},
     state_machine::StateMachine,
-    status::{Board, Standing, Status},
+    status::{Board, Standing},
     trace::What,
     transport::{Deliver, Past, Settings, Transport},
     work::{Carry, Report},
@@ -54,7 +55,7 @@ pub(super) fn start<S: StateMachine>(
     config: NodeConfig,
     contacts: Contacts,
     healing: Healing,
-    mut machine: S,
+    machine: S,
 ) -> Result<Node, Error> {
     config.raft.check()?;
     if config.id == 0 || !config.peers.contains_key(&config.id) {
@@ -63,39 +64,42 @@ pub(super) fn start<S: StateMachine>(
     // A node that was told of nobody may have the others in its log.
     let heals = healing.is_on() && (config.peers.len() > 1 || names_others(&config));
     let (found, report) = open(&config, heals)?;
-    let handle = Handle {
-        inbox: Arc::new(Inbox::new(config.raft.inflight_bytes_max)),
-        board: Arc::new(Board::new(Status::new(config.id))),
-        log: Arc::default(),
-        waiting: Arc::new(AtomicUsize::new(0)),
-        waiting_max: config.raft.pending_max,
-        tracer: config.tracer.clone(),
-        serials: Arc::new(AtomicU64::new(0)),
-    };
+    let handle = Handle::new(&config);
     let mut node = Node { handle: handle.clone(), report, raft: None, others: Arc::default() };
     let others = Arc::clone(&node.others);
-    let mut seed = Seed { config, contacts, healing, heals, handle, others };
-    let thread = thread::Builder::new().name("raft".to_owned());
-    let found = match found {
-        Found::Log(mut log) => match seed.boot(&mut log, &mut machine) {
-            Err(error) if seed.despite(&error).is_some() => Found::Log(log),
-            boot => {
+    let exit = Exit(handle.clone());
+    let (apply_thread, tasks) = channel::<Task>();
+    let mut seed = Seed { config, contacts, healing, heals, handle, others, apply_thread };
+    seed.spawn("apply", move || tasks.into_iter().for_each(|task| task()))?;
+    let (found, machine) = match found {
+        Found::Log(log) => match seed.boot(log, machine)? {
+            Booted { log, machine, boot: Err(error) } if seed.despite(&error).is_some() => {
+                (Found::Log(log), machine)
+            }
+            Booted { log, machine, boot } => {
                 let runner = seed.grow(log, &boot?, machine)?;
-                let raft = thread.spawn(move || runner.run());
-                node.raft = Some(raft.map_err(Error::Thread)?);
+                node.raft = Some(exit.spawn(move || runner.run())?);
                 return Ok(node);
             }
         },
         Found::Patient(patient) => {
             boot::check_lone_voter(&patient, seed.config.id, &seed.config.dir)?;
-            Found::Patient(patient)
+            (Found::Patient(patient), machine)
         }
     };
     seed.listener()?; // An address that is taken is an error at once.
     seed.stands(Standing::Patient);
-    let raft = thread.spawn(move || seed.recover(found, machine));
-    node.raft = Some(raft.map_err(Error::Thread)?);
+    node.raft = Some(exit.spawn(move || seed.recover(found, machine))?);
     Ok(node)
+}
+
+type Task = Box<dyn FnOnce() + Send>;
+
+/// The result of [`Seed::boot`], with the log and state machine that it borrowed.
+pub(super) struct Booted<S> {
+    pub(super) log: Log,
+    pub(super) machine: S,
+    pub(super) boot: Result<Boot, Error>,
 }
 
 /// What a node is made of besides its log and its state machine.
@@ -108,21 +112,48 @@ pub(super) struct Seed {
     pub(super) handle: Handle,
     /// Threads that end with the inbox.
     others: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    /// Runs tasks on the thread that owns the state machine.
+    apply_thread: Sender<Task>,
 }
 
 impl Seed {
-    /// Restores the state machine.
+    /// Restores the state machine, on the thread that will apply commands to it.
+    ///
+    /// Allocators keep an arena per thread. If another thread built the first state, its memory
+    /// could not be reused for later states, and installing a snapshot would double the process.
     pub(super) fn boot<S: StateMachine>(
         &self,
-        log: &mut Log,
-        machine: &mut S,
-    ) -> Result<Boot, Error> {
-        identity::check(|slot| log.meta(slot), self.config.id, self.config.cluster)?;
+        mut log: Log,
+        mut machine: S,
+    ) -> Result<Booted<S>, Error> {
+        let NodeConfig { id, cluster, .. } = self.config;
         let first = first_membership(&self.config, &self.contacts);
-        let boot = Boot::find(machine, log, &first)?;
-        boot.check_vote(log, self.config.id)?;
-        boot.check_lacks(log, self.config.id, &self.config.dir)?;
-        Ok(boot)
+        let dir = self.config.dir.clone();
+        let (sender, booted) = channel();
+        self.on_apply_thread(move || {
+            let boot = identity::check(|slot| log.meta(slot), id, cluster).and_then(|_| {
+                let boot = Boot::find(&mut machine, &mut log, &first)?;
+                boot.check_vote(&log, id)?;
+                boot.check_lacks(&log, id, &dir)?;
+                Ok(boot)
+            });
+            let _receiver_waits = sender.send(Booted { log, machine, boot });
+        })?;
+        booted.recv().map_err(|_| Error::Panicked("apply"))
+    }
+
+    fn on_apply_thread(&self, task: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+        self.apply_thread.send(Box::new(task)).map_err(|_| Error::Panicked("apply"))
+    }
+
+    /// Starts the watchdog thread, which runs until the returned sender is dropped.
+    fn watchdog(&self) -> Result<Sender<()>, Error> {
+        let (sender, stop) = channel();
+        if let Some(timeout) = watchdog::timeout(&self.config.raft) {
+            let handle = self.handle.clone();
+            self.spawn("watchdog", move || watchdog::run(&handle, timeout, &stop))?;
+        }
+        Ok(sender)
     }
 
     /// How it raises its numbers.
@@ -145,7 +176,7 @@ impl Seed {
     /// Starts all threads but the node's own.
     pub(super) fn grow<S: StateMachine>(
         mut self,
-        log: Log,
+        mut log: Log,
         boot: &Boot,
         machine: S,
     ) -> Result<Runner, Error> {
@@ -154,7 +185,8 @@ impl Seed {
         // Nobody else sets it.
         let _first = self.handle.log.set(log.reader());
         let listener = self.listener()?;
-        let source = Source::of(&log)?;
+        let relocated = relocation::detect(&self.config, &mut log)?;
+        let source = Source::of(&log, &self.config)?;
         let numbers = Arc::new(Numbers::of(&log, self.pace(source.incarnation))?);
         let desk = Arc::new(Desk::new(source.giver(&self.config.raft), &self.handle));
         let messages = Arc::clone(&inbox);
@@ -175,10 +207,12 @@ impl Seed {
             voice: self.config.tracer.of(self.config.id),
             heals: self.heals,
         };
-        self.spawn("apply", move || work.run(&apply_jobs))?;
+        self.on_apply_thread(move || work.run(&apply_jobs))?;
         let last = log.next_log_index().saturating_sub(1);
         Ok(Runner {
-            peers: Peers::new(&self.config, &self.contacts, &boot.first, last),
+            announced: boot.configurations.last().cloned().unwrap_or_default(),
+            _watchdog: self.watchdog()?,
+            peers: Peers::new(&self.config, &self.contacts, &boot.first, last, relocated),
             driver: self.driver(log, boot, (numbers, installed)),
             voice: self.config.tracer.of(self.config.id),
             config: self.config.raft.clone(),
@@ -418,6 +452,32 @@ fn settings(config: &NodeConfig, source: &Source) -> Settings {
 /// Differs from start to start, also of two copies of one disk.
 fn seed(config: &NodeConfig, incarnation: u64) -> u64 {
     RandomState::new().hash_one((config.id, incarnation))
+}
+
+/// Releases all waiting callers when the Raft thread ends, even by a panic.
+struct Exit(Handle);
+
+impl Exit {
+    fn spawn(
+        self,
+        run: impl FnOnce() -> Option<Log> + Send + 'static,
+    ) -> Result<JoinHandle<Option<Log>>, Error> {
+        let run = move || {
+            let _exit = self;
+            run()
+        };
+        thread::Builder::new().name("raft".to_owned()).spawn(run).map_err(Error::Thread)
+    }
+}
+
+impl Drop for Exit {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.0.board.failed(&Error::Panicked("raft"));
+        }
+        self.0.inbox.close();
+        self.0.leaders.stop();
+    }
 }
 
 /// Tells the node when its thread panics.

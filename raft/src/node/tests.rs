@@ -2,13 +2,17 @@
 
 mod cluster;
 mod crashes;
+mod drills;
+mod futures;
 mod heal;
 mod membership;
 mod metered;
 mod moved;
 mod rescue;
+mod restore;
 mod single;
 mod snapshots;
+mod stalls;
 mod traced;
 
 use std::time::Duration;

@@ -17,9 +17,6 @@ use hardlog::{
 use super::{Desk, Handle};
 use crate::{
     boot::{self, configuration_of},
-    call::ProposeError,
-    core::Refused,
-    driver::orders::Order,
     error::Error,
     heal::{Ask, Asker, Errand, Give, Given, said, store},
     identity,
@@ -166,21 +163,9 @@ impl Ward {
         }
     }
 
-    fn hear(&mut self, input: Input) -> Result<Option<(NodeId, Ask, Give)>, Error> {
-        let nobody = ProposeError::NotLeader { leader: None };
-        let refused = Ok(Err(Refused::NotLeader { leader: None }));
-        for (_, call) in self.handle.inbox.proposals(false) {
-            call.answer(Err(nobody));
-        }
-        input.reads.into_iter().for_each(|call| call.answer(Err(nobody)));
-        for order in input.orders {
-            match order {
-                Order::Change(_, call) | Order::ForceChange(_, call) => call.answer(refused),
-                Order::EndGrace(call) => call.answer(Ok(Ok(false))),
-                Order::Transfer(_, call) => call.answer(refused),
-                Order::Snapshot => {}
-            }
-        }
+    fn hear(&mut self, mut input: Input) -> Result<Option<(NodeId, Ask, Give)>, Error> {
+        input.redirect(None);
+        self.handle.inbox.take_requests().redirect(None);
         let mut answer = None;
         for report in input.reports {
             match report {

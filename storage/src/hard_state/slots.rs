@@ -28,6 +28,8 @@ pub const MENDED_SLOT: u64 = 10;
 /// A copy of `maybe_lost` (a little-endian `u64`) that a trim does not clear. Empty or missing once
 /// the node has caught up with a leader.
 pub const MAYBE_LOST_SLOT: u64 = 11;
+/// Not empty while the node must not dial the addresses in its log, because it may be a copy.
+pub const RELOCATED_SLOT: u64 = 12;
 
 /// The value of [`ABSTAIN_SLOT`] where damage may have hidden a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];

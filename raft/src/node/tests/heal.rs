@@ -94,7 +94,7 @@ fn an_entry_that_only_a_node_has_that_is_down_is_waited_for_and_named() {
 }
 
 /// Nodes that hold 200 entries, most of them only in snapshots.
-fn with_snapshots() -> Cluster {
+pub(super) fn with_snapshots() -> Cluster {
     let mut cluster = Cluster::with(3, Config::production(), 1000);
     cluster.healing = Healing::default();
     (0..200).for_each(|i| drop(cluster.write(&format!("command {i}."))));
@@ -103,7 +103,7 @@ fn with_snapshots() -> Cluster {
     cluster
 }
 
-fn rot_snapshots(dir: &Path) {
+pub(super) fn rot_snapshots(dir: &Path) {
     for file in fs::read_dir(dir.join("snapshots")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();

@@ -1,0 +1,122 @@
+//! Membership change requests, and the log messages that record each change with its origin.
+
+use std::fmt;
+
+use hardlog::Index;
+
+use super::Runner;
+use crate::{Change, Member, Membership, NodeId, OrderError, ProposeError};
+
+/// A membership change with options.
+///
+/// ```
+/// use hardlog_raft::{Change, ChangeRequest};
+///
+/// let request = ChangeRequest::from(Change::Remove { id: 3 }).origin("admin API, 10.0.0.9");
+/// assert_eq!(request.to_string(), "remove node 3, from admin API, 10.0.0.9");
+/// ```
+#[derive(Clone, Debug)]
+pub struct ChangeRequest {
+    pub(super) change: Change,
+    pub(super) force: bool,
+    origin: String,
+}
+
+impl From<Change> for ChangeRequest {
+    fn from(change: Change) -> Self {
+        Self { change, force: false, origin: "the application".to_owned() }
+    }
+}
+
+impl ChangeRequest {
+    /// Names the requester in the node's log messages. The origin is not replicated.
+    #[must_use]
+    pub fn origin(self, origin: impl Into<String>) -> Self {
+        Self { origin: origin.into(), ..self }
+    }
+
+    /// Whether to make the change even if no majority of the new voters is reachable. The cluster
+    /// is then unavailable until enough of them return.
+    #[must_use]
+    pub fn force(self, force: bool) -> Self {
+        Self { force, ..self }
+    }
+
+    pub(super) fn log_outcome(&self, outcome: Result<Index, OrderError>) {
+        match outcome {
+            Ok(index) => tracing::info!("membership change committed at index {index}: {self}"),
+            Err(OrderError::Node(ProposeError::Unknown)) => {
+                tracing::warn!("membership change has an unknown outcome: {self}");
+            }
+            Err(error) => tracing::info!(%error, "membership change refused: {self}"),
+        }
+    }
+}
+
+impl fmt::Display for ChangeRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.change {
+            Change::AddLearner { id, member, promote } => {
+                let kind = if *promote { "node" } else { "learner" };
+                write!(f, "add {kind} {}", describe_member(*id, member))
+            }
+            Change::Promote { id } => write!(f, "promote node {id}"),
+            Change::Update { id, member } => {
+                write!(f, "update node {}", describe_member(*id, member))
+            }
+            Change::Remove { id } => write!(f, "remove node {id}"),
+            Change::Voters { ids } => write!(f, "set the voters to {ids:?}"),
+        }?;
+        write!(f, "{}, from {}", if self.force { " (forced)" } else { "" }, self.origin)
+    }
+}
+
+/// The step of the Raft thread that changed the configuration.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    /// A [`ChangeRequest`].
+    Request,
+    /// This member was started or configured with a new address.
+    Moved(NodeId),
+    /// Replication, or the second step of an earlier change.
+    Protocol,
+}
+
+impl Runner {
+    /// Logs and publishes the configuration if it has changed. A configuration takes effect when it
+    /// is appended, so this runs before the change can be committed and acknowledged.
+    pub(super) fn announce_membership(&mut self, origin: Origin) {
+        let core = self.driver.core();
+        let Some(newest) = core.configurations().last().filter(|c| **c != self.announced) else {
+            return;
+        };
+        let origin = match (origin, core.leader()) {
+            _ if newest.index < self.announced.index => "an uncommitted change was undone".into(),
+            (Origin::Request, _) => "requested on this node".into(),
+            (Origin::Moved(id), _) => format!("the address of node {id} changed"),
+            (Origin::Protocol, Some(id)) if id == core.id() => "completes an earlier change".into(),
+            (Origin::Protocol, Some(id)) => format!("replicated from node {id}"),
+            (Origin::Protocol, None) => "replicated from an earlier leader".into(),
+        };
+        let members = describe(&newest.membership);
+        tracing::info!("membership as of index {} ({origin}): {members}", newest.index);
+        self.announced = newest.clone();
+        self.publish_cluster();
+    }
+}
+
+fn describe(membership: &Membership) -> String {
+    let members = membership.members().iter().map(|(id, member)| {
+        let role = match (membership.voters().contains(*id), membership.is_learner(*id)) {
+            (true, _) => "voter",
+            (false, true) => "learner",
+            (false, false) => "outgoing voter",
+        };
+        format!("{role} {}", describe_member(*id, member))
+    });
+    members.collect::<Vec<_>>().join(", ")
+}
+
+fn describe_member(id: NodeId, member: &Member) -> String {
+    member.address.map_or_else(|| id.to_string(), |address| format!("{id} at {address}"))
+}

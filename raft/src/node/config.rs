@@ -1,0 +1,86 @@
+//! The settings that a node is started with, and their defaults.
+
+use std::{
+    collections::BTreeMap,
+    net::{SocketAddr, TcpListener},
+    path::PathBuf,
+    sync::Arc,
+};
+
+use crate::{config::Config, message::NodeId, trace::Tracer, transport::Security};
+
+/// Everything that a node is started with. [`NodeConfig::new`] fills in defaults.
+#[derive(Debug)]
+pub struct NodeConfig {
+    /// Its id, above 0. Never to be given to another node.
+    pub id: NodeId,
+    /// The cluster; nodes of different clusters refuse each other.
+    pub cluster: u64,
+    /// The addresses of all nodes of the cluster, itself among them.
+    ///
+    /// If none of them matches the address stored in the log, the node may be a copy. It then dials
+    /// only these addresses, until the log holds a current address for every member.
+    pub peers: BTreeMap<NodeId, SocketAddr>,
+    /// The directory of its log.
+    pub dir: PathBuf,
+    /// How it plays Raft.
+    pub raft: Config,
+    /// How its log works. With `create_if_missing`, a directory that is lost is taken for a new
+    /// node, which has forgotten its promises: for the first start, for demos and tests.
+    pub log: hardlog::Options,
+    /// Bytes of entries after which a snapshot is taken.
+    pub snapshot_every_bytes: u64,
+    /// Entries that stay in the log behind a snapshot, for followers that are a little behind.
+    pub keep_behind: u64,
+    /// Where it listens; its own address among `peers` if not given.
+    pub listener: Option<TcpListener>,
+    /// Where everything worth seeing is told; [`Tracer::off`] for nowhere.
+    pub tracer: Tracer,
+    /// What protects the connections between nodes, such as `Tls` under feature `tls`. Without it
+    /// only loopback is allowed, unless [`Config::insecure`] says otherwise.
+    pub security: Option<Arc<dyn Security>>,
+}
+
+impl NodeConfig {
+    /// Production defaults for node `id` of `cluster`, whose log is in `dir`. `peers` lists all
+    /// nodes, including this one.
+    ///
+    /// The log must exist already, unless [`NodeConfig::first_start`] is set.
+    #[must_use]
+    pub fn new(
+        id: NodeId,
+        cluster: u64,
+        peers: impl IntoIterator<Item = (NodeId, SocketAddr)>,
+        dir: impl Into<PathBuf>,
+    ) -> Self {
+        Self {
+            id,
+            cluster,
+            peers: peers.into_iter().collect(),
+            dir: dir.into(),
+            raft: Config::production(),
+            log: hardlog::Options::new(),
+            snapshot_every_bytes: 64 << 20,
+            keep_behind: 10_000,
+            listener: None,
+            tracer: Tracer::off(),
+            security: None,
+        }
+    }
+
+    /// Whether to create the log. Pass `true` only when an operator initialises the node, never
+    /// because the directory is missing: a node that lost its log could vote twice in one term.
+    #[must_use]
+    pub fn first_start(mut self, first_start: bool) -> Self {
+        self.log = self.log.create_if_missing(first_start);
+        self
+    }
+
+    /// Makes a new node wait until a running cluster adds it, instead of forming a cluster with
+    /// its peers. Has no effect after the first start.
+    #[must_use]
+    pub fn joining(mut self) -> Self {
+        self.raft.joining = true;
+        self
+    }
+}

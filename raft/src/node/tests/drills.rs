@@ -1,0 +1,137 @@
+//! Copies of a cluster that are configured only with each other's addresses never contact the
+//! original. Plain listeners take the original's place, so that any connection attempt shows.
+
+use std::{collections::BTreeMap, net::TcpListener};
+
+use hardlog::{Batch, Log, hard_state::slots::RELOCATED_SLOT};
+
+use super::{
+    cluster::{Cluster, until},
+    heal::{rot_snapshots, with_snapshots},
+    membership::change,
+};
+use crate::{Change, Configuration, Member, NodeId, boot};
+
+struct Original(Vec<TcpListener>);
+
+impl Original {
+    /// Stops the nodes and listens on their addresses. Their directories serve as the copies.
+    fn replace(cluster: &mut Cluster) -> Self {
+        cluster.write("original");
+        cluster.agree();
+        (1..=3).for_each(|id| cluster.shutdown(id));
+        let addresses = std::mem::take(&mut cluster.peers).into_values();
+        Self(addresses.map(|address| TcpListener::bind(address).unwrap()).collect())
+    }
+
+    fn assert_not_contacted(&self) {
+        for listener in &self.0 {
+            listener.set_nonblocking(true).unwrap();
+            assert!(listener.accept().is_err(), "a copy dialled the original");
+        }
+    }
+
+    fn assert_hidden_from_clients(&self, cluster: &Cluster, id: NodeId) {
+        until("the members are published", || !cluster.handle(id).cluster().membership.is_empty());
+        let view = cluster.handle(id).cluster();
+        for (member, stored) in view.membership.members() {
+            let shown = view.moved.get(member).unwrap_or(stored).address;
+            assert!(self.0.iter().all(|real| real.local_addr().ok() != shown), "{view:?}");
+        }
+    }
+}
+
+/// Configures new addresses for nodes 1 to `listed`, and starts nodes 1 to `started`.
+fn start_copies(cluster: &mut Cluster, listed: NodeId, started: NodeId) {
+    let mut listeners: BTreeMap<_, _> =
+        (1..=listed).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+    cluster.peers = listeners.iter().map(|(id, at)| (*id, at.local_addr().unwrap())).collect();
+    listeners.retain(|id, _| *id <= started);
+    listeners.into_iter().for_each(|(id, listener)| cluster.move_to(id, listener));
+}
+
+fn await_new_addresses(cluster: &Cluster) {
+    until("the new addresses are in the log", || {
+        let stored = cluster.handle(1).cluster().membership;
+        let address = |id| stored.members().get(&id).and_then(|member| member.address);
+        (1..=3).all(|id| address(id) == cluster.peers.get(&id).copied())
+    });
+    cluster.agree();
+}
+
+#[test]
+fn copies_never_dial_an_absent_member_at_its_stored_address_even_after_a_restart() {
+    for listed in [2, 3] {
+        let mut cluster = Cluster::start(3);
+        let original = Original::replace(&mut cluster);
+        start_copies(&mut cluster, listed, 2);
+        original.assert_hidden_from_clients(&cluster, 1);
+        await_new_addresses(&cluster);
+        (1..=2).for_each(|id| cluster.kill(id));
+        (1..=2).for_each(|id| cluster.revive(id));
+        cluster.write("drill");
+        original.assert_hidden_from_clients(&cluster, 2);
+        original.assert_not_contacted();
+    }
+}
+
+#[test]
+fn a_single_copy_does_not_dial_the_original() {
+    let mut cluster = Cluster::start(3);
+    let original = Original::replace(&mut cluster);
+    start_copies(&mut cluster, 1, 1);
+    until("it campaigns", || cluster.status(1).role != crate::RoleName::Follower);
+    original.assert_hidden_from_clients(&cluster, 1);
+    original.assert_not_contacted();
+}
+
+#[test]
+fn a_copy_that_restarts_after_only_some_addresses_were_replaced_stays_isolated() {
+    let mut cluster = Cluster::start(3);
+    let original = Original::replace(&mut cluster);
+    start_copies(&mut cluster, 1, 1);
+    cluster.shutdown(1);
+    let mut log = Log::open(cluster.dir(1), cluster.config(1).log).unwrap().0;
+    let update = Change::Update { id: 1, member: Member::at(cluster.peers[&1]) };
+    let membership = boot::members(|slot| log.meta(slot)).unwrap().after(&update).unwrap();
+    let mut batch = Batch::new();
+    boot::put_configurations(&mut batch, &[Configuration { index: 0, membership }]);
+    log.write(&batch).unwrap();
+    log.close().unwrap();
+    cluster.revive(1);
+    until("it campaigns", || cluster.status(1).role != crate::RoleName::Follower);
+    original.assert_not_contacted();
+}
+
+#[test]
+fn a_corrupt_copy_is_repaired_from_the_other_copies_only() {
+    let mut cluster = with_snapshots();
+    let original = Original::replace(&mut cluster);
+    rot_snapshots(&cluster.dir(1));
+    start_copies(&mut cluster, 2, 2);
+    cluster.write("drill");
+    original.assert_not_contacted();
+}
+
+#[test]
+fn a_relocated_cluster_can_replace_its_absent_member_and_then_trusts_its_log_again() {
+    let mut cluster = Cluster::start(3);
+    let original = Original::replace(&mut cluster);
+    start_copies(&mut cluster, 2, 2);
+    await_new_addresses(&cluster);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let member = Member::at(listener.local_addr().unwrap());
+    cluster.join(4, listener);
+    for step in [Change::AddLearner { id: 4, member, promote: false }, Change::Remove { id: 3 }] {
+        until("the change", || change(&cluster.handle(cluster.leader()), step.clone()).is_ok());
+        cluster.agree();
+    }
+    original.assert_not_contacted();
+    until("the slot is cleared", || {
+        cluster.write("after");
+        cluster.shutdown(1);
+        let slot = Log::open(cluster.dir(1), cluster.config(1).log).unwrap().0.meta(RELOCATED_SLOT);
+        cluster.revive(1);
+        slot.is_none_or(|value| value.is_empty())
+    });
+}

@@ -1,0 +1,139 @@
+//! One node's backup becomes a new cluster.
+
+use std::{
+    net::TcpListener,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use hardlog::{
+    Index, Log, Options,
+    fs::{
+        disk::DiskFs,
+        sim::{Model, Rng, SimFs},
+    },
+};
+
+use super::{
+    cluster::{Cluster, Journal, SEGMENT, read, until},
+    heal::{rot, rot_snapshots},
+};
+use crate::{
+    Node, NodeConfig, boot, identity,
+    rescue::{Restore, RestoreError},
+};
+
+fn write(cluster: &Cluster, command: &str) -> Index {
+    cluster.write(command)[..9].parse().unwrap()
+}
+
+fn snapshot(cluster: &Cluster, index: Index) {
+    cluster.handle(1).take_snapshot();
+    until("the snapshot", || cluster.status(1).snapshot >= index);
+}
+
+fn online_backup(cluster: &Cluster) -> PathBuf {
+    let to = cluster.dir(100);
+    hardlog::backup::backup(&DiskFs::new(cluster.dir(1)), &DiskFs::new(&to), &mut |_| {}).unwrap();
+    to
+}
+
+/// Restores, starts the new node and returns its state.
+fn restored(cluster: &Cluster, restore: &Restore) -> Vec<String> {
+    let (dir, journal) = (tempfile::tempdir().unwrap(), Journal::default());
+    restore.write_to(dir.path(), cluster.config(1).log).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = NodeConfig {
+        cluster: restore.cluster,
+        peers: [(1, listener.local_addr().unwrap())].into(),
+        dir: dir.path().to_owned(),
+        listener: Some(listener),
+        ..cluster.config(1)
+    };
+    let node = Node::start(config, journal.clone()).unwrap();
+    until("it serves", || read(&node.handle()).is_ok());
+    journal.0.lock().unwrap().clone()
+}
+
+#[test]
+fn an_index_before_the_snapshot_is_replayed_from_the_log_if_that_reaches_back() {
+    let mut cluster = Cluster::start(1);
+    cluster.shutdown(1);
+    let node = NodeConfig { keep_behind: 100, ..cluster.config(1) };
+    let node = Node::start(node, Journal::default()).unwrap();
+    let handle = node.handle();
+    until("it serves", || read(&handle).is_ok());
+    let write = |command| super::cluster::propose(&handle, command).unwrap()[..9].parse().unwrap();
+    let (first, second): (Index, Index) = (write("first"), write("second"));
+    handle.take_snapshot();
+    until("the snapshot", || handle.status().snapshot == second);
+    write("third");
+    let backup = online_backup(&cluster);
+    for (index, count) in [(Some(0), 0), (Some(first), 1), (Some(second), 2), (None, 3)] {
+        let state = restored(&cluster, &Restore::plan(&backup, index).unwrap());
+        assert_eq!(state, ["first", "second", "third"][..count]);
+    }
+}
+
+#[test]
+fn a_restore_refuses_what_the_backup_cannot_provide() {
+    let mut cluster = Cluster::start(1);
+    let first = write(&cluster, "first");
+    snapshot(&cluster, first);
+    let [second, _, last] = ["second", "third", "last"].map(|command| write(&cluster, command));
+    cluster.shutdown(1);
+    let backup = online_backup(&cluster);
+    for index in [first - 1, last + 1] {
+        let error = Restore::plan(&backup, Some(index)).unwrap_err();
+        let RestoreError::OutOfRange { earliest, latest, .. } = error else { panic!("{error}") };
+        assert_eq!((earliest, latest), (first, last));
+    }
+    let mut restore = Restore::plan(&backup, None).unwrap();
+    let overwrite = restore.write_to(cluster.dir(1), Options::new());
+    assert!(matches!(overwrite, Err(RestoreError::Log(_))), "{overwrite:?}");
+    restore.cluster = restore.source_cluster();
+    assert!(matches!(
+        restore.write_to(cluster.dir(2), Options::new()),
+        Err(RestoreError::Identity)
+    ));
+
+    rot(&backup, "third");
+    assert!(matches!(Restore::plan(&backup, None), Err(RestoreError::Corrupt(_))));
+    let intact = Restore::plan(&backup, Some(second)).unwrap();
+    assert_eq!(restored(&cluster, &intact), ["first", "second"]);
+    rot_snapshots(&backup);
+    assert!(matches!(Restore::plan(&backup, Some(second)), Err(RestoreError::Corrupt(_))));
+}
+
+#[test]
+fn after_a_power_cut_a_restored_log_is_complete_or_refused() {
+    let cluster = Cluster::start(1);
+    snapshot(&cluster, write(&cluster, "first"));
+    let last = write(&cluster, "last");
+    let restore = Restore::plan(online_backup(&cluster), None).unwrap();
+    let (new_cluster, options) = (restore.cluster, || Options::new().segment_size(SEGMENT));
+    let starts = move |image: SimFs| {
+        let Ok((mut log, _)) = Log::open_on(Arc::new(image), options()) else { return false };
+        if identity::establish(&mut log, 1, new_cluster).is_err() {
+            return false;
+        }
+        assert!(log.at(last).unwrap().payload.ends_with(b"last"));
+        log.snapshots().verify(log.snapshot_mark().unwrap().id).unwrap();
+        assert!(boot::members(|slot| log.meta(slot)).unwrap().is_voter(1));
+        true
+    };
+    let (disk, refused) = (SimFs::new(1), Arc::new(AtomicUsize::new(0)));
+    let count = Arc::clone(&refused);
+    disk.on_step(move |disk, step| {
+        for image in disk.crash_images(Model::Strict, 4, &mut Rng::new(step.number)) {
+            count.fetch_add(usize::from(!starts(image.fs)), Ordering::Relaxed);
+        }
+    });
+    restore.write_on(Arc::new(disk.clone()), options()).unwrap();
+    disk.clear_hook();
+    assert!(refused.load(Ordering::Relaxed) > 0);
+    assert!(disk.crash_images(Model::Strict, 8, &mut Rng::new(0)).all(|image| starts(image.fs)));
+}
