@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::{settings::Settings, shell};
+use crate::{
+    settings::{Settings, typed},
+    shell,
+};
 
 /// A replicated key-value server that speaks RESP, the protocol of Redis.
 #[derive(Debug, Parser)]
@@ -24,8 +27,10 @@ pub(crate) enum Command {
     Client(ClientArgs),
     /// Show in ten seconds that a cluster survives the death of its leader
     Demo(DemoArgs),
-    /// Have one node go on alone, where a majority of its cluster is lost for good
+    /// Force a single-node cluster after permanent loss of quorum (may lose committed writes)
     Rescue(RescueArgs),
+    /// Create a new cluster, with a new identity, from the backup of one node
+    Restore(RestoreArgs),
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +66,7 @@ pub(crate) struct ClientArgs {
     /// Nodes to ask first: HOST:PORT,HOST:PORT,…
     #[arg(long)]
     pub(crate) connect: String,
-    /// Seconds to wait for a leader
+    /// Seconds to wait for a leader and its reply; 0 tries one node once
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub(crate) patience: f64,
     /// The command and its arguments, such as: SET key value
@@ -86,6 +91,25 @@ pub(crate) struct RescueArgs {
     pub(crate) yes: bool,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// A backup made by `wal-tool backup`, or the directory of a stopped node. It is only read
+    #[arg(long, value_name = "BACKUP")]
+    pub(crate) from: PathBuf,
+    /// Directory for the first node of the new cluster; missing or empty
+    #[arg(long)]
+    pub(crate) dir: PathBuf,
+    /// Restore the state as of this log index, inclusive [default: the last entry of the backup]
+    #[arg(long, value_parser = typed::count)]
+    pub(crate) index: Option<u64>,
+    /// Number of the new node
+    #[arg(long, default_value_t = 1, value_parser = typed::count)]
+    pub(crate) id: u64,
+    /// Number of the new cluster, in hexadecimal; not the original's [default: random]
+    #[arg(long, value_parser = typed::hexadecimal)]
+    pub(crate) cluster: Option<u64>,
+}
+
 fn first_steps() -> String {
     let program = shell::program();
     format!(
@@ -96,7 +120,8 @@ fn first_steps() -> String {
 
 fn seconds(text: &str) -> Result<f64, String> {
     let number = text.trim().trim_end_matches('s').trim_end();
-    number.parse().map_err(|_| "expected seconds, such as 5, 0.5 or 5s".to_owned())
+    let seconds = number.parse().ok().filter(|seconds: &f64| !seconds.is_nan());
+    seconds.ok_or_else(|| "expected seconds, such as 5, 0.5 or 5s".to_owned())
 }
 
 fn nodes(text: &str) -> Result<usize, String> {

@@ -22,6 +22,8 @@ use crate::{command::Command, resp::Reply, slot};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node may take to accept.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The least time that a node gets for one step, even just before the deadline.
+const STEP_MIN: Duration = Duration::from_millis(200);
 /// Pause before the next try.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -38,7 +40,7 @@ pub enum ClientError {
     },
     /// The request was sent and the connection broke before its reply.
     #[error(
-        "the connection to {address} broke before the reply: the outcome of the write is unknown"
+        "the connection to {address} broke or timed out before the reply: the outcome of the write is unknown"
     )]
     Lost {
         /// The node.
@@ -58,6 +60,8 @@ pub struct Client {
     connected: Option<Connection>,
     patience: Duration,
     reply_timeout: Duration,
+    /// Whether `patience` also limits the wait for a reply.
+    bounded: bool,
 }
 
 /// A connection to one node, which follows nothing and repeats nothing.
@@ -73,7 +77,11 @@ impl Connection {
     /// # Errors
     /// What the system said; a node that does not answer is given two seconds.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
-        let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+        Self::open_within(address, CONNECT_TIMEOUT)
+    }
+
+    fn open_within(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let socket = TcpStream::connect_timeout(&address, timeout)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
         socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
@@ -95,6 +103,17 @@ impl Connection {
     /// What the system said, above all to no time at all.
     pub fn set_reply_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.socket.get_ref().set_read_timeout(Some(timeout))
+    }
+
+    fn exchange_within(&mut self, request: &[u8], timeout: Duration) -> io::Result<Reply> {
+        self.set_reply_timeout(timeout)?;
+        self.socket.get_ref().set_write_timeout(Some(timeout))?;
+        self.exchange(request).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+                io::Error::new(error.kind(), format!("no reply within {timeout:.1?}"))
+            }
+            _ => error,
+        })
     }
 
     fn exchange(&mut self, request: &[u8]) -> io::Result<Reply> {
@@ -120,13 +139,30 @@ impl Client {
     #[must_use]
     pub fn new(nodes: Vec<SocketAddr>, patience: Duration) -> Self {
         assert!(!nodes.is_empty(), "a client needs a node to begin with");
-        Self { nodes, next: 0, connected: None, patience, reply_timeout: REPLY_TIMEOUT }
+        Self {
+            nodes,
+            next: 0,
+            connected: None,
+            patience,
+            reply_timeout: REPLY_TIMEOUT,
+            bounded: false,
+        }
     }
 
     /// The same with another time for a reply than half a minute, for nodes that may stand still.
     #[must_use]
     pub fn with_reply_timeout(self, reply_timeout: Duration) -> Self {
         Self { reply_timeout, ..self }
+    }
+
+    /// Makes the patience a deadline for each call, including the wait for its reply. A node that
+    /// does not respond gets only its share of that time, so that the others are tried too. A write
+    /// that has been sent is never repeated, and gets all the time that is left.
+    ///
+    /// Has no effect if the patience is zero.
+    #[must_use]
+    pub fn with_deadline(self) -> Self {
+        Self { bounded: !self.patience.is_zero(), ..self }
     }
 
     /// Sends a command to the leader and returns its reply, which may be an error reply.
@@ -138,10 +174,10 @@ impl Client {
         let repeatable = is_repeatable(words);
         let deadline = Instant::now() + self.patience;
         loop {
-            let last = match self.attempt(&request, repeatable)? {
+            let last = match self.attempt(&request, repeatable, deadline)? {
                 Tried::Answered(reply) => return Ok(reply),
                 Tried::Elsewhere(address) => {
-                    match self.connect(address) {
+                    match self.connect(address, deadline) {
                         // Asked at once; two nodes that each point at the other are asked in turn
                         // until the deadline.
                         Ok(()) if Instant::now() < deadline => continue,
@@ -164,11 +200,26 @@ impl Client {
         self.connected.as_ref().map(|connected| connected.address)
     }
 
-    fn attempt(&mut self, request: &[u8], repeatable: bool) -> Result<Tried, ClientError> {
+    /// How long to wait for one node.
+    fn timeout(&self, repeatable: bool, deadline: Instant) -> Duration {
+        if !self.bounded {
+            return self.reply_timeout;
+        }
+        let shares = if repeatable { self.nodes.len() } else { 1 };
+        let share = self.patience / u32::try_from(shares).unwrap_or(u32::MAX);
+        share.min(deadline.saturating_duration_since(Instant::now())).max(STEP_MIN)
+    }
+
+    fn attempt(
+        &mut self,
+        request: &[u8],
+        repeatable: bool,
+        deadline: Instant,
+    ) -> Result<Tried, ClientError> {
         if self.connected.is_none() {
             let address = self.nodes[self.next % self.nodes.len()];
             self.next += 1;
-            if let Err(error) = self.connect(address) {
+            if let Err(error) = self.connect(address, deadline) {
                 return Ok(Tried::Later(format!("{address}: {error}")));
             }
         }
@@ -176,7 +227,7 @@ impl Client {
             return Ok(Tried::Later("not connected".to_owned()));
         };
         let address = connected.address;
-        match connected.exchange(request) {
+        match connected.exchange_within(request, self.timeout(repeatable, deadline)) {
             Ok(Reply::Error(text)) if text.starts_with(b"MOVED ") => match slot::moved_to(&text) {
                 Some(leader) => Ok(Tried::Elsewhere(leader)),
                 None => Ok(Tried::Answered(Reply::Error(text))),
@@ -202,17 +253,16 @@ impl Client {
 
     /// Connects to a node that answers. Another program may listen where a node was, and whoever
     /// sends it a write and hears nothing cannot know what became of it.
-    fn connect(&mut self, address: SocketAddr) -> io::Result<()> {
-        let mut connected = Connection::open(address)?;
-        connected.set_reply_timeout(CONNECT_TIMEOUT.min(self.reply_timeout))?;
-        match connected.call(&["PING"])? {
+    fn connect(&mut self, address: SocketAddr, deadline: Instant) -> io::Result<()> {
+        let timeout = CONNECT_TIMEOUT.min(self.timeout(true, deadline));
+        let mut connected = Connection::open_within(address, timeout)?;
+        match connected.exchange_within(&encode(&["PING"]), timeout)? {
             Reply::Simple(_) => {}
             Reply::Error(text) => {
                 return Err(io::Error::other(String::from_utf8_lossy(&text).into_owned()));
             }
             _ => return Err(io::Error::other("what answers there is no node")),
         }
-        connected.set_reply_timeout(self.reply_timeout)?;
         self.connected = Some(connected);
         Ok(())
     }

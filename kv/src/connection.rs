@@ -12,13 +12,17 @@ use std::{
     io::{self, ErrorKind},
     pin::pin,
     sync::Arc,
+    time::Duration,
 };
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, tcp::ReadHalf},
+    net::{
+        TcpStream,
+        tcp::{ReadHalf, WriteHalf},
+    },
     sync::mpsc::unbounded_channel,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -30,6 +34,8 @@ use crate::{
 const BURST: usize = 8 << 10;
 /// How often it is given the time to.
 const YIELDS_MAX: usize = 4;
+/// How long a client may continue to send an oversized request.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// Serves a client until it leaves, breaks the protocol, says QUIT or does not move.
 pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -> io::Result<()> {
@@ -41,6 +47,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
     let look = shared.stall_max / 2;
     let mut watch = pin!(sleep(look));
     let mut exchange = Exchange::new(shared, id, sender);
+    exchange.peer = from.peer_addr().ok();
     let mut batch = Vec::new();
     // Bytes that moved, and how many had when the client was last seen to be stuck.
     let (mut moved, mut stuck_at) = (0, None);
@@ -59,7 +66,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
         }
         exchange.hand_over();
         if exchange.is_over() {
-            return to.shutdown().await;
+            return close(from, to, exchange).await;
         }
         let reading = may_begin && exchange.wants_input();
         if reading {
@@ -96,6 +103,22 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
             }
         }
     }
+}
+
+/// Closes the connection. Closing with unread input resets it, so the rest of an oversized request
+/// is discarded first; otherwise the client would never see the error reply.
+async fn close(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    exchange: Exchange,
+) -> io::Result<()> {
+    let oversized = exchange.oversized;
+    drop(exchange);
+    to.shutdown().await?;
+    if oversized {
+        timeout(LINGER, tokio::io::copy(&mut from, &mut tokio::io::sink())).await??;
+    }
+    Ok(())
 }
 
 /// Takes in and begins what the client has sent already, and what it sends while others get their

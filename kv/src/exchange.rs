@@ -20,7 +20,10 @@ mod entry;
 mod event;
 mod reads;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, mpsc::UnboundedSender};
@@ -38,7 +41,7 @@ use crate::{
     pipeline::{Next, Pipeline, Question},
     raft_info,
     replica::{Kind, Proposal, Refusal},
-    resp::{Decoder, Reply, reply::put_null_array},
+    resp::{Decoder, ProtocolError, Reply, reply::put_null_array},
     room::Share,
     session::Session,
     shared::Shared,
@@ -56,6 +59,10 @@ pub(crate) struct Exchange {
     pub(crate) output: BytesMut,
     /// No more input will come.
     pub(crate) ended: bool,
+    /// A request was refused for its size, and the client may still be sending it.
+    pub(crate) oversized: bool,
+    /// The client's address.
+    pub(crate) peer: Option<SocketAddr>,
     pipeline: Pipeline,
     /// Reads begun since the replica was last asked.
     run: Vec<Asked>,
@@ -90,6 +97,8 @@ impl Exchange {
             input: BytesMut::new(),
             output: BytesMut::new(),
             ended: false,
+            oversized: false,
+            peer: None,
             pipeline: Pipeline::new(),
             run: Vec::new(),
             writes: Vec::new(),
@@ -267,6 +276,10 @@ impl Exchange {
                 Err(malformed) => {
                     // What was asked before is still answered; what follows has no meaning.
                     self.pipeline.push(Reply::error(format!("ERR {malformed}")));
+                    self.oversized = matches!(
+                        malformed,
+                        ProtocolError::VALUE_TOO_LONG | ProtocolError::REQUEST_TOO_LONG
+                    );
                     self.session.quit = true;
                 }
             }
@@ -336,6 +349,13 @@ impl Exchange {
     }
 
     fn refuse(&self, refusal: Refusal, kind: Kind, slot: u16) -> Reply {
+        if refusal == Refusal::TooLarge {
+            return Reply::error(format!(
+                "ERR the command does not fit a log entry: the limit is {} bytes (a quarter of the \
+                 segment setting, at most 16 MiB)",
+                self.shared.command_max
+            ));
+        }
         refusal.reply(kind, slot, self.shared.id, &self.shared.members())
     }
 

@@ -30,7 +30,7 @@ use tokio::{
 
 use crate::{
     info,
-    meters::Scrape,
+    meters::{Figures, Process, Scrape},
     replica::{Role, Standing},
     server::Server,
     shared::Shared,
@@ -194,15 +194,11 @@ fn illness(shared: &Shared) -> Option<&'static str> {
 
 /// `/status`. Names are API.
 fn status(shared: &Shared) -> String {
-    let (status, damage) = (shared.replica.status(), shared.replica.damage());
+    let Figures { status, damage, keys, bytes, memory, .. } = shared.figures();
     let role = match status.role {
         Role::Leader => "leader",
         Role::Follower => "follower",
         Role::Candidate => "candidate",
-    };
-    let (keys, bytes) = {
-        let keyspace = shared.view.read();
-        (keyspace.len(), keyspace.bytes())
     };
     let members: Vec<_> = shared
         .members()
@@ -235,6 +231,8 @@ fn status(shared: &Shared) -> String {
         "waits_for": damage.waits_for,
         "keys": keys,
         "bytes": bytes,
+        "memory_bytes": memory,
+        "resident_bytes": Process::resident_bytes(),
         "clients": shared.connected(),
         "stopping": shared.is_stopping(),
         "healthy": illness(shared).is_none(),

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    meters::Process,
+    meters::{Figures, Process},
     replica::{Damage, Role, Status},
     shared::Shared,
     topology::{Health, Topology},
@@ -87,10 +87,13 @@ fn clients(out: &mut String, shared: &Shared) -> Result {
     write!(out, "# Clients\r\nconnected_clients:{now}\r\nmaxclients:{max}\r\nblocked_clients:0\r\n")
 }
 
-/// `used_memory` is what counts against `maxmemory`, as in Redis: here keys and values.
+/// As in Redis, `used_memory` includes overhead. Only `used_memory_dataset` counts against
+/// `maxmemory`.
 fn memory(out: &mut String, shared: &Shared) -> Result {
     let max = if shared.data_max == u64::MAX { 0 } else { shared.data_max };
-    write!(out, "# Memory\r\nused_memory:{}\r\n", shared.view.read().bytes())?;
+    let Figures { memory, bytes, .. } = shared.figures();
+    write!(out, "# Memory\r\nused_memory:{memory}\r\nused_memory_dataset:{bytes}\r\n")?;
+    write!(out, "used_memory_overhead:{}\r\n", memory - bytes)?;
     if let Some(process) = Process::read() {
         write!(out, "used_memory_rss:{}\r\n", process.resident_bytes)?;
     }

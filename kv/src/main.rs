@@ -8,6 +8,7 @@ mod args;
 mod output;
 mod replace;
 mod rescue;
+mod restore;
 mod serve;
 mod settings;
 mod shell;
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
         Command::Client(args) => client(&args),
         Command::Demo(args) => demonstrate(&args).map(|()| ExitCode::SUCCESS),
         Command::Rescue(args) => rescue::run(&args).map(|()| ExitCode::SUCCESS),
+        Command::Restore(args) => restore::run(&args).map(|()| ExitCode::SUCCESS),
     };
     done.unwrap_or_else(|error| {
         // With standard error gone there is nobody left to tell.
@@ -146,7 +148,7 @@ fn client(args: &ClientArgs) -> Result<ExitCode, Failure> {
         return Err("--connect names no node".into());
     }
     let patience = Duration::from_secs_f64(args.patience.clamp(0.0, 3600.0));
-    let reply = Client::new(nodes, patience).call(&args.command)?;
+    let reply = Client::new(nodes, patience).with_deadline().call(&args.command)?;
     let mut out = io::stdout().lock();
     if out.is_terminal() {
         out.write_all(render::for_person(&reply).as_bytes())?;

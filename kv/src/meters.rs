@@ -13,7 +13,7 @@
 //! | `raft_log_first_index`, `raft_log_last_index`, `raft_snapshot_index` | gauge | |
 //! | `raft_server_standing{standing="whole"}` and so on | gauge: 1 for how the node stands, else 0 | |
 //! | `kv_request_duration_seconds{kind="write"}`, `{kind="read"}` | histogram | |
-//! | `kv_client_memory_bytes` | gauge | |
+//! | `kv_client_memory_bytes`, `kv_memory_bytes` | gauge | |
 //! | `kv_clients`, `kv_keys` | gauge | `etcd_debugging_mvcc_keys_total` |
 //! | `kv_bytes` | gauge | `etcd_mvcc_db_total_size_in_use_in_bytes` |
 //! | `process_cpu_seconds_total` | counter | the same |
@@ -159,6 +159,8 @@ pub(crate) struct Figures {
     pub(crate) keys: usize,
     /// Bytes of keys and values.
     pub(crate) bytes: u64,
+    /// The same with the estimated overhead per key.
+    pub(crate) memory: u64,
 }
 
 impl Figures {
@@ -181,8 +183,9 @@ impl Figures {
         gauge!("kv_client_memory_bytes").set(self.client_memory as f64);
         gauge!("kv_keys").set(self.keys as f64);
         gauge!("kv_bytes").set(self.bytes as f64);
+        gauge!("kv_memory_bytes").set(self.memory as f64);
         if let Some(process) = process {
-            gauge!("process_resident_memory_bytes").set(process.resident_bytes);
+            gauge!("process_resident_memory_bytes").set(process.resident_bytes as f64);
             gauge!("process_open_fds").set(process.open_files);
         }
     }
@@ -212,6 +215,7 @@ fn describe() {
         ("kv_client_memory_bytes", "Memory that long requests and replies of clients hold"),
         ("kv_keys", "Keys in the store"),
         ("kv_bytes", "Bytes of all keys and values"),
+        ("kv_memory_bytes", "Estimated memory of all keys and values, including overhead"),
         ("process_resident_memory_bytes", "Memory of this process that is in RAM"),
         ("process_open_fds", "Files and sockets that this process has open"),
     ];
@@ -238,11 +242,16 @@ fn describe() {
 /// What the system says of this process; Linux only.
 pub(crate) struct Process {
     cpu_seconds: f64,
-    pub(crate) resident_bytes: f64,
+    pub(crate) resident_bytes: u64,
     open_files: f64,
 }
 
 impl Process {
+    /// The resident set size alone, which is cheaper to read.
+    pub(crate) fn resident_bytes() -> Option<u64> {
+        resident(&std::fs::read_to_string("/proc/self/status").ok()?)
+    }
+
     pub(crate) fn read() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
         // The name, in parentheses, may hold anything; the numbers come after it.
@@ -250,7 +259,7 @@ impl Process {
         let number = |n: usize| fields.get(n)?.parse::<u32>().ok().map(f64::from);
         // Ticks of 1/100 s: what Linux shows to programs on every common machine.
         let cpu_seconds = (number(11)? + number(12)?) / 100.0;
-        let resident_bytes = resident(&std::fs::read_to_string("/proc/self/status").ok()?)?;
+        let resident_bytes = Self::resident_bytes()?;
         let open = std::fs::read_dir("/proc/self/fd").ok()?.count();
         let open_files = f64::from(u32::try_from(open).ok()?);
         Some(Self { cpu_seconds, resident_bytes, open_files })
@@ -258,10 +267,10 @@ impl Process {
 }
 
 /// Bytes in RAM. `stat` counts pages, whose size differs from machine to machine.
-fn resident(status: &str) -> Option<f64> {
+fn resident(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u32 = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
-    Some(f64::from(kib) * 1024.0)
+    Some(u64::from(kib) * 1024)
 }
 
 #[cfg(test)]
@@ -271,7 +280,7 @@ mod tests {
     #[test]
     fn memory_is_read_in_kilobytes_whatever_a_page_is() {
         let status = "Name:\tkv\nVmHWM:\t    9000 kB\nVmRSS:\t    5432 kB\nThreads:\t9\n";
-        assert_eq!(resident(status), Some(5432.0 * 1024.0));
+        assert_eq!(resident(status), Some(5432 * 1024));
         assert_eq!(resident("Name:\tkv\n"), None);
     }
 }

@@ -12,7 +12,7 @@
 pub(crate) mod alone;
 pub mod raft;
 
-use std::{fmt, time::Duration};
+use std::{fmt, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 pub use hardlog_raft::Standing;
@@ -67,9 +67,16 @@ pub trait Replica: Send + Sync + 'static {
     }
     /// Carries out an operator's order.
     fn order(&self, order: Order, done: OrderDone);
-    /// Removes a node, whoever lacks something that it may hold.
+    /// Removes a node, even if that loses data or the quorum.
     fn remove_by_force(&self, id: u64, done: OrderDone) {
         self.order(Order::Remove { id }, done);
+    }
+    /// Carries out the order of a client.
+    fn order_with(&self, order: Order, options: OrderOptions, done: OrderDone) {
+        match order {
+            Order::Remove { id } if options.force => self.remove_by_force(id, done),
+            order => self.order(order, done),
+        }
     }
     /// Takes a snapshot soon.
     fn take_snapshot(&self);
@@ -99,6 +106,16 @@ pub enum Order {
         /// Its number.
         to: Option<u64>,
     },
+}
+
+/// Who gave an [`Order`], and how.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OrderOptions {
+    /// The client's address, for the node's log messages.
+    pub client: Option<SocketAddr>,
+    /// Whether to skip the safety checks of a removal.
+    pub force: bool,
 }
 
 /// Called once: with the index of the entry, or the number of the new leader, or why not.

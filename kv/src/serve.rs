@@ -159,7 +159,10 @@ fn server(
         output.say(format!("only {clients_max} clients: no more files may be open (ulimit -n)"));
     }
     let server = Server::new(settings.id, replica, view, settings.peers.clone(), clients_max);
-    server.with_write_room(room).with_bounds(settings.bounds)
+    server
+        .with_write_room(room)
+        .with_command_limit(settings.command_bytes_max())
+        .with_bounds(settings.bounds)
 }
 
 /// Listens; where that fails, the address is what people need to know.

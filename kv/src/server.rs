@@ -60,6 +60,16 @@ impl Server {
         self
     }
 
+    /// Sets the limit that is named when the replica refuses a command as too large. Only before
+    /// anything is served.
+    #[must_use]
+    pub fn with_command_limit(mut self, bytes: u64) -> Self {
+        if let Some(shared) = Arc::get_mut(&mut self.shared) {
+            shared.command_max = bytes;
+        }
+        self
+    }
+
     /// With other than the usual bounds. Only before anything is served.
     #[must_use]
     pub fn with_bounds(mut self, bounds: Bounds) -> Self {

@@ -12,7 +12,7 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::{
-    limits::{CLIENT_MEMORY, WRITES_KIB_MAX},
+    limits::{CLIENT_MEMORY, COMMAND_MAX, WRITES_KIB_MAX},
     members::Members,
     meters::{Figures, Meters},
     replica::Replica,
@@ -76,6 +76,8 @@ pub(crate) struct Shared {
     pub(crate) stall_max: Duration,
     /// Bytes of keys and values beyond which nothing is added.
     pub(crate) data_max: u64,
+    /// The longest command that the log takes, in bytes.
+    pub(crate) command_max: u64,
     pub(crate) meters: Meters,
     phase: watch::Sender<Phase>,
 }
@@ -109,6 +111,7 @@ impl Shared {
             room: Room::new(CLIENT_MEMORY),
             stall_max: STALL_MAX,
             data_max: u64::MAX,
+            command_max: COMMAND_MAX as u64,
             meters: Meters::new(),
             phase: watch::Sender::new(Phase::Serving),
         }
@@ -158,12 +161,12 @@ impl Shared {
 
     /// What a monitoring system is told, as it is now.
     pub(crate) fn figures(&self) -> Figures {
-        let (keys, bytes) = {
+        let (keys, bytes, memory) = {
             let keyspace = self.view.read();
-            (keyspace.len(), keyspace.bytes())
+            (keyspace.len(), keyspace.bytes(), keyspace.memory_bytes())
         };
         let (clients, client_memory) = (self.connected(), self.room.used());
         let (status, damage) = (self.replica.status(), self.replica.damage());
-        Figures { status, damage, clients, client_memory, keys, bytes }
+        Figures { status, damage, clients, client_memory, keys, bytes, memory }
     }
 }

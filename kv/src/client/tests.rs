@@ -102,3 +102,34 @@ fn a_redirection_that_makes_no_sense_is_handed_to_the_caller() {
     let reply = client(address).call(&["GET", "n"]).unwrap();
     assert_eq!(reply, Reply::error("MOVED 1 nowhere"));
 }
+
+/// A node that answers PING and nothing else, until the client disconnects.
+fn stalled_server() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        let mut socket = listener.accept().unwrap().0;
+        socket.write_all(b"+PONG\r\n").unwrap();
+        io::copy(&mut socket, &mut io::sink())
+    });
+    address
+}
+
+#[test]
+fn a_read_moves_on_from_a_stalled_node_before_the_deadline() {
+    let (healthy, _) = server(vec!["$1\r\nv\r\n".into()]);
+    let nodes = vec![stalled_server(), healthy, healthy];
+    let mut client = Client::new(nodes, Duration::from_secs(6)).with_deadline();
+    assert_eq!(client.call(&["GET", "k"]).unwrap(), Reply::text("v"));
+}
+
+#[test]
+fn a_write_to_a_stalled_node_ends_at_the_deadline_and_is_not_repeated() {
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let nodes = vec![stalled_server(), other.local_addr().unwrap()];
+    let client = Client::new(nodes, Duration::from_secs(3));
+    let mut client = client.with_reply_timeout(Duration::from_secs(3600)).with_deadline();
+    assert!(matches!(client.call(&["INCR", "n"]), Err(ClientError::Lost { .. })));
+    other.set_nonblocking(true).unwrap();
+    assert!(other.accept().is_err());
+}

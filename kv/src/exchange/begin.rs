@@ -16,7 +16,7 @@ use super::{
 use crate::{
     command::Local,
     meters::Pending,
-    replica::{Kind, Order, OrderRefusal, Proposal, Refusal},
+    replica::{Kind, Order, OrderOptions, OrderRefusal, Proposal, Refusal},
     resp::Reply,
     transaction::{Answers, Watched},
 };
@@ -34,6 +34,8 @@ impl Exchange {
                 self.encode();
                 self.pipeline.len() == 0
             }
+            // RAFT PEERS must see a RAFT ADD earlier in the pipeline.
+            Task::Local(Local::Raft(_)) => self.pipeline.waiting() == 0,
             Task::Local(_) => true,
         };
         if !may_begin {
@@ -104,12 +106,8 @@ impl Exchange {
                 *result = done;
             }
         };
-        match order {
-            Order::Remove { id } if forced => {
-                self.shared.replica.remove_by_force(id, Box::new(done));
-            }
-            order => self.shared.replica.order(order, Box::new(done)),
-        }
+        let options = OrderOptions { client: self.peer, force: forced };
+        self.shared.replica.order_with(order, options, Box::new(done));
     }
 
     /// Hands the replica all writes of a run at once: one batch of the log, one sync.

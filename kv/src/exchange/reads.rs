@@ -57,10 +57,13 @@ impl Exchange {
 
     /// Answers a read that is permitted and whose turn has come.
     pub(super) fn look(&mut self, question: Question) -> Reply {
+        let keyspace = self.shared.view.read();
+        if keyspace.is_loading() {
+            return Reply::error("TRYAGAIN this node is loading a snapshot; nothing was done");
+        }
         let reply = match question {
-            Question::Query(query) => self.shared.view.read().answer(&query).reply(),
+            Question::Query(query) => keyspace.answer(&query).reply(),
             Question::Watch(keys) => {
-                let keyspace = self.shared.view.read();
                 for key in keys {
                     let value = keyspace.get(&key);
                     self.watched.add(key, value);
@@ -68,6 +71,7 @@ impl Exchange {
                 Reply::OK
             }
         };
+        drop(keyspace);
         let weight = reply.weight();
         let more = (self.holdings() + weight).saturating_sub(CLIENT_FREE);
         if weight > SMALL_REPLY_MAX && !self.share.resize(more) {

@@ -83,6 +83,13 @@ impl Alone {
         self.state.lock().unwrap().damage = damage;
     }
 
+    /// Replaces the state by a snapshot of itself, of which the last `cut` bytes are missing.
+    pub(crate) fn reinstall(&self, cut: usize) -> std::io::Result<()> {
+        let (store, mut bytes) = (&mut self.state.lock().unwrap().store, Vec::new());
+        store.snapshot().write_to(&mut bytes)?;
+        store.restore(&mut &bytes[..bytes.len() - cut])
+    }
+
     /// The orders that came.
     pub(crate) fn orders(&self) -> Vec<Order> {
         self.state.lock().unwrap().orders.clone()

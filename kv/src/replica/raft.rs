@@ -4,13 +4,13 @@ use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
 use hardlog_raft::{
-    Change, Cluster, Command, FrozenSnapshot, Handle, OrderError, ProposeError, RoleName,
-    StateMachine, core::Refused,
+    Change, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle, OrderError, ProposeError,
+    RoleName, StateMachine, core::Refused,
 };
 
 use super::{
-    Damage, Health, Order, OrderDone, OrderRefusal, Peer, Proposal, ReadDone, Refusal, Replica,
-    Role, Status,
+    Damage, Health, Order, OrderDone, OrderOptions, OrderRefusal, Peer, Proposal, ReadDone,
+    Refusal, Replica, Role, Status,
 };
 use crate::{
     members::{Member, Members},
@@ -83,6 +83,10 @@ impl Replica for RaftReplica {
     }
 
     fn order(&self, order: Order, done: OrderDone) {
+        self.order_with(order, OrderOptions::default(), done);
+    }
+
+    fn order_with(&self, order: Order, options: OrderOptions, done: OrderDone) {
         let change = match order {
             Order::Transfer { to } => {
                 return self
@@ -99,6 +103,7 @@ impl Replica for RaftReplica {
                     _ => Change::AddLearner { id, member, promote: votes },
                 }
             }
+            Order::Remove { id } if options.force => Change::Remove { id },
             Order::Remove { id } => {
                 // Only the leader knows, and another node names it.
                 let leads = self.handle.status().role == RoleName::Leader;
@@ -108,12 +113,16 @@ impl Replica for RaftReplica {
                 Change::Remove { id }
             }
         };
-        self.handle.change_membership(change, move |result| done(result.map_err(refusal)));
+        let mut request = ChangeRequest::from(change.clone()).force(options.force);
+        if let Some(client) = options.client {
+            request = request.origin(format!("client {client}"));
+        }
+        let explain = move |error| change_refusal(&change, error);
+        self.handle.request_change(request, move |result| done(result.map_err(explain)));
     }
 
     fn remove_by_force(&self, id: u64, done: OrderDone) {
-        let change = Change::Remove { id };
-        self.handle.change_membership(change, move |result| done(result.map_err(refusal)));
+        self.order_with(Order::Remove { id }, OrderOptions { client: None, force: true }, done);
     }
 
     fn damage(&self) -> Damage {
@@ -185,6 +194,19 @@ fn needed(id: u64, cluster: &Cluster) -> Option<String> {
     })
 }
 
+fn change_refusal(change: &Change, error: OrderError) -> OrderRefusal {
+    match (change, error) {
+        (Change::Remove { id }, OrderError::Refused(Refused::NotCaughtUp(absent))) => {
+            OrderRefusal::Senseless(format!(
+                "removing node {id} would leave no live majority, because node {absent} is down or \
+                 lagging: start or remove node {absent} first. RAFT REMOVE {id} FORCE removes it \
+                 anyway, and stops the cluster until node {absent} is back"
+            ))
+        }
+        _ => refusal(error),
+    }
+}
+
 fn refusal(error: OrderError) -> OrderRefusal {
     match error {
         OrderError::Refused(Refused::NotLeader { leader }) => {
@@ -218,7 +240,7 @@ impl StateMachine for Store {
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        Self::restore(self, from)
+        self.install(from)
     }
 }
 

@@ -28,6 +28,12 @@ pub use request::Decoder;
 #[error("Protocol error: {0}")]
 pub struct ProtocolError(pub &'static str);
 
+impl ProtocolError {
+    pub(crate) const VALUE_TOO_LONG: Self =
+        Self("invalid bulk length: a value is limited to 8 MiB (8388608 bytes)");
+    pub(crate) const REQUEST_TOO_LONG: Self = Self("request longer than 16 MiB");
+}
+
 /// Parses a decimal integer as the protocol writes lengths: an optional minus, digits, no more.
 pub(crate) fn integer(digits: &[u8]) -> Option<i64> {
     let (negative, digits) = match digits {

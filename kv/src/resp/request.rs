@@ -96,11 +96,12 @@ impl Decoder {
                 return Err(ProtocolError("expected '$'"));
             };
             let len = integer(digits).and_then(|len| usize::try_from(len).ok());
-            let Some(len) = len.filter(|len| *len <= VALUE_MAX) else {
-                return Err(ProtocolError("invalid bulk length"));
-            };
+            let len = len.ok_or(ProtocolError("invalid bulk length"))?;
+            if len > VALUE_MAX {
+                return Err(ProtocolError::VALUE_TOO_LONG);
+            }
             if self.position + len + 2 > REQUEST_MAX {
-                return Err(ProtocolError("request longer than 16 MiB"));
+                return Err(ProtocolError::REQUEST_TOO_LONG);
             }
             self.bulk_len = Some(len);
             return Ok(true);
@@ -136,7 +137,7 @@ impl Decoder {
         let line = self.position..self.position + len - 1;
         self.position += len + 1;
         if self.position > REQUEST_MAX {
-            return Err(ProtocolError("request longer than 16 MiB"));
+            return Err(ProtocolError::REQUEST_TOO_LONG);
         }
         Ok(Some(line))
     }

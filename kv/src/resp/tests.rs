@@ -99,9 +99,9 @@ fn hostile_lengths_are_refused_before_their_bytes_arrive() {
     for count in [ELEMENTS_MAX + 1, usize::MAX] {
         assert_eq!(refusal(format!("*{count}\r\n").as_bytes()), "invalid multibulk length");
     }
-    for len in [VALUE_MAX + 1, usize::MAX] {
-        assert_eq!(refusal(format!("*1\r\n${len}\r\n").as_bytes()), "invalid bulk length");
-    }
+    let bulk = |len: u64| refusal(format!("*1\r\n${len}\r\n").as_bytes());
+    assert!(bulk(VALUE_MAX as u64 + 1).ends_with(&format!("({VALUE_MAX} bytes)")));
+    assert_eq!(bulk(u64::MAX), "invalid bulk length");
     assert_eq!(refusal(&[b'*'; 40]), "too big mbulk count string");
     assert_eq!(refusal(&[&b"*1\r\n$"[..], &[b'1'; 40]].concat()), "too big bulk count string");
     assert_eq!(refusal(&vec![b'a'; LINE_MAX]), "too big inline request");

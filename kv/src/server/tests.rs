@@ -66,7 +66,11 @@ fn the_largest_value_goes_in_and_out_and_a_larger_one_ends_the_connection() {
     assert_eq!(Reply::read(&mut from).unwrap(), Reply::Bulk(value.into()));
     let header = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", VALUE_MAX + 1);
     socket.write_all(header.as_bytes()).unwrap();
-    let text = Reply::error("ERR Protocol error: invalid bulk length");
+    // Real clients send the whole request before they read the reply.
+    socket.write_all(&vec![b'v'; VALUE_MAX + 3]).unwrap();
+    let text = Reply::error(
+        "ERR Protocol error: invalid bulk length: a value is limited to 8 MiB (8388608 bytes)",
+    );
     assert_eq!(Reply::read(&mut from).unwrap(), text);
     assert_eq!(from.read(&mut [0]).unwrap(), 0);
 }

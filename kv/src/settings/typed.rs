@@ -53,7 +53,7 @@ pub(super) fn percent(text: &str) -> Result<u32, String> {
 }
 
 /// How many there are of something.
-pub(super) fn count(text: &str) -> Result<u64, String> {
+pub(crate) fn count(text: &str) -> Result<u64, String> {
     measured(text, "", |unit| unit.is_empty().then_some(1))
         .ok_or_else(|| "expected a whole number, such as 4096".to_owned())
 }
@@ -87,7 +87,7 @@ pub(super) fn hosts(text: &str) -> Result<Hosts, String> {
 }
 
 /// The number of a cluster: hexadecimal, with or without `0x`.
-pub(super) fn hexadecimal(text: &str) -> Result<u64, String> {
+pub(crate) fn hexadecimal(text: &str) -> Result<u64, String> {
     let text = bare(text);
     let digits = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")).unwrap_or(text);
     u64::from_str_radix(digits, 16)

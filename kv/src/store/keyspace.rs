@@ -15,6 +15,10 @@ use bytes::Bytes;
 const SHARD_BITS: u32 = 10;
 const SHARD_COUNT: usize = 1 << SHARD_BITS;
 
+/// Memory per key besides its bytes: two handles in a partly filled B-tree node, and the headers
+/// and padding of two allocations. Measured on 64-bit Linux with glibc.
+const KEY_OVERHEAD: u64 = 150;
+
 type Shard = BTreeMap<Bytes, Bytes>;
 
 /// A map of byte strings; a clone shares everything until either side writes.
@@ -23,15 +27,33 @@ pub struct Keyspace {
     shards: Vec<Arc<Shard>>,
     len: usize,
     bytes: u64,
+    /// Whether this is the placeholder for a snapshot that is being loaded.
+    loading: bool,
 }
 
 impl Default for Keyspace {
     fn default() -> Self {
-        Self { shards: vec![Arc::default(); SHARD_COUNT], len: 0, bytes: 0 }
+        Self { shards: vec![Arc::default(); SHARD_COUNT], len: 0, bytes: 0, loading: false }
     }
 }
 
 impl Keyspace {
+    pub(super) fn loading() -> Self {
+        Self { loading: true, ..Self::default() }
+    }
+
+    /// Whether a snapshot is being installed. The map is empty meanwhile and must not serve reads.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.loading
+    }
+
+    /// An estimate of the memory that the map uses, in bytes, including the overhead per key.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.bytes + self.len as u64 * KEY_OVERHEAD
+    }
+
     /// How many keys there are.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -81,6 +81,12 @@ impl TestCluster {
         })
     }
 
+    /// Waits until a node has printed `text`.
+    pub(crate) fn await_output(&self, id: u64, text: &str) {
+        let output = || std::fs::read_to_string(self.nodes.node_output(id)).ok();
+        until(text, || output().filter(|output| output.contains(text)));
+    }
+
     /// Waits until every node has applied what the leader has committed.
     pub(crate) fn settle(&self) {
         let number = |id, name| info(self.address(id), name)?.parse::<u64>().ok();

@@ -16,6 +16,7 @@ mod python;
 mod released;
 mod replaced;
 mod rescue;
+mod restore;
 mod rng;
 mod syncs;
 mod tls;
@@ -32,3 +33,7 @@ mod program;
 // A limit of files stands for a full disk.
 #[cfg(target_os = "linux")]
 mod room;
+
+// Reads the memory of a process from /proc.
+#[cfg(target_os = "linux")]
+mod memory;

@@ -1,7 +1,8 @@
 //! The cluster changes while it runs: RAFT in the hands of an operator.
 
 use std::{
-    net::SocketAddr,
+    io::{BufReader, Write},
+    net::{SocketAddr, TcpStream},
     process::{Child, Command, Stdio},
 };
 
@@ -13,7 +14,7 @@ use hardlog_kv::{
 use crate::harness::{PATIENCE, PROGRAM, TestCluster, info, until};
 
 /// A node beside the cluster's own; it ends with this.
-struct Extra(Child);
+pub(crate) struct Extra(pub(crate) Child);
 
 impl Drop for Extra {
     fn drop(&mut self) {
@@ -53,7 +54,7 @@ fn role(cluster: &TestCluster, id: u64) -> Option<String> {
 }
 
 /// A port that was free a moment ago; nobody else on this machine asks for it by number.
-fn free() -> u16 {
+pub(crate) fn free() -> u16 {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
@@ -165,4 +166,23 @@ fn clients_find_a_node_that_moved_and_an_operator_can_move_one_by_hand() {
     until("the order to be seen", || {
         (told(&cluster, id, "client").as_deref() == by_hand.split('@').next()).then_some(())
     });
+}
+
+#[test]
+fn an_added_node_is_listed_at_once_and_the_change_is_logged_with_its_origin() {
+    let cluster = TestCluster::start();
+    let place = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let place = place.local_addr().unwrap();
+    let (leader, origin, peers) = until("the node to be added", || {
+        let leader = cluster.leader();
+        let mut socket = TcpStream::connect(cluster.address(leader)).unwrap();
+        let pipeline = format!("RAFT ADD 4 {place}@{} LEARNER\r\nRAFT PEERS\r\n", place.port());
+        socket.write_all(pipeline.as_bytes()).unwrap();
+        let mut replies = BufReader::new(&socket);
+        matches!(Reply::read(&mut replies), Ok(Reply::Integer(_)))
+            .then(|| (leader, socket.local_addr().unwrap(), Reply::read(&mut replies).unwrap()))
+    });
+    assert!(matches!(&peers, Reply::Array(peers) if peers.len() == 4), "{peers:?}");
+    cluster.await_output(leader, &format!("add learner 4 at {place}, from client {origin}"));
+    cluster.await_output(1 + leader % 3, &format!("(replicated from node {leader})"));
 }

@@ -219,7 +219,10 @@ fn under_steady_load_the_directory_and_the_memory_stay_bounded() {
     let long = ["SET", "long", &"v".repeat(2 << 20)];
     assert_eq!(
         client.call(&long).unwrap(),
-        Reply::error("ERR the command does not fit a log entry")
+        Reply::error(
+            "ERR the command does not fit a log entry: the limit is 1048576 bytes (a quarter of the \
+             segment setting, at most 16 MiB)"
+        )
     );
     while written < WRITTEN {
         write_surely(&mut client, &words);

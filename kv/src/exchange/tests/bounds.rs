@@ -135,3 +135,15 @@ fn an_idle_connection_keeps_no_buffer_of_its_longest_request() {
     talk.exchange.reserve_input();
     assert!(talk.exchange.input.capacity() < 64 << 10, "{}", talk.exchange.input.capacity());
 }
+
+#[test]
+fn a_partly_installed_snapshot_serves_no_reads() {
+    let mut talk = Talk::new();
+    talk.say("SET a 1\r\nREADONLY\r\n");
+    talk.replica.reinstall(0).unwrap();
+    assert_eq!(talk.say("GET a\r\n"), "$1\r\n1\r\n");
+    talk.replica.reinstall(1).unwrap_err();
+    for read in ["GET a\r\n", "DBSIZE\r\n", "WATCH a\r\n"] {
+        assert!(talk.say(read).starts_with("-TRYAGAIN this node is loading"), "{read}");
+    }
+}
