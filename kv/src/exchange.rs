@@ -34,7 +34,10 @@ use self::{
     event::{Asked, Task},
 };
 use crate::{
-    command::{self, Command, Local, operator::is_forced},
+    command::{
+        self, Command, Local,
+        operator::{is_end_grace, is_forced},
+    },
     limits::{
         CLIENT_FREE, OUTPUT_MAX, PIPELINE_MAX, SMALL_REPLY_MAX, UNDER_WAY_BYTES_MAX, UNDER_WAY_MAX,
     },
@@ -290,6 +293,9 @@ impl Exchange {
     /// What a request is to begin, if it does not belong to a transaction or has a reply already.
     fn understand(&mut self, request: Vec<Bytes>) -> Option<Task> {
         self.shared.meters.commands.fetch_add(1, Ordering::Relaxed);
+        if self.transaction.is_none() && is_end_grace(&request) {
+            return Some(Task::EndGrace);
+        }
         let forced = is_forced(&request);
         let command = match (Command::parse(request), &mut self.transaction) {
             (Ok(command), _) => command,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/status` | how the node stands, as JSON |
 //! | `/metrics` | counters and timings for Prometheus ([`crate::meters`]) |
-//! | `/healthz` | 200 while the node serves, knows a leader, and gets on, else 503 with the reason |
+//! | `/healthz` | 200 while the node serves, knows a leader, and has caught up, else 503 with the reason |
 //! | `/readyz` | the same, for a platform that asks whether to send clients here |
 //! | `/livez` | 200 while this process answers, for a platform that ends and restarts it otherwise |
 //!
@@ -129,7 +129,7 @@ fn answer(method: &Method, path: &str, shared: &Shared, scrape: &Scrape) -> Resp
             response(StatusCode::OK, kind, scrape.text(&shared.figures()))
         }
         "/livez" => response(StatusCode::OK, TEXT, "ok\n".to_owned()),
-        "/healthz" | "/readyz" => match illness(shared) {
+        "/healthz" | "/readyz" => match why_not_ready(shared) {
             None => response(StatusCode::OK, TEXT, "ok\n".to_owned()),
             Some(why) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         },
@@ -149,6 +149,28 @@ fn response(code: StatusCode, kind: &'static str, body: String) -> Response<Full
 }
 
 /// Why this node should get no clients, if so.
+fn why_not_ready(shared: &Shared) -> Option<String> {
+    let progress = shared.replica.progress();
+    if !progress.awaited_voters.is_empty() {
+        let limit = progress.grace_remaining.map(|rest| format!(" for {} s more", rest.as_secs()));
+        return Some(format!(
+            "no leader: waiting for node {}{}, because it may hold the only copy of entries lost \
+             in a torn write. Start it, or accept that risk with RAFT ENDGRACE",
+            progress.awaited_list(),
+            limit.unwrap_or_default()
+        ));
+    }
+    if let Some(why) = illness(shared) {
+        return Some(why.to_owned());
+    }
+    (progress.catching_up || shared.view.read().is_loading()).then(|| {
+        let target = progress.leader_commit.map(|commit| format!(" of {commit}"));
+        let applied = shared.replica.status().applied;
+        format!("the node is catching up: applied index {applied}{}", target.unwrap_or_default())
+    })
+}
+
+/// What keeps the node from serving at all, if anything.
 fn illness(shared: &Shared) -> Option<&'static str> {
     if shared.is_stopping() {
         return Some("the node is stopping");
@@ -194,7 +216,7 @@ fn illness(shared: &Shared) -> Option<&'static str> {
 
 /// `/status`. Names are API.
 fn status(shared: &Shared) -> String {
-    let Figures { status, damage, keys, bytes, memory, .. } = shared.figures();
+    let Figures { status, damage, progress, keys, bytes, memory, .. } = shared.figures();
     let role = match status.role {
         Role::Leader => "leader",
         Role::Follower => "follower",
@@ -229,13 +251,20 @@ fn status(shared: &Shared) -> String {
         "standing": damage.standing.name(),
         "lacks": damage.lacks,
         "waits_for": damage.waits_for,
+        "maybe_lost": progress.maybe_lost,
+        "awaited_voters": progress.awaited_voters,
+        "grace_remaining_seconds": progress.grace_remaining.map(|rest| rest.as_secs()),
+        "at_risk_from": progress.at_risk_from,
+        "catching_up": progress.catching_up,
+        "leader_commit": progress.leader_commit,
+        "disk_slow": progress.disk_slow,
         "keys": keys,
         "bytes": bytes,
         "memory_bytes": memory,
         "resident_bytes": Process::resident_bytes(),
         "clients": shared.connected(),
         "stopping": shared.is_stopping(),
-        "healthy": illness(shared).is_none(),
+        "healthy": why_not_ready(shared).is_none(),
         "disk_hangs": health.disk_hangs,
         "uptime_seconds": shared.started.elapsed().as_secs(),
         "members": members,

@@ -158,7 +158,16 @@ fn standing(out: &mut String, status: &Status, shared: &Shared) -> Result {
     write!(out, "commit:{}\r\napplied:{}\r\n", status.commit, status.applied)?;
     let Damage { standing, lacks, waits_for, .. } = shared.replica.damage();
     write!(out, "standing:{}\r\nlacks:{lacks}\r\n", standing.name())?;
-    write!(out, "waits_for:{}\r\n", waits_for.unwrap_or(0))
+    write!(out, "waits_for:{}\r\n", waits_for.unwrap_or(0))?;
+    let progress = shared.replica.progress();
+    write!(out, "maybe_lost:{}\r\n", progress.maybe_lost.unwrap_or(0))?;
+    write!(out, "awaited_voters:{}\r\n", progress.awaited_list())?;
+    if let Some(remaining) = progress.grace_remaining {
+        write!(out, "grace_remaining_seconds:{}\r\n", remaining.as_secs())?;
+    }
+    write!(out, "at_risk_from:{}\r\n", progress.at_risk_from.unwrap_or(0))?;
+    write!(out, "catching_up:{}\r\n", u8::from(progress.catching_up))?;
+    write!(out, "disk_slow:{}\r\n", u8::from(progress.disk_slow))
 }
 
 fn log(out: &mut String, status: &Status) -> Result {

@@ -10,6 +10,8 @@
 //! | `raft_server_proposals_failed_total` | counter | `etcd_server_…` |
 //! | `raft_server_read_indexes_failed_total` | counter | `etcd_server_…` |
 //! | `raft_server_term` | gauge | |
+//! | `raft_server_maybe_lost`, `…_awaited_voters`, `…_at_risk_from_index` | gauge | |
+//! | `raft_server_catching_up`, `raft_server_disk_slow` | gauge | |
 //! | `raft_log_first_index`, `raft_log_last_index`, `raft_snapshot_index` | gauge | |
 //! | `raft_server_standing{standing="whole"}` and so on | gauge: 1 for how the node stands, else 0 | |
 //! | `kv_request_duration_seconds{kind="write"}`, `{kind="read"}` | histogram | |
@@ -29,7 +31,7 @@ use std::{fmt::Write as _, sync::atomic::AtomicU64, time::Duration};
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-use crate::replica::{Damage, Kind, Role, Standing, Status};
+use crate::replica::{Damage, Kind, Progress, Role, Standing, Status};
 
 /// Upper bounds in seconds for requests: 100 µs to 10 s.
 const REQUEST_BUCKETS: [f64; 16] = [
@@ -152,6 +154,7 @@ impl Meters {
 pub(crate) struct Figures {
     pub(crate) status: Status,
     pub(crate) damage: Damage,
+    pub(crate) progress: Progress,
     /// Clients that are connected.
     pub(crate) clients: usize,
     /// Bytes that their long requests and replies hold.
@@ -179,6 +182,12 @@ impl Figures {
             let stands = f64::from(u8::from(standing == self.damage.standing));
             gauge!("raft_server_standing", "standing" => standing.name()).set(stands);
         }
+        let progress = &self.progress;
+        gauge!("raft_server_maybe_lost").set(f64::from(progress.maybe_lost.is_some()));
+        gauge!("raft_server_awaited_voters").set(progress.awaited_voters.len() as f64);
+        gauge!("raft_server_at_risk_from_index").set(progress.at_risk_from.unwrap_or(0) as f64);
+        gauge!("raft_server_catching_up").set(f64::from(progress.catching_up));
+        gauge!("raft_server_disk_slow").set(f64::from(progress.disk_slow));
         gauge!("kv_clients").set(self.clients as f64);
         gauge!("kv_client_memory_bytes").set(self.client_memory as f64);
         gauge!("kv_keys").set(self.keys as f64);
@@ -211,6 +220,11 @@ fn describe() {
         ("raft_log_last_index", "Last index of the log"),
         ("raft_snapshot_index", "Index of the newest snapshot, 0 without one"),
         ("raft_server_standing", "What damage to the disk has left of the node's part: 1 for that"),
+        ("raft_server_maybe_lost", "Whether a torn write may have lost entries here: 1 or 0"),
+        ("raft_server_awaited_voters", "Voters that an election is waiting for"),
+        ("raft_server_at_risk_from_index", "First index at risk after a grace period ended, or 0"),
+        ("raft_server_catching_up", "Whether this node is far behind its leader: 1 or 0"),
+        ("raft_server_disk_slow", "Whether syncs take at least an election timeout: 1 or 0"),
         ("kv_clients", "Clients that are connected"),
         ("kv_client_memory_bytes", "Memory that long requests and replies of clients hold"),
         ("kv_keys", "Keys in the store"),

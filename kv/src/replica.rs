@@ -65,6 +65,14 @@ pub trait Replica: Send + Sync + 'static {
     fn damage(&self) -> Damage {
         Damage::default()
     }
+    /// What delays the node or its cluster.
+    fn progress(&self) -> Progress {
+        Progress::default()
+    }
+    /// Stops waiting for [`Progress::awaited_voters`]. The result is 1 if the node was waiting.
+    fn end_grace_period(&self, done: OrderDone) {
+        done(Ok(0));
+    }
     /// Carries out an operator's order.
     fn order(&self, order: Order, done: OrderDone);
     /// Removes a node, even if that loses data or the quorum.
@@ -207,6 +215,33 @@ pub struct Status {
     pub incarnation: u64,
     /// Index of its newest snapshot, 0 without one.
     pub snapshot: u64,
+}
+
+/// What delays a node or its cluster. [`hardlog_raft::Status`] has the details.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The lowest index that a torn write may have lost, until the node has caught up.
+    pub maybe_lost: Option<u64>,
+    /// The voters that an election is waiting for.
+    pub awaited_voters: Vec<u64>,
+    /// The rest of that wait, if it is limited and has started.
+    pub grace_remaining: Option<Duration>,
+    /// The first index that was at risk in an election after the grace period.
+    pub at_risk_from: Option<u64>,
+    /// Whether the node is far behind its leader.
+    pub catching_up: bool,
+    /// The leader's commit index, if known.
+    pub leader_commit: Option<u64>,
+    /// Whether syncs take at least an election timeout.
+    pub disk_slow: bool,
+}
+
+impl Progress {
+    /// The awaited voters, separated by commas.
+    pub(crate) fn awaited_list(&self) -> String {
+        self.awaited_voters.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+    }
 }
 
 /// What a node lacks, and what that leaves of its part.

@@ -78,8 +78,8 @@ fn serve(
     let contacts = settings.hosts.contacts(&settings.peers);
     let config = node_config(&settings, output)?;
     let healing = if settings.heal { Healing::default() } else { Healing::off() };
-    let node = Node::start_with(config, contacts, healing, store)
-        .map_err(|why| explained(why, &settings))?;
+    let node = Node::builder(config).contacts(contacts).healing(healing).policy(settings.policy);
+    let node = node.start(store).map_err(|why| explained(why, &settings))?;
     if node.handle().status().standing == Standing::Whole {
         output.say(node.recovery_report());
     }

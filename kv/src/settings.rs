@@ -23,6 +23,7 @@ use hardlog_kv::{
     members::{Hosts, Members},
     server::Bounds,
 };
+use hardlog_raft::{NodeConfig, Policy};
 
 /// Size of each file of the log where nobody says another one.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
@@ -76,20 +77,33 @@ pub(crate) struct Settings {
     /// finish a long request [default: 60]
     #[arg(long, value_parser = typed::seconds(1..=86_400))]
     client_timeout: Option<u64>,
-    /// MiB of keys and values; beyond it the leader refuses to add more [default: no limit]
+    /// MiB of keys and values; beyond it the leader refuses to add more. Each key needs about 150
+    /// more bytes of memory, which do not count [default: no limit]
     #[arg(long, value_parser = typed::mebibytes(1..=1 << 30))]
     max_data: Option<u64>,
-    /// MiB of log after which a snapshot is taken [default: 64]
+    /// MiB of log after which a snapshot is taken [default: twice the latest snapshot, at least 64]
     #[arg(long, value_parser = typed::mebibytes(1..=1 << 20))]
     snapshot_every: Option<u64>,
     /// Entries that stay in the log behind a snapshot, for followers that are a little behind
     /// [default: 10000]
     #[arg(long, value_parser = typed::count)]
     keep_behind: Option<u64>,
-    /// MiB that those entries may have; the bound that is reached first counts [default: as
-    /// snapshot-every]
+    /// MiB that those entries may have; the bound that is reached first counts [default:
+    /// snapshot-every if that is set, else 64]
     #[arg(long, value_parser = typed::mebibytes(1..=1 << 20))]
     keep_behind_size: Option<u64>,
+    /// MiB of log before its snapshot that a leader retains for a follower that is catching up
+    /// [default: twice the snapshot, at least 64]
+    #[arg(long, value_parser = typed::mebibytes(1..=1 << 30))]
+    catch_up_size: Option<u64>,
+    /// Seconds to wait for absent voters before an election, if a torn write may have lost
+    /// entries that only they still hold; 0 and "unlimited" are allowed [default: 30]
+    #[arg(long, value_parser = typed::grace)]
+    maybe_lost_grace: Option<Duration>,
+    /// Transfer leadership away from a node whose disk is much slower than the others' [default:
+    /// true]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
+    slow_leader_transfer: Option<bool>,
     /// MiB of each file of the log. Use the same on every node, and never reduce it. A command may
     /// have a quarter of it, at most 16 MiB [default: 64]
     #[arg(long, value_parser = typed::mebibytes(4..=1 << 10))]
@@ -148,6 +162,7 @@ pub(crate) struct NodeSettings {
     pub(crate) snapshot_every_bytes: u64,
     pub(crate) keep_behind: u64,
     pub(crate) keep_behind_bytes: Option<u64>,
+    pub(crate) policy: Policy,
     pub(crate) segment_bytes: u64,
     pub(crate) tick: Duration,
     pub(crate) lease_drift_percent: Option<u32>,
@@ -239,6 +254,9 @@ impl Settings {
             snapshot_every: self.snapshot_every.or(other.snapshot_every),
             keep_behind: self.keep_behind.or(other.keep_behind),
             keep_behind_size: self.keep_behind_size.or(other.keep_behind_size),
+            catch_up_size: self.catch_up_size.or(other.catch_up_size),
+            maybe_lost_grace: self.maybe_lost_grace.or(other.maybe_lost_grace),
+            slow_leader_transfer: self.slow_leader_transfer.or(other.slow_leader_transfer),
             segment: self.segment.or(other.segment),
             tick: self.tick.or(other.tick),
             lease_drift: self.lease_drift.or(other.lease_drift),
@@ -251,7 +269,18 @@ impl Settings {
         }
     }
 
+    fn policy(&self) -> Policy {
+        let mut policy = Policy::default();
+        if let Some(grace) = self.maybe_lost_grace {
+            policy.maybe_lost_grace = (grace < Duration::MAX).then_some(grace);
+        }
+        policy.catch_up_bytes_max = self.catch_up_size.map(|mib| mib << 20);
+        policy.slow_leader_transfer = self.slow_leader_transfer.unwrap_or(true);
+        policy
+    }
+
     fn complete(self) -> Result<NodeSettings, String> {
+        let policy = self.policy();
         let missing = |name: &str| {
             let variable = name.to_uppercase();
             format!(
@@ -275,6 +304,7 @@ impl Settings {
         };
         let settings = NodeSettings {
             bounds,
+            policy,
             id,
             dir,
             listen: self.listen.unwrap_or(member.client()),
@@ -288,7 +318,9 @@ impl Settings {
             clients_max: self
                 .max_clients
                 .map_or(1024, |max| usize::try_from(max).unwrap_or(usize::MAX)),
-            snapshot_every_bytes: self.snapshot_every.unwrap_or(64) << 20,
+            snapshot_every_bytes: self
+                .snapshot_every
+                .map_or(NodeConfig::SNAPSHOT_AUTO, |mib| mib << 20),
             keep_behind: self.keep_behind.unwrap_or(10_000),
             keep_behind_bytes: self.keep_behind_size.map(|mib| mib << 20),
             segment_bytes: self.segment.map_or(SEGMENT_BYTES, |mib| mib << 20),

@@ -167,6 +167,7 @@ impl Shared {
         };
         let (clients, client_memory) = (self.connected(), self.room.used());
         let (status, damage) = (self.replica.status(), self.replica.damage());
-        Figures { status, damage, clients, client_memory, keys, bytes, memory }
+        let progress = self.replica.progress();
+        Figures { progress, status, damage, clients, client_memory, keys, bytes, memory }
     }
 }

@@ -87,6 +87,9 @@ impl<S: StateMachine> Applier<S> {
         let mut due = VecDeque::new();
         loop {
             let Some(job) = due.pop_front().or_else(|| jobs.recv().ok()) else { return };
+            if matches!(job, Apply::Restore(_)) {
+                self.await_snapshot_writer();
+            }
             match self.work(job) {
                 Ok(None) => {}
                 Ok(Some(rest)) => {
@@ -102,6 +105,15 @@ impl<S: StateMachine> Applier<S> {
                     return;
                 }
             }
+        }
+    }
+
+    /// A view that is being written keeps the old state in memory, beside the one to be restored.
+    fn await_snapshot_writer(&self) {
+        let busy = &self.photographer.busy;
+        // The writer holds the other reference, unless it has panicked.
+        while busy.load(Ordering::Acquire) && Arc::strong_count(busy) > 1 {
+            std::thread::sleep(RETRY);
         }
     }
 
@@ -257,6 +269,7 @@ pub(crate) fn write_snapshots(
                 tracing::error!(index = picture.id.index, %error, "no snapshot was taken")
             }
         }
+        drop(picture);
         busy.store(false, Ordering::Release);
     }
 }

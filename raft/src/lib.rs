@@ -76,8 +76,8 @@ pub use self::{
     membership::{Change, ChangeError, Configuration, Membership},
     message::{Message, NodeId},
     node::{
-        ChangeRequest, Contacts, Handle, Healing, LeaderChanges, Leadership, Node, NodeConfig,
-        Response,
+        ChangeRequest, Contacts, Handle, Healing, LeaderChanges, Leadership, Node, NodeBuilder,
+        NodeConfig, Response,
     },
     ready::Ready,
     role::RoleName,

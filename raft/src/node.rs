@@ -11,6 +11,7 @@
 //! [`Status::error`](crate::Status::error) says why. Dropping a [`Node`] is like killing its process; only
 //! [`Node::shutdown`] ends in an orderly way.
 
+mod builder;
 mod changes;
 mod config;
 mod futures;
@@ -36,6 +37,7 @@ use std::{
 use hardlog::{Log, RecoveryReport};
 
 pub use self::{
+    builder::NodeBuilder,
     changes::ChangeRequest,
     config::NodeConfig,
     futures::Response,
@@ -44,7 +46,7 @@ pub use self::{
     leaders::{LeaderChanges, Leadership},
     peers::Contacts,
 };
-use self::{changes::Origin, healing::Desk, peers::Peers, start::Seed};
+use self::{healing::Desk, peers::Peers, start::Seed};
 use crate::{
     config::Config,
     driver::{Driver, Output},
@@ -96,7 +98,7 @@ impl Node {
         healing: Healing,
         machine: S,
     ) -> Result<Self, Error> {
-        start::start(config, contacts, healing, machine)
+        Self::builder(config).contacts(contacts).healing(healing).start(machine)
     }
 
     /// A handle for the service.
@@ -240,13 +242,14 @@ impl Runner {
                 late += 1;
                 if late <= LATE_TICKS_MAX {
                     self.driver.tick(&mut out);
+                    self.announce_membership();
                 } else {
                     self.driver.time_was_lost();
                     next_tick = Instant::now() + self.config.tick;
                 }
             }
             self.driver.pump(&mut out)?;
-            self.announce_membership(Origin::Protocol);
+            self.announce_membership();
             self.meet_peers()?;
             if late > 0 {
                 self.lead_peers();
@@ -284,7 +287,7 @@ impl Runner {
                 self.carry_out(out)?;
             }
             self.driver.step(message);
-            self.announce_membership(Origin::Protocol);
+            self.announce_membership();
         }
         let proposals = self.inbox.proposals(self.driver.is_writing());
         self.seed.handle.watchdog.track_writes(proposals.iter().map(|(_, call)| call));
@@ -296,7 +299,7 @@ impl Runner {
         }
         for order in input.orders {
             self.driver.order(order, out);
-            self.announce_membership(Origin::Request);
+            self.announce_membership();
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
         _ => {
             return Err(Reply::error(
                 "ERR RAFT knows INFO, LEADER, PEERS, SNAPSHOT, ADD id IP:PORT@RAFTPORT [LEARNER], \
-                 REMOVE id [FORCE] and TRANSFER [id]",
+                 REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
             ));
         }
     };
@@ -41,6 +41,12 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
 /// there are.
 pub(crate) fn is_forced(request: &[Bytes]) -> bool {
     matches!(request, [raft, _, _, force] if raft.eq_ignore_ascii_case(b"RAFT") && is_force(force))
+}
+
+/// Whether a request is `RAFT ENDGRACE`. [`Command`] is exhaustive and has no variant for it.
+pub(crate) fn is_end_grace(request: &[Bytes]) -> bool {
+    let [raft, name] = request else { return false };
+    raft.eq_ignore_ascii_case(b"RAFT") && name.eq_ignore_ascii_case(b"ENDGRACE")
 }
 
 fn is_force(word: &[u8]) -> bool {

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     command::Local,
     meters::Pending,
-    replica::{Kind, Order, OrderOptions, OrderRefusal, Proposal, Refusal},
+    replica::{Kind, OrderDone, OrderOptions, OrderRefusal, Proposal, Refusal},
     resp::Reply,
     transaction::{Answers, Watched},
 };
@@ -27,7 +27,9 @@ impl Exchange {
         let may_begin = match &task {
             // They end what a WATCH before them began, so that must have been answered.
             Task::Exec(_) | Task::Unwatch => self.pipeline.waiting() == 0,
-            Task::Write { .. } | Task::Order { .. } => self.pipeline.admits(Kind::Write),
+            Task::Write { .. } | Task::Order { .. } | Task::EndGrace => {
+                self.pipeline.admits(Kind::Write)
+            }
             Task::Read { .. } => self.pipeline.admits(Kind::Read),
             // They change how replies are written, or how reads are answered.
             Task::Local(Local::Hello(_) | Local::ReadOnly(_)) => {
@@ -61,7 +63,15 @@ impl Exchange {
                 let ticket = self.pipeline.begin(Kind::Read, question.len());
                 self.run.push(Asked { ticket, question, slot, since: Instant::now() });
             }
-            Task::Order { order, forced } => self.begin_order(order, forced),
+            Task::Order { order, forced } => {
+                let done = self.begin_order();
+                let options = OrderOptions { client: self.peer, force: forced };
+                self.shared.replica.order_with(order, options, done);
+            }
+            Task::EndGrace => {
+                let done = self.begin_order();
+                self.shared.replica.end_grace_period(done);
+            }
             Task::Local(local) => {
                 let reply = self.session.answer(local, &self.shared);
                 self.pipeline.push(reply);
@@ -95,8 +105,8 @@ impl Exchange {
         None
     }
 
-    /// Begins an order, after the writes before it.
-    fn begin_order(&mut self, order: Order, forced: bool) {
+    /// Begins an order, after the writes before it. Returns the callback for its result.
+    fn begin_order(&mut self) -> OrderDone {
         self.propose();
         let ticket = self.pipeline.begin(Kind::Write, 0);
         let result = Err(OrderRefusal::Refused(Refusal::Unknown));
@@ -106,8 +116,7 @@ impl Exchange {
                 *result = done;
             }
         };
-        let options = OrderOptions { client: self.peer, force: forced };
-        self.shared.replica.order_with(order, options, Box::new(done));
+        Box::new(done)
     }
 
     /// Hands the replica all writes of a run at once: one batch of the log, one sync.

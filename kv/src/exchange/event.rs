@@ -37,6 +37,8 @@ pub(super) enum Task {
     /// What was watched is forgotten.
     Unwatch,
     Local(Local),
+    /// `RAFT ENDGRACE`.
+    EndGrace,
     Order {
         order: Order,
         /// A node is to leave, whoever lacks what it may hold.
@@ -51,7 +53,7 @@ impl Task {
             Self::Write { entry, exec, .. } => entry.len() + exec.as_ref().map_or(0, Answers::held),
             Self::Read { question, .. } => question.len(),
             Self::Exec(transaction) => transaction.held(),
-            Self::Unwatch | Self::Local(_) | Self::Order { .. } => 0,
+            Self::Unwatch | Self::EndGrace | Self::Local(_) | Self::Order { .. } => 0,
         }
     }
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    replica::{Damage, Health, Refusal, Replica, alone::Alone},
+    replica::{Damage, Health, Progress, Refusal, Replica, alone::Alone},
     server::Server,
 };
 
@@ -50,4 +50,20 @@ fn a_node_is_ill_while_nobody_is_known_to_lead_and_while_it_stops() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     assert!(runtime.block_on(server.drain(Duration::from_secs(1))));
     assert!(illness(&shared).is_some_and(|why| why.contains("stopping")));
+}
+
+#[test]
+fn a_node_is_not_ready_while_it_is_far_behind_or_loads_a_snapshot() {
+    let (replica, server) = node();
+    let reason = || why_not_ready(&server.shared());
+    replica.set_progress(Progress {
+        catching_up: true,
+        leader_commit: Some(9),
+        ..Progress::default()
+    });
+    assert_eq!(reason().unwrap(), "the node is catching up: applied index 0 of 9");
+    replica.set_progress(Progress::default());
+    assert_eq!(reason(), None);
+    replica.reinstall(1).unwrap_err();
+    assert!(reason().unwrap().contains("catching up"));
 }

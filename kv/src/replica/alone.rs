@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use bytes::Bytes;
 
 use super::{
-    Damage, Health, Order, OrderDone, OrderRefusal, Peer, Proposal, ReadDone, Refusal, Replica,
-    Role, Status, WriteDone,
+    Damage, Health, Order, OrderDone, OrderRefusal, Peer, Progress, Proposal, ReadDone, Refusal,
+    Replica, Role, Status, WriteDone,
 };
 use hardlog_raft::{
     Command, StateMachine,
@@ -39,6 +39,7 @@ struct State {
     snapshots: usize,
     health: Health,
     damage: Damage,
+    progress: Progress,
 }
 
 pub(crate) struct Alone {
@@ -63,6 +64,7 @@ impl Default for Alone {
             snapshots: 0,
             health: Health::default(),
             damage: Damage::default(),
+            progress: Progress::default(),
         };
         Self { state: Mutex::new(state) }
     }
@@ -88,6 +90,10 @@ impl Alone {
         let (store, mut bytes) = (&mut self.state.lock().unwrap().store, Vec::new());
         store.snapshot().write_to(&mut bytes)?;
         store.restore(&mut &bytes[..bytes.len() - cut])
+    }
+
+    pub(crate) fn set_progress(&self, progress: Progress) {
+        self.state.lock().unwrap().progress = progress;
     }
 
     /// The orders that came.
@@ -186,6 +192,10 @@ impl Replica for Alone {
 
     fn health(&self) -> Health {
         self.state.lock().unwrap().health
+    }
+
+    fn progress(&self) -> Progress {
+        self.state.lock().unwrap().progress.clone()
     }
 
     fn damage(&self) -> Damage {

@@ -9,8 +9,8 @@ use hardlog_raft::{
 };
 
 use super::{
-    Damage, Health, Order, OrderDone, OrderOptions, OrderRefusal, Peer, Proposal, ReadDone,
-    Refusal, Replica, Role, Status,
+    Damage, Health, Order, OrderDone, OrderOptions, OrderRefusal, Peer, Progress, Proposal,
+    ReadDone, Refusal, Replica, Role, Status,
 };
 use crate::{
     members::{Member, Members},
@@ -133,6 +133,24 @@ impl Replica for RaftReplica {
             waits_for: status.waits_for,
             refused_by: status.disowned_by,
         }
+    }
+
+    fn progress(&self) -> Progress {
+        let status = self.handle.status();
+        let wait = status.election_wait.as_ref();
+        Progress {
+            maybe_lost: status.maybe_lost,
+            awaited_voters: wait.iter().flat_map(|wait| &wait.voters).copied().collect(),
+            grace_remaining: wait.and_then(|wait| wait.remaining),
+            at_risk_from: status.at_risk_from,
+            catching_up: status.catching_up,
+            leader_commit: status.leader_commit,
+            disk_slow: status.disk_slow,
+        }
+    }
+
+    fn end_grace_period(&self, done: OrderDone) {
+        self.handle.end_grace_period(move |result| done(result.map(u64::from).map_err(refusal)));
     }
 
     fn last_leader(&self) -> Option<u64> {

@@ -224,3 +224,13 @@ fn the_manual_names_every_setting() {
         assert!(page.contains(&format!("`{setting}`")), "SETTINGS.md has no {setting}");
     }
 }
+
+#[test]
+fn the_grace_period_may_be_zero_or_unlimited() {
+    let grace = |text| parse("maybe-lost-grace", text).map(|set| set.policy().maybe_lost_grace);
+    assert_eq!(Settings::default().policy(), Policy::default());
+    assert_eq!(grace("0"), Ok(Some(Duration::ZERO)));
+    assert_eq!(grace("2min"), Ok(Some(Duration::from_secs(120))));
+    assert_eq!(grace("unlimited"), Ok(None));
+    assert!(grace("-1").unwrap_err().ends_with("or unlimited"));
+}

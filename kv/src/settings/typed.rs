@@ -8,6 +8,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     ops::RangeInclusive,
     path::Path,
+    time::Duration,
 };
 
 use hardlog_kv::members::{Hosts, MembersError};
@@ -36,6 +37,16 @@ pub(super) fn seconds(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
     move |text| within(measured(text, "s", milliseconds_in), &range, "seconds", "60, 60s or 1min")
+}
+
+/// Seconds, or `unlimited` for [`Duration::MAX`].
+pub(super) fn grace(text: &str) -> Result<Duration, String> {
+    if bare(text).eq_ignore_ascii_case("unlimited") {
+        return Ok(Duration::MAX);
+    }
+    seconds(0..=604_800)(text)
+        .map(Duration::from_secs)
+        .map_err(|why| format!("{why}, or unlimited"))
 }
 
 /// Milliseconds: `40` and `40ms` are the same.

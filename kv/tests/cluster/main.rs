@@ -12,6 +12,7 @@ mod hostile;
 mod members;
 mod monitor;
 mod once;
+mod power_cut;
 mod python;
 mod released;
 mod replaced;

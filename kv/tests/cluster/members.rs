@@ -11,7 +11,7 @@ use hardlog_kv::{
     resp::Reply,
 };
 
-use crate::harness::{PATIENCE, PROGRAM, TestCluster, info, until};
+use crate::harness::{PATIENCE, PROGRAM, TestCluster, info, until, write_surely};
 
 /// A node beside the cluster's own; it ends with this.
 pub(crate) struct Extra(pub(crate) Child);
@@ -185,4 +185,25 @@ fn an_added_node_is_listed_at_once_and_the_change_is_logged_with_its_origin() {
     assert!(matches!(&peers, Reply::Array(peers) if peers.len() == 4), "{peers:?}");
     cluster.await_output(leader, &format!("add learner 4 at {place}, from client {origin}"));
     cluster.await_output(1 + leader % 3, &format!("(replicated from node {leader})"));
+}
+
+#[test]
+fn a_removal_that_leaves_no_live_majority_needs_force() {
+    let mut cluster = TestCluster::start();
+    let down = 1 + cluster.leader() % 3;
+    cluster.nodes.kill(down).unwrap();
+    let healthy = (1..=3).find(|id| *id != down && *id != cluster.leader()).unwrap();
+    let (mut client, id) = (cluster.client(), healthy.to_string());
+    until("the refusal", || {
+        let reply = client.call(&["RAFT", "REMOVE", &id]).unwrap();
+        let Reply::Error(why) = reply else { panic!("removed: {reply:?}") };
+        let expected = format!("no live majority, because node {down} is down");
+        String::from_utf8_lossy(&why).contains(&expected).then_some(())
+    });
+    write_surely(&mut client, &["SET", "still", "available"]);
+    // The change cannot commit until the node that is down has returned.
+    let forced = client.call(&["RAFT", "REMOVE", &id, "FORCE"]).unwrap();
+    assert!(matches!(&forced, Reply::Error(why) if why.starts_with(b"UNKNOWN")), "{forced:?}");
+    cluster.nodes.start(down).unwrap();
+    write_surely(&mut cluster.client(), &["SET", "again", "available"]);
 }

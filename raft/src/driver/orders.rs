@@ -130,6 +130,11 @@ impl Driver {
         }
     }
 
+    /// Whether an order is waiting for the configuration entry at `index`.
+    pub(crate) fn is_requested(&self, index: Index) -> bool {
+        self.orders.changes.iter().any(|(id, _)| id.index == index)
+    }
+
     /// Changes the membership if that can be done now. Nobody waits for it.
     pub(crate) fn try_change(&mut self, change: &Change) {
         let _later = self.core.propose_membership(change);

@@ -71,32 +71,23 @@ impl fmt::Display for ChangeRequest {
     }
 }
 
-/// The step of the Raft thread that changed the configuration.
-#[derive(Clone, Copy)]
-pub(super) enum Origin {
-    /// A [`ChangeRequest`].
-    Request,
-    /// This member was started or configured with a new address.
-    Moved(NodeId),
-    /// Replication, or the second step of an earlier change.
-    Protocol,
-}
-
 impl Runner {
     /// Logs and publishes the configuration if it has changed. A configuration takes effect when it
     /// is appended, so this runs before the change can be committed and acknowledged.
-    pub(super) fn announce_membership(&mut self, origin: Origin) {
+    pub(super) fn announce_membership(&mut self) {
         let core = self.driver.core();
         let Some(newest) = core.configurations().last().filter(|c| **c != self.announced) else {
             return;
         };
-        let origin = match (origin, core.leader()) {
+        let same_voters = newest.membership.voters() == self.announced.membership.voters();
+        let origin = match core.leader() {
             _ if newest.index < self.announced.index => "an uncommitted change was undone".into(),
-            (Origin::Request, _) => "requested on this node".into(),
-            (Origin::Moved(id), _) => format!("the address of node {id} changed"),
-            (Origin::Protocol, Some(id)) if id == core.id() => "completes an earlier change".into(),
-            (Origin::Protocol, Some(id)) => format!("replicated from node {id}"),
-            (Origin::Protocol, None) => "replicated from an earlier leader".into(),
+            None => "replicated from an earlier leader".into(),
+            Some(id) if id != core.id() => format!("replicated from node {id}"),
+            _ if self.driver.is_requested(newest.index) => "requested on this node".into(),
+            _ if self.announced.membership.is_joint() => "automatic end of a joint change".into(),
+            _ if same_voters => "automatic address update".into(),
+            _ => "automatic promotion".into(),
         };
         let members = describe(&newest.membership);
         tracing::info!("membership as of index {} ({origin}): {members}", newest.index);

@@ -28,7 +28,7 @@ pub struct NodeConfig {
     /// How its log works. With `create_if_missing`, a directory that is lost is taken for a new
     /// node, which has forgotten its promises: for the first start, for demos and tests.
     pub log: hardlog::Options,
-    /// Bytes of entries after which a snapshot is taken.
+    /// Bytes of entries after which a snapshot is taken, or [`NodeConfig::SNAPSHOT_AUTO`].
     pub snapshot_every_bytes: u64,
     /// Entries that stay in the log behind a snapshot, for followers that are a little behind.
     pub keep_behind: u64,
@@ -42,6 +42,10 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// The default of [`NodeConfig::snapshot_every_bytes`]: twice the size of the latest snapshot,
+    /// and at least 64 MiB. Write amplification then stays constant as the state grows.
+    pub const SNAPSHOT_AUTO: u64 = u64::MAX - 1;
+
     /// Production defaults for node `id` of `cluster`, whose log is in `dir`. `peers` lists all
     /// nodes, including this one.
     ///
@@ -60,7 +64,7 @@ impl NodeConfig {
             dir: dir.into(),
             raft: Config::production(),
             log: hardlog::Options::new(),
-            snapshot_every_bytes: 64 << 20,
+            snapshot_every_bytes: Self::SNAPSHOT_AUTO,
             keep_behind: 10_000,
             listener: None,
             tracer: Tracer::off(),

@@ -134,6 +134,9 @@ impl Handle {
     /// committed, or with what prevented it. A learner that is to vote is promoted later, by itself;
     /// a joint membership is left by itself: [`Handle::cluster`] shows both.
     ///
+    /// A change that would leave no live majority is refused with [`Refused::NotCaughtUp`], which
+    /// names a voter that is down or lagging. [`ChangeRequest::force`] overrides that.
+    ///
     /// `done` runs on a thread of the node and must be quick.
     pub fn change_membership(
         &self,
@@ -150,6 +153,7 @@ impl Handle {
         done: impl FnOnce(Result<Index, OrderError>) + Send + 'static,
     ) {
         let change = request.change.clone();
+        let order = if request.force { Order::ForceChange } else { Order::Change };
         tracing::info!("membership change requested: {request}");
         let done = move |result| {
             let result = flat(result);
@@ -158,7 +162,7 @@ impl Handle {
         };
         let call = self.call(|| format!("{change:?}"), done);
         self.watchdog.track_writes([&call]);
-        self.inbox.order(Order::Change(change, call));
+        self.inbox.order(order(change, call));
     }
 
     /// Hands the leadership to a voter; to the one that has most of the log if none is named.
@@ -173,6 +177,15 @@ impl Handle {
         let call = self.call(|| format!("transfer to {to:?}"), |result| done(flat(result)));
         self.watchdog.track_writes([&call]);
         self.inbox.order(Order::Transfer(to, call));
+    }
+
+    /// Ends the wait that [`Status::election_wait`] reports, so that a plain majority elects a
+    /// leader. Committed entries that survive only on the absent voters are lost. One call on any
+    /// reachable voter is enough. `done` receives whether an election was being delayed.
+    pub fn end_grace_period(&self, done: impl FnOnce(Result<bool, OrderError>) + Send + 'static) {
+        let call = self.call(|| "end the grace period".to_owned(), |result| done(flat(result)));
+        self.watchdog.track_writes([&call]);
+        self.inbox.order(Order::EndGrace(call));
     }
 
     /// Takes a snapshot soon, whether one is due or not, and shortens the log then. Nothing happens

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use hardlog::Index;
 
-use super::{NodeConfig, Runner, changes::Origin, relocation};
+use super::{NodeConfig, Runner, relocation};
 use crate::{
     boot,
     core::{Change, Configuration, Membership, RoleName},
@@ -219,12 +219,12 @@ impl Runner {
         // One at a time: the next follows once this is committed.
         if let Some((id, member)) = self.moved().pop_first() {
             self.driver.try_change(&Change::Update { id, member });
-            self.announce_membership(Origin::Moved(id));
+            self.announce_membership();
         } else if self.peers.relocated {
             let mut stale = self.unconfirmed(self.driver.core().membership()).into_iter();
             if let Some((id, member)) = stale.find(|(id, _)| !self.peers.said.contains_key(id)) {
                 self.driver.try_change(&Change::Update { id, member });
-                self.announce_membership(Origin::Moved(id));
+                self.announce_membership();
             }
         }
     }

@@ -22,7 +22,7 @@ use hardlog::{
 };
 
 use super::{
-    Contacts, Desk, Handle, Healing, Node, NodeConfig, Peers, Runner,
+    Contacts, Desk, Handle, Healing, Node, NodeBuilder, NodeConfig, Peers, Runner,
     recover::{Found, Source},
     relocation, watchdog,
 };
@@ -51,12 +51,8 @@ const NUMBERS_EVERY: Duration = Duration::from_secs(10);
 /// Bytes of a message besides its entries or its piece of a snapshot, and its metadata.
 const MESSAGE_EXTRA_BYTES: u64 = 1 << 20;
 
-pub(super) fn start<S: StateMachine>(
-    config: NodeConfig,
-    contacts: Contacts,
-    healing: Healing,
-    machine: S,
-) -> Result<Node, Error> {
+pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
+    let NodeBuilder { config, contacts, healing, policy } = builder;
     config.raft.check()?;
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
@@ -69,7 +65,7 @@ pub(super) fn start<S: StateMachine>(
     let others = Arc::clone(&node.others);
     let exit = Exit(handle.clone());
     let (apply_thread, tasks) = channel::<Task>();
-    let mut seed = Seed { config, contacts, healing, heals, handle, others, apply_thread };
+    let mut seed = Seed { config, contacts, healing, policy, heals, handle, others, apply_thread };
     seed.spawn("apply", move || tasks.into_iter().for_each(|task| task()))?;
     let (found, machine) = match found {
         Found::Log(log) => match seed.boot(log, machine)? {
@@ -107,6 +103,7 @@ pub(super) struct Seed {
     pub(super) config: NodeConfig,
     pub(super) contacts: Contacts,
     pub(super) healing: Healing,
+    policy: Policy,
     /// Whether the node gets from others what its disk has damaged. Alone it cannot.
     pub(super) heals: bool,
     pub(super) handle: Handle,
@@ -246,7 +243,7 @@ impl Seed {
         self.spawn("snapshots", write)?;
         let (every_bytes, every_entries) =
             (self.config.snapshot_every_bytes, self.config.raft.snapshot_every_entries);
-        let size_factor = Policy::default().snapshot_size_factor;
+        let size_factor = self.policy.snapshot_size_factor;
         Ok(Photographer {
             views,
             busy,
@@ -313,7 +310,7 @@ impl Seed {
             numbers,
             board: Arc::clone(&self.handle.board),
             heal: self.healing.pace(&config.raft).filter(|_| self.heals),
-            policy: Policy::default(),
+            policy: self.policy,
         })
     }
 
