@@ -177,7 +177,7 @@ fn illness(shared: &Shared) -> Option<&'static str> {
     }
     let health = shared.replica.health();
     if health.disk_hangs {
-        return Some("the disk has not answered a sync for too long");
+        return Some("the disk has not completed a write or sync for too long");
     }
     if health.silent > SILENT_MAX {
         return Some("the node's thread makes no progress: its disk or its processor hangs");

@@ -155,6 +155,7 @@ pub(crate) struct Figures {
     pub(crate) status: Status,
     pub(crate) damage: Damage,
     pub(crate) progress: Progress,
+    pub(crate) disk_hangs: bool,
     /// Clients that are connected.
     pub(crate) clients: usize,
     /// Bytes that their long requests and replies hold.
@@ -188,6 +189,8 @@ impl Figures {
         gauge!("raft_server_at_risk_from_index").set(progress.at_risk_from.unwrap_or(0) as f64);
         gauge!("raft_server_catching_up").set(f64::from(progress.catching_up));
         gauge!("raft_server_disk_slow").set(f64::from(progress.disk_slow));
+        // The Raft thread sets this too, but cannot while it is blocked in a write.
+        gauge!("raft_server_disk_hangs").set(f64::from(self.disk_hangs));
         gauge!("kv_clients").set(self.clients as f64);
         gauge!("kv_client_memory_bytes").set(self.client_memory as f64);
         gauge!("kv_keys").set(self.keys as f64);

@@ -167,7 +167,7 @@ impl Shared {
         };
         let (clients, client_memory) = (self.connected(), self.room.used());
         let (status, damage) = (self.replica.status(), self.replica.damage());
-        let progress = self.replica.progress();
-        Figures { progress, status, damage, clients, client_memory, keys, bytes, memory }
+        let (progress, disk_hangs) = (self.replica.progress(), self.replica.health().disk_hangs);
+        Figures { progress, disk_hangs, status, damage, clients, client_memory, keys, bytes, memory }
     }
 }

@@ -224,7 +224,11 @@ impl Handle {
     /// Whether the node gets on with its work; never waits for it.
     #[must_use]
     pub fn health(&self) -> Health {
-        self.board.health()
+        let mut health = self.board.health();
+        // The core cannot report a write in which its own thread is blocked.
+        let pending = self.log.get().and_then(LogReader::oldest_pending_io);
+        health.disk_hangs |= self.watchdog.is_stalled() && pending.is_some();
+        health
     }
 
     /// A call, of which the trace is told what is asked and what is answered.

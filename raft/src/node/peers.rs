@@ -18,7 +18,6 @@ use hardlog::Index;
 
 use super::{NodeConfig, Runner, relocation};
 use crate::{
-    boot,
     core::{Change, Configuration, Membership, RoleName},
     error::Error,
     member::{ABOUT_MAX, Member},
@@ -66,7 +65,9 @@ pub(super) struct Peers {
     given: BTreeMap<NodeId, Vec<Place>>,
     /// Whether the addresses in the log are ignored.
     relocated: bool,
-    /// Where the log ended then.
+    /// The configuration with which the relocation ended, until its slot is cleared.
+    confirmed_at: Option<Index>,
+    /// Where the log ended at the start.
     began_at: Index,
     /// The configurations that the transport knows.
     configured: Vec<Configuration>,
@@ -104,6 +105,7 @@ impl Peers {
         Self {
             given: contacts.places(config),
             relocated,
+            confirmed_at: None,
             began_at: last,
             configured: Vec::new(),
             leaving: BTreeSet::new(),
@@ -231,17 +233,20 @@ impl Runner {
 
     /// Trusts the addresses in the log again once all of them are confirmed and committed.
     pub(super) fn end_relocation(&mut self) {
-        if !self.peers.relocated {
-            return;
-        }
-        let confirmed = |membership: &Membership| self.unconfirmed(membership).is_empty();
-        let ended = self.driver.core().configurations().iter().all(|c| confirmed(&c.membership))
-            // The log may not have taken the core's newest configuration yet.
-            && boot::members(|slot| self.driver.log().meta(slot)).is_ok_and(|m| confirmed(&m));
-        if relocation::record(self.driver.log_mut(), !ended) && ended {
+        if self.peers.relocated {
+            let configurations = self.driver.core().configurations();
+            if configurations.iter().any(|c| !self.unconfirmed(&c.membership).is_empty()) {
+                relocation::record(self.driver.log_mut(), true);
+                return;
+            }
+            self.peers.confirmed_at = configurations.first().map(|committed| committed.index);
             self.peers.relocated = false;
             self.peers.said_is_news = true;
         }
+        // Until the stored commit index gets there, a restart brings back an older configuration.
+        let log = self.driver.log_mut();
+        let confirmed_at = &mut self.peers.confirmed_at;
+        confirmed_at.take_if(|at| log.hard_state().commit >= *at && relocation::record(log, false));
     }
 
     /// The members whose stored address is not the announced or configured one, with the latter.
