@@ -77,7 +77,7 @@ pub(crate) struct Settings {
     /// finish a long request [default: 60]
     #[arg(long, value_parser = typed::seconds(1..=86_400))]
     client_timeout: Option<u64>,
-    /// MiB of keys and values; beyond it the leader refuses to add more. Each key needs about 150
+    /// MiB of keys and values; beyond it the leader refuses to add more. Each key needs about 180
     /// more bytes of memory, which do not count [default: no limit]
     #[arg(long, value_parser = typed::mebibytes(1..=1 << 30))]
     max_data: Option<u64>,

@@ -168,6 +168,16 @@ impl Shared {
         let (clients, client_memory) = (self.connected(), self.room.used());
         let (status, damage) = (self.replica.status(), self.replica.damage());
         let (progress, disk_hangs) = (self.replica.progress(), self.replica.health().disk_hangs);
-        Figures { progress, disk_hangs, status, damage, clients, client_memory, keys, bytes, memory }
+        Figures {
+            progress,
+            disk_hangs,
+            status,
+            damage,
+            clients,
+            client_memory,
+            keys,
+            bytes,
+            memory,
+        }
     }
 }

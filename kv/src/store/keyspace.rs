@@ -17,7 +17,7 @@ const SHARD_COUNT: usize = 1 << SHARD_BITS;
 
 /// Memory per key besides its bytes: two handles in a partly filled B-tree node, and the headers
 /// and padding of two allocations. Measured on 64-bit Linux with glibc.
-const KEY_OVERHEAD: u64 = 150;
+const KEY_OVERHEAD: u64 = 180;
 
 type Shard = BTreeMap<Bytes, Bytes>;
 

@@ -91,7 +91,7 @@ fn info_has_what_redis_cli_shows_with_stat() {
     };
     for (name, value) in [
         ("db0:keys", 1),
-        ("used_memory", 153),
+        ("used_memory", 183),
         ("used_memory_dataset", 3),
         ("connected_clients", 0),
         ("blocked_clients", 0),
