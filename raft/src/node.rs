@@ -172,7 +172,7 @@ struct Runner {
     /// The newest configuration that was logged and published.
     announced: Configuration,
     /// Dropping this ends the watchdog thread.
-    _watchdog: Sender<()>,
+    watchdog: Option<Sender<()>>,
     /// What the node was started with: it may have to go on in another way.
     seed: Seed,
 }
@@ -181,6 +181,8 @@ impl Runner {
     /// Runs until the inbox is closed, or the node cannot go on. The log, if it can be closed.
     fn run(mut self) -> Option<Log> {
         let result = self.serve();
+        // Closing the connections can take seconds, which is not a stall.
+        drop(self.watchdog.take());
         if let Err(error) = &result {
             let (term, why) = (self.driver.core().term(), error.to_string().into());
             let down = || What::Role { term, role: Part::Down, leader: None, why: Some(why) };

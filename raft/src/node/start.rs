@@ -208,7 +208,7 @@ impl Seed {
         let last = log.next_log_index().saturating_sub(1);
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
-            _watchdog: self.watchdog()?,
+            watchdog: Some(self.watchdog()?),
             peers: Peers::new(&self.config, &self.contacts, &boot.first, last, relocated),
             driver: self.driver(log, boot, (numbers, installed)),
             voice: self.config.tracer.of(self.config.id),

@@ -102,7 +102,11 @@ impl Line {
         }
         let probed = |open: &&mut Open| open.to.peer.speaks_4 && self.link.lane == Lane::Control;
         if self.open.as_mut().filter(probed).is_some_and(|open| open.prober.start_probe()) {
+            // Written alone, so that it is never retried on a connection that expects no answer.
             self.append_notice(&Notice::Probe);
+            let written = self.put();
+            self.buffer.clear();
+            written.or_else(|_| self.connect())?;
         }
         for notice in notices {
             self.append_notice(&notice);

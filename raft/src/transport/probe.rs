@@ -49,10 +49,7 @@ impl Prober {
         if wire.socket().has_input()? {
             // Only part of a TLS record may have arrived.
             wire.socket().expect_within(TIMEOUT)?;
-            // A write that was retried on this connection may have held another probe.
-            if wire.read(&mut [0; 8])? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+            wire.read_exact(&mut [0])?;
             (self.outstanding, self.supported) = (false, true);
         }
         let overdue = self.last_sent.is_some_and(|at| at.elapsed() > TIMEOUT);
