@@ -132,9 +132,12 @@ impl<L: LogView> Core<L> {
             }
         }
         let replies = std::mem::take(&mut self.peers.replies_due);
+        // A removed node cannot be elected, so its log must not block others. Every entry that it
+        // helped to commit precedes its removal, which a majority of the remaining voters holds.
+        let last = if self.is_removed() { EntryId::default() } else { self.log.last_id() };
         let state = |to: &NodeId| PeerState {
             durable_term: self.saves.durable_term(),
-            last: self.log.last_id(),
+            last,
             commit: self.commit,
             wants_reply: asked.contains(to),
             leaderless,

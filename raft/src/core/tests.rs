@@ -5,6 +5,7 @@
 mod elections;
 mod forgetful;
 mod holes;
+mod maybe_lost;
 mod membership;
 mod net;
 mod random;

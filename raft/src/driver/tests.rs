@@ -4,6 +4,7 @@
 mod changes;
 mod faults;
 mod heal;
+mod policy;
 mod power;
 mod rig;
 mod room;

@@ -50,6 +50,7 @@ impl Stage {
             Kind::Damage => self.damage(id),
             Kind::Rot => self.rot(id),
             Kind::LostEnd => self.lose_end(id),
+            Kind::TornTail => self.tear_tails(id),
             Kind::Gap => self.tear(id),
             Kind::Mend => ids.iter().for_each(|id| self.mend(*id)),
             Kind::Snapshots => self.snapshots(&ids),
@@ -188,7 +189,7 @@ impl Stage {
     /// The disk works again, and has room.
     pub(super) fn mend(&mut self, id: NodeId) {
         let Some(seat) = self.seats.get_mut(&id) else { return };
-        seat.slowness = 1;
+        (seat.slowness, seat.sync_delay) = (1, 0);
         seat.disk.set_capacity(None);
         if seat.cut_at.is_none() {
             seat.disk.clear_faults();

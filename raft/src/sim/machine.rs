@@ -219,7 +219,12 @@ impl Machine {
 
     /// Up to where its state machine stands, or will once it has taken what a leader sent.
     pub(super) fn reaches(&self) -> Index {
-        self.applied().max(self.installed.load(Ordering::Acquire))
+        self.applied().max(self.installed())
+    }
+
+    /// The index of the last snapshot that this process installed, or 0.
+    pub(super) fn installed(&self) -> Index {
+        self.installed.load(Ordering::Acquire)
     }
 
     /// Why it stopped, if it did.

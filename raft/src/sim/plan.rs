@@ -2,6 +2,8 @@
 //! Each kind of fault may be absent, since a run with all faults at once hides what one fault alone
 //! would show.
 
+mod incidents;
+
 use std::time::Duration;
 
 use hardlog::{
@@ -12,6 +14,7 @@ use hardlog::{
     },
 };
 
+pub(super) use self::incidents::Situation;
 use super::{
     Micros,
     client::Habits,
@@ -80,6 +83,8 @@ pub enum Kind {
     Members,
     /// Somebody hands the leadership over.
     Transfer,
+    /// A power cut destroys synced entries, and leaves only `maybe_lost` as evidence.
+    TornTail,
 }
 
 impl Kind {
@@ -121,11 +126,15 @@ pub enum Bug {
     LossForgotten,
     /// One in how a log with a gap is mended.
     Patient(PatientBug),
+    /// A node with `maybe_lost` votes like any other.
+    MaybeLostIgnored,
+    /// A leader retains no entries for a follower that is catching up.
+    NoRetention,
 }
 
 impl Bug {
     /// All of them, by name.
-    pub const ALL: [(&'static str, Self); 19] = [
+    pub const ALL: [(&'static str, Self); 22] = [
         ("ack-before-sync", Self::Omitted(SyncPoint::Batches)),
         ("self-vote-not-persisted", Self::Core(Mutation::SelfVoteNotSaved)),
         ("vote-reset-on-step-down", Self::Core(Mutation::VoteForgotten)),
@@ -145,6 +154,9 @@ impl Bug {
         ("stretch-without-anchor", Self::Patient(PatientBug::AnyStretch)),
         ("cut-by-uncommitted-entry", Self::Patient(PatientBug::UncommittedCut)),
         ("slots-believed-after-mend", Self::Patient(PatientBug::SlotsBelieved)),
+        ("maybe-lost-ignored", Self::MaybeLostIgnored),
+        ("maybe-lost-cleared-at-commit", Self::Core(Mutation::LossClearedAtCommit)),
+        ("no-retention-for-catch-up", Self::NoRetention),
     ];
 }
 
@@ -179,6 +191,8 @@ pub(super) struct Plan {
     pub(super) sessions: Option<Limits>,
     /// Only a majority stays when the faults end.
     pub(super) core_only: bool,
+    /// A scripted incident that replaces the random faults.
+    pub(super) situation: Option<Situation>,
 }
 
 impl Plan {
@@ -204,6 +218,7 @@ impl Plan {
             churn: Churn::Any,
             sessions: chance(rng, 500).then(|| limits(rng)),
             core_only: chance(rng, 300),
+            situation: None,
         };
         let course = match (rng.below(100), bug) {
             // It shows in one course of events alone, and there seldom: all its seeds go there.
@@ -385,7 +400,7 @@ fn setting(rng: &mut Rng, bug: Option<Bug>) -> Setting {
     match bug {
         Some(Bug::Core(mutation)) => config.mutation = Some(mutation),
         Some(Bug::Omitted(point)) => options = options.omit_sync(point),
-        Some(Bug::Numbers(_) | Bug::LossForgotten | Bug::Patient(_)) | None => {}
+        Some(_) | None => {}
     }
     let slow = chance(rng, 300);
     Setting {

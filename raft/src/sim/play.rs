@@ -3,6 +3,8 @@
 //! Above: `campaign` and the tests. Below: `stage`, `faults`,
 //! `client`.
 
+mod situations;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, atomic::Ordering},
@@ -115,6 +117,10 @@ pub struct Tally {
     pub rotten: u64,
     /// Logs that lost their end.
     pub lost_ends: u64,
+    /// Power cuts that destroyed synced entries.
+    pub torn_tails: u64,
+    /// Scripted incidents.
+    pub situations: u64,
     /// Logs that had a gap.
     pub torn: u64,
     /// Disks that were damaged beyond use.
@@ -147,6 +153,8 @@ impl Tally {
         self.rotten += other.rotten;
         self.lost_ends += other.lost_ends;
         self.torn += other.torn;
+        self.torn_tails += other.torn_tails;
+        self.situations += other.situations;
         self.retired += other.retired;
         self.snapshots += other.snapshots;
         self.changes += other.changes;
@@ -181,6 +189,9 @@ pub fn run(seed: u64, ask: &Ask) -> Outcome {
 pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) -> Outcome {
     let mut rng = Rng::new(seed);
     let mut plan = Plan::draw(&mut rng, ask.bug);
+    if ask.wrong.is_none() {
+        plan.add_incidents(&mut Rng::new(!seed), ask.bug);
+    }
     if ask.events {
         let nodes = (1..=plan.setting.size).collect();
         let (tracer, kept) = Tracer::to_memory(&Header::of_run("sim", seed, nodes));
@@ -192,7 +203,13 @@ pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) 
         plan.go_wrong(wrong);
     }
     let mut play = Play::new(plan, seed, rng.next_u64());
-    play.chaos();
+    match play.plan.situation {
+        Some(situation) => {
+            let check = play.enact(situation);
+            play.stage.judge(check);
+        }
+        None => play.chaos(),
+    }
     if ask.disks {
         play.disks = files(&play.stage);
     }
@@ -280,7 +297,7 @@ impl Play {
             self.stage.run_until(next);
             self.compare();
             self.stage.settle_debts();
-            self.stage.turn_off_strangers();
+            self.handle_absent_nodes();
             self.stage.retire_the_noticed();
             let tidy = self.plan.core_only || self.operator.tidy(&mut self.stage);
             if tidy && done.load(Ordering::Relaxed) >= 2 && self.agreed() {
@@ -299,6 +316,26 @@ impl Play {
         self.clients.finish();
         self.all_is_there();
         self.all_is_whole();
+    }
+
+    /// Turns off removed nodes, and ends an unlimited grace period if a node may never report. After
+    /// torn tails the cluster must recover without that, because it would void the guarantee.
+    fn handle_absent_nodes(&mut self) {
+        let tears = self.plan.kinds.contains(&Kind::TornTail);
+        let flagged = |seat: &super::stage::Seat| {
+            seat.machine.as_ref().map_or(!seat.retired, |node| node.core().maybe_lost().is_some())
+        };
+        let members = self.stage.checks.rolls.members_in_force();
+        if !tears || !members.iter().filter_map(|id| self.stage.seats.get(id)).any(flagged) {
+            self.stage.turn_off_strangers();
+        }
+        let ids = self.stage.ids();
+        let all_report =
+            ids.iter().all(|id| self.stage.is_sound(*id) && !self.stage.seats[id].is_legacy);
+        let unlimited = self.plan.setting.policy.maybe_lost_grace.is_none();
+        if unlimited && !tears && !all_report {
+            ids.into_iter().for_each(|id| self.end_grace(id));
+        }
     }
 
     /// A random majority, of each configuration in force, stays; the others never come back.
@@ -363,6 +400,11 @@ impl Play {
                     let answers = !self.stage.seats[&leader].is_old;
                     let bug = self.plan.setting.forgets_losses;
                     let forgetful = seat.forgetful && answers && !bug;
+                    let status = machine.status();
+                    let flagged = status.maybe_lost.is_some() && answers && !seat.is_old;
+                    if flagged || status.catching_up {
+                        return false;
+                    }
                     if forgetful || !machine.log().lacks().is_empty() {
                         return false;
                     }
@@ -385,7 +427,7 @@ impl Play {
                     let core = machine.core();
                     let first = machine.log().first_log_index();
                     format!(
-                        "\n  node {id}{}: {:?} term {} log {first}..={:?} commit {} applied {} {:?} {:?}",
+                        "\n  node {id}{}: {:?} term {} log {first}..={:?} commit {} applied {} {:?} {:?} {:?}",
                         if seat.amnesiac { " (which lost its disk)" } else { "" },
                         core.role(),
                         core.term(),
@@ -394,6 +436,7 @@ impl Play {
                         machine.applied(),
                         core.configurations(),
                         core.followers(),
+                        (core.maybe_lost(), core.election_wait(), machine.status().catching_up),
                     )
                 }
                 None => format!("\n  node {id}: down, retired {}", seat.retired),
@@ -445,6 +488,7 @@ impl Play {
             rotten: self.stage.rotten,
             lost_ends: self.stage.lost_ends,
             torn: self.stage.torn,
+            torn_tails: self.stage.torn_tails,
             retired: seats.values().filter(|seat| seat.retired).count() as u64,
             snapshots: seats.values().filter(marked).count() as u64,
             changes: self.operator.changes,

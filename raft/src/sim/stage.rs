@@ -22,6 +22,7 @@ mod rot;
 mod seat;
 #[cfg(test)]
 mod tests;
+mod torn_tail;
 
 use std::{
     cmp::Reverse,
@@ -184,6 +185,8 @@ pub(super) struct Stage {
     pub(super) lost_ends: u64,
     /// Logs that had a gap.
     pub(super) torn: u64,
+    /// Power cuts that destroyed synced entries.
+    pub(super) torn_tails: u64,
     /// Messages sent.
     sent: u64,
     /// Ids of nodes that were never there.
@@ -211,6 +214,7 @@ impl Stage {
             rotten: 0,
             lost_ends: 0,
             torn: 0,
+            torn_tails: 0,
             sent: 0,
             ghosts: 0,
             breach: None,
@@ -392,6 +396,7 @@ impl Stage {
         if forgetful {
             self.look_for_loss(id);
         }
+        self.note_recovered_tail(id);
         self.plan_sync(id);
         self.plan_work(id);
     }
@@ -414,7 +419,7 @@ impl Stage {
         let wants = seat.machine.as_ref().is_some_and(super::machine::Machine::wants_sync);
         if wants && !seat.syncing {
             seat.syncing = true;
-            let at = (self.now + time * seat.slowness).max(seat.hangs_until);
+            let at = (self.now + time * seat.slowness + seat.sync_delay).max(seat.hangs_until);
             let life = seat.life;
             self.plan(at, Event::Sync(id, life));
         }

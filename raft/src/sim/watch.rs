@@ -26,6 +26,7 @@
 //! | 21 | a disk that was wiped or put back is noticed, and no other one is refused |
 //! | 22 | a node that lacks entries does no more than it may: see `core::holes` |
 //! | 23 | what is sound somewhere is whole everywhere once faults stop, and as it was |
+//! | 24 | a scripted incident has its expected outcome (see `play::situations`) |
 //!
 //! What concerns damaged logs is in `watch/damage.rs`.
 //!
@@ -161,6 +162,11 @@ impl Checks {
     /// Highest index committed anywhere.
     pub(super) fn committed(&self) -> Index {
         self.committed.len() as u64
+    }
+
+    /// The highest commit index, including one whose entries the leader has not written yet.
+    pub(super) fn proved(&self) -> Index {
+        self.proved
     }
 
     /// Terms that had a leader.

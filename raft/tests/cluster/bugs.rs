@@ -113,3 +113,18 @@ fn a_log_that_is_cut_by_an_uncommitted_entry_is_found() {
 fn members_that_are_read_from_old_slots_after_a_mend_are_found() {
     is_found("slots-believed-after-mend", 50);
 }
+
+#[test]
+fn a_vote_that_ignores_maybe_lost_is_found() {
+    is_found("maybe-lost-ignored", 100);
+}
+
+#[test]
+fn maybe_lost_cleared_at_the_commit_index_is_found() {
+    is_found("maybe-lost-cleared-at-commit", 2000);
+}
+
+#[test]
+fn a_snapshot_loop_without_retention_is_found() {
+    is_found("no-retention-for-catch-up", 10);
+}

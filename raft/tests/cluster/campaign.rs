@@ -32,6 +32,7 @@ fn clusters_under_faults_keep_every_rule() {
     // A campaign in which nothing happens proves nothing.
     let tally = sum.tally;
     assert!(tally.committed > 50_000 && tally.writes > 50_000 && tally.reads > 20_000, "{tally:?}");
+    assert!(tally.torn_tails > 100 && tally.situations > 40, "{tally:?}");
     assert!(tally.starts > 6_600 && tally.faults > 15_000, "{tally:?}");
     assert!(tally.terms > 2_000 && tally.snapshots > 660 && tally.retired > 100, "{tally:?}");
 }

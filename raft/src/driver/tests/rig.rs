@@ -6,7 +6,7 @@ use std::{
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
-        mpsc::{Receiver, channel},
+        mpsc::{Receiver, Sender, channel},
     },
     time::Instant,
 };
@@ -165,6 +165,18 @@ impl Rig {
         Log::open_on(Arc::new(disk.clone()), options).expect("a log").0
     }
 
+    fn photographer(&self, views: Sender<Picture>, busy: Arc<AtomicBool>) -> Photographer {
+        Photographer {
+            views,
+            busy,
+            every_bytes: self.snapshot_every_bytes,
+            size_factor: self.policy.snapshot_size_factor,
+            since: 0,
+            every_entries: 0,
+            entries: 0,
+        }
+    }
+
     pub(super) fn boot(&mut self, id: NodeId, disk: SimFs) {
         self.boots += 1;
         let mut log = self.open(&disk);
@@ -185,15 +197,7 @@ impl Rig {
             board: Arc::clone(&board),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
-            photographer: Photographer {
-                views: views_sender,
-                busy: Arc::clone(&busy),
-                every_bytes: self.snapshot_every_bytes,
-                size_factor: self.policy.snapshot_size_factor,
-                since: 0,
-                every_entries: 0,
-                entries: 0,
-            },
+            photographer: self.photographer(views_sender, Arc::clone(&busy)),
             configuration: boot.configuration.clone(),
             voice: Tracer::off().of(id),
             heals: self.heals,

@@ -65,15 +65,20 @@ pub(super) fn forget(disk: &SimFs, options: &Options) {
     }
 }
 
-/// Cuts a log before an entry. Returns the term that it had reached.
-fn cut_off(disk: &SimFs, options: &Options, from: Index) -> Option<Term> {
+/// Removes the entries from `from` on, which sets `maybe_lost`, and opens the log.
+pub(super) fn truncate(disk: &SimFs, options: &Options, from: Index) -> Option<Log> {
     let disk: Arc<dyn Fs> = Arc::new(disk.clone());
     let ask = Ask { keep_to: Some(from - 1), ..Ask::default() };
     let loss = *repair::plan(&*disk, &ask).ok()?.to_accept()?;
     let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));
     let how = ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
     repair::apply(&disk, &ask, &how).ok()?;
-    let (mut log, _) = Log::open_on(disk, options.clone()).ok()?;
+    Log::open_on(disk, options.clone()).ok().map(|(log, _)| log)
+}
+
+/// Cuts a log before an entry. Returns the term that it had reached.
+fn cut_off(disk: &SimFs, options: &Options, from: Index) -> Option<Term> {
+    let mut log = truncate(disk, options, from)?;
     let term = log.hard_state().term;
     for (slot, value) in boot::after_mend(Some(term)) {
         log.save_meta(slot, Class::Promise, &value).ok()?;

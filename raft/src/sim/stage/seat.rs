@@ -15,6 +15,7 @@ use super::{
     events::{Event, Sent},
     loss,
     patient::Bed,
+    torn_tail::TornTail,
 };
 use crate::{
     error::Error,
@@ -60,6 +61,10 @@ pub(in crate::sim) struct Seat {
     hangs_since: Option<(u64, Ticket)>,
     /// Factor of the time that a sync takes.
     pub(in crate::sim) slowness: u64,
+    /// Time added to every sync.
+    pub(in crate::sim) sync_delay: Micros,
+    /// Losses that only `maybe_lost` protects.
+    pub(super) torn_tails: Vec<TornTail>,
     /// The call at which the power goes.
     pub(in crate::sim) cut_at: Option<u64>,
     /// A log was made here, so the next start must find it.
@@ -126,6 +131,8 @@ impl Seat {
             hangs_until: 0,
             hangs_since: None,
             slowness: 1,
+            sync_delay: 0,
+            torn_tails: Vec::new(),
             cut_at: None,
             born: false,
             how_it_ended: End::Kill,

@@ -1,0 +1,65 @@
+//! The election rule for `maybe_lost`, in interleavings that the simulator rarely produces.
+
+use hardlog::{EntryId, HardState};
+
+use super::net::{Net, memory, says};
+use crate::{config::Config, core::PeerState, message::Body};
+
+/// Node 1 restarted in term 2 with two entries, and may have lost later ones.
+fn restarted(size: u64, grace_ticks: Option<u64>) -> Net {
+    let mut net = Net::new(size, Config::production(), 1);
+    let mut disk = memory(&[1, 1]);
+    disk.hard_state = HardState { term: 2, vote: None, commit: 1 };
+    net.start(1, disk);
+    net.core(1).set_maybe_lost(2, grace_ticks);
+    net
+}
+
+fn report(durable_term: u64, last_index: u64) -> PeerState {
+    let last = EntryId::new(last_index, 1);
+    PeerState { durable_term, last, leaderless: true, ..PeerState::default() }
+}
+
+fn votes_for_node_3(net: &mut Net) -> bool {
+    net.core(1).step(says(3, 1, 3, Body::Vote { last: EntryId::new(2, 1), transfer: false }));
+    net.settle_one(1);
+    net.wire.drain(..).any(|message| message.body == Body::VoteReply { granted: true })
+}
+
+#[test]
+fn a_report_counts_only_if_it_is_no_newer_and_its_sender_left_the_old_term() {
+    for (state, counts) in [(report(2, 2), false), (report(3, 3), false), (report(3, 2), true)] {
+        let mut net = restarted(3, None);
+        assert!(!votes_for_node_3(&mut net));
+        net.core(1).on_peer_state(2, state.clone());
+        assert_eq!(votes_for_node_3(&mut net), counts, "{state:?}");
+        assert_eq!(net.core(1).risky_vote(), None);
+    }
+}
+
+#[test]
+fn the_grace_period_starts_when_a_leaderless_majority_is_reachable() {
+    let mut net = restarted(3, Some(10));
+    (0..100).for_each(|_| net.core(1).tick());
+    for _ in 0..10 {
+        assert!(!votes_for_node_3(&mut net));
+        net.core(1).tick();
+    }
+    assert!(votes_for_node_3(&mut net));
+    let risk = net.core(1).risky_vote().unwrap();
+    assert_eq!((risk.first_index, &risk.voters), (2, &[2].into()));
+}
+
+#[test]
+fn a_sole_voter_with_maybe_lost_never_waits() {
+    let mut net = restarted(1, None);
+    net.tick(40);
+    assert_eq!((net.leaders().len(), net.core(1).maybe_lost()), (1, None));
+}
+
+#[test]
+fn a_heartbeat_does_not_commit_entries_that_the_lost_write_may_have_replaced() {
+    let mut net = restarted(3, None);
+    net.core(1).step(says(2, 1, 2, Body::Heartbeat { commit: 2, round: 0 }));
+    assert_eq!(net.core(1).commit(), 1);
+}

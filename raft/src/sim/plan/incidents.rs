@@ -1,0 +1,107 @@
+//! The part of a plan that concerns operational incidents: policy, torn tails and situations.
+
+use std::time::Duration;
+
+use hardlog::fs::sim::Rng;
+
+use super::{Bug, Kind, Plan};
+use crate::{
+    config::Mutation,
+    sim::{client::Habits, network::chance, operator::Churn, stage::Setting},
+};
+
+/// An incident that `play::situations` scripts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum Situation {
+    Blackout,
+    AbsentVoter,
+    SlowLeader,
+    SlowDisks,
+    StalledLeader,
+    OneWayPartition,
+    WrongRemoval,
+    CatchUp,
+}
+
+impl Situation {
+    const ALL: [Self; 8] = [
+        Self::Blackout,
+        Self::AbsentVoter,
+        Self::SlowLeader,
+        Self::SlowDisks,
+        Self::StalledLeader,
+        Self::OneWayPartition,
+        Self::WrongRemoval,
+        Self::CatchUp,
+    ];
+}
+
+impl Plan {
+    /// Draws the policy, and turns some plans into runs with torn tails or a situation.
+    pub(in crate::sim) fn add_incidents(&mut self, rng: &mut Rng, bug: Option<Bug>) {
+        match (bug, rng.below(100)) {
+            (Some(Bug::MaybeLostIgnored), _) => {
+                self.torn_tails(rng);
+                self.setting.policy.maybe_lost_grace = Some(Duration::ZERO);
+            }
+            (Some(Bug::Core(Mutation::LossClearedAtCommit)), _) | (None, 0..12) => {
+                self.torn_tails(rng)
+            }
+            (Some(Bug::NoRetention), _) => {
+                self.script(Situation::CatchUp, rng);
+                self.setting.policy.catch_up_bytes_max = Some(0);
+            }
+            // Waiting for all voters would mask bugs in the other election rules.
+            (Some(_), _) => self.setting.policy.maybe_lost_grace = Some(Duration::ZERO),
+            (None, 12..18) => self.script(Situation::ALL[rng.below(Situation::ALL.len())], rng),
+            (None, _) => {
+                let policy = &mut self.setting.policy;
+                let grace = [Some(0), Some(1), Some(30), None][rng.below(4)];
+                policy.maybe_lost_grace = grace.map(Duration::from_secs);
+                policy.catch_up_bytes_max = [None, Some(0), Some(3000)][rng.below(3)];
+                policy.snapshot_size_factor = [0, 2, 8][rng.below(3)];
+            }
+        }
+    }
+
+    /// Repeated power cuts that destroy synced entries, under the conditions of the guarantee.
+    fn torn_tails(&mut self, rng: &mut Rng) {
+        self.setting.size = [3, 3, 3, 5, 5, 4, 2][rng.below(7)];
+        self.setting.policy.maybe_lost_grace = None;
+        self.setting.old_nodes = 0;
+        self.setting.restart_after = (10_000, 500_000);
+        self.kinds = vec![Kind::TornTail; 3];
+        self.kinds.extend([Kind::Power, Kind::Leader, Kind::Partition, Kind::Link, Kind::Clog]);
+        self.kinds.extend([Kind::Heal, Kind::Heal, Kind::Heal, Kind::Snapshots, Kind::Transfer]);
+        self.kinds.extend(std::iter::repeat_n(Kind::Members, rng.below(3) * 3));
+        (self.churn, self.core_only) = (Churn::Any, false);
+        (self.gap, self.length) = ((20_000, 700_000), 12_000_000);
+    }
+
+    fn script(&mut self, situation: Situation, rng: &mut Rng) {
+        let size = if chance(rng, 700) { 3 } else { 5 };
+        let setting = &mut self.setting;
+        *setting = Setting { heals: setting.heals, ..Setting::calm(size) };
+        setting.restart_after = (10_000, 300_000);
+        let expires = situation == Situation::AbsentVoter && chance(rng, 500);
+        setting.policy.maybe_lost_grace = expires.then_some(Duration::from_secs(4));
+        if situation == Situation::CatchUp {
+            // The transfer, and the entries after it, each take several snapshot intervals.
+            (setting.snapshot_every_bytes, setting.weather.delay) = (150, (9_000, 11_000));
+            let config = &mut setting.config;
+            (config.snapshot_chunk_bytes, config.append_bytes_max, config.inflight_max) =
+                (1, 140, 1);
+        }
+        self.habits = Habits {
+            clients: 2,
+            pause: (30_000, 40_000),
+            reads: 0,
+            padding: 0,
+            patience: 10_000_000,
+            sessions: false,
+            ..self.habits.clone()
+        };
+        self.kinds.clear();
+        (self.situation, self.sessions, self.core_only) = (Some(situation), None, false);
+    }
+}

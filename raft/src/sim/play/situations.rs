@@ -1,0 +1,219 @@
+//! Scripted incidents with an expected outcome (rule 24).
+//!
+//! Random faults check safety and eventual recovery. These scripts also check availability while
+//! the fault lasts. The seed chooses the cluster size, the timing and the severity.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, mpsc::channel},
+};
+
+use super::Play;
+use crate::{
+    call::Call,
+    core::{Change, Refused},
+    driver::orders::Order,
+    message::NodeId,
+    sim::{
+        Micros, lock,
+        network::{between, chance},
+        plan::Situation,
+        watch::{Check, End, breach},
+    },
+};
+
+const SECOND: Micros = 1_000_000;
+
+fn expect(holds: bool, otherwise: impl Into<String>) -> Check {
+    if holds { Ok(()) } else { breach(24, otherwise) }
+}
+
+impl Play {
+    pub(super) fn enact(&mut self, situation: Situation) -> Check {
+        self.serves_within(5 * SECOND, "after the start")?;
+        self.pass(SECOND / 2);
+        let Some(leader) = self.stage.leader() else { return breach(24, "the first leader fell") };
+        self.tally.situations += 1;
+        match situation {
+            Situation::Blackout => self.blackout(),
+            Situation::AbsentVoter => self.absent_voter(leader),
+            Situation::SlowLeader => self.slow_leader(leader),
+            Situation::SlowDisks => self.slow_disks(leader),
+            Situation::StalledLeader => self.stalled_leader(leader),
+            Situation::OneWayPartition => self.one_way_partition(leader),
+            Situation::WrongRemoval => self.wrong_removal(leader),
+            Situation::CatchUp => self.catch_up(leader),
+        }
+    }
+
+    fn blackout(&mut self) -> Check {
+        for _ in 0..3 {
+            self.stage.ids().into_iter().for_each(|id| self.stage.cut_power_and_flag(id));
+            let uptime = between(&mut self.stage.rng, (SECOND / 5, SECOND));
+            self.pass(uptime);
+        }
+        self.serves_within(5 * SECOND, "although all nodes returned after a power cut")
+    }
+
+    fn absent_voter(&mut self, absent: NodeId) -> Check {
+        let others = self.others(absent);
+        self.stop(absent);
+        others.iter().for_each(|id| self.stage.cut_power_and_flag(*id));
+        self.pass(3 * SECOND);
+        expect(self.stage.leader().is_none(), "a leader was elected during the grace period")?;
+        for id in &others {
+            let wait = self.stage.machine(*id).and_then(|machine| machine.status().election_wait);
+            let names_it = wait.as_ref().is_some_and(|wait| wait.voters.iter().eq([&absent]));
+            expect(names_it, format!("node {id} reports {wait:?} while node {absent} is away"))?;
+        }
+        if self.plan.setting.policy.maybe_lost_grace.is_none() {
+            self.end_grace(others[0]);
+        }
+        self.serves_within(6 * SECOND, "after the grace period")?;
+        let mut machines = self.stage.seats.values().filter_map(|seat| seat.machine.as_ref());
+        expect(machines.any(|node| node.status().at_risk_from.is_some()), "no risk was reported")
+    }
+
+    fn slow_leader(&mut self, leader: NodeId) -> Check {
+        let healthy = self.pass(2 * SECOND);
+        let delay = between(&mut self.stage.rng, (SECOND / 5, SECOND));
+        self.delay_syncs(&[leader], delay);
+        let at_once = self.pass(2 * SECOND);
+        self.pass(7 * SECOND);
+        expect(self.stage.leader() != Some(leader), "the slow leader still leads")?;
+        let later = self.pass(2 * SECOND);
+        let recovered = at_once.min(later) * 10 >= healthy * 8;
+        expect(recovered, format!("{at_once}, then {later} writes, against {healthy} before"))
+    }
+
+    fn slow_disks(&mut self, leader: NodeId) -> Check {
+        let terms = self.stage.checks.terms_led();
+        let delay = between(&mut self.stage.rng, (SECOND / 4, SECOND));
+        self.delay_syncs(&self.stage.ids(), delay);
+        expect(self.pass(10 * SECOND) > 0, "no write completed on slow disks")?;
+        expect(self.stage.checks.terms_led() == terms, "leadership moved between equal disks")?;
+        self.stop(leader);
+        let others = self.others(leader);
+        if chance(&mut self.stage.rng, 500) {
+            // A fast candidate cannot measure its voters' syncs, so it has to back off.
+            self.delay_syncs(&others[..1], 0);
+        } else {
+            self.delay_syncs(&others, 2 * delay);
+        }
+        self.pass(SECOND / 5);
+        self.serves_within(20 * SECOND + 60 * delay, "on slow disks after the leader failed")
+    }
+
+    fn stalled_leader(&mut self, leader: NodeId) -> Check {
+        let until = self.stage.now() + 10 * SECOND;
+        self.stage.seats.entry(leader).and_modify(|seat| seat.hangs_until = until);
+        self.pass(2 * SECOND);
+        let leads = self.stage.machine(leader).is_some_and(|machine| machine.is_leader());
+        expect(!leads, "a leader with a stalled disk did not step down")?;
+        self.serves_within(5 * SECOND, "while the old leader's disk is stalled")
+    }
+
+    fn one_way_partition(&mut self, leader: NodeId) -> Check {
+        let id = if chance(&mut self.stage.rng, 500) { leader } else { self.others(leader)[0] };
+        let inbound = chance(&mut self.stage.rng, 500);
+        for other in self.others(id) {
+            let (from, to) = if inbound { (other, id) } else { (id, other) };
+            self.stage.network.cut(from, to);
+        }
+        self.pass(2 * SECOND);
+        self.serves_within(5 * SECOND, "during a one-way partition")?;
+        let committed = self.stage.checks.committed();
+        self.stage.network.heal();
+        self.pass(SECOND);
+        let is_back = self.stage.machine(id).is_some_and(|node| node.applied() >= committed);
+        expect(is_back, format!("node {id} did not catch up after the partition"))
+    }
+
+    fn wrong_removal(&mut self, leader: NodeId) -> Check {
+        let others = self.others(leader);
+        let (dead, live) = others.split_at(others.len() / 2);
+        dead.iter().for_each(|id| self.stop(*id));
+        // Often too short for the leader to have noticed.
+        let downtime = between(&mut self.stage.rng, (5_000, SECOND));
+        self.pass(downtime);
+        let ids = BTreeSet::from([leader, dead[0]]);
+        let mistakes =
+            [Change::Remove { id: live[0] }, Change::Remove { id: leader }, Change::Voters { ids }];
+        let mistake = mistakes[self.stage.rng.below(mistakes.len())].clone();
+        let answer = self.request(leader, mistake);
+        let refused = answer == Some(Err(Refused::NotCaughtUp(dead[0])));
+        expect(refused, format!("a change without a live majority returned {answer:?}"))?;
+        let answer = self.request(leader, Change::Remove { id: dead[0] });
+        expect(answer == Some(Ok(())), format!("removing a dead node returned {answer:?}"))
+    }
+
+    fn catch_up(&mut self, leader: NodeId) -> Check {
+        let id = self.others(leader)[0];
+        self.stage.end_for(id, End::Kill, 2 * SECOND);
+        self.pass(3 * SECOND / 2);
+        let missed = self.stage.checks.committed();
+        let mut installed = BTreeSet::new();
+        for _ in 0..500 {
+            self.pass(SECOND / 100);
+            let Some(node) = self.stage.machine(id) else { continue };
+            installed.extend(Some(node.installed()).filter(|index| *index > 0));
+            let is_ready = node.core().leader().is_some() && !node.status().catching_up;
+            expect(!is_ready || node.applied() >= missed, "a node is ready while far behind")?;
+        }
+        expect(installed.len() == 1, format!("node {id} installed snapshots {installed:?}"))
+    }
+
+    // ---- steps
+
+    /// Runs the clients for a while, and returns the number of acknowledged writes.
+    fn pass(&mut self, length: Micros) -> usize {
+        let (end, before) = (self.stage.now() + length, self.clients.acked.len());
+        while self.stage.now() < end && self.stage.breach.is_none() {
+            self.stage.run_until(self.clients.next_at().min(end));
+            self.compare();
+            let pages = lock(&self.pages).clone();
+            self.clients.act(&mut self.stage, &pages);
+        }
+        self.clients.acked.len() - before
+    }
+
+    fn serves_within(&mut self, limit: Micros, when: &str) -> Check {
+        let step = SECOND / 10;
+        let serves = (0..limit / step).any(|_| self.pass(step) > 0);
+        expect(serves, format!("no write completed within {} s {when}", limit / SECOND))
+    }
+
+    fn others(&self, id: NodeId) -> Vec<NodeId> {
+        self.stage.ids().into_iter().filter(|other| *other != id).collect()
+    }
+
+    /// Kills a node for the rest of the run.
+    fn stop(&mut self, id: NodeId) {
+        self.stage.seats.entry(id).and_modify(|seat| seat.stays_down = true);
+        self.stage.end(id, End::Kill);
+    }
+
+    fn delay_syncs(&mut self, ids: &[NodeId], delay: Micros) {
+        for id in ids {
+            self.stage.seats.entry(*id).and_modify(|seat| seat.sync_delay = delay);
+        }
+    }
+
+    fn request(&mut self, leader: NodeId, change: Change) -> Option<Result<(), Refused>> {
+        let (sender, answers) = channel();
+        let call = Call::new(&Arc::default(), move |answer| {
+            let _too_late = sender.send(answer);
+        });
+        let sent = self.stage.machine(leader)?.order(Order::Change(change, call));
+        self.stage.ordered(leader, sent);
+        self.pass(3 * SECOND / 2);
+        Some(answers.try_recv().ok()?.ok()?.map(|_index| ()))
+    }
+
+    pub(super) fn end_grace(&mut self, id: NodeId) {
+        if let Some(machine) = self.stage.machine(id) {
+            let sent = machine.order(Order::EndGrace(Call::new(&Arc::default(), |_| {})));
+            self.stage.ordered(id, sent);
+        }
+    }
+}
