@@ -369,6 +369,8 @@ impl Plan {
         let config = &mut self.setting.config;
         (config.check_quorum, config.lease_drift_percent) = (true, Some(10));
         self.setting.rates = (600, 2000);
+        // On a clock at half speed, the default grace period would outlast the run.
+        self.setting.policy.maybe_lost_grace = Some(Duration::from_secs(1));
         (self.habits.clients, self.habits.reads) = (8, 60);
         self.habits.patience = 60_000;
         self.setting.config.pre_vote = false;

@@ -101,7 +101,7 @@ fn a_lost_end_that_the_next_start_does_not_know_of_is_found() {
 
 #[test]
 fn a_stretch_from_somebody_without_the_anchor_is_found() {
-    is_found("stretch-without-anchor", 100);
+    is_found_from(100, "stretch-without-anchor", 100);
 }
 
 #[test]
