@@ -163,7 +163,9 @@ fn values(cluster: &TestCluster, id: u64, keys: &[String]) -> Reply {
 
 #[test]
 fn a_node_that_missed_what_was_trimmed_gets_a_snapshot_and_all_start_again_from_theirs() {
-    let mut cluster = TestCluster::start_with(&["--snapshot-every=1", "--keep-behind=10"]);
+    // The leader may retain the log for a follower that has only just died, up to the catch-up size.
+    let settings = ["--snapshot-every=1", "--keep-behind=10", "--catch-up-size=1"];
+    let mut cluster = TestCluster::start_with(&settings);
     let late = (1..=3).find(|id| *id != cluster.leader()).unwrap();
     cluster.nodes.kill(late).unwrap();
     let (mut client, mut keys) = (cluster.client(), Vec::new());
