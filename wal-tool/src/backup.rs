@@ -6,15 +6,16 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::Write,
     path::{Path, PathBuf},
 };
 
 use hardlog::{
-    backup::{Backup, CopiedFile, Earlier, backup_since},
+    backup::{Backup, CopiedFile, Earlier, backup_since, restore},
     fs::{Dir, disk::DiskFs},
-    inspect::{self, VerifyOptions},
+    inspect,
 };
 use serde_json::{Value, json};
 
@@ -30,7 +31,7 @@ const MANIFEST: &str = "manifest.json";
 /// Where the files lie.
 const FILES: &str = "log";
 /// Longest list of files that is read.
-const MANIFEST_MAX: u64 = 64 << 20;
+const MANIFEST_MAX: u64 = 256 << 20;
 
 /// What `backup` takes.
 #[derive(Debug, clap::Args)]
@@ -60,10 +61,10 @@ pub(crate) struct RestoreArgs {
 pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
     let fresh = Fresh::new(&args.to)?;
     let to = fresh.path().join(FILES);
-    let from = DiskFs::new(&args.dir);
+    let (from, target) = (DiskFs::new(&args.dir), DiskFs::new(&to));
     let total = inspect::look(&from)?.bytes();
     let made = match &args.since {
-        None => copied(&from, &DiskFs::new(&to), None, (total, out))?,
+        None => with_progress(total, out, |step| backup_since(&from, &target, None, step))?,
         Some(since) => {
             let files = files(&read_manifest(&since.join(MANIFEST))?);
             let old = since.join(FILES);
@@ -73,7 +74,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
             };
             let fs = DiskFs::new(&old);
             let earlier = Earlier { fs: &fs, files: &files, link: &link };
-            copied(&from, &DiskFs::new(&to), Some(earlier), (total, out))?
+            with_progress(total, out, |step| backup_since(&from, &target, Some(earlier), step))?
         }
     };
     let code = made.report.outcome().code();
@@ -111,16 +112,15 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
     Ok(code)
 }
 
-fn copied(
-    from: &DiskFs,
-    to: &DiskFs,
-    earlier: Option<Earlier<'_>>,
-    (total, out): (u64, &mut Out),
+fn with_progress(
+    total: u64,
+    out: &mut Out,
+    copy: impl FnOnce(&mut dyn FnMut(&CopiedFile)) -> hardlog::Result<Backup>,
 ) -> Result<Backup, Failure> {
     let mut done = 0;
     out.step((done, total), "");
-    let made = backup_since(from, to, earlier, &mut |file| {
-        done += file.len;
+    let made = copy(&mut |file| {
+        done = total.min(done + file.len);
         out.step((done, total), &file.name);
     });
     out.still();
@@ -149,9 +149,13 @@ fn files(manifest: &Value) -> Vec<CopiedFile> {
 fn write_manifest(path: &Path, manifest: &Value) -> Result<(), Failure> {
     let failed = |e| Failure::Io(format!("write {}: {e}", path.display()));
     let mut to = fs::File::create_new(path).map_err(failed)?;
-    writeln!(to, "{manifest:#}").map_err(failed)?;
+    to.write_all(format!("{manifest:#}\n").as_bytes()).map_err(failed)?;
     // DURABILITY: before the backup gets its name: without the list no restore believes it.
-    to.sync_all().map_err(failed)
+    to.sync_all().map_err(failed)?;
+    if read_manifest(path)? != *manifest {
+        return Err(failed(std::io::Error::other("it reads back differently; check the disk")));
+    }
+    Ok(())
 }
 
 fn said(made: &Backup, how: &str, path: &Path, out: &mut Out) -> std::io::Result<()> {
@@ -168,24 +172,17 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
     let from = DiskFs::new(args.backup.join(FILES));
     let total = listed["files"].as_array().into_iter().flatten();
     let total = total.filter_map(|file| file["len"].as_u64()).fold(0, u64::saturating_add);
-    let made = copied(&from, &DiskFs::new(fresh.path()), None, (total, out))?;
-    let mut copied: Vec<Value> = made.files.iter().map(file).collect();
-    let mut wanted: Vec<Value> = listed["files"].as_array().cloned().unwrap_or_default();
-    for list in [&mut copied, &mut wanted] {
-        list.sort_by_key(|row| (row["dir"].to_string(), row["name"].to_string()));
-    }
-    if copied != wanted {
-        let bad = copied.iter().find(|row| !wanted.contains(row));
-        let bad = bad.or_else(|| wanted.iter().find(|row| !copied.contains(row)));
-        let name = bad.and_then(|row| row["name"].as_str()).unwrap_or("a file").to_owned();
+    let made = with_progress(total, out, |step| restore(&from, &DiskFs::new(fresh.path()), step))?;
+    let identity = |file: CopiedFile| (file.name, file.dir, file.len, file.crc);
+    let copied: BTreeSet<_> = made.files.iter().cloned().map(identity).collect();
+    let wanted: BTreeSet<_> = files(&listed).into_iter().map(identity).collect();
+    if let Some((name, ..)) = copied.symmetric_difference(&wanted).next() {
         return Err(Failure::Damaged(format!(
             "the backup is not as it was made: {name} differs from {}; nothing was restored",
             path.display()
         )));
     }
-    let options = VerifyOptions::new();
-    let report = inspect::verify(&DiskFs::new(fresh.path()), options, &mut |at| out.progress(at))?;
-    out.still();
+    let report = &made.report;
     fresh.done()?;
     let code = report.outcome().code();
     if out.human() {
@@ -193,7 +190,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
         out.line(&format!("  {}", report.outcome().name().to_lowercase()))?;
         out.line("  It is as old as the backup: votes and entries since then are forgotten.")?;
         out.line("  Do not let it vote under its old name while the others run; rebuild it")?;
-        out.line("  from them, or bring all of them back from backups of one moment.")?;
+        out.line("  from them, or start a new cluster from the backup (hardlog-kv restore).")?;
     } else {
         out.object(&json!({
             "schema": "wal-tool.restore/1",

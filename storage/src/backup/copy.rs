@@ -38,7 +38,7 @@ pub(crate) fn open(at: At<'_>) -> Result<(Arc<dyn File>, u64)> {
 }
 
 /// What was copied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Copied {
     pub(crate) len: u64,
     pub(crate) crc: u32,
@@ -52,7 +52,7 @@ pub(crate) struct Copied {
 pub(crate) fn copy(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result<Copied> {
     let (file, len) = open(from)?;
     let (mut crc, mut offset) = (crc32fast::Hasher::new(), 0);
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = buffer_for(len);
     write_anew(to, &mut |out| {
         let mut put = |bytes: &[u8], last: bool| -> Result<u64> {
             crc.update(bytes);
@@ -66,7 +66,7 @@ pub(crate) fn copy(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result<Copied>
         let mut at = 0;
         loop {
             let left = end.map_or(u64::MAX, |end| end.saturating_sub(at));
-            let want = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK);
+            let want = usize::try_from(left).unwrap_or(usize::MAX).min(chunk.len());
             let got = read_full(&*file, &mut chunk[..want], at)
                 .map_err(|e| Error::io("read", path(from), e))?;
             at = put(&chunk[..got], got < want || at + got as u64 >= len)?;
@@ -81,6 +81,29 @@ pub(crate) fn copy(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result<Copied>
         Ok(())
     })?;
     Ok(Copied { len: offset, crc: crc.finalize() })
+}
+
+/// Reads a whole file and returns its length and checksum.
+///
+/// # Errors
+/// `Io`.
+pub(crate) fn checksum(at: At<'_>) -> Result<Copied> {
+    let (file, len) = open(at)?;
+    let (mut crc, mut chunk, mut offset) = (crc32fast::Hasher::new(), buffer_for(len), 0);
+    loop {
+        let got =
+            read_full(&*file, &mut chunk, offset).map_err(|e| Error::io("read", path(at), e))?;
+        crc.update(&chunk[..got]);
+        offset += got as u64;
+        if got < chunk.len() {
+            return Ok(Copied { len: offset, crc: crc.finalize() });
+        }
+    }
+}
+
+/// A read buffer for a file of `len` bytes. A store of many groups has thousands of small files.
+fn buffer_for(len: u64) -> Vec<u8> {
+    vec![0; usize::try_from(len.saturating_add(PAGE)).map_or(CHUNK, |len| len.min(CHUNK))]
 }
 
 /// Writes a file. The name is not durable yet. Where that fails, nothing is left of it.

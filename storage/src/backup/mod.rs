@@ -1,39 +1,43 @@
-//! Copies a log's files from one place to another: to keep, or to bring back.
+//! Online and incremental backup, and restore.
 //!
 //! ```text
-//!   look ─▶ snapshots ─▶ newest segment ─▶ its NAME, durably ─▶ older segments ─▶ index files
+//!   pin ─▶ newest segment ─▶ snapshots ─▶ older segments ─▶ index files ─▶ unpin ─▶ verify
 //! ```
 //!
-//! Above: `wal-tool backup` and `restore`, a service that wants the same, and `repair`, which copies a
-//! log before it touches it. Below: `copy` and one quick look. It takes no lock: of a log that is open
-//! it copies what stood in it at the look.
-//! INVARIANT: nothing of the source is changed; nothing in the target is overwritten.
-//! INVARIANT: a file has its name in the target only when it is durable there.
-//! INVARIANT (`copy_in_order`): the newest segment gets its name before any other segment, and durably: a copy
-//! that was cut off lacks files that it names, and is refused by an open instead of passing for a
-//! shorter log.
-//! What it does not do: judge. A damaged log is copied with its damage, byte for byte. Only what an older
-//! segment left behind the end of a file that was used again stays behind.
+//! A backup [pins](Fs::pin) the source, so that the writer defers deleting and recycling files. It
+//! never blocks the writer, and it keeps only a few files open. Correctness does not depend on the
+//! pin: the finished copy is verified in full, and the backup starts over if the copy is damaged
+//! while the source is not. A damaged source is copied with its damage, and the result says so.
+//!
+//! INVARIANT: the source is never modified, and no existing file in the target is overwritten.
+//! INVARIANT: a file gets its final name in the target only after its contents are durable.
+//! INVARIANT: the name of the newest segment is durable before any other segment is copied. An
+//! interrupted copy therefore lacks files that it refers to, and cannot pass for a shorter log.
 
 pub(crate) mod copy;
+mod transfer;
 
 use std::{
+    any::Any,
     io,
     path::{Component, Path},
+    time::Duration,
 };
 
+use self::transfer::{Linkable, Transfer, copy_checked};
 use crate::{
-    backup::copy::{Copied, copy as copy_one},
     directory::{Inventory, look},
     error::{Error, Result},
-    fs::{Access, Dir, File, Fs, read_full},
-    inspect::{Code, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
-    layout::{Classified, classify, group_snapshot_name, index_name, segment_name, snapshot_name},
-    segment::header::{BATCHES_AT, Header},
+    fs::{Dir, Fs},
+    inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
+    layout::{group_snapshot_name, index_name, segment_name, snapshot_name},
 };
 
-/// Looks at a live log whose files go while they are copied.
-const TRIES: usize = 5;
+/// How often a backup tries to produce a copy that verifies.
+const ATTEMPTS_MAX: usize = 5;
+/// How often, and at which interval, a backup tries to pin while the writer probes for pins.
+const PIN_ATTEMPTS_MAX: usize = 1000;
+const PIN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A file that was copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +69,8 @@ pub struct Backup {
     pub files: Vec<CopiedFile>,
     /// How many of them are those of an earlier backup.
     pub shared: usize,
-    /// The quick look at the source that the copy rests on.
+    /// The state of the log. If the outcome is `Clean` or `Heals`, the copy passed a full
+    /// verification. Any other outcome means that the source is damaged, and so is the copy.
     pub report: VerifyReport,
 }
 
@@ -94,44 +99,21 @@ impl std::fmt::Debug for Earlier<'_> {
     }
 }
 
-impl Earlier<'_> {
-    /// The file of this name, if it is still what the log has. `before` is how that begins.
-    ///
-    /// Snapshots never change, nor do segments once they have a successor: both begin with a number that no other
-    /// file has.
-    fn same(&self, dir: Dir, name: &str, before: &[u8]) -> Option<&CopiedFile> {
-        let known = self.files.iter().find(|file| file.dir == dir && file.name == name)?;
-        let is_sealed = |id| {
-            let mut all = self.files.iter().filter(|file| file.dir == Dir::Root);
-            all.any(
-                |file| matches!(classify(Dir::Root, &file.name), Classified::Segment(n) if n > id),
-            )
-        };
-        let is_final = match classify(dir, name) {
-            Classified::Segment(id) => is_sealed(id),
-            Classified::Snapshot { .. } => true,
-            _ => false,
-        };
-        let file = self.fs.open(dir, name, Access::Read).ok().filter(|_| is_final)?;
-        let is_same = file.len().ok()? == known.len && front(&*file, name).ok()? == before;
-        is_same.then_some(known)
-    }
-}
-
-/// Copies the log in `from` to `to`, whose directory is made. `progress` hears of each file.
+/// Copies the log in `from` to `to`, creating the directory, and verifies the copy. Calls
+/// `progress` after each file.
+///
+/// This or another process may be writing to the log. The copy holds everything that was synced
+/// before the call. Check [`Backup::report`]: a damaged log is copied too.
 ///
 /// # Errors
-/// `Exists` where `to` holds anything; `NotALog`; `Io` and `Full`, and `Io` where `to` is a path below
-/// `from`: a copy there goes with the log. What was copied until then stays.
+/// `Exists` if `to` is not empty; `NotALog`; `Full`. `Io` if a call fails, if `to` lies inside
+/// `from`, or if no attempt produced a copy that verifies. Files may remain in `to` after an error.
 pub fn backup(from: &dyn Fs, to: &dyn Fs, progress: &mut dyn FnMut(&CopiedFile)) -> Result<Backup> {
     backup_since(from, to, None, progress)
 }
 
-/// As [`backup`], with the files of an `earlier` backup where they are still the same. The result is whole: it
-/// needs no other one.
-///
-/// A program that is busy writing many groups lets files go faster than they can be copied: it keeps them for so
-/// long with [`Groups::hold`](crate::Groups::hold).
+/// Like [`backup`], but links the unchanged files of an `earlier` backup instead of copying them.
+/// Each such file is checked against its recorded checksum first. The result is a complete backup.
 ///
 /// # Errors
 /// As [`backup`].
@@ -141,35 +123,125 @@ pub fn backup_since(
     earlier: Option<Earlier<'_>>,
     progress: &mut dyn FnMut(&CopiedFile),
 ) -> Result<Backup> {
+    prepare_target(from, to)?;
+    let mut linkable = earlier.map(Linkable::new);
+    let mut failure = String::new();
+    for _ in 0..ATTEMPTS_MAX {
+        let pin = pin(from);
+        let mut report = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
+        let mut transfer = Transfer {
+            from,
+            to,
+            linkable: linkable.as_ref(),
+            progress: &mut *progress,
+            files: Vec::new(),
+            linked_count: 0,
+        };
+        let copied = transfer.run(&report);
+        let Transfer { files, linked_count: shared, .. } = transfer;
+        let pin_error = pin.err(); // Releases the pin.
+        failure = match copied {
+            Err(error) if error.is_not_found() => explain_deletion(&error, pin_error),
+            Err(error) => return Err(error),
+            Ok(()) => {
+                let copy = verify(to, VerifyOptions::new(), &mut |_| {})?;
+                if !is_usable(&copy) {
+                    let _pin = self::pin(from);
+                    report = verify(from, VerifyOptions::new(), &mut |_| {})?;
+                }
+                if is_usable(&copy) || !is_usable(&report) {
+                    return Ok(Backup { files, shared, report });
+                }
+                let mut findings = copy.findings.iter();
+                if let Some(missing) = findings.find(|f| matches!(f.code, Code::W301 | Code::W502))
+                {
+                    explain_deletion(missing, pin_error)
+                } else {
+                    // The earlier backup may be a faithful copy of a log that was damaged then.
+                    linkable = None;
+                    format!("the copy does not verify ({copy}); check the target disk")
+                }
+            }
+        };
+        tracing::warn!(log = %from.root().display(), failure, "discarding a backup attempt");
+        discard(to, &files)?;
+    }
+    let why = io::Error::other(format!("gave up after {ATTEMPTS_MAX} attempts: {failure}"));
+    Err(Error::io("back up", from.root(), why))
+}
+
+/// Copies the backup in `from` to `to` byte for byte, and verifies the result. Calls `progress`
+/// after each file.
+///
+/// If the backup is unchanged, [`Backup::files`] holds the same files as when it was made, though
+/// in another order. [`Backup::report`] describes the restored log.
+///
+/// # Errors
+/// `Exists` if `to` is not empty; `NotALog`; `Full`; `Io`. Files may remain in `to` after an error.
+pub fn restore(
+    from: &dyn Fs,
+    to: &dyn Fs,
+    progress: &mut dyn FnMut(&CopiedFile),
+) -> Result<Backup> {
+    prepare_target(from, to)?;
+    let mut files = Vec::new();
+    copy_in_order(to, in_order(&look(from)?), |parts| -> Result<()> {
+        for (dir, name, _) in parts {
+            let copied = copy_checked((from, dir, &name), (to, dir, &name), None)?;
+            let file = CopiedFile::new(dir, name, copied.len, copied.crc);
+            progress(&file);
+            files.push(file);
+        }
+        Ok(())
+    })?;
+    Ok(Backup { files, shared: 0, report: verify(to, VerifyOptions::new(), &mut |_| {})? })
+}
+
+fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
     if is_below(to.root(), from.root()) {
         let why = io::Error::new(io::ErrorKind::InvalidInput, "it lies inside the log itself");
         return Err(Error::io("back up to", to.root(), why));
     }
     refuse_what_is_there(to)?;
-    to.make_dirs().map_err(|e| Error::io("make", to.root(), e))?;
-    let mut files: Vec<CopiedFile> = Vec::new();
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        let mut shared = 0;
-        let report = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
-        let mut add = |file: CopiedFile, is_shared: bool| {
-            progress(&file);
-            files.push(file);
-            shared += usize::from(is_shared);
-        };
-        match copy_all((from, to), &report, earlier, &mut add) {
-            Err(e) if e.is_not_found() && tries < TRIES => {
-                // A trim took it under our eyes: what is left is copied anew from the new first.
-                for file in files.drain(..) {
-                    let name = &file.name;
-                    to.unlink(file.dir, name).map_err(|e| Error::io("unlink", name, e))?;
-                }
-            }
-            Err(e) => return Err(e),
-            Ok(()) => return Ok(Backup { files, shared, report }),
+    to.make_dirs().map_err(|e| Error::io("make", to.root(), e))
+}
+
+fn pin(fs: &dyn Fs) -> io::Result<Box<dyn Any + Send + Sync>> {
+    for _ in 1..PIN_ATTEMPTS_MAX {
+        match fs.pin() {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => fs.wait(PIN_INTERVAL),
+            other => return other,
         }
     }
+    fs.pin()
+}
+
+fn is_usable(report: &VerifyReport) -> bool {
+    matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
+}
+
+fn explain_deletion(symptom: &dyn std::fmt::Display, pin_error: Option<io::Error>) -> String {
+    let cause = match pin_error {
+        Some(error) => format!("the log could not be pinned ({error}); stop the writer"),
+        None => "a writer does this if its disk is full, if it runs an earlier release or if it \
+                 runs on another host; free disk space, or upgrade or stop the writer"
+            .to_owned(),
+    };
+    format!("the writer deleted a file that the backup needs ({symptom}): {cause}, then try again")
+}
+
+/// Deletes the files of a failed attempt, of which the first is the newest segment.
+fn discard(to: &dyn Fs, files: &[CopiedFile]) -> Result<()> {
+    let (newest, rest) = files.split_at(files.len().min(1));
+    for part in [rest, newest] {
+        for CopiedFile { dir, name, .. } in part {
+            let failed = |e| Error::io("unlink", copy::path((to, *dir, name)), e);
+            to.unlink(*dir, name).map_err(failed)?;
+        }
+        // DURABILITY: older segments must not outlive the newest, or they would form a shorter log.
+        sync_all_names(to)?;
+    }
+    Ok(())
 }
 
 /// Whether a path as it is written leads to a place inside another one.
@@ -193,58 +265,6 @@ fn refuse_what_is_there(to: &dyn Fs) -> Result<()> {
         Some(found) => Err(Error::Exists { path: to.root().to_path_buf(), found }),
         None => Ok(()),
     }
-}
-
-fn copy_all(
-    (from, to): (&dyn Fs, &dyn Fs),
-    report: &VerifyReport,
-    earlier: Option<Earlier<'_>>,
-    add: &mut dyn FnMut(CopiedFile, bool),
-) -> Result<()> {
-    let mut found = look(from)?;
-    // Those of the look: one that is gone by now must be missed.
-    found.segments = report.segments.iter().map(|segment| (segment.id, segment.len)).collect();
-    let live = report.lock.may_be_live();
-    let is_torn = report.findings.iter().any(|finding| finding.code == Code::W101);
-    if live {
-        // Beside the newest segment of the copy it would say that a newer one is missing.
-        let sealed = |id| report.segments.iter().any(|s| s.id == id && s.role == Role::Sealed);
-        found.indexes.retain(|&id, _| sealed(id));
-    }
-    copy_in_order(to, in_order(&found), |parts| {
-        for (dir, name, _) in parts {
-            let file = from.open(dir, &name, Access::Read);
-            let file = file.map_err(|e| Error::io("open", &name, e))?;
-            let before = front(&*file, &name)?;
-            if let Some(earlier) = earlier
-                && let Some(known) = earlier.same(dir, &name, &before)
-                && (earlier.link)(dir, &name).is_ok()
-            {
-                add(known.clone(), true);
-                continue;
-            }
-            let segment =
-                report.segments.iter().find(|s| dir == Dir::Root && s.file.ends_with(&name));
-            let reused = Header::decode(&before).is_ok_and(|header| header.reused);
-            let is_cut = |segment: &&SegmentReport| match segment.role {
-                // What is written behind the end of the look is not copied: half of it may be there.
-                Role::Active if live => true,
-                // Nor are payloads that were trimmed, in a file that was used before. But cut off, an end
-                // that is not proven would look clean.
-                Role::Active => reused && !is_torn,
-                Role::Sealed => reused,
-                _ => false,
-            };
-            let end = segment.filter(is_cut).map(|segment| segment.end);
-            let Copied { len, crc } = copy_one((from, dir, &name), (to, dir, &name), end)?;
-            if front(&*file, &name)? != before {
-                // It has become another segment (`stream::spares`), which writes over the headers first.
-                return Err(Error::io("copy", &name, io::ErrorKind::NotFound.into()));
-            }
-            add(CopiedFile { dir, name, len, crc }, false);
-        }
-        Ok(())
-    })
 }
 
 /// A file of a log: where it lies, its name, its bytes.
@@ -275,26 +295,23 @@ pub(crate) fn copy_in_order<E: From<Error>>(
     [first, rest]: [Vec<Part>; 2],
     mut put: impl FnMut(Vec<Part>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let io = |e| Error::io("sync", to.root(), e);
     put(first)?;
-    // DURABILITY: the newest segment first, also where an earlier attempt named it: older ones alone
-    // would be a shorter log.
-    to.sync_dir(Dir::Root).map_err(io)?;
+    sync_newest_name(to)?;
     put(rest)?;
-    for dir in [Dir::Root, Dir::Snapshots] {
-        // DURABILITY: the names of the copies; without it a backup that was reported, or on which a
-        // repair relies, may be gone after a power cut.
-        to.sync_dir(dir).map_err(io)?;
-    }
-    Ok(())
+    Ok(sync_all_names(to)?)
 }
 
-/// The headers of a segment, or the beginning of another file.
-fn front(file: &dyn File, name: &str) -> Result<Vec<u8>> {
-    let mut front = vec![0; usize::try_from(BATCHES_AT).expect("8192")];
-    let len = read_full(file, &mut front, 0).map_err(|e| Error::io("read", name, e))?;
-    front.truncate(len);
-    Ok(front)
+fn sync_newest_name(to: &dyn Fs) -> Result<()> {
+    // DURABILITY: without the newest segment, the older ones would pass for a shorter log.
+    to.sync_dir(Dir::Root).map_err(|e| Error::io("sync", to.root(), e))
+}
+
+fn sync_all_names(to: &dyn Fs) -> Result<()> {
+    for dir in [Dir::Root, Dir::Snapshots] {
+        // DURABILITY: a backup that was reported, or that a repair relies on, survives a power cut.
+        to.sync_dir(dir).map_err(|e| Error::io("sync", to.root(), e))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

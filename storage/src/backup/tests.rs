@@ -1,10 +1,14 @@
+//! Backups of logs that do not change while they are copied.
+
+mod online;
+
 use std::{io::Write, sync::Arc};
 
 use super::*;
 use crate::{
     Entry, EntryId, Groups, HardState, Log, Options,
     fs::{disk::DiskFs, sim::SimFs},
-    inspect::{Outcome, Window},
+    inspect::{Role, Window},
 };
 
 fn options() -> Options {

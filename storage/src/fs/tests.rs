@@ -319,3 +319,23 @@ fn a_log_that_no_sync_makes_durable_is_refused_unless_that_is_allowed() {
     assert_eq!(next.list(Dir::Root).unwrap(), before, "nothing was changed");
     Log::open_on(on(&next), options().weak_sync(true)).unwrap();
 }
+
+#[test]
+fn pins_are_shared_visible_to_the_writer_and_do_not_keep_it_from_starting() {
+    let (home, sim) = (tempfile::tempdir().unwrap(), SimFs::new(1));
+    let disks = [DiskFs::new(home.path()), DiskFs::new(home.path())];
+    let pairs: [[&dyn Fs; 2]; 2] = [[&disks[0], &disks[1]], [&sim, &sim]];
+    for [writer, reader] in pairs {
+        writer.make_dirs().unwrap();
+        drop(writer.lock().unwrap());
+        assert!(!writer.is_pinned());
+        let pins = [reader.pin().unwrap(), reader.pin().unwrap()];
+        assert_eq!(reader.lock_state(), LockState::Free);
+        let _lock = writer.lock().unwrap();
+        for pin in pins {
+            assert!(writer.is_pinned());
+            drop(pin);
+        }
+        assert!(!writer.is_pinned());
+    }
+}

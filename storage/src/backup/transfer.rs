@@ -1,0 +1,185 @@
+//! One attempt to copy a log: which files belong to the backup, and how much of each.
+//!
+//! The newest segment is copied first, up to the end of its valid data. That copy fixes the point
+//! in time of the backup, so the marked snapshots are read from the copy and not from the source,
+//! which may have moved on.
+//!
+//! The writer may delete files that were obsolete before the backup pinned the log. The backup
+//! does not need those and skips them. If a needed file is gone, the attempt fails with `NotFound`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
+};
+
+use super::{
+    CopiedFile, Earlier,
+    copy::{At, Copied, checksum, copy, open, path},
+    sync_all_names, sync_newest_name,
+};
+use crate::{
+    directory::Inventory,
+    error::{Error, Result},
+    fs::{Dir, File, Fs, read_full},
+    inspect::{Code, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
+    layout::{Classified, classify, group_snapshot_name, index_name, segment_name, snapshot_of},
+    segment::header::{BATCHES_AT, Header},
+};
+
+/// The state of one attempt.
+pub(super) struct Transfer<'a> {
+    pub(super) from: &'a dyn Fs,
+    pub(super) to: &'a dyn Fs,
+    pub(super) linkable: Option<&'a Linkable<'a>>,
+    pub(super) progress: &'a mut dyn FnMut(&CopiedFile),
+    pub(super) files: Vec<CopiedFile>,
+    /// How many of `files` are links to an earlier backup.
+    pub(super) linked_count: usize,
+}
+
+impl Transfer<'_> {
+    /// Copies the log that `source` describes and makes the copy durable.
+    pub(super) fn run(&mut self, source: &VerifyReport) -> Result<()> {
+        let is_live = source.lock.may_be_live();
+        let wanted = |segment: &&SegmentReport| !is_live || segment.role != Role::Leftover;
+        let mut segments = source.segments.iter().rev().filter(wanted);
+        if let Some(newest) = segments.next() {
+            self.segment(newest, source)?;
+        }
+        sync_newest_name(self.to)?;
+        if is_live && !source.segments.is_empty() {
+            self.live_snapshots(source)?;
+        } else {
+            source.snapshots.iter().try_for_each(|s| self.file(Dir::Snapshots, &s.name, None))?;
+        }
+        segments.try_for_each(|segment| self.segment(segment, source))?;
+        // If the newest segment was sealed since it was copied, its index file would tell recovery
+        // that a successor is missing.
+        let sealed = source.segments.iter().filter(|segment| segment.role == Role::Sealed);
+        let sealed: BTreeSet<_> = sealed.map(|segment| segment.id).collect();
+        let indexes = Inventory::of(self.from, source.lock.clone(), &[Dir::Root])?.indexes;
+        for id in indexes.into_keys().filter(|id| !is_live || sealed.contains(id)) {
+            self.file_if_present(Dir::Root, &index_name(id))?;
+        }
+        sync_all_names(self.to)
+    }
+
+    /// Copies the snapshots of the groups that exist in the copy of the newest segment.
+    fn live_snapshots(&mut self, source: &VerifyReport) -> Result<()> {
+        let copy = verify(self.to, VerifyOptions::new().quick(true), &mut |_| {})?;
+        let groups = copy.groups.iter().map(|group| (group.number, group.log.mark));
+        let marks: BTreeMap<_, _> = groups.chain([(0, copy.summary.mark)]).collect();
+        let marked = marks.iter().filter_map(|(&group, mark)| {
+            mark.map(|mark| group_snapshot_name(group, mark.id.index, mark.id.term))
+        });
+        // A restored store reuses the numbers of groups that were added later. Its new groups
+        // must not inherit their snapshots.
+        let is_known = |name: &String| {
+            copy.summary.log_id.is_none()
+                || snapshot_of(name).is_some_and(|(group, ..)| marks.contains_key(&group))
+        };
+        let listed = source.snapshots.iter().map(|snapshot| snapshot.name.clone());
+        let names: BTreeSet<String> = listed.filter(is_known).chain(marked).collect();
+        // The source may really have lost a marked snapshot. Verification tells the cases apart.
+        names.iter().try_for_each(|name| self.file_if_present(Dir::Snapshots, name))
+    }
+
+    fn segment(&mut self, segment: &SegmentReport, source: &VerifyReport) -> Result<()> {
+        let name = segment_name(segment.id);
+        let at = (self.from, Dir::Root, name.as_str());
+        let (file, _) = open(at)?;
+        let headers = read_prefix(&*file, at)?;
+        let is_recycled = Header::decode(&headers).is_ok_and(|header| header.reused);
+        let is_torn = || source.findings.iter().any(|finding| finding.code == Code::W101);
+        let omit_tail = match segment.role {
+            // The tail may hold half of a write in progress.
+            Role::Active if source.lock.may_be_live() => true,
+            // The tail of a recycled segment holds trimmed payloads. A torn tail is kept, because
+            // the copy would otherwise appear to end cleanly.
+            Role::Active => is_recycled && !is_torn(),
+            Role::Sealed => is_recycled,
+            Role::Leftover | Role::Unreadable => false,
+        };
+        self.file(Dir::Root, &name, omit_tail.then_some(segment.end))?;
+        // Recycling overwrites the headers before any other byte.
+        if read_prefix(&*file, at)? != headers {
+            return Err(Error::io("copy", path(at), ErrorKind::NotFound.into()));
+        }
+        Ok(())
+    }
+
+    fn file_if_present(&mut self, dir: Dir, name: &str) -> Result<()> {
+        match self.file(dir, name, None) {
+            Err(error) if error.is_not_found() => Ok(()),
+            other => other,
+        }
+    }
+
+    /// Links or copies one file, up to the offset `end` if one is given.
+    fn file(&mut self, dir: Dir, name: &str, end: Option<u64>) -> Result<()> {
+        let (from, to) = ((self.from, dir, name), (self.to, dir, name));
+        let linked = self.linkable.and_then(|earlier| earlier.link(from));
+        self.linked_count += usize::from(linked.is_some());
+        let Copied { len, crc } = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
+        let file = CopiedFile::new(dir, name, len, crc);
+        (self.progress)(&file);
+        self.files.push(file);
+        Ok(())
+    }
+}
+
+/// Copies a file and reads the copy back.
+pub(super) fn copy_checked(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result<Copied> {
+    let copied = copy(from, to, end)?;
+    if checksum(to)? != copied {
+        let why = "the file differs from what was just written to it; check the target disk";
+        return Err(Error::io("read back", path(to), std::io::Error::other(why)));
+    }
+    Ok(copied)
+}
+
+/// The immutable files of an earlier backup: its snapshots and its sealed segments.
+pub(super) struct Linkable<'a> {
+    earlier: Earlier<'a>,
+    files: BTreeMap<(Dir, &'a str), Copied>,
+}
+
+impl<'a> Linkable<'a> {
+    pub(super) fn new(earlier: Earlier<'a>) -> Self {
+        let kind = |file: &CopiedFile| classify(file.dir, &file.name);
+        let kinds = earlier.files.iter().map(kind);
+        let newest = kinds.filter(|kind| matches!(kind, Classified::Segment(_))).max();
+        let immutable = earlier.files.iter().filter(|file| match kind(file) {
+            segment @ Classified::Segment(_) => Some(segment) != newest,
+            other => matches!(other, Classified::Snapshot { .. }),
+        });
+        let files = immutable.map(|f| ((f.dir, &*f.name), Copied { len: f.len, crc: f.crc }));
+        Self { earlier, files: files.collect() }
+    }
+
+    /// Links the earlier copy of `source` into the new backup, if that copy is still intact.
+    fn link(&self, source: At<'_>) -> Option<Copied> {
+        let (_, dir, name) = source;
+        let recorded = *self.files.get(&(dir, name))?;
+        let old = (self.earlier.fs, dir, name);
+        // Segments and snapshots start with a random salt, which identifies the file.
+        let prefix = |at| read_prefix(&*open(at).ok()?.0, at).ok();
+        if prefix(old)? != prefix(source)? {
+            return None;
+        }
+        if checksum(old).ok() != Some(recorded) {
+            let file = path(old);
+            tracing::warn!(file = %file.display(), "earlier backup is corrupt; copying the file again");
+            return None;
+        }
+        (self.earlier.link)(dir, name).ok().map(|()| recorded)
+    }
+}
+
+/// Reads the headers of a segment, or as many bytes from the start of another file.
+fn read_prefix(file: &dyn File, at: At<'_>) -> Result<Vec<u8>> {
+    let mut prefix = vec![0; usize::try_from(BATCHES_AT).expect("8192 fits")];
+    let len = read_full(file, &mut prefix, 0).map_err(|e| Error::io("read", path(at), e))?;
+    prefix.truncate(len);
+    Ok(prefix)
+}
