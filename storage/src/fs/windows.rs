@@ -32,8 +32,8 @@ use std::{
 
 use windows_sys::Win32::{
     Foundation::{
-        ERROR_ACCESS_DENIED, ERROR_CRC, ERROR_IO_DEVICE, ERROR_SECTOR_NOT_FOUND,
-        ERROR_SHARING_VIOLATION,
+        ERROR_ACCESS_DENIED, ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE,
+        ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION,
     },
     Storage::FileSystem::FILE_FLAG_BACKUP_SEMANTICS,
 };
@@ -54,7 +54,8 @@ const WAIT_TOLD: Duration = Duration::from_millis(100);
 
 /// Whether an error of a read says that the disk cannot give these bytes, and nothing else.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    let known = [ERROR_CRC, ERROR_IO_DEVICE, ERROR_SECTOR_NOT_FOUND].map(u32::cast_signed);
+    let known = [ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE, ERROR_SECTOR_NOT_FOUND]
+        .map(u32::cast_signed);
     error.raw_os_error().is_some_and(|code| known.contains(&code))
 }
 

@@ -254,3 +254,11 @@ fn a_call_that_keeps_failing_ends_and_another_error_is_told_at_once() {
     });
     assert_eq!((result.unwrap_err().kind(), calls), (ErrorKind::NotFound, 1));
 }
+
+#[test]
+fn media_and_hardware_errors_mean_an_unreadable_sector() {
+    let unreadable = |code| is_unreadable(&io::Error::from_raw_os_error(code));
+    assert!([23, 27, 483, 1117].into_iter().all(unreadable));
+    // Access denied, device not ready, disk full.
+    assert!(![5, 21, 112].into_iter().any(unreadable));
+}
