@@ -255,7 +255,8 @@ impl Judge<'_> {
     ) {
         // The index file of many groups does not say how each stood when its segment began.
         let states = newer.filter(|newer| newer.tally.is_some() || !newer.header.groups);
-        let next = states.and_then(|newer| newer.logs.get(&number)?.begins).map(|(_, next)| next);
+        let begins = states.and_then(|newer| newer.logs.get(&number)?.begins);
+        let next = begins.map(|(_, next)| next);
         if member.tally.is_none() {
             return;
         }
@@ -263,6 +264,8 @@ impl Judge<'_> {
             self.name_missing(newer, (number, brought), next);
         } else if let Some((ended, next)) =
             brought.next.zip(next).filter(|(ended, next)| ended != next)
+            // A repair starts its segment with an empty log if all older entries were trimmed.
+            && !(ended < next && begins == Some((next, next)))
         {
             let says =
                 format!("the entries end before {ended} and the successor goes on at {next}");

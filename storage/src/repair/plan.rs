@@ -3,6 +3,8 @@
 //! Above: `repair`. Below: `inspect`, `salvage`, `replica`. Reads only.
 //! Everything that follows from the directory alone is decided here, so that applying decides nothing.
 
+mod snapshot;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -27,7 +29,6 @@ use crate::{
         salvage::{Part, Salvage, salvage},
     },
     segment::header::Predecessor,
-    snapshot::SnapshotReader,
 };
 
 /// What applying needs beside the words of the plan.
@@ -211,7 +212,7 @@ impl Planning<'_> {
         let cut = self.cut(&healed, end)?;
         let first = self.first(cut)?;
         let mut state = self.state((first, cut), &healed, theirs.as_ref());
-        let fetch = self.snapshot(&mut state, theirs.as_ref())?;
+        let fetch = self.choose_snapshot(&mut state, theirs.as_ref())?;
         if self.plan.hopeless.is_some() {
             return Ok(());
         }
@@ -248,6 +249,7 @@ impl Planning<'_> {
         let (first, next) = (ledger.state.first, ledger.state.next);
         let mut cut = healed.end.max(first);
         if let Some(to) = self.ask.keep_to {
+            self.check_reachable(to)?;
             if to.saturating_add(1) < first || to >= next {
                 let last = next.saturating_sub(1);
                 let why = format!("entry {to} is not in the log, which holds {first}..{last}");
@@ -348,54 +350,6 @@ impl Planning<'_> {
         state
     }
 
-    /// The snapshot that the log shall count on; Some where it comes from the replica.
-    fn snapshot(
-        &mut self,
-        state: &mut LogState,
-        theirs: Option<&Salvage>,
-    ) -> Result<Option<EntryId>, RepairError> {
-        let Some(mark) = state.mark else { return Ok(None) };
-        let sound = |id: EntryId| {
-            self.report
-                .snapshots
-                .iter()
-                .any(|s| s.sound && (s.id.index, s.id.term) == (id.index, id.term))
-        };
-        if sound(mark.id) {
-            return Ok(None);
-        }
-        if let Some((theirs, peer)) = theirs.zip(self.ask.replica) {
-            let name = snapshot_name(mark.id.index, mark.id.term);
-            let opened = SnapshotReader::open(peer, theirs.log_id, &name)
-                .and_then(|mut reader| reader.verify().map(|()| reader));
-            if let Ok(reader) = opened {
-                self.plan.steps.push(Step::FetchSnapshot(mark.id, reader.len()));
-                self.plan.bytes += reader.len();
-                return Ok(Some(reader.id()));
-            }
-        }
-        let older = self.report.snapshots.iter().rev().find(|snapshot| {
-            let index = snapshot.id.index;
-            snapshot.sound && index < mark.id.index && index.saturating_add(1) >= state.first
-        });
-        if let Some(older) = older {
-            let name = snapshot_name(older.id.index, older.id.term);
-            let reader = SnapshotReader::open(self.fs, self.ours.log_id, &name)?;
-            state.mark = Some(reader.mark());
-            self.plan.steps.push(Step::FallBack(Some(reader.id())));
-        } else if state.prev.is_none() && state.first <= 1 {
-            state.mark = None;
-            self.plan.steps.push(Step::FallBack(None));
-        } else {
-            self.plan.hopeless = Some(format!(
-                "the snapshot of entry {} is lost, and the log begins behind it: without it the state \
-                 machine has no beginning, so only a replica can help",
-                mark.id.index
-            ));
-        }
-        Ok(None)
-    }
-
     /// The new segment: behind the newest sound segment whose entries are still wanted.
     fn write(&self, mut state: LogState, mut sources: Vec<Source>, cut: Index) -> Write {
         let (first, next) = (state.first, state.next);
@@ -473,12 +427,9 @@ impl Planning<'_> {
         }
         let indexes = self.found.indexes.keys().filter(gone);
         remove.extend(indexes.map(|&id| (Dir::Root, index_name(id))));
-        for bad in self.report.snapshots.iter().filter(|s| !s.sound) {
-            let name = snapshot_name(bad.id.index, bad.id.term);
-            if self.found.snapshots.contains_key(&(bad.id.index, bad.id.term)) {
-                remove.push((Dir::Snapshots, name));
-            }
-        }
+        let unusable =
+            self.own_snapshots().filter(|file| !file.sound || self.is_truncated(file.id));
+        remove.extend(unusable.map(|file| (Dir::Snapshots, file.name.clone())));
         let is_corrupt = |group: &GroupPlan| group.fate == Fate::Corrupt;
         let dropped = self.plan.loss.is_some() || self.plan.groups.iter().any(is_corrupt);
         let is_bad = |(dir, name): &(Dir, String)| {

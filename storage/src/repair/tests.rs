@@ -81,3 +81,56 @@ fn a_vote_is_in_doubt_where_neither_it_nor_its_marker_is_left_and_nothing_states
     let others = repaired(&harmed(Harm::Both, false, nothing));
     assert_eq!(others, (true, None), "nobody but hardlog-raft has such a slot");
 }
+
+/// Entries `first..=30` with snapshots of 10 and 20. With `many`, another group has a snapshot of 8.
+fn with_snapshots(first: Index, many: bool) -> Arc<dyn Fs> {
+    let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
+    let groups = crate::Groups::create_on(Arc::clone(&fs), options().snapshots_kept(2)).unwrap();
+    let fill = |mut log: Log, snapshots: &[Index], first| {
+        log.append_commands(1, ["x"; 30]).unwrap();
+        for &index in snapshots {
+            let snapshot = log.snapshots().begin(EntryId::new(index, 1), b"").unwrap();
+            log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+        }
+        if first > 1 {
+            log.trim_prefix(first).unwrap();
+        }
+    };
+    if many {
+        fill(groups.add(7).unwrap(), &[8], 1);
+    }
+    fill(groups.own().unwrap(), &[10, 20], first);
+    groups.close().unwrap();
+    fs
+}
+
+#[test]
+fn truncating_below_the_snapshot_marks_an_older_one_and_quarantines_the_newer() {
+    let cases = [(5, 20, Some(20)), (5, 19, Some(10)), (11, 10, Some(10)), (1, 9, None)];
+    for many in [false, true] {
+        for (first, last, marked) in cases {
+            let fs = with_snapshots(first, many);
+            let accept = Some(last + 1..=30);
+            let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+            let done = apply(&fs, &Ask { keep_to: Some(last), ..Ask::default() }, &how).unwrap();
+            assert_eq!(done.report.outcome(), Outcome::Clean, "{}", done.report);
+            let kept = fs.list(Dir::Quarantine).unwrap();
+            assert_eq!(kept.iter().any(|file| file.name.ends_with(".snap")), last < 20);
+            let (log, _) = Log::open_on(fs, options()).unwrap();
+            assert_eq!(log.next_log_index(), last + 1);
+            assert_eq!(log.snapshot_mark().map(|mark| mark.id.index), marked);
+            assert_eq!(log.snapshots().list().unwrap().last().map(|file| file.id.index), marked);
+        }
+    }
+}
+
+#[test]
+fn truncating_below_every_usable_snapshot_names_the_earliest_reachable_index() {
+    for many in [false, true] {
+        for (first, last, earliest) in [(5, 9, 10), (5, 2, 10), (12, 19, 20), (21, 15, 20)] {
+            let ask = Ask { keep_to: Some(last), ..Ask::default() };
+            let error = plan(&*with_snapshots(first, many), &ask).unwrap_err().to_string();
+            assert!(error.contains(&format!("earliest reachable index is {earliest};")), "{error}");
+        }
+    }
+}
