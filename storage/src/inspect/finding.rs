@@ -44,6 +44,7 @@ macro_rules! codes {
     };
 }
 
+// Add new codes at the end: the position of a code is its numeric value.
 codes! {
     W101 "unproven tail": "A torn batch, or rot of the last one that nothing later proves.";
     W102 "marker missing": "Only a marker is missing; the batches go on behind it.";

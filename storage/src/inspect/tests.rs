@@ -116,3 +116,13 @@ fn every_code_has_a_name_that_finds_it_again() {
     assert_eq!(names.len(), 25);
     assert_eq!(Code::parse("W999"), None);
 }
+
+/// Programs may store `code as u8`, so new codes go at the end.
+#[test]
+fn codes_keep_their_released_numeric_values() {
+    let released = "W101 W102 W103 W104 W105 W106 W201 W202 W203 W204 W205 W301 W302 W303 W304 \
+                    W401 W402 W403 W404 W501 W502 W503 W504 W601 W602";
+    for (value, name) in released.split(' ').enumerate() {
+        assert_eq!(Code::parse(name).map(|code| code as usize), Some(value), "{name}");
+    }
+}
