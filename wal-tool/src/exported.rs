@@ -14,8 +14,10 @@ use serde_json::Value;
 
 use crate::{exit::Failure, number};
 
-/// Longest line that is read: an entry of half a large segment, in base64.
-const LINE_MAX: u64 = 1 << 30;
+/// The longest line, in bytes. The largest entry that an import can write, 32 MiB, takes 43 MiB.
+const LINE_MAX: u64 = 48 << 20;
+/// The most JSON values in a line. A parsed value takes far more memory than its text.
+const VALUES_MAX: usize = 4096;
 /// What some editors put in front of a text in UTF-8.
 const MARK: &[u8] = b"\xEF\xBB\xBF";
 
@@ -86,7 +88,8 @@ impl<R: Read> Read for Narrow<R> {
 /// The lines of an export, counted and summed.
 ///
 /// What editors and mail programs change about a text's lines does not matter: how they end, whether the
-/// last one ends, blank ones, and a mark in front. The checksum is of the lines as `export` ends them.
+/// last one ends, blank ones, and a mark in front. The checksum covers each line as `export` formats it,
+/// so the order of keys, spaces and escapes do not matter either.
 pub(crate) struct Lines<'a> {
     input: Box<dyn BufRead + 'a>,
     line: Vec<u8>,
@@ -115,11 +118,14 @@ impl Lines<'_> {
         let ends = loop {
             self.line.clear();
             self.number += 1;
-            let mut input = Read::take(&mut self.input, LINE_MAX);
+            let mut input = Read::take(&mut self.input, LINE_MAX + 1);
             let read = input.read_until(b'\n', &mut self.line);
             let read = read.map_err(|e| Failure::Io(format!("read the export: {e}")))?;
             if read == 0 {
                 return Err(self.wrong("the export ends too early"));
+            }
+            if read as u64 > LINE_MAX {
+                return Err(self.over_limit(&format!("{} MiB", LINE_MAX >> 20)));
             }
             let ends = self.line.last() == Some(&b'\n');
             self.line.truncate(self.line.trim_ascii_end().len());
@@ -130,11 +136,25 @@ impl Lines<'_> {
                 break ends;
             }
         };
-        self.line.push(b'\n');
-        serde_json::from_slice(&self.line).map_err(|e| {
+        // One of these precedes every nested value, and none occurs in base64.
+        if self.line.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > VALUES_MAX {
+            return Err(self.over_limit(&format!("{VALUES_MAX} JSON values")));
+        }
+        let row: Value = serde_json::from_slice(&self.line).map_err(|e| {
             // Cut off within a line it is no JSON either.
             if ends { self.wrong(&e.to_string()) } else { self.wrong("the export ends too early") }
-        })
+        })?;
+        self.line.clear();
+        serde_json::to_writer(&mut self.line, &row).map_err(|e| self.wrong(&e.to_string()))?;
+        self.line.push(b'\n');
+        Ok(row)
+    }
+
+    fn over_limit(&self, limit: &str) -> Failure {
+        self.wrong(&format!(
+            "cannot import a line that exceeds the limit of {limit}; check that the input is an \
+             export, with one JSON object per line"
+        ))
     }
 
     pub(crate) fn wrong(&self, what: &str) -> Failure {

@@ -22,7 +22,7 @@ use crate::{
     place::Fresh,
 };
 
-/// Payload bytes of one batch.
+/// Bytes of entries that are buffered before they are appended.
 const BATCH: usize = 1 << 20;
 
 /// What `import` takes.
@@ -91,7 +91,7 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
             Some("snapshot") => mark = Some(snapshot(lines, &row, &log, mark_id)?),
             Some("entry") => {
                 let entry = lines.entry(&row)?;
-                size += entry.payload.len();
+                size += size_of::<Entry>() + entry.payload.len();
                 waiting.push(entry);
                 entries += 1;
                 if size >= BATCH {

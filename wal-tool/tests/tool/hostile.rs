@@ -237,3 +237,21 @@ fn read_if_file(path: &Path) -> Option<Vec<u8>> {
     let meta = fs::symlink_metadata(path).ok()?;
     if meta.is_file() && meta.len() < 1 << 26 { fs::read(path).ok() } else { None }
 }
+
+#[test]
+fn oversized_import_lines_are_refused_within_a_memory_cap() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    File::create(home.join("long")).expect("creates").set_len(3 << 30).expect("grows");
+    fs::write(home.join("wide"), format!("[{}0]\n", "[0],".repeat(8 << 20))).expect("writes");
+    for command in ["import", "snapshot import"] {
+        for (input, limit) in [("long", "limit of 48 MiB"), ("wide", "limit of 4096 JSON values")] {
+            let script = format!(r#"ulimit -v 1048576; exec "$0" {command} new {input}"#);
+            let output =
+                Command::new("sh").args(["-c", &script, crate::TOOL]).current_dir(home).output();
+            let output = output.expect("runs");
+            assert!(code(&output) == 6 && text(&output.stderr).contains(limit), "{output:?}");
+            assert!(!home.join("new").exists() && !home.join("new.partial").exists());
+        }
+    }
+}

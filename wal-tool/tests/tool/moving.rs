@@ -177,3 +177,26 @@ fn a_disk_is_measured_and_nothing_is_left_on_it() {
         Err(e) => eprintln!("skipped: no /dev/shm: {e}"),
     }
 }
+
+/// Formats JSON as another tool might: keys in reverse order, spaces, and escaped slashes.
+fn reformatted(value: &serde_json::Value) -> String {
+    let Some(object) = value.as_object() else { return value.to_string().replace('/', r"\/") };
+    let fields = object.iter().rev().map(|(key, value)| format!("{key:?}: {}", reformatted(value)));
+    format!("{{ {} }}", fields.collect::<Vec<_>>().join(", "))
+}
+
+#[test]
+fn an_export_with_reordered_keys_is_imported() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    lay(home, "healthy", &made::healthy());
+    for kind in ["", "snapshot"] {
+        let export = text(&tool(home, &format!("{kind} export healthy")).stdout);
+        let rows = export.lines().map(|line| serde_json::from_str(line).expect("JSON"));
+        let lines: Vec<String> = rows.map(|row| reformatted(&row)).collect();
+        fs::write(home.join("in"), lines.join("\n")).expect("writes");
+        let output = tool(home, &format!("{kind} import new{kind} in"));
+        assert_eq!(code(&output), 0, "{output:?}");
+        assert_eq!(text(&tool(home, &format!("{kind} export new{kind}")).stdout), export);
+    }
+}
