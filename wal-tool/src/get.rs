@@ -83,7 +83,7 @@ fn entry_found(
     out: &mut Out,
 ) -> io::Result<u8> {
     let code = if entry.sound { CLEAN } else { DAMAGED };
-    let commit = window.report().summary.hard_state.commit;
+    let commit = crate::hard_state::commit(&window.report().summary);
     let committed = entry.id.index <= commit;
     let decoded = args.decode.map(|decode| decode.of(entry.payload));
     if out.format != Format::Human {

@@ -90,7 +90,7 @@ fn summary(summary: &Summary) -> Value {
         "last": summary.last.as_ref().map(id),
         "term": hs.term,
         "vote": hs.vote,
-        "commit": hs.commit,
+        "commit": crate::hard_state::commit(summary),
         "slots": summary.slots,
         "mark": mark,
         "maybe_lost": summary.maybe_lost,

@@ -23,6 +23,7 @@ mod export;
 mod exported;
 mod get;
 mod groups;
+mod hard_state;
 mod hex;
 mod import;
 mod interrupt;

@@ -108,7 +108,7 @@ impl Trim {
 fn trims(report: &VerifyReport) -> Vec<Trim> {
     let summary = &report.summary;
     let mark = summary.mark.map(|mark| ("the newest mark", mark.id.index.saturating_add(1)));
-    let commit = summary.hard_state.commit;
+    let commit = crate::hard_state::commit(summary);
     let commit = (commit > 0).then(|| ("the commit index", commit.saturating_add(1)));
     let trim = |(up_to, before)| {
         let (segments, bytes) = report.freed_by_trim(before);

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::{
     args::{Format, Whose},
     exit::{self, Ended},
-    groups, json, next, number,
+    groups, hard_state, json, next, number,
     out::{Out, Tone},
     source::Source,
     verify,
@@ -47,6 +47,7 @@ pub(crate) fn run((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
     } else {
         let mut object = json::report("wal-tool.status/1", &report, dir);
         if let Some(fields) = object.as_object_mut() {
+            fields.insert("adapter".to_owned(), hard_state::adapter_json(&report.summary));
             fields.insert("lacks".to_owned(), json!(lacking(&report).count()));
             fields.insert("free_bytes".to_owned(), json!(free.log));
             fields.insert("free_bytes_snapshots".to_owned(), json!(free.snapshots));
@@ -83,7 +84,6 @@ fn human(
     (dir, out): (&Path, &mut Out),
 ) -> io::Result<()> {
     let summary = &report.summary;
-    let hs = summary.hard_state;
     let head = out.toned(Tone::Strong, &dir.display().to_string());
     out.line(&head)?;
     let id = summary.log_id.map_or("unknown".to_owned(), |id| id.to_string());
@@ -96,12 +96,7 @@ fn human(
     // Where nobody uses the log that every directory has, there is nothing to say of it.
     let unused = groups::is_unused(report);
     if summary.window.is_some() && !unused {
-        let vote = hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}"));
-        let commit = number::grouped(hs.commit);
-        row(
-            "hard state",
-            format!("term {}, vote {vote}, commit {commit}", number::grouped(hs.term)),
-        )?;
+        row("hard state", hard_state::phrases(summary).join(", "))?;
     }
     if !unused {
         row("window", window(report))?;

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::{
     args::Format,
     exit::{self, Ended},
-    groups, json, next, number,
+    groups, hard_state, json, next, number,
     out::{Out, Tone},
     source::{Source, title},
 };
@@ -105,8 +105,6 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
 /// What the log says of itself, on one line.
 fn heading(report: &VerifyReport) -> Vec<String> {
     let summary = &report.summary;
-    let hs = summary.hard_state;
-    let vote = hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}"));
     let mut says = vec!["format 1".to_owned()];
     match summary.window {
         None => says.push("what it holds is not known".to_owned()),
@@ -116,9 +114,7 @@ fn heading(report: &VerifyReport) -> Vec<String> {
                 true => number::span((first, next - 1)),
                 false => format!("empty, next {}", number::grouped(first)),
             };
-            says.push(format!("term {}", number::grouped(hs.term)));
-            says.push(format!("vote {vote}"));
-            says.push(format!("commit {}", number::grouped(hs.commit)));
+            says.extend(hard_state::phrases(summary));
             says.push(format!("log {log}"));
         }
     }

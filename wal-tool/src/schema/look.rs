@@ -46,6 +46,7 @@ pub(super) fn alone() -> Vec<Definition> {
     status.push(("quarantined", count()));
     status.push(("free_bytes_snapshots", or_null(count())));
     status.push(("temporary", count()));
+    status.push(("adapter", or_null(object(vec![("name", text()), ("vote_slot", count())]))));
     let mut explain = vec![("exit", exit_code())];
     explain.extend(page());
     vec![

@@ -13,6 +13,7 @@ mod groups;
 mod live;
 mod lone;
 mod moving;
+mod openraft;
 mod repair;
 mod rubbish;
 mod samples;
@@ -32,6 +33,8 @@ mod places;
 // These need what only Linux has: `/proc`, `ulimit -v`, `setsid --ctty`.
 #[cfg(target_os = "linux")]
 mod hostile;
+#[cfg(target_os = "linux")]
+mod online_backup;
 #[cfg(target_os = "linux")]
 mod sessions;
 #[cfg(target_os = "linux")]

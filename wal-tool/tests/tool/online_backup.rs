@@ -1,0 +1,110 @@
+//! `wal-tool backup` as a separate process, against a store that keeps deleting its files.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Child, Command, Stdio},
+};
+
+use hardlog::{
+    Batch, Groups, Log, Options,
+    fs::{Fs, disk::DiskFs},
+};
+
+use crate::{TOOL, code, tool};
+
+/// Far more than the backup's limit on open files.
+const GROUP_COUNT: u64 = 100;
+
+fn options() -> Options {
+    Options::new().segment_size(256 << 10).snapshots_kept(1).background(false)
+}
+
+/// Replaces the snapshot of every group, and trims all entries.
+fn snapshot_all(logs: &mut [Log]) {
+    for log in &mut *logs {
+        log.append_commands(1, [vec![7; 3000]]).expect("appends");
+        let id = log.last_id().expect("an entry");
+        let mark = log.snapshots().begin(id, b"").expect("begins").commit().expect("commits");
+        log.write(Batch::new().mark_snapshot(mark).trim_before(id.index + 1)).expect("marks");
+    }
+    logs[0].reclaim().expect("reclaims");
+}
+
+fn snapshot_count(home: &Path) -> u64 {
+    fs::read_dir(home.join("store/snapshots")).expect("lists").count() as u64
+}
+
+/// A backup process, killed when dropped.
+struct Backup(Child);
+
+impl Backup {
+    /// Starts a backup and suspends it while it holds its pin.
+    fn suspended(home: &Path, target: &str) -> Self {
+        let store = DiskFs::new(home.join("store"));
+        for _ in 0..100 {
+            let mut command = Command::new("sh");
+            command.args(["-c", r#"ulimit -n 32; exec "$0" backup store "$1""#, TOOL, target]);
+            let mut backup =
+                Self(command.current_dir(home).stdout(Stdio::null()).spawn().expect("runs"));
+            while !store.is_pinned() && backup.state() != 'Z' {}
+            backup.signal("STOP");
+            while !matches!(backup.state(), 'T' | 'Z') {}
+            if store.is_pinned() {
+                return backup;
+            }
+            backup.signal("CONT");
+            assert!(backup.0.wait().expect("ends").success());
+            fs::remove_dir_all(home.join(target)).expect("removes");
+        }
+        panic!("the backup never pinned the store");
+    }
+
+    fn signal(&self, name: &str) {
+        let script = format!("kill -{name} {}", self.0.id());
+        assert!(Command::new("sh").args(["-c", &script]).status().expect("runs").success());
+    }
+
+    /// The process state: `T` if stopped, `Z` after it exited.
+    fn state(&self) -> char {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.0.id())).expect("reads");
+        stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next()).expect("a state")
+    }
+}
+
+impl Drop for Backup {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_backup_pins_files_until_it_finishes_or_is_killed() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let groups = Groups::create(home.join("store"), options()).expect("creates");
+    let mut logs = groups.add_all(0..GROUP_COUNT).expect("adds");
+    snapshot_all(&mut logs);
+
+    let killed = Backup::suspended(home, "killed");
+    snapshot_all(&mut logs);
+    assert_eq!(snapshot_count(home), 2 * GROUP_COUNT);
+    drop(killed);
+    logs[0].reclaim().expect("reclaims");
+    assert_eq!(snapshot_count(home), GROUP_COUNT);
+
+    let mut backup = Backup::suspended(home, "kept");
+    logs.pop();
+    groups.remove(GROUP_COUNT - 1).expect("removes");
+    snapshot_all(&mut logs);
+    backup.signal("CONT");
+    assert!(backup.0.wait().expect("ends").success());
+    assert!(code(&tool(home, "restore kept restored")) <= 1);
+    let (restored, _) = Groups::open(home.join("restored"), options()).expect("opens");
+    for key in 0..GROUP_COUNT - 1 {
+        let log = restored.get(key).expect("an intact group");
+        let id = log.snapshot_mark().expect("a mark").id;
+        assert!(id.index >= 2 && log.snapshots().verify(id).is_ok());
+    }
+}
