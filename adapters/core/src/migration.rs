@@ -1,0 +1,234 @@
+//! Builds a log directory from another store, verifies it and publishes it with one rename.
+//!
+//! ```text
+//! source ── adapter ──▶ DIR.migrating ── close, reopen, compare ── rename ──▶ DIR
+//! ```
+//!
+//! INVARIANT: `DIR` holds a log only if every copy was finished, synced and read back. A node started
+//! on a partial copy could vote twice or forget acknowledged entries.
+
+use std::{
+    fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    io,
+    path::{Path, PathBuf},
+};
+
+use hardlog::{
+    Entry, Groups, Log, Options,
+    fs::{Fs, disk::DiskFs},
+};
+
+/// Bytes of entries read at a time during verification.
+const CHUNK_LEN: u64 = 4 << 20;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+type Result<T> = std::result::Result<T, MigrationError>;
+
+/// Why a migration failed. The source is unchanged in every case.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MigrationError {
+    /// The target directory is not empty.
+    #[error("cannot migrate into {}: it is not empty; if an earlier migration created it, open it instead", .0.display())]
+    TargetExists(PathBuf),
+    /// The source failed, is inconsistent, changed during the copy, or cannot be encoded.
+    #[error("cannot copy the source log: {0}")]
+    Source(#[source] BoxError),
+    /// The new log could not be written or read.
+    #[error("cannot build the new log: {0}")]
+    Target(#[from] hardlog::Error),
+    /// A directory operation failed.
+    #[error("cannot {op} {}: {source}", path.display())]
+    Io {
+        /// The operation.
+        op: &'static str,
+        /// The directory.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The copy of this group (`None` for a single log) read back differently.
+    #[error("verification of the new log failed (group: {0:?}); check the disk and migrate again")]
+    Mismatch(Option<u64>),
+    /// [`Migration::finish`] was called without a copy, or after a failed one.
+    #[error(
+        "cannot finish the migration: a copy failed or nothing was copied; start a new migration"
+    )]
+    Incomplete,
+}
+
+impl MigrationError {
+    /// Wraps an error of the source store.
+    pub fn from_source(error: impl Into<BoxError>) -> Self {
+        Self::Source(error.into())
+    }
+}
+
+/// A log directory under construction. Fill it with the adapter's `copy_log`, then call
+/// [`finish`](Self::finish). Dropping it discards the copy. All methods block on the disk.
+#[derive(Debug)]
+pub struct Migration {
+    /// Declared before `staging`, so that the files are closed before they are removed.
+    groups: Groups,
+    staging: Staging,
+    target: PathBuf,
+    options: Options,
+    started_count: usize,
+    finished: Vec<Copied>,
+}
+
+#[derive(Debug)]
+struct Copied {
+    group: Option<u64>,
+    digest: u64,
+}
+
+/// The temporary directory, which is removed unless it was renamed.
+#[derive(Debug)]
+struct Staging(PathBuf);
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // If this fails, the next migration removes the directory.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Migration {
+    /// Starts a migration into `dir`, which must be missing or empty and not a mount point. The copy
+    /// is built in the sibling `<dir>.migrating`, replacing that of an interrupted migration.
+    ///
+    /// # Errors
+    /// `TargetExists`; `Io` if another migration into `dir` is running; `Target`.
+    pub fn begin(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
+        let dir = dir.as_ref();
+        let target = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir));
+        let target = target.map_err(io_error("resolve", dir))?;
+        match fs::read_dir(&target).map(|mut names| names.next().is_some()) {
+            Ok(true) => return Err(MigrationError::TargetExists(target)),
+            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(io_error("list", dir)(e)),
+            _ => {}
+        }
+        let mut name = target.file_name().unwrap_or_default().to_owned();
+        name.push(".migrating");
+        let staging = target.with_file_name(name);
+        if staging.exists() {
+            let lock = DiskFs::new(&staging).lock();
+            let _lock = lock.map_err(io_error("take over the migration in", &staging))?;
+            fs::remove_dir_all(&staging).map_err(io_error("remove", &staging))?;
+        }
+        let groups = Groups::create(&staging, options.clone())?;
+        let staging = Staging(staging);
+        Ok(Self { groups, staging, target, options, started_count: 0, finished: Vec::new() })
+    }
+
+    /// For adapters: starts the copy of one group, or of the directory's single log for `None`.
+    ///
+    /// # Errors
+    /// `Target` if the group exists or cannot be created.
+    pub fn start_log(&mut self, group: Option<u64>) -> Result<LogCopy<'_>> {
+        self.started_count += 1;
+        let log = group.map_or_else(|| self.groups.own(), |key| self.groups.add(key))?;
+        Ok(LogCopy { migration: self, group, log, hasher: DefaultHasher::new() })
+    }
+
+    /// Syncs the copy, reopens and verifies it, and renames it to the target directory.
+    ///
+    /// # Errors
+    /// `Incomplete`, `Mismatch`, `Target`, `Io`. The target then holds no log, unless only the final
+    /// directory sync failed, in which case it is complete.
+    pub fn finish(self) -> Result<()> {
+        if self.finished.is_empty() || self.finished.len() != self.started_count {
+            return Err(MigrationError::Incomplete);
+        }
+        let Self { groups, staging, target, options, finished, .. } = self;
+        // DURABILITY: syncs every group before the directory gets its name.
+        groups.close()?;
+        let (groups, _) = Groups::open(&staging.0, options)?;
+        for Copied { group, digest } in finished {
+            let log = group.map_or_else(|| groups.own(), |key| groups.get(key))?;
+            if read_digest(&log)? != digest {
+                return Err(MigrationError::Mismatch(group));
+            }
+        }
+        groups.close()?;
+        if target.exists() {
+            fs::remove_dir(&target).map_err(io_error("replace", &target))?;
+        }
+        fs::rename(&staging.0, &target).map_err(io_error("rename", &staging.0))?;
+        let parent = target.parent().unwrap_or(&target);
+        // DURABILITY: if a power cut undid the rename after the node had voted, a second migration
+        // would restore the old vote.
+        DiskFs::new(parent).sync_dir(hardlog::fs::Dir::Root).map_err(io_error("sync", parent))
+    }
+}
+
+/// One log that an adapter is copying.
+#[derive(Debug)]
+pub struct LogCopy<'a> {
+    migration: &'a mut Migration,
+    group: Option<u64>,
+    log: Log,
+    hasher: DefaultHasher,
+}
+
+impl LogCopy<'_> {
+    /// The new log, for writing everything except entries.
+    pub fn log(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
+    /// Appends the next entries of the source.
+    ///
+    /// # Errors
+    /// `Source` if there are none or they leave a gap; `Target`.
+    pub fn append(&mut self, entries: &[Entry]) -> Result<()> {
+        let next = self.log.next_log_index();
+        let gap = entries.iter().zip(next..).find(|(entry, index)| entry.index() != *index);
+        if let Some(index) = gap.map(|(_, index)| index).or(entries.is_empty().then_some(next)) {
+            return Err(MigrationError::from_source(format!("entry {index} is missing")));
+        }
+        entries.iter().for_each(|entry| hash_entry(entry, &mut self.hasher));
+        self.log.append(entries)?;
+        Ok(())
+    }
+
+    /// Declares this log complete.
+    pub fn finish(self) {
+        let digest = finish_digest(&self.log, self.hasher);
+        self.migration.finished.push(Copied { group: self.group, digest });
+    }
+}
+
+fn read_digest(log: &Log) -> Result<u64> {
+    let mut hasher = DefaultHasher::new();
+    let (mut next, end) = (log.first_log_index(), log.next_log_index());
+    while next < end {
+        for entry in log.entries(next..end, CHUNK_LEN) {
+            hash_entry(&entry?, &mut hasher);
+            next += 1;
+        }
+    }
+    if let Some(mark) = log.snapshot_mark() {
+        log.snapshots().verify(mark.id)?;
+    }
+    Ok(finish_digest(log, hasher))
+}
+
+fn hash_entry(entry: &Entry, hasher: &mut DefaultHasher) {
+    (entry.id, &entry.payload).hash(hasher);
+}
+
+fn finish_digest(log: &Log, mut hasher: DefaultHasher) -> u64 {
+    (log.prev_id(), log.next_log_index(), log.hard_state()).hash(&mut hasher);
+    (log.metas(), log.snapshot_mark(), log.maybe_lost()).hash(&mut hasher);
+    hasher.finish()
+}
+
+fn io_error(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> MigrationError {
+    move |source| MigrationError::Io { op, path: path.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests;

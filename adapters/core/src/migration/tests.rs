@@ -1,0 +1,51 @@
+//! A migration publishes a complete, verified directory or nothing.
+
+use super::*;
+
+fn options() -> Options {
+    Options::new().segment_size(1 << 20)
+}
+
+fn copied(dir: &Path) -> Migration {
+    let mut migration = Migration::begin(dir, options()).unwrap();
+    let mut copy = migration.start_log(None).unwrap();
+    copy.append(&[Entry::new(1, 1, "copied")]).unwrap();
+    copy.finish();
+    migration
+}
+
+#[test]
+fn an_interrupted_migration_is_replaced_but_a_running_or_finished_one_is_not() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("log");
+    drop(Log::create(root.path().join("log.migrating"), options()).unwrap());
+    let migration = copied(&dir);
+    assert!(!dir.exists());
+    assert!(matches!(Migration::begin(&dir, options()), Err(MigrationError::Io { .. })));
+    migration.finish().unwrap();
+    assert!(matches!(Migration::begin(&dir, options()), Err(MigrationError::TargetExists(_))));
+    assert_eq!(Log::open(&dir, options()).unwrap().0.at(1).unwrap().payload, "copied");
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn one_failed_copy_fails_the_whole_migration() {
+    let root = tempfile::tempdir().unwrap();
+    let mut migration = copied(&root.path().join("log"));
+    let gap = [Entry::new(1, 1, "a"), Entry::new(3, 1, "c")];
+    let error = migration.start_log(Some(7)).unwrap().append(&gap).unwrap_err();
+    assert!(error.to_string().contains("entry 2 is missing"), "{error}");
+    assert!(matches!(migration.finish(), Err(MigrationError::Incomplete)));
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_copy_that_reads_back_differently_is_not_published() {
+    let root = tempfile::tempdir().unwrap();
+    let migration = copied(&root.path().join("log"));
+    let mut batch = hardlog::Batch::new();
+    batch.truncate_from(1).append([Entry::new(1, 1, "other")]);
+    migration.groups.own().unwrap().write(&batch).unwrap();
+    assert!(matches!(migration.finish(), Err(MigrationError::Mismatch(None))));
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}

@@ -1,0 +1,197 @@
+//! The voting rule for a node that may have lost the end of its log.
+//!
+//! The node probes the other voters for their last log id and derives a *target*: a log position
+//! that covers every surviving entry it may have acknowledged. Until its own log reaches the target,
+//! it does not campaign, and it votes only for candidates that have reached the target.
+//!
+//! | source of the target | why it is sufficient |
+//! |---|---|
+//! | the leader's last id | the leader has all committed entries, and all that it sent to this node |
+//! | the newest log of all voters | any intact member of a committing quorum is among them |
+//! | the newest reachable log, after the grace period | it is not: an absent voter may have more |
+//!
+//! INVARIANT: a target never becomes invalid, so the lowest one is kept. A node under write load
+//! therefore does not chase a moving end.
+//!
+//! [`Recovery`] performs no I/O and reads no clock. The adapters send the probes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    time::{Duration, Instant},
+};
+
+use hardlog::{Batch, Class, Log};
+
+/// The metadata slot that is non-empty while a node is recovering. Unlike `maybe_lost`, it is not
+/// cleared by a trim.
+pub const RECOVERY_SLOT: u64 = u64::MAX;
+
+/// How long a recovering node waits for an absent voter by default.
+pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
+
+/// Whether the log reports `maybe_lost`, or an earlier recovery was interrupted.
+#[must_use]
+pub fn is_needed(log: &Log) -> bool {
+    log.maybe_lost().is_some() || log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty())
+}
+
+/// The batch that records the start of a recovery.
+#[must_use]
+pub fn begin_batch() -> Batch {
+    let mut batch = Batch::new();
+    // DURABILITY: needs no sync. A later trim cannot become durable without this batch.
+    batch.save_meta(RECOVERY_SLOT, Class::Ordered, vec![1]);
+    batch
+}
+
+/// The batch that ends a recovery and clears `maybe_lost`.
+#[must_use]
+pub fn finish_batch() -> Batch {
+    let mut batch = Batch::new();
+    // DURABILITY: needs no sync. It cannot outlive the earlier entries that justify it, and the sync
+    // of the node's next vote makes those entries durable before the vote counts.
+    batch.save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new()).acknowledge_loss();
+    batch
+}
+
+/// The progress of a recovery, for status pages and readiness checks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecoveryStatus<N> {
+    /// The voters that do not answer.
+    pub waiting_for: Vec<N>,
+}
+
+/// The state of one recovery. `N` is a node id, and `P` a log position ordered as in elections.
+#[derive(Debug)]
+pub struct Recovery<N, P> {
+    id: N,
+    target: Option<P>,
+    /// How many times every voter has answered. The first round sets no target: between two of its
+    /// answers, a leader may copy an entry to the earlier responder, commit it and then lose it.
+    round: u64,
+    reports: BTreeMap<N, Report<P>>,
+    poll_count: u64,
+    silence_max: u64,
+    leader_seen_at: Option<u64>,
+    grace_period: Option<Duration>,
+    grace_started: Option<Instant>,
+    absent: Vec<N>,
+}
+
+#[derive(Debug)]
+struct Report<P> {
+    last: P,
+    round: Option<u64>,
+    seen_at: u64,
+}
+
+impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
+    /// Starts the recovery of node `id`. A peer is absent after `silence_max` polls without a report.
+    pub fn new(id: N, silence_max: u64) -> Self {
+        tracing::warn!(node = ?id, "the end of the log may be lost; voting is restricted until it has caught up");
+        Self {
+            id,
+            target: None,
+            round: 0,
+            reports: BTreeMap::new(),
+            poll_count: 0,
+            silence_max,
+            leader_seen_at: None,
+            grace_period: Some(DEFAULT_GRACE_PERIOD),
+            grace_started: None,
+            absent: Vec::new(),
+        }
+    }
+
+    /// Sets how long to wait for absent voters; `None` waits forever.
+    pub fn set_grace_period(&mut self, period: Option<Duration>) {
+        self.grace_period = period;
+    }
+
+    /// The round that probes sent now belong to.
+    pub fn round(&self) -> u64 {
+        self.round
+    }
+
+    /// Records a peer's last log id. `round` is that of the probe it answers. An unsolicited report
+    /// may predate the restart, so it counts only towards the grace period.
+    pub fn report(&mut self, from: N, last: P, round: Option<u64>) {
+        let seen_at = self.poll_count;
+        match self.reports.get_mut(&from) {
+            Some(known) if known.round == Some(self.round) && round != known.round => {
+                known.seen_at = seen_at;
+            }
+            _ => drop(self.reports.insert(from, Report { last, round, seen_at })),
+        }
+    }
+
+    /// Records a leader's answer to a probe. Its term must be at least this node's term at start-up.
+    pub fn report_leader(&mut self, last: P) {
+        self.leader_seen();
+        self.lower_target(last);
+    }
+
+    /// Records that a leader is alive, which stops the grace period.
+    pub fn leader_seen(&mut self) {
+        self.leader_seen_at = Some(self.poll_count);
+    }
+
+    /// Evaluates the reports. `configs` holds the voters: two sets in a joint configuration.
+    /// Returns true if the grace period ended and lowered the target.
+    pub fn poll(&mut self, configs: &[BTreeSet<N>], now: Instant) -> bool {
+        let horizon = self.poll_count.saturating_sub(self.silence_max);
+        self.poll_count += 1;
+        let peers: BTreeSet<&N> = configs.iter().flatten().filter(|id| **id != self.id).collect();
+        let recent = |id: &N| self.reports.get(id).filter(|report| report.seen_at >= horizon);
+        self.absent = peers.iter().copied().filter(|id| recent(id).is_none()).cloned().collect();
+        let reachable = || peers.iter().filter_map(|id| recent(id));
+        let newest = reachable().map(|report| report.last.clone()).max().unwrap_or_default();
+        if reachable().filter(|report| report.round == Some(self.round)).count() == peers.len() {
+            if self.round > 0 || peers.is_empty() {
+                self.lower_target(newest);
+            }
+            self.round += 1;
+            self.grace_started = None;
+            return false;
+        }
+        let has_majority = configs.iter().filter(|voters| !voters.is_empty()).all(|voters| {
+            voters.iter().filter(|id| !self.absent.contains(id)).count() > voters.len() / 2
+        });
+        if !has_majority || self.leader_seen_at.is_some_and(|at| at >= horizon) {
+            self.grace_started = None;
+            return false;
+        }
+        let waited = now.saturating_duration_since(*self.grace_started.get_or_insert(now));
+        if self.grace_period.is_none_or(|period| waited < period) || self.accepts(&newest) {
+            return false;
+        }
+        tracing::warn!(
+            node = ?self.id, absent = ?self.absent, at_risk_after = ?newest,
+            "grace period ended; electing by plain majority, which discards entries that only absent voters hold"
+        );
+        self.lower_target(newest);
+        true
+    }
+
+    /// Whether a log that ends at `last` has reached the target. Such a candidate may get this node's
+    /// vote; if the log is the node's own, the recovery is complete.
+    pub fn accepts(&self, last: &P) -> bool {
+        self.target.as_ref().is_some_and(|target| last >= target)
+    }
+
+    /// The progress as of the last poll.
+    pub fn status(&self) -> RecoveryStatus<N> {
+        RecoveryStatus { waiting_for: self.absent.clone() }
+    }
+
+    fn lower_target(&mut self, target: P) {
+        if !self.accepts(&target) {
+            self.target = Some(target);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

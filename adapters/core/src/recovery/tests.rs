@@ -1,0 +1,81 @@
+//! The voting rule under a controlled clock. Node 1 recovers, and a log position is a number.
+
+use super::*;
+
+struct Rig {
+    rule: Recovery<u64, u64>,
+    configs: Vec<BTreeSet<u64>>,
+    now: Instant,
+}
+
+impl Rig {
+    fn new(configs: &[&[u64]]) -> Self {
+        let configs = configs.iter().map(|voters| voters.iter().copied().collect()).collect();
+        Self { rule: Recovery::new(1, 2), configs, now: Instant::now() }
+    }
+
+    /// Polls once per second while the given nodes report the given positions. Returns the target.
+    fn run(&mut self, seconds: u64, answers: &[(u64, u64)]) -> Option<u64> {
+        for _ in 0..seconds {
+            for &(from, last) in answers {
+                self.rule.report(from, last, Some(self.rule.round()));
+            }
+            self.rule.poll(&self.configs, self.now);
+            self.now += Duration::from_secs(1);
+        }
+        (0..100).find(|last| self.rule.accepts(last))
+    }
+}
+
+#[test]
+fn the_second_complete_round_sets_the_target() {
+    let mut rig = Rig::new(&[&[1, 2, 3]]);
+    assert_eq!(rig.run(1, &[(2, 5), (3, 5)]), None);
+    rig.rule.report(3, 5, Some(0));
+    assert_eq!(rig.run(1, &[(2, 6)]), None, "a late answer to the first round does not count");
+    rig.rule.report(2, 4, None);
+    assert_eq!(rig.run(1, &[(3, 5)]), Some(6));
+    assert_eq!(rig.run(5, &[(2, 9), (3, 9)]), Some(6), "the target never rises");
+}
+
+#[test]
+fn a_sole_voter_never_waits() {
+    assert_eq!(Rig::new(&[&[1], &[]]).run(1, &[]), Some(0));
+}
+
+#[test]
+fn the_grace_period_runs_only_while_a_majority_is_reachable() {
+    let mut rig = Rig::new(&[&[1, 2, 3]]);
+    assert_eq!(rig.run(20, &[(2, 5)]), None);
+    assert_eq!(rig.run(100, &[]), None);
+    assert_eq!(rig.run(30, &[(2, 5)]), None);
+    assert_eq!(rig.rule.status().waiting_for, [3]);
+    assert_eq!(rig.run(1, &[(2, 5)]), Some(5));
+}
+
+#[test]
+fn an_unlimited_grace_period_can_be_ended() {
+    let mut rig = Rig::new(&[&[1, 2, 3]]);
+    rig.rule.set_grace_period(None);
+    assert_eq!(rig.run(1000, &[(2, 5)]), None);
+    rig.rule.set_grace_period(Some(Duration::ZERO));
+    assert_eq!(rig.run(1, &[(2, 5)]), Some(5));
+}
+
+#[test]
+fn a_joint_configuration_needs_both_majorities() {
+    let mut rig = Rig::new(&[&[1, 2, 3], &[1, 4, 5]]);
+    assert_eq!(rig.run(100, &[(2, 5), (3, 5)]), None);
+    assert_eq!(rig.run(31, &[(2, 5), (4, 7)]), Some(7));
+}
+
+#[test]
+fn a_leaders_target_holds_until_the_leader_has_been_gone_for_the_grace_period() {
+    let mut rig = Rig::new(&[&[1, 2, 3]]);
+    for last in 9..60 {
+        rig.rule.report_leader(last);
+        assert_eq!(rig.run(1, &[(2, 5)]), Some(9));
+    }
+    assert_eq!(rig.run(30, &[(2, 5)]), Some(9));
+    assert_eq!(rig.run(5, &[(2, 5)]), Some(5));
+}

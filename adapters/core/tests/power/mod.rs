@@ -1,0 +1,55 @@
+//! Simulated power cuts for the cluster tests of both adapters.
+
+use std::sync::{Arc, mpsc};
+
+use hardlog::{
+    Groups, Log, Options,
+    fs::sim::{Call, Model, Rng, SimFs},
+};
+
+/// The length of a command that spans enough sectors to be torn.
+pub(crate) const LARGE_LEN: usize = 3000;
+
+/// Opens a node's directory. Group 0 is the directory's own log, as `Log::open` returns it.
+pub(crate) fn open_logs(disk: &SimFs, group_count: u64) -> Vec<Log> {
+    let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options()).unwrap();
+    (0..group_count)
+        .map(|key| if key == 0 { groups.own() } else { groups.get(key) }.unwrap())
+        .collect()
+}
+
+pub(crate) fn new_disk(seed: u64, group_count: u64) -> SimFs {
+    let disk = SimFs::new(seed);
+    let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
+    groups.add_all(1..group_count).unwrap();
+    groups.close().unwrap();
+    disk
+}
+
+fn options() -> Options {
+    Options::new().segment_size(1 << 20).background(false)
+}
+
+/// Captures the states that a power cut during the append of the next large command may leave.
+pub(crate) struct PowerCut(mpsc::Receiver<SimFs>);
+
+impl PowerCut {
+    pub(crate) fn during_next_append(disk: &SimFs) -> Self {
+        let (sender, captured) = mpsc::channel();
+        disk.on_step(move |disk, step| {
+            // Markers fill whole pages.
+            if step.call == Call::Write && (LARGE_LEN as u64..4000).contains(&step.len) {
+                let _ = sender.send(disk.kill_image());
+            }
+        });
+        Self(captured)
+    }
+
+    /// A state in which the append is torn, so that the log reports `maybe_lost`.
+    pub(crate) fn torn_disk(self) -> SimFs {
+        let disk = self.0.try_recv().expect("the command reached this node");
+        let mut images =
+            disk.crash_images(Model::Strict, 64, &mut Rng::new(1)).map(|image| image.fs);
+        images.find(|image| open_logs(&image.kill_image(), 1)[0].maybe_lost().is_some()).unwrap()
+    }
+}
