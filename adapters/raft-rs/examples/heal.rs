@@ -13,8 +13,8 @@ use std::{
 };
 
 use hardlog::{Entry, EntryId, Lack, Log, LogReader, OnDamage, Options};
-use hardlog_raft_rs::LogStorage;
-use hardlog_raft_rs::raft::{Config, RawNode};
+use hardlog_raft_rs::raft::Config;
+use hardlog_raft_rs::{LogStorage, Node};
 
 pub(crate) type Result<T = (), E = Box<dyn Error>> = std::result::Result<T, E>;
 
@@ -49,11 +49,8 @@ fn fetch(from: SocketAddr, lack: &Lack) -> Result<Entry> {
 
 /// Opens the log of a node, and fetches what it lacks.
 fn open(dir: &Path, peer: Option<SocketAddr>) -> Result<LogStorage> {
-    let options = Options::new().create_if_missing(true).on_damage(OnDamage::Faulty);
+    let options = Options::new().on_damage(OnDamage::Faulty);
     let mut storage = LogStorage::new(Log::open(dir, options)?.0)?;
-    if !storage.is_initialized() {
-        storage.bootstrap((vec![1, 2], vec![]))?;
-    }
     for lack in storage.lacks() {
         let entry = fetch(peer.ok_or("nobody to ask")?, &lack)?;
         storage.refill(&[entry])?;
@@ -66,14 +63,14 @@ fn say(line: &str) -> io::Result<()> {
     writeln!(io::stdout(), "{line}")
 }
 
-fn node(id: u64, storage: LogStorage) -> Result<RawNode<LogStorage>> {
+fn node(id: u64, storage: LogStorage) -> Result<Node> {
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    Ok(RawNode::new(&Config::new(id), storage, &logger)?)
+    Ok(Node::new(&Config::new(id), storage, &logger)?)
 }
 
 /// Lets both nodes talk until nothing is left to do.
-fn settle(nodes: &mut [RawNode<LogStorage>; 2]) -> Result {
-    while nodes.iter().any(RawNode::has_ready) {
+fn settle(nodes: &mut [Node; 2]) -> Result {
+    while nodes.iter().any(|node| node.has_ready()) {
         let mut messages = Vec::new();
         for node in nodes.iter_mut().filter(|node| node.has_ready()) {
             let mut ready = node.ready();
@@ -94,7 +91,7 @@ fn settle(nodes: &mut [RawNode<LogStorage>; 2]) -> Result {
 }
 
 /// Node 1 leads, and writes `commands`. Returns the commit index of node 2.
-fn write(nodes: &mut [RawNode<LogStorage>; 2], commands: &[&str]) -> Result<u64> {
+fn write(nodes: &mut [Node; 2], commands: &[&str]) -> Result<u64> {
     nodes[0].campaign()?;
     settle(nodes)?;
     for command in commands {
@@ -121,6 +118,9 @@ fn rot(dir: &Path, text: &str) -> Result {
 /// The whole story, with the logs in `dir`.
 pub(crate) fn run(dir: &Path) -> Result {
     let [one, two] = ["n1", "n2"].map(|name| dir.join(name));
+    for dir in [&one, &two] {
+        LogStorage::new(Log::create(dir, Options::new())?)?.bootstrap(([1, 2], []))?;
+    }
     let mut nodes = [node(1, open(&one, None)?)?, node(2, open(&two, None)?)?];
     let before = write(&mut nodes, &["set x 1", "set y 2", "set z 3"])?;
     drop(nodes);

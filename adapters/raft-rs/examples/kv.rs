@@ -1,30 +1,25 @@
 //! A replicated key-value store on raft-rs and hardlog, to copy from.
 //!
-//! `kv DIR N` starts N nodes, each a process with its log under DIR, and reads commands:
+//! `kv DIR N init` creates N logs under DIR. `kv DIR N` starts a process for each and reads commands:
 //! `set KEY VALUE`, `get KEY`, `restart N` (kills it with SIGKILL first). A node listens on a port
 //! of the system's choice and writes it to `DIR/N.addr`; peers send it frames, clients lines.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    env, fs,
-    io::{self, BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
-    path::{Path, PathBuf},
-    process::{self, Command, Stdio},
-    sync::mpsc::{self, Receiver, Sender, SyncSender},
-    thread,
-    time::{Duration, Instant},
-};
+use std::collections::{BTreeMap, HashMap};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::{self, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
+use std::time::{Duration, Instant};
+use std::{env, fs, iter, path::Path, thread};
 
 use hardlog::{Log, Options};
-use hardlog_raft_rs::LogStorage;
 use hardlog_raft_rs::raft::eraftpb::{Entry, Message, MessageType};
-use hardlog_raft_rs::raft::{Config, RawNode, SnapshotStatus, StateRole};
+use hardlog_raft_rs::raft::{Config, SnapshotStatus, StateRole};
+use hardlog_raft_rs::{LogStorage, Node as RaftNode};
 use protobuf::Message as _;
 use slog::Logger;
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
-pub(crate) type Result<T = (), E = Failure> = std::result::Result<T, E>;
+pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const TICK: Duration = Duration::from_millis(20);
 const FRAME_MAX: u32 = 128 << 20;
@@ -36,7 +31,7 @@ enum Event {
 }
 
 struct Node {
-    raft: RawNode<LogStorage>,
+    raft: RaftNode,
     /// The state machine: in memory, rebuilt from the snapshot and the entries behind it.
     map: BTreeMap<String, String>,
     applied: u64,
@@ -44,9 +39,17 @@ struct Node {
     count: u64,
 }
 
+/// Creates the logs of a new cluster. A node that recreated a missing log could vote twice.
+pub(crate) fn init(dir: &Path, nodes: u64) -> Result {
+    (1..=nodes).try_for_each(|id| {
+        let log = Log::create(dir.join(id.to_string()), Options::new())?;
+        Ok(LogStorage::new(log)?.bootstrap((1..=nodes, []))?)
+    })
+}
+
 /// Runs a node until its process ends.
 pub(crate) fn node(dir: &Path, id: u64, nodes: u64) -> Result {
-    let mut node = Node::open(&dir.join(id.to_string()), id, nodes)?;
+    let mut node = Node::open(&dir.join(id.to_string()), id)?;
     let (inbox, events) = mpsc::channel();
     listen(&dir.join(format!("{id}.addr")), inbox.clone())?;
     let mut peers = HashMap::new();
@@ -60,9 +63,8 @@ pub(crate) fn node(dir: &Path, id: u64, nodes: u64) -> Result {
     loop {
         let wait = next_tick.saturating_duration_since(Instant::now());
         if let Ok(event) = events.recv_timeout(wait) {
-            node.handle(event);
             // All that came meanwhile shares one sync.
-            events.try_iter().take(1000).for_each(|event| node.handle(event));
+            iter::once(event).chain(events.try_iter().take(1000)).for_each(|e| node.handle(e));
         } else {
             node.raft.tick();
             next_tick += TICK;
@@ -72,16 +74,12 @@ pub(crate) fn node(dir: &Path, id: u64, nodes: u64) -> Result {
 }
 
 impl Node {
-    fn open(dir: &Path, id: u64, nodes: u64) -> Result<Self> {
-        let (log, _) = Log::open(dir, Options::new().create_if_missing(true))?;
-        let mut storage = LogStorage::new(log)?;
-        if !storage.is_initialized() {
-            storage.bootstrap(((1..=nodes).collect::<Vec<_>>(), vec![]))?;
-        }
+    fn open(dir: &Path, id: u64) -> Result<Self> {
+        let storage = LogStorage::new(Log::open(dir, Options::new())?.0)?;
         let (map, applied) = restore(&storage)?;
         let config = Config { applied, pre_vote: true, ..Config::new(id) };
         let config = Config { check_quorum: true, max_size_per_msg: 1 << 20, ..config };
-        let raft = RawNode::new(&config, storage, &Logger::root(slog::Discard, slog::o!()))?;
+        let raft = RaftNode::new(&config, storage, &Logger::root(slog::Discard, slog::o!()))?;
         Ok(Self { raft, map, applied, waiting: HashMap::new(), count: 0 })
     }
 
@@ -173,7 +171,7 @@ fn restore(storage: &LogStorage) -> Result<(BTreeMap<String, String>, u64)> {
     let Some((meta, file)) = storage.restore()? else { return Ok((BTreeMap::new(), 0)) };
     let pair = |line: String| line.split_once(' ').map(|(k, v)| (k.to_owned(), v.to_owned()));
     let pairs = BufReader::new(file).lines().filter_map(|line| line.map(pair).transpose());
-    Ok((pairs.collect::<Result<_, _>>()?, meta.index))
+    Ok((pairs.collect::<io::Result<_>>()?, meta.index))
 }
 
 fn listen(addr_file: &Path, inbox: Sender<Event>) -> Result {
@@ -197,12 +195,12 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
     while let b"r" = &kind {
         let mut len = [0; 4];
         reader.read_exact(&mut len)?;
-        let len = u32::from_le_bytes(len).min(FRAME_MAX);
+        let len = u32::from_le_bytes(len);
         let mut frame = Vec::new(); // grows with what comes, not with what a length claims
-        reader.by_ref().take(len.into()).read_to_end(&mut frame)?;
-        let mut message = Message::default();
-        message.merge_from_bytes(&frame)?;
-        inbox.send(Event::Raft(message))?;
+        if reader.by_ref().take(len.min(FRAME_MAX).into()).read_to_end(&mut frame)? < len as usize {
+            return Err("truncated or oversized frame".into());
+        }
+        inbox.send(Event::Raft(Message::parse_from_bytes(&frame)?))?;
     }
     for line in reader.lines() {
         let (reply, answer) = mpsc::channel();
@@ -269,19 +267,20 @@ pub(crate) fn end_with_parent() {
 
 fn main() -> Result {
     let args: Vec<String> = env::args().skip(1).collect();
-    let [dir, nodes, id @ ..] = &args[..] else { return Err("usage: kv DIR NODES".into()) };
-    let (dir, nodes) = (PathBuf::from(dir), nodes.parse()?);
-    if let [id] = id {
+    let [dir, nodes, id @ ..] = &args[..] else { return Err("usage: kv DIR N [init]".into()) };
+    let (dir, nodes) = (Path::new(dir), nodes.parse()?);
+    if id == ["init"] {
+        return init(dir, nodes);
+    } else if let [id] = id {
         end_with_parent();
-        return node(&dir, id.parse()?, nodes);
+        return node(dir, id.parse()?, nodes);
     }
-    fs::create_dir_all(&dir)?;
     let start = |id: u64| {
         let mut command = Command::new(env::current_exe()?);
         command.args(&args).arg(id.to_string()).stdin(Stdio::piped()).spawn()
     };
-    let mut children =
-        (1..=nodes).map(|id| Ok((id, start(id)?))).collect::<Result<HashMap<_, _>>>()?;
+    let children = (1..=nodes).map(|id| Ok((id, start(id)?)));
+    let mut children = children.collect::<Result<HashMap<_, _>>>()?;
     for line in io::stdin().lines() {
         let line = line?;
         let restart = line.strip_prefix("restart ").and_then(|id| id.parse().ok());
@@ -291,7 +290,7 @@ fn main() -> Result {
                 *child = start(id)?;
                 format!("process {}", child.id())
             }
-            None => request(&dir, nodes, &line)?,
+            None => request(dir, nodes, &line)?,
         };
         writeln!(io::stdout(), "{answer}")?;
     }

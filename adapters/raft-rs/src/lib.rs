@@ -14,12 +14,20 @@
 mod convert;
 mod error;
 mod groups;
+mod migrate;
+mod node;
 mod snapshot;
 mod storage;
 mod write;
 
 pub use error::{Error, Result};
 pub use groups::{save_all, write_all};
+pub use hardlog_adapter_core::{
+    migration::{Migration, MigrationError},
+    recovery::{RECOVERY_SLOT, RecoveryStatus},
+};
+pub use migrate::{Source, copy_log, migrate};
+pub use node::Node;
 pub use snapshot::SnapshotData;
 pub use storage::{CONF_STATE_SLOT, LogStorage};
 /// The raft-rs that this adapter is for.

@@ -18,7 +18,7 @@ use std::{
 
 use hardlog::{Batch, Class, EntryId, Index, SnapshotMark, SnapshotReader, SnapshotWriter, Ticket};
 use tikv_raft::{
-    StorageError,
+    INVALID_ID, StorageError,
     eraftpb::{ConfState, Snapshot, SnapshotMetadata},
 };
 
@@ -105,8 +105,21 @@ impl LogStorage {
     }
 
     /// What [`Storage::snapshot`](tikv_raft::Storage::snapshot) answers.
-    pub(crate) fn snapshot_for(&self, request_index: Index) -> tikv_raft::Result<Snapshot> {
-        match self.newest(request_index) {
+    pub(crate) fn snapshot_for(
+        &self,
+        request_index: Index,
+        to: u64,
+    ) -> tikv_raft::Result<Snapshot> {
+        let mut wanted = request_index;
+        let found = self.newest(request_index).and_then(|file| {
+            let Some(file) = file else { return Ok(None) };
+            let Some(index) = self.index_that_lists(to, &file)? else {
+                return self.message(file).map(Some);
+            };
+            wanted = index;
+            Ok(None)
+        });
+        match found {
             Ok(Some(snapshot)) => return Ok(snapshot),
             Ok(None) => {}
             // raft-rs would panic. The node can still lead: a new snapshot heals this.
@@ -114,17 +127,35 @@ impl LogStorage {
                 tracing::warn!(%error, "the snapshot cannot be sent: a new one is wanted")
             }
         }
-        self.wanted.fetch_max(request_index.saturating_add(1), Ordering::Relaxed);
+        self.wanted.fetch_max(wanted.saturating_add(1), Ordering::Relaxed);
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
 
+    /// The index that a new snapshot must reach if `to` joined after `file` was taken. raft-rs discards
+    /// a snapshot that does not list its receiver.
+    fn index_that_lists(&self, to: u64, file: &SnapshotReader) -> Result<Option<Index>> {
+        let (taken_at, listed) = convert::read_members(file.meta())?;
+        if to == INVALID_ID || is_member(&listed, to) {
+            return Ok(None);
+        }
+        let (changed_at, members) = self.conf_state()?;
+        if is_member(&members, to) {
+            return Ok(Some(changed_at.max(taken_at)));
+        }
+        // The application has not saved the change, so it may be any later committed entry.
+        Ok(Some(self.log.hard_state().commit).filter(|commit| *commit > taken_at))
+    }
+
     /// The marked snapshot, if it reaches `request_index` and the log goes on from it.
-    fn newest(&self, request_index: Index) -> Result<Option<Snapshot>> {
+    fn newest(&self, request_index: Index) -> Result<Option<SnapshotReader>> {
         let floor = request_index.max(self.log.first_log_index().saturating_sub(1));
         let Some(mark) = self.log.snapshot_mark().filter(|mark| mark.id.index >= floor) else {
             return Ok(None);
         };
-        let mut file = self.log.snapshots().open(mark.id)?;
+        Ok(Some(self.log.snapshots().open(mark.id)?))
+    }
+
+    fn message(&self, mut file: SnapshotReader) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
         if let SnapshotData::InMessage { .. } = self.snapshot_data {
             self.fits_message(file.len())?;
@@ -133,7 +164,7 @@ impl LogStorage {
             snapshot.data = data.into();
         }
         *snapshot.mut_metadata() = metadata(&file)?;
-        Ok(Some(snapshot))
+        Ok(snapshot)
     }
 
     /// Makes the leader's snapshot a durable file of this log, and tells what goes into the batch.
@@ -149,6 +180,12 @@ impl LogStorage {
         let store = self.log.snapshots();
         let mark = match self.snapshot_data {
             SnapshotData::Aside => store.open(id)?.mark(),
+            // A repeated or empty message must not replace a complete file of the same snapshot.
+            SnapshotData::InMessage { .. }
+                if store.verify(id).is_ok_and(|file| file.meta == members) =>
+            {
+                store.open(id)?.mark()
+            }
             SnapshotData::InMessage { .. } => {
                 // DURABILITY: file and name, by `commit`, before a batch marks them.
                 let mut file = store.begin(id, &members)?;
@@ -183,4 +220,10 @@ fn metadata(file: &SnapshotReader) -> Result<SnapshotMetadata> {
     (made.index, made.term) = (file.id().index, file.id().term);
     made.set_conf_state(members);
     Ok(made)
+}
+
+fn is_member(members: &ConfState, id: u64) -> bool {
+    [&members.voters, &members.learners, &members.voters_outgoing]
+        .iter()
+        .any(|ids| ids.contains(&id))
 }

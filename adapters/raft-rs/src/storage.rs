@@ -25,7 +25,8 @@ use crate::{
     snapshot::SnapshotData,
 };
 
-/// The metadata slot of the log that holds the membership. All others are free.
+/// The metadata slot of the log that holds the membership. All others except
+/// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT) are free.
 pub const CONF_STATE_SLOT: u64 = 1;
 
 /// A log as raft-rs's storage.
@@ -45,8 +46,7 @@ impl LogStorage {
     /// Takes a log over, new or old. A new one must be [bootstrapped](Self::bootstrap), unless the
     /// node joins a group that exists: then it gets everything from its leader.
     ///
-    /// Look at `RecoveryReport::maybe_lost` before: power cuts set it too, but where entries that
-    /// this node acknowledged may be gone, it has to be removed from the group and added again.
+    /// Pass the storage to [`Node::new`](crate::Node::new), which handles `maybe_lost`.
     ///
     /// # Errors
     /// `IndexZero`; `ForeignConfState` where slot [`CONF_STATE_SLOT`] holds something else.
@@ -190,7 +190,7 @@ impl Storage for LogStorage {
         Ok(self.log.next_log_index() - 1)
     }
 
-    fn snapshot(&self, request_index: u64, _to: u64) -> tikv_raft::Result<Snapshot> {
-        self.snapshot_for(request_index)
+    fn snapshot(&self, request_index: u64, to: u64) -> tikv_raft::Result<Snapshot> {
+        self.snapshot_for(request_index, to)
     }
 }

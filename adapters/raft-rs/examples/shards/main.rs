@@ -25,6 +25,7 @@ use node::NODES;
 pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const USAGE: &str = "usage: shards                      the demonstration
+       shards DIR init             create the logs of a new store in DIR
        shards DIR ID               node 1, 2 or 3 of a store in DIR, until its standard input ends
        shards DIR set KEY VALUE    ask the nodes of DIR
        shards DIR get KEY
@@ -60,6 +61,7 @@ fn main() -> Result {
                 Process::start(Command::new(&program).arg(dir.path()).arg(id.to_string()))
             })
         }
+        [dir, command] if command == "init" => init(Path::new(dir)),
         [dir, id] if NODES.iter().any(|node| node.to_string() == *id) => {
             node::run(Path::new(dir), id.parse()?)
         }
@@ -74,8 +76,13 @@ fn main() -> Result {
     }
 }
 
+fn init(dir: &Path) -> Result {
+    NODES.iter().try_for_each(|id| node::init(&dir.join(id.to_string())))
+}
+
 #[expect(clippy::print_stdout, reason = "a program")]
 pub(crate) fn demonstrate(dir: &Path, start: impl Fn(u64) -> Result<Process>) -> Result {
+    init(dir)?;
     let mut nodes = [Some(start(1)?), Some(start(2)?), Some(start(3)?)];
     println!("three nodes with three shards are up");
 

@@ -50,9 +50,11 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
         let (mut shard, mut len) = ([0; 8], [0; 4]);
         reader.read_exact(&mut shard)?;
         reader.read_exact(&mut len)?;
-        let len = u32::from_le_bytes(len).min(FRAME_MAX);
+        let len = u32::from_le_bytes(len);
         let mut frame = Vec::new(); // grows with what comes, not with what a length claims
-        reader.by_ref().take(len.into()).read_to_end(&mut frame)?;
+        if reader.by_ref().take(len.min(FRAME_MAX).into()).read_to_end(&mut frame)? < len as usize {
+            return Err("truncated or oversized frame".into());
+        }
         let mut message = Message::default();
         message.merge_from_bytes(&frame)?;
         inbox.send(Event::Raft(u64::from_le_bytes(shard), message))?;

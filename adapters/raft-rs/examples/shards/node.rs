@@ -14,10 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Batch, Class, Groups, Options};
+use hardlog::{Batch, Class, Groups, Log, Options, error::GroupError};
 use hardlog_raft_rs::raft::eraftpb::{Entry, Message};
-use hardlog_raft_rs::raft::{Config, RawNode, StateRole};
-use hardlog_raft_rs::{LogStorage, save_all};
+use hardlog_raft_rs::raft::{Config, StateRole};
+use hardlog_raft_rs::{LogStorage, Node as RaftNode, save_all};
 use slog::Logger;
 
 use super::{
@@ -40,7 +40,7 @@ struct Node {
 }
 
 struct Shard {
-    raft: RawNode<LogStorage>,
+    raft: RaftNode,
     range: Range<String>,
     map: BTreeMap<String, String>,
     /// Clients, by the context of the entry that they wait for.
@@ -54,6 +54,17 @@ struct Split {
     given: Range<String>,
     kept: Range<String>,
     map: BTreeMap<String, String>,
+}
+
+/// Creates the log directory and the first shards of a new node. Run it once: a node that recreated a
+/// missing log could vote twice.
+pub(crate) fn init(dir: &Path) -> Result {
+    let groups = Groups::create(dir, Options::new())?;
+    for (shard, Range { start, end }) in SHARDS {
+        let range = start.to_owned()..end.to_owned();
+        groups.add(shard)?.write(&beginning(&range, &BTreeMap::new())?)?;
+    }
+    Ok(groups.close()?)
 }
 
 /// Runs a node until its process ends, or the one that has started it.
@@ -80,20 +91,12 @@ pub(crate) fn run(dir: &Path, id: u64) -> Result {
 
 impl Node {
     fn open(dir: &Path, id: u64) -> Result<Self> {
-        let options = Options::new().create_if_missing(true);
-        let (groups, _) = Groups::open(dir.join(id.to_string()), options)?;
+        let (groups, _) = Groups::open(dir.join(id.to_string()), Options::new())?;
         let others = NODES.into_iter().filter(|peer| *peer != id);
         let peers = others.map(|id| (id, peer(dir, id))).collect();
         let mut node = Self { id, groups, shards: BTreeMap::new(), peers };
-        for (shard, Range { start, end }) in SHARDS {
-            let mut storage = node.storage(shard)?;
-            if !storage.is_initialized() {
-                let range = start.to_owned()..end.to_owned();
-                storage.log_mut().write(&beginning(&range, &BTreeMap::new())?)?;
-            }
-        }
         for group in node.groups.list() {
-            let storage = node.storage(group.key)?;
+            let storage = LogStorage::new(node.groups.get(group.key)?)?;
             // Else the node was killed in the middle of a split, and will apply it again.
             if storage.is_initialized() {
                 node.shards.insert(group.key, Shard::open(id, storage)?);
@@ -102,9 +105,13 @@ impl Node {
         Ok(node)
     }
 
-    /// The log of a shard, which is empty if there was none.
-    fn storage(&self, shard: u64) -> Result<LogStorage> {
-        Ok(LogStorage::new(self.groups.get(shard).or_else(|_| self.groups.add(shard))?)?)
+    /// The log for the child of a split. The parent still owns the range, so the child has never run or
+    /// voted here; a crash may only have left its empty log behind.
+    fn child_log(&self, shard: u64) -> hardlog::Result<Log> {
+        match self.groups.add(shard) {
+            Err(hardlog::Error::Group { why: GroupError::Exists, .. }) => self.groups.get(shard),
+            added => added,
+        }
     }
 
     fn handle(&mut self, event: Event) {
@@ -162,7 +169,7 @@ impl Node {
 
     /// Makes the new shard.
     fn split(&mut self, parent: u64, split: &Split) -> Result {
-        let mut child = self.storage(split.child)?;
+        let mut child = LogStorage::new(self.child_log(split.child)?)?;
         let Some(parent) = self.shards.get_mut(&parent) else { return Ok(()) };
         let mut shrink = Batch::new();
         shrink.meta(RANGE, Class::Ordered, to_text(&split.kept));
@@ -183,7 +190,7 @@ impl Shard {
         let config = Config { pre_vote: true, check_quorum: true, ..Config::new(node) };
         let config = Config { max_size_per_msg: 1 << 20, ..config };
         Ok(Self {
-            raft: RawNode::new(&config, storage, &Logger::root(slog::Discard, slog::o!()))?,
+            raft: RaftNode::new(&config, storage, &Logger::root(slog::Discard, slog::o!()))?,
             range: start.to_owned()..end.to_owned(),
             map: BTreeMap::new(),
             waiting: HashMap::new(),

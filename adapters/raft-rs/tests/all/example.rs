@@ -58,6 +58,7 @@ impl Drop for Process {
 fn processes_that_are_killed_lose_nothing_that_was_answered() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
+    kv::init(dir, 3).unwrap();
     let mut nodes: BTreeMap<u64, Process> =
         (1..=3).map(|id| (id, Process::start(dir, id))).collect();
     let answered = Mutex::new(Vec::new());

@@ -9,5 +9,9 @@ mod example;
 mod groups;
 mod groups_crash;
 mod memory;
+mod migrate;
+#[path = "../../../core/tests/power/mod.rs"]
+mod power;
+mod recovery;
 mod rig;
 mod snapshots;

@@ -159,3 +159,33 @@ fn a_damaged_snapshot_is_replaced_and_no_reason_to_panic() {
     assert_eq!(storage.snapshot(0, 2), Ok(snapshot(1, 1, &[1], "state")));
     assert_eq!(storage.snapshot_wanted(), None);
 }
+
+#[test]
+fn a_member_added_after_the_snapshot_gets_a_new_one() {
+    for is_change_saved in [true, false] {
+        let mut storage = three_entries();
+        make(&mut storage, 3, &[1, 2], "old");
+        if is_change_saved {
+            storage.save_conf_state(5, &(vec![1, 2], vec![7]).into()).unwrap();
+        } else {
+            storage.save_commit(5).unwrap();
+        }
+        assert!(storage.snapshot(0, 2).is_ok());
+        assert_eq!(storage.snapshot(0, 7), unavailable());
+        assert_eq!(storage.snapshot_wanted(), Some(5));
+        make(&mut storage, 5, &[1, 2, 7], "new");
+        assert_eq!(storage.snapshot(0, 7), Ok(snapshot(5, 5, &[1, 2, 7], "new")));
+        assert_eq!(storage.snapshot_wanted(), None);
+    }
+}
+
+#[test]
+fn a_truncated_repeat_does_not_replace_the_installed_snapshot() {
+    let mut storage = three_entries();
+    for data in ["complete", "comp", ""] {
+        let sent = snapshot(9, 6, &[1, 2], data);
+        storage.write(Update { snapshot: Some(&sent), ..Update::default() }).unwrap();
+        let file = storage.restore().unwrap().unwrap().1;
+        assert_eq!(std::io::read_to_string(file).unwrap(), "complete");
+    }
+}

@@ -1,0 +1,155 @@
+//! Migration from any raft-rs `Storage`.
+//!
+//! The source is only read. `Storage::snapshot` is never called, because many stores start to build
+//! a snapshot there. `hardlog_adapter_core::migration` verifies and publishes the copy.
+
+use std::{io::Write, path::Path};
+
+use hardlog::{Batch, Class, EntryId, HardState, Index, Log, Options, SnapshotMark};
+use hardlog_adapter_core::migration::{Migration, MigrationError};
+use tikv_raft::{
+    GetEntriesContext, Storage, StorageError,
+    eraftpb::{ConfState, Snapshot},
+};
+
+use crate::{convert, storage::CONF_STATE_SLOT};
+
+/// Limits of one read from the source.
+const CHUNK_LEN: u64 = 4 << 20;
+const CHUNK_ENTRY_COUNT: u64 = 1024;
+
+type Result<T> = std::result::Result<T, MigrationError>;
+
+/// The store of a stopped node, and what the `Storage` trait does not tell about it.
+#[derive(Debug)]
+pub struct Source<'a, S> {
+    storage: &'a S,
+    applied: Index,
+    snapshot: Option<&'a Snapshot>,
+}
+
+impl<'a, S: Storage> Source<'a, S> {
+    /// `applied` is the index as of which the storage's `ConfState` is valid: the value that the node
+    /// passes as `Config::applied`.
+    pub fn new(storage: &'a S, applied: Index) -> Self {
+        Self { storage, applied, snapshot: None }
+    }
+
+    /// Also stores this snapshot, for a state machine that starts from
+    /// [`LogStorage::restore`](crate::LogStorage::restore). It must cover all compacted entries.
+    #[must_use]
+    pub fn with_snapshot(self, snapshot: &'a Snapshot) -> Self {
+        Self { snapshot: Some(snapshot), ..self }
+    }
+
+    fn snapshot_id(&self) -> Option<EntryId> {
+        self.snapshot.map(Snapshot::get_metadata).map(|meta| EntryId::new(meta.index, meta.term))
+    }
+
+    fn state(&self) -> tikv_raft::Result<State> {
+        let initial = self.storage.initial_state()?;
+        let (first, last) = (self.storage.first_index()?.max(1), self.storage.last_index()?);
+        let prev = match (first > 1).then(|| self.storage.term(first - 1)).transpose() {
+            Ok(term) => term.map(|term| EntryId::new(first - 1, term)),
+            // `MemStorage` and stores modelled on it forget this term when they compact.
+            Err(tikv_raft::Error::Store(StorageError::Compacted)) => {
+                self.snapshot_id().filter(|id| id.index == first - 1)
+            }
+            Err(error) => return Err(error),
+        };
+        let mut hard_state = convert::hard_state(&initial.hard_state);
+        // Stores need not sync the commit index, but applied entries are known to be committed.
+        let covered = self.snapshot_id().map_or(0, |id| id.index);
+        hard_state.commit = hard_state.commit.max(self.applied).max(covered).max(first - 1);
+        Ok(State { first, last, prev, hard_state, members: initial.conf_state })
+    }
+}
+
+#[derive(PartialEq)]
+struct State {
+    first: Index,
+    last: Index,
+    prev: Option<EntryId>,
+    hard_state: HardState,
+    members: ConfState,
+}
+
+/// Copies entries, hard state and membership into a new log in `dir`. The directory appears
+/// atomically once the copy is durable and verified; open it with `Log::open`.
+///
+/// # Errors
+/// See [`MigrationError`].
+pub fn migrate<S: Storage>(
+    source: &Source<'_, S>,
+    dir: impl AsRef<Path>,
+    options: Options,
+) -> Result<()> {
+    let mut migration = Migration::begin(dir, options)?;
+    copy_log(source, &mut migration, None)?;
+    migration.finish()
+}
+
+/// Adds one log to a migration: as the group with this key, or as the single log for `None`.
+///
+/// # Errors
+/// See [`MigrationError`]. The migration cannot be finished after an error.
+pub fn copy_log<S: Storage>(
+    source: &Source<'_, S>,
+    migration: &mut Migration,
+    group: Option<u64>,
+) -> Result<()> {
+    let mut copy = migration.start_log(group)?;
+    let state = source.state().map_err(MigrationError::from_source)?;
+    let State { first, last, prev, hard_state: HardState { commit, .. }, .. } = state;
+    if commit > last {
+        return invalid(format!(
+            "entry {commit} is committed or applied, but the log ends at {last}"
+        ));
+    }
+    if prev.is_none() && (1..first).contains(&commit) {
+        return invalid(format!(
+            "the term of compacted entry {commit} is unknown; pass its snapshot to Source::with_snapshot"
+        ));
+    }
+    copy.log().reset(first, prev)?;
+    while copy.log().next_log_index() <= last {
+        let next = copy.log().next_log_index();
+        let end = next.saturating_add(CHUNK_ENTRY_COUNT).min(last.saturating_add(1));
+        let entries = source.storage.entries(next, end, CHUNK_LEN, GetEntriesContext::empty(false));
+        let entries = entries.map_err(MigrationError::from_source)?;
+        copy.append(&entries.iter().map(convert::to_log).collect::<Vec<_>>())?;
+    }
+    let mut batch = Batch::new();
+    batch.save_hard_state(state.hard_state);
+    if state.members != ConfState::default() {
+        let members = convert::members(source.applied, &state.members);
+        let members = members.map_err(MigrationError::from_source)?;
+        batch.save_meta(CONF_STATE_SLOT, Class::Ordered, members);
+    }
+    if let Some(snapshot) = source.snapshot {
+        batch.mark_snapshot(write_snapshot(copy.log(), snapshot)?);
+    }
+    copy.log().write(&batch)?;
+    if source.state().map_err(MigrationError::from_source)? != state {
+        return invalid("it changed during the copy; stop the node first".to_owned());
+    }
+    copy.finish();
+    Ok(())
+}
+
+fn write_snapshot(log: &Log, snapshot: &Snapshot) -> Result<SnapshotMark> {
+    let meta = snapshot.get_metadata();
+    let (index, term) = (meta.index, meta.term);
+    if log.term_at(index).ok() != Some(term) {
+        return invalid(format!("it does not continue the snapshot at index {index}, term {term}"));
+    }
+    let members = convert::members(index, meta.get_conf_state());
+    let members = members.map_err(MigrationError::from_source)?;
+    let mut file = log.snapshots().begin(EntryId::new(index, term), &members)?;
+    file.write_all(snapshot.get_data()).map_err(hardlog::Error::from)?;
+    Ok(file.commit()?)
+}
+
+fn invalid<T>(why: String) -> Result<T> {
+    Err(MigrationError::from_source(why))
+}

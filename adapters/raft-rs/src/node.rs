@@ -1,0 +1,277 @@
+//! Node: a `RawNode` that recovers from a power cut without an operator.
+//!
+//! It applies the rule of `hardlog_adapter_core::recovery` by filtering `step` and `tick`. Probes and
+//! their answers are pre-vote messages with a reserved context, so they travel through the
+//! application's transport unchanged. A peer that runs a bare `RawNode` sees a harmless pre-vote.
+//!
+//! ```text
+//! context = "hardlog-probe" · incarnation (u64) · round (u64)     echoed by the answer
+//! log_term, index = the sender's last entry;  reject_hint = 1 in a leader's answer
+//! ```
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    ops::{Deref, DerefMut},
+    time::{Duration, Instant},
+};
+
+use hardlog::{Index, Term};
+use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
+use tikv_raft::{
+    Config, INVALID_ID, ProgressState, RawNode, StateRole,
+    eraftpb::{Message, MessageType},
+};
+
+use crate::{convert, error::Error, storage::LogStorage};
+
+const PROBE: &[u8] = b"hardlog-probe";
+
+/// The supported way to run raft-rs on hardlog: a drop-in replacement for `RawNode<LogStorage>`.
+///
+/// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
+/// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick) and
+/// [`campaign`](Self::campaign) must be called on the `Node`: those of `RawNode` bypass the rule.
+pub struct Node {
+    raw: RawNode<LogStorage>,
+    recovering: Option<Recovering>,
+}
+
+struct Recovering {
+    rule: Recovery<u64, Position>,
+    start_term: Term,
+    /// Identifies this start, so that answers to the probes of an earlier one are ignored.
+    context_prefix: Vec<u8>,
+    tick_count: usize,
+}
+
+/// The end of a log, ordered as in elections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    term: Term,
+    index: Index,
+}
+
+impl Node {
+    /// Starts a node, as `RawNode::new` does.
+    ///
+    /// # Errors
+    /// Those of `RawNode::new`; a storage error if the start of a recovery cannot be recorded.
+    pub fn new(
+        config: &Config,
+        storage: LogStorage,
+        logger: &slog::Logger,
+    ) -> tikv_raft::Result<Self> {
+        let mut node = Self { raw: RawNode::new(config, storage, logger)?, recovering: None };
+        let log = node.raw.mut_store().log_mut();
+        if recovery::is_needed(log) {
+            log.write(&recovery::begin_batch()).map_err(Error::Log)?;
+            node.recovering = Some(Recovering {
+                rule: Recovery::new(config.id, 2 * config.max_election_tick() as u64),
+                start_term: log.hard_state().term,
+                context_prefix: [PROBE, &log.incarnation().to_le_bytes()].concat(),
+                tick_count: 0,
+            });
+            node.probe();
+            node.try_finish();
+        }
+        Ok(node)
+    }
+
+    /// The progress of the recovery, or `None` if the node votes normally.
+    #[must_use]
+    pub fn recovery(&self) -> Option<RecoveryStatus<u64>> {
+        self.recovering.as_ref().map(|recovering| recovering.rule.status())
+    }
+
+    /// Sets how long a recovering node waits for an absent voter before it accepts a plain majority:
+    /// 30 s by default, forever for `None`. Zero ends a wait in progress.
+    pub fn set_grace_period(&mut self, period: Option<Duration>) {
+        if let Some(recovering) = &mut self.recovering {
+            recovering.rule.set_grace_period(period);
+        }
+    }
+
+    /// As `RawNode::tick`. A recovering node probes its peers instead of campaigning.
+    pub fn tick(&mut self) -> bool {
+        self.try_finish();
+        if self.recovering.is_none() {
+            return self.raw.tick();
+        }
+        let raft = &mut self.raw.raft;
+        if raft.election_elapsed < raft.election_timeout() {
+            raft.election_elapsed += 1;
+        } else {
+            raft.leader_id = INVALID_ID;
+        }
+        self.probe();
+        self.raw.has_ready()
+    }
+
+    /// As `RawNode::campaign`. Does nothing while the node is recovering.
+    ///
+    /// # Errors
+    /// Those of `RawNode::campaign`.
+    pub fn campaign(&mut self) -> tikv_raft::Result<()> {
+        if self.recovering.is_some() { Ok(()) } else { self.raw.campaign() }
+    }
+
+    /// As `RawNode::step`. A recovering node ignores candidates that may lack what it has lost.
+    ///
+    /// # Errors
+    /// Those of `RawNode::step`.
+    pub fn step(&mut self, mut message: Message) -> tikv_raft::Result<()> {
+        let is_probe = message.context.starts_with(PROBE);
+        let last = Position { term: message.log_term, index: message.index };
+        match (message.get_msg_type(), &mut self.recovering) {
+            (MessageType::MsgRequestPreVote, _) if is_probe => self.answer(message),
+            (MessageType::MsgRequestPreVoteResponse, recovering) if is_probe => {
+                if let Some(recovering) = recovering {
+                    recovering.record_answer(&message, last);
+                }
+            }
+            (MessageType::MsgRequestVote | MessageType::MsgRequestPreVote, Some(recovering)) => {
+                recovering.rule.report(message.from, last, None);
+                if recovering.accepts(last) {
+                    self.raw.step(message)?;
+                }
+            }
+            (MessageType::MsgTimeoutNow, Some(_)) => {}
+            (MessageType::MsgHeartbeat, Some(recovering)) => {
+                recovering.rule.leader_seen();
+                // A heartbeat commits without checking the log, trusting acknowledgements that this
+                // node may no longer honour. Appends still advance the commit index.
+                message.commit = message.commit.min(self.raw.raft.raft_log.committed);
+                self.raw.step(message)?;
+            }
+            _ => self.raw.step(message)?,
+        }
+        Ok(())
+    }
+
+    /// Stops the node and closes its log; see [`LogStorage::close`].
+    ///
+    /// # Errors
+    /// Those of [`LogStorage::close`].
+    pub fn close(self) -> crate::Result<()> {
+        self.raw.raft.r.raft_log.store.close()
+    }
+
+    /// Evaluates the answers so far, and probes the voters once per heartbeat interval.
+    fn probe(&mut self) {
+        let Some(recovering) = &mut self.recovering else { return };
+        let raft = &mut self.raw.raft;
+        let members = raft.prs().conf().to_conf_state();
+        let configs = [members.voters, members.voters_outgoing].map(BTreeSet::from_iter);
+        if recovering.rule.poll(&configs, Instant::now()) {
+            // An absent leader may still count on the lost entries; a new term deposes it.
+            raft.become_follower(raft.term + 1, INVALID_ID);
+        }
+        let is_due = recovering.tick_count.is_multiple_of(raft.heartbeat_timeout());
+        recovering.tick_count += 1;
+        if !is_due {
+            return;
+        }
+        let round = recovering.rule.round().to_le_bytes();
+        let context = [&recovering.context_prefix[..], &round].concat();
+        let mut peers: BTreeSet<u64> = configs.into_iter().flatten().collect();
+        peers.insert(raft.leader_id);
+        peers.retain(|peer| ![raft.id, INVALID_ID].contains(peer));
+        for peer in peers {
+            let mut probe = self.message(MessageType::MsgRequestPreVote, peer);
+            probe.context = convert::field(context.clone().into());
+            self.raw.raft.msgs.push(probe);
+        }
+    }
+
+    fn answer(&mut self, probe: Message) {
+        let mut answer = self.message(MessageType::MsgRequestPreVoteResponse, probe.from);
+        let raft = &mut self.raw.raft;
+        let is_leader = raft.state == StateRole::Leader;
+        let is_prefix = raft.raft_log.match_term(probe.index, probe.log_term);
+        let matched = if is_prefix { probe.index } else { probe.commit };
+        // raft-rs never resends what a follower has acknowledged, unless `matched` is lowered.
+        if let Some(progress) = raft.mut_prs().get_mut(probe.from)
+            && is_leader
+            && progress.matched > matched
+        {
+            progress.matched = matched;
+            if progress.state != ProgressState::Snapshot {
+                progress.become_probe();
+            }
+        }
+        answer.context = probe.context;
+        answer.reject = true;
+        answer.reject_hint = is_leader.into();
+        raft.msgs.push(answer);
+    }
+
+    fn message(&self, kind: MessageType, to: u64) -> Message {
+        let raft = &self.raw.raft;
+        let mut message = Message::default();
+        message.set_msg_type(kind);
+        // raft-rs reserves term 0 for local messages.
+        (message.from, message.to, message.term) = (raft.id, to, raft.term.max(1));
+        (message.index, message.log_term) = (raft.raft_log.last_index(), raft.raft_log.last_term());
+        message.commit = raft.raft_log.committed;
+        message
+    }
+
+    fn try_finish(&mut self) {
+        let Some(recovering) = &self.recovering else { return };
+        let node = self.raw.raft.id;
+        let log = self.raw.mut_store().log_mut();
+        let last = log.last_id().unwrap_or_default();
+        if !recovering.accepts(Position { term: last.term, index: last.index }) {
+            return;
+        }
+        match log.write(&recovery::finish_batch()) {
+            Ok(_) => {
+                tracing::info!(node, "the log has caught up; voting normally again");
+                self.recovering = None;
+            }
+            Err(error) => {
+                tracing::warn!(node, %error, "cannot clear maybe_lost; retrying at the next tick")
+            }
+        }
+    }
+}
+
+impl Recovering {
+    /// A log with an entry of a later term includes everything committed before the restart. This
+    /// also ends a recovery among peers that do not answer probes.
+    fn accepts(&self, last: Position) -> bool {
+        last.term > self.start_term || self.rule.accepts(&last)
+    }
+
+    fn record_answer(&mut self, answer: &Message, last: Position) {
+        let round = answer.context.strip_prefix(&self.context_prefix[..]);
+        let Some(round) = round.and_then(|bytes| bytes.try_into().ok()) else { return };
+        self.rule.report(answer.from, last, Some(u64::from_le_bytes(round)));
+        if answer.reject_hint == 1 && answer.term >= self.start_term {
+            self.rule.report_leader(last);
+        }
+    }
+}
+
+impl Deref for Node {
+    type Target = RawNode<LogStorage>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.raw
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.raw
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut node = f.debug_struct("Node");
+        node.field("id", &self.raw.raft.id).field("recovery", &self.recovery());
+        node.finish_non_exhaustive()
+    }
+}

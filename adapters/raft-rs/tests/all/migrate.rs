@@ -1,0 +1,148 @@
+//! Migration from a store in redb and from raft-rs's `MemStorage`.
+
+use std::{fs, path::Path};
+
+use hardlog::{Groups, Log, Options};
+use hardlog_raft_rs::{
+    LogStorage, Migration, Node, Source, copy_log, migrate,
+    raft::{
+        Config, GetEntriesContext, RaftState, Result, Storage,
+        eraftpb::{Entry, Snapshot},
+        storage::MemStorage,
+    },
+};
+use protobuf::Message;
+use redb::{Database, ReadOnlyTable, ReadableTable, TableDefinition};
+
+use crate::rig::{all_entries, hard_state, logger, snapshot, voters, with_data};
+
+/// Key 0 holds the hard state. The next key is the last compacted entry, and the rest are the log.
+const TABLE: TableDefinition<u64, Vec<u8>> = TableDefinition::new("raft");
+
+struct RedbStorage(Database);
+
+impl RedbStorage {
+    fn create(path: &Path, entries: &[Entry]) -> Self {
+        let db = Database::create(path).unwrap();
+        let write = db.begin_write().unwrap();
+        let mut table = write.open_table(TABLE).unwrap();
+        table.insert(0, hard_state(7, 1, 105).write_to_bytes().unwrap()).unwrap();
+        for entry in entries {
+            table.insert(entry.index, entry.write_to_bytes().unwrap()).unwrap();
+        }
+        drop(table);
+        write.commit().unwrap();
+        Self(db)
+    }
+
+    fn table(&self) -> ReadOnlyTable<u64, Vec<u8>> {
+        self.0.begin_read().unwrap().open_table(TABLE).unwrap()
+    }
+
+    fn get<M: Message>(&self, key: u64) -> Option<M> {
+        Some(M::parse_from_bytes(&self.table().get(key).unwrap()?.value()).unwrap())
+    }
+}
+
+impl Storage for RedbStorage {
+    fn initial_state(&self) -> Result<RaftState> {
+        Ok(RaftState::new(self.get(0).unwrap(), voters(&[1])))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        _: impl Into<Option<u64>>,
+        _: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
+        Ok((low..high).take(50).filter_map(|index| self.get(index)).collect())
+    }
+
+    fn term(&self, index: u64) -> Result<u64> {
+        Ok(self.get::<Entry>(index).unwrap().term)
+    }
+
+    fn first_index(&self) -> Result<u64> {
+        Ok(self.table().range(1..).unwrap().next().unwrap().unwrap().0.value() + 1)
+    }
+
+    fn last_index(&self) -> Result<u64> {
+        Ok(self.table().last().unwrap().unwrap().0.value())
+    }
+
+    fn snapshot(&self, _: u64, _: u64) -> Result<Snapshot> {
+        panic!("building a snapshot would write to the source")
+    }
+}
+
+fn options() -> Options {
+    Options::new().segment_size(1 << 20)
+}
+
+fn entries(first: u64) -> Vec<Entry> {
+    let mut entries: Vec<_> =
+        (first..=300).map(|i| with_data(i, 1 + i / 100, &format!("set {i}"))).collect();
+    entries[5].context = "context".into();
+    entries
+}
+
+#[test]
+fn a_node_continues_from_a_migrated_store_which_stays_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("old.redb"), dir.path().join("log"));
+    let old = RedbStorage::create(&from, &entries(100));
+    let before = fs::read(&from).unwrap();
+    migrate(&Source::new(&old, 110), &to, options()).unwrap();
+    assert!(fs::read(&from).unwrap() == before);
+
+    let new = LogStorage::new(Log::open(&to, options()).unwrap().0).unwrap();
+    assert_eq!(all_entries(&new), entries(100)[1..]);
+    assert_eq!(new.term(100), Ok(2));
+    assert_eq!(new.initial_state().unwrap().hard_state, hard_state(7, 1, 110));
+    assert_eq!(new.conf_state().unwrap(), (110, voters(&[1])));
+    let mut node = Node::new(&Config { applied: 110, ..Config::new(1) }, new, &logger()).unwrap();
+    node.campaign().unwrap();
+    let ready = node.ready();
+    node.mut_store().save(&ready).unwrap();
+    let applied: Vec<_> = node.advance(ready).committed_entries().iter().map(|e| e.index).collect();
+    assert_eq!(applied, Vec::from_iter(111..=301));
+    node.close().unwrap();
+}
+
+#[test]
+fn an_inconsistent_source_leaves_no_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut entries = entries(100);
+    entries.remove(120);
+    let old = RedbStorage::create(&dir.path().join("old.redb"), &entries);
+    for (applied, expected) in [(110, "entry 220 is missing"), (301, "the log ends at 300")] {
+        let error =
+            migrate(&Source::new(&old, applied), dir.path().join("log"), options()).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+    }
+}
+
+#[test]
+fn groups_migrate_together_with_their_snapshots() {
+    let dir = tempfile::tempdir().unwrap();
+    let to = dir.path().join("logs");
+    let compacted = MemStorage::new_with_conf_state(voters(&[1, 2]));
+    compacted.wl().append(&entries(1)).unwrap();
+    compacted.wl().set_hardstate(hard_state(4, 2, 150));
+    compacted.wl().compact(151).unwrap();
+    let error = migrate(&Source::new(&compacted, 150), &to, options()).unwrap_err();
+    assert!(error.to_string().contains("with_snapshot"), "{error}");
+
+    let state = snapshot(150, 2, &[1, 2], "state");
+    let mut migration = Migration::begin(&to, options()).unwrap();
+    copy_log(&Source::new(&compacted, 150).with_snapshot(&state), &mut migration, Some(7)).unwrap();
+    copy_log(&Source::new(&MemStorage::new(), 0), &mut migration, Some(8)).unwrap();
+    migration.finish().unwrap();
+    let (groups, _) = Groups::open(&to, options()).unwrap();
+    let [full, empty] = [7, 8].map(|key| LogStorage::new(groups.get(key).unwrap()).unwrap());
+    assert_eq!(full.snapshot(0, 2), Ok(state));
+    assert_eq!(all_entries(&full), entries(1)[150..]);
+    assert!(!empty.is_initialized());
+}

@@ -1,0 +1,227 @@
+//! Three nodes recover from power cuts and lost log tails without an operator.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use hardlog::fs::sim::SimFs;
+use hardlog_raft_rs::{
+    LogStorage, Node,
+    raft::{Config, RawNode, StateRole, eraftpb::Message},
+};
+
+use crate::{
+    power::{LARGE_LEN, PowerCut, new_disk, open_logs},
+    rig::{all_entries, logger, voters},
+};
+
+#[derive(Default)]
+struct Cluster {
+    group_count: u64,
+    pre_vote: bool,
+    disks: BTreeMap<u64, SimFs>,
+    /// The groups of each running node.
+    nodes: BTreeMap<u64, Vec<Node>>,
+    /// The nodes that are driven as a bare `RawNode`.
+    bare: Vec<u64>,
+}
+
+impl Cluster {
+    /// Node 1 leads every group.
+    fn new(group_count: u64, pre_vote: bool) -> Self {
+        let mut cluster = Self { group_count, pre_vote, ..Self::default() };
+        for id in 1..=3 {
+            let disk = new_disk(id, group_count);
+            for log in open_logs(&disk, group_count) {
+                LogStorage::new(log).unwrap().bootstrap(voters(&[1, 2, 3])).unwrap();
+            }
+            cluster.start(id, disk);
+        }
+        cluster.nodes.get_mut(&1).unwrap().iter_mut().for_each(|node| node.campaign().unwrap());
+        cluster.run(5);
+        cluster
+    }
+
+    fn start(&mut self, id: u64, disk: SimFs) {
+        let config =
+            Config { pre_vote: self.pre_vote, check_quorum: self.pre_vote, ..Config::new(id) };
+        let start = |log| {
+            let mut node = Node::new(&config, LogStorage::new(log).unwrap(), &logger()).unwrap();
+            node.set_grace_period(None);
+            node
+        };
+        self.nodes.insert(id, open_logs(&disk, self.group_count).into_iter().map(start).collect());
+        self.disks.insert(id, disk);
+    }
+
+    fn restart(&mut self, id: u64) {
+        self.start(id, self.disks[&id].kill_image());
+    }
+
+    fn node(&mut self, id: u64) -> &mut Node {
+        &mut self.nodes.get_mut(&id).unwrap()[0]
+    }
+
+    fn run(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            let mut mail = Vec::new();
+            for (group, node) in self.nodes.values_mut().flat_map(|all| all.iter_mut().enumerate())
+            {
+                node.tick();
+                mail.extend(save(node).into_iter().map(|message| (group, message)));
+            }
+            for (group, message) in mail {
+                match self.nodes.get_mut(&message.to).map(|groups| &mut groups[group]) {
+                    Some(node) if self.bare.contains(&message.to) => {
+                        RawNode::step(node, message).unwrap()
+                    }
+                    Some(node) => node.step(message).unwrap(),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    fn leaders(&mut self) -> impl Iterator<Item = &mut Node> {
+        self.nodes.values_mut().flatten().filter(|node| node.raft.state == StateRole::Leader)
+    }
+
+    /// Runs until every group has a leader and no node is recovering.
+    fn recover(&mut self) {
+        for _ in 0..100 {
+            self.run(20);
+            let is_clear = |node: &Node| {
+                node.recovery().is_none() && node.store().log().maybe_lost().is_none()
+            };
+            if self.nodes.values().flatten().all(is_clear)
+                && self.leaders().count() as u64 == self.group_count
+            {
+                return self.run(20);
+            }
+        }
+        panic!("no recovery: {:?}", self.nodes);
+    }
+
+    /// Commits a large command in group 0, and returns the disks of `ids` with that append torn.
+    fn tear<const N: usize>(&mut self, ids: [u64; N]) -> [SimFs; N] {
+        let cuts = ids.map(|id| PowerCut::during_next_append(&self.disks[&id]));
+        let mut group = self.nodes.values_mut().map(|groups| &mut groups[0]);
+        let leader = group.find(|node| node.raft.state == StateRole::Leader).unwrap();
+        leader.propose(vec![], LARGE.to_vec()).unwrap();
+        self.run(10);
+        self.assert_committed(1, LARGE);
+        cuts.map(PowerCut::torn_disk)
+    }
+
+    fn assert_committed(&self, group_count: usize, command: &[u8]) {
+        for node in self.nodes.values().flat_map(|groups| groups.iter().take(group_count)) {
+            let found = all_entries(node.store()).into_iter().find(|entry| entry.data == command);
+            assert!(
+                found.is_some_and(|entry| entry.index <= node.raft.raft_log.committed),
+                "{node:?}"
+            );
+        }
+    }
+}
+
+const LARGE: &[u8] = &[b'x'; LARGE_LEN];
+
+fn save(node: &mut Node) -> Vec<Message> {
+    let mut messages = Vec::new();
+    while node.has_ready() {
+        let mut ready = node.ready();
+        node.mut_store().save(&ready).unwrap();
+        messages.extend(ready.take_messages());
+        messages.extend(ready.take_persisted_messages());
+        let mut light = node.advance(ready);
+        node.mut_store().save_light(&light).unwrap();
+        messages.extend(light.take_messages());
+        node.advance_apply();
+    }
+    messages
+}
+
+#[test]
+fn all_nodes_lose_power_repeatedly_and_resume() {
+    for (group_count, pre_vote) in [(1, false), (1, true), (100, true)] {
+        let mut cluster = Cluster::new(group_count, pre_vote);
+        for round in 0..2 {
+            cluster.leaders().for_each(|node| node.propose(vec![], vec![round]).unwrap());
+            cluster.run(10);
+            for (id, disk) in (1..).zip(cluster.tear([1, 2, 3])) {
+                cluster.start(id, disk);
+            }
+            assert!(cluster.nodes.values().flatten().all(|node| node.recovery().is_some()));
+            cluster.recover();
+            (0..=round).for_each(|round| cluster.assert_committed(usize::MAX, &[round]));
+        }
+        cluster.restart(1);
+        assert_eq!(cluster.node(1).recovery(), None);
+    }
+}
+
+/// Nodes 1 and 2 committed an entry. Node 2 lost it, node 3 never had it, and node 1 is down.
+fn only_copy_is_absent(pre_vote: bool) -> Cluster {
+    let mut cluster = Cluster::new(1, pre_vote);
+    cluster.nodes.remove(&3);
+    let [torn] = cluster.tear([2]);
+    cluster.nodes.remove(&1);
+    cluster.start(2, torn);
+    cluster.restart(3);
+    cluster.node(2).campaign().unwrap();
+    cluster.run(300);
+    assert_eq!(cluster.leaders().count(), 0);
+    assert_eq!(cluster.node(2).recovery().unwrap().waiting_for, [1]);
+    cluster
+}
+
+#[test]
+fn the_only_intact_copy_of_a_committed_entry_survives() {
+    for pre_vote in [false, true] {
+        let mut cluster = only_copy_is_absent(pre_vote);
+        cluster.restart(1);
+        cluster.recover();
+        cluster.assert_committed(1, LARGE);
+    }
+}
+
+#[test]
+fn a_plain_majority_elects_after_the_grace_period() {
+    for bare in [vec![], vec![3]] {
+        let mut cluster = only_copy_is_absent(true);
+        cluster.bare = bare;
+        cluster.run(200);
+        cluster.node(2).set_grace_period(Some(Duration::ZERO));
+        cluster.recover();
+        assert_eq!(cluster.leaders().count(), 1);
+    }
+}
+
+#[test]
+fn an_idle_leader_resends_acknowledged_entries_without_an_election() {
+    let mut cluster = Cluster::new(1, true);
+    cluster.nodes.remove(&3);
+    let [torn] = cluster.tear([2]);
+    cluster.start(2, torn);
+    cluster.recover();
+    cluster.assert_committed(1, LARGE);
+    assert_eq!(cluster.node(2).raft.term, 2);
+}
+
+#[test]
+fn a_node_recovers_among_peers_that_do_not_answer_probes() {
+    let mut cluster = Cluster::new(1, true);
+    cluster.bare = vec![2, 3];
+    let [torn] = cluster.tear([1]);
+    cluster.start(1, torn);
+    cluster.recover();
+    cluster.assert_committed(1, LARGE);
+}
+
+#[test]
+fn a_trim_and_a_restart_do_not_end_a_recovery() {
+    let mut cluster = only_copy_is_absent(true);
+    let storage = cluster.node(2).mut_store();
+    storage.log_mut().append_commands(2, ["a", "b"]).unwrap();
+    storage.compact(storage.log().next_log_index()).unwrap();
+    cluster.restart(2);
+    assert!(cluster.node(2).recovery().is_some());
+}
