@@ -4,9 +4,14 @@
 //! Nothing here knows a version of openraft. What a peer or the disk supplied is decoded within the
 //! bytes that are there: a length that claims more is an error before anything is allocated for it.
 
+use std::{any::type_name, collections::BTreeMap};
+
 use bincode::Options as _;
 use hardlog::{EntryId, Index};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{
+    Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 
 use crate::error::{Error, What};
 
@@ -50,13 +55,41 @@ pub trait Codec<T>: Send + Sync + 'static {
 /// What a codec says is wrong.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The codec unless another is named: serde through bincode 1.3, with integers of variable length.
+/// The recommended codec: MessagePack with field and variant names.
 ///
-/// Compact and fast, and it says nothing about itself. So the limits are: a struct may not gain,
-/// lose or reorder fields and an enum may only gain variants at its end, or entries written before
-/// cannot be read; types that must look at the data to know what it is (`serde_json::Value`,
-/// untagged enums, `#[serde(flatten)]`) encode but do not decode.
-/// Bytes behind the value are refused.
+/// It is self-describing, so `skip_serializing_if`, `flatten`, tagged and untagged enums and
+/// `serde_json::Value` work, and structs may gain fields that have defaults. As in JSON, `Some(None)`
+/// and `Some(())` decode as `None`. Store binary data as `bytes::Bytes` or with `serde_bytes`, because
+/// serde encodes a plain `Vec<u8>` as a list of numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MessagePack;
+
+// serde decodes tagged and flattened values through a buffer that always claims to be human-readable.
+// Types such as `IpAddr` only survive that buffer if they were encoded in the same mode.
+impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
+    fn encode(value: &T) -> Result<Vec<u8>, BoxError> {
+        let mut bytes = Vec::new();
+        value.serialize(
+            &mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable(),
+        )?;
+        Ok(bytes)
+    }
+
+    fn decode(mut bytes: &[u8]) -> Result<T, BoxError> {
+        let value =
+            T::deserialize(&mut rmp_serde::Deserializer::new(&mut bytes).with_human_readable())?;
+        match bytes.len() {
+            0 => Ok(value),
+            len => Err(format!("{len} unexpected bytes follow the value").into()),
+        }
+    }
+}
+
+/// The default codec of `LogStore`: bincode 1.3 with variable-length integers.
+///
+/// It is compact but not self-describing. Structs may not gain, lose or reorder fields, and enums may
+/// only gain variants at the end. `skip_serializing_if`, `flatten`, tagged and untagged enums and
+/// `serde_json::Value` do not work; use [`MessagePack`] for them. Trailing bytes are rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bincode;
 
@@ -68,6 +101,27 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Bincode {
     fn decode(bytes: &[u8]) -> Result<T, BoxError> {
         Ok(bincode::DefaultOptions::new().with_limit(bytes.len() as u64).deserialize(bytes)?)
     }
+}
+
+/// Encodes a value and decodes it again: once stored, an undecodable value prevents every restart.
+pub(crate) fn encode_checked<T, K: Codec<T>>(value: &T, what: What) -> Result<Vec<u8>, Error> {
+    let bytes = K::encode(value).map_err(|e| Error::encode(what, e))?;
+    K::decode(&bytes).map_err(|source| Error::Undecodable {
+        what,
+        codec: type_name::<K>(),
+        source,
+    })?;
+    Ok(bytes)
+}
+
+/// Checks that stored bytes decode. If not, the error names the codec that probably wrote them.
+pub(crate) fn check_stored<T, K: Codec<T>>(bytes: &[u8], what: What) -> Result<(), Error> {
+    K::decode(bytes).map(drop).map_err(|source| {
+        let fields = rmp_serde::from_slice::<BTreeMap<String, IgnoredAny>>(bytes);
+        let is_named = fields.is_ok_and(|fields| !fields.is_empty());
+        let stored = if is_named { "MessagePack" } else { "Bincode or a custom codec" };
+        Error::CodecMismatch { what, codec: type_name::<K>(), stored, source }
+    })
 }
 
 /// A leader id that fits the header of an entry: a term and a tag, 64 bits each.

@@ -7,7 +7,7 @@ use std::io;
 
 use hardlog::Index;
 
-use crate::codec::BoxError;
+use crate::{codec::BoxError, digest::SnapshotDigest};
 
 /// Why a call of openraft could not be served.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum Error {
     #[error(transparent)]
     Log(#[from] hardlog::Error),
     /// The codec refuses what the log holds.
-    #[error("{what} cannot be decoded: {source}")]
+    #[error("{what} cannot be decoded: {source}; use the codec and types that wrote the log")]
     Decode {
         /// What was to be decoded.
         what: What,
@@ -25,7 +25,9 @@ pub enum Error {
         source: BoxError,
     },
     /// The codec refuses what openraft wants to be written; nothing was written.
-    #[error("{what} cannot be encoded: {source}")]
+    #[error(
+        "{what} cannot be encoded: {source}; change the type or the codec (MessagePack supports the most types)"
+    )]
     Encode {
         /// What was to be encoded.
         what: What,
@@ -53,6 +55,49 @@ pub enum Error {
     /// The log was closed while the call waited.
     #[error("the log was closed")]
     Closed,
+    /// The codec cannot decode its own encoding of a value. Nothing was written.
+    #[error(
+        "cannot store {what}: {codec} cannot decode its own output ({source}); serde attributes such \
+         as skip_serializing_if and tag need the MessagePack codec (LogStore::migrate converts a \
+         log); call Node::check before client_write to reject such commands without stopping the node"
+    )]
+    Undecodable {
+        /// What was to be stored.
+        what: What,
+        /// The codec's type name.
+        codec: &'static str,
+        /// The decoding error.
+        source: BoxError,
+    },
+    /// The log was written with another codec or with incompatible types.
+    #[error(
+        "cannot open the log with {codec}: {what} does not decode ({source}) and looks like \
+         {stored}; use the codec and types that wrote the log, or convert it with LogStore::migrate"
+    )]
+    CodecMismatch {
+        /// What failed to decode.
+        what: What,
+        /// The type name of the configured codec.
+        codec: &'static str,
+        /// The codec that probably wrote the log.
+        stored: &'static str,
+        /// The decoding error.
+        source: BoxError,
+    },
+    /// A received snapshot is truncated or corrupt. It was not installed.
+    #[error(
+        "cannot install the snapshot: received {} bytes with checksum {:08x}, expected {} bytes with \
+         checksum {:08x}; send it again", found.len, found.crc, expected.len, expected.crc
+    )]
+    SnapshotMismatch {
+        /// The sender's digest.
+        expected: SnapshotDigest,
+        /// The digest of the received data.
+        found: SnapshotDigest,
+    },
+    /// openraft failed to start or to shut down.
+    #[error("openraft failed: {0}")]
+    Raft(String),
 }
 
 /// What a codec was asked for.
@@ -67,12 +112,15 @@ pub enum What {
     Committed,
     /// What stands beside a snapshot.
     SnapshotMeta,
+    /// A command that has not been proposed yet.
+    Command,
 }
 
 impl std::fmt::Display for What {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Entry(index) => write!(f, "entry {index}"),
+            Self::Command => f.write_str("the command"),
             Self::Vote => f.write_str("the vote"),
             Self::Committed => f.write_str("the committed id"),
             Self::SnapshotMeta => f.write_str("the metadata of a snapshot"),
@@ -81,6 +129,10 @@ impl std::fmt::Display for What {
 }
 
 impl Error {
+    pub(crate) fn raft(error: impl ToString) -> Self {
+        Self::Raft(error.to_string())
+    }
+
     pub(crate) fn decode(what: What, source: impl Into<BoxError>) -> Self {
         Self::Decode { what, source: source.into() }
     }
@@ -97,6 +149,9 @@ impl From<Error> for io::Error {
             Error::Log(hardlog::Error::Full { .. }) => io::ErrorKind::StorageFull,
             Error::Log(hardlog::Error::Corrupt(_))
             | Error::Decode { .. }
+            | Error::Undecodable { .. }
+            | Error::CodecMismatch { .. }
+            | Error::SnapshotMismatch { .. }
             | Error::OtherEntry { .. } => io::ErrorKind::InvalidData,
             Error::App(source) | Error::Thread(source) => source.kind(),
             _ => io::ErrorKind::Other,

@@ -1,89 +1,35 @@
 //! hardlog as the log, vote and snapshot store of [openraft](https://docs.rs/openraft).
 //!
-//! openraft brings the protocol and leaves storage to its users. This crate is that storage:
-//! [`v0_10`] for openraft `=0.10.0-alpha.37` (the default feature), [`v0_9`] for openraft 0.9 with
-//! `storage-v2` (feature `v0_9`). Each has a `LogStore`, its `LogReader`, and a `StateMachine` that
-//! keeps an application's state in memory and its snapshots in files beside the log.
+//! Use [`v0_10`] for openraft `=0.10.0-alpha.37` (the default feature), or [`v0_9`] for openraft 0.9
+//! (feature `v0_9`). Each has a `LogStore`, a `Node` that starts openraft on it, and an optional
+//! `StateMachine` that keeps an [`App`] in memory and its snapshots in files beside the log.
 //!
-//! # Use it with openraft
+//! # Starting a node
 //!
-#![cfg_attr(feature = "v0_10", doc = "```")]
-#![cfg_attr(not(feature = "v0_10"), doc = "```ignore")]
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let dir = tempfile::tempdir()?;
-//! # let path = dir.path().join("n1");
-//! use hardlog::{Log, Options};
-//! use hardlog_openraft::{App, v0_10::{LogStore, StateMachine}};
-//!
-//! openraft::declare_raft_types!(pub TypeConfig: D = String, R = u64);
-//! # #[derive(Clone, Default)]
-//! # struct Counter(u64);
-//! # type Entry = <TypeConfig as openraft::RaftTypeConfig>::Entry;
-//! # impl App<Entry, u64> for Counter {
-//! #     fn apply(&mut self, _: &Entry) -> u64 { self.0 += 1; self.0 }
-//! #     fn write_to(&self, out: &mut dyn std::io::Write) -> std::io::Result<()> {
-//! #         out.write_all(&self.0.to_le_bytes())
-//! #     }
-//! #     fn read_from(input: &mut dyn std::io::Read) -> std::io::Result<Self> {
-//! #         let mut bytes = [0; 8];
-//! #         input.read_exact(&mut bytes)?;
-//! #         Ok(Self(u64::from_le_bytes(bytes)))
-//! #     }
-//! # }
-//!
-//! // Counter: what the entries are applied to. It can apply, write itself and read itself.
-//! let options = Options::new().create_if_missing(true);
-//! let (log, report) = Log::open(&path, options)?; // locks, recovers, says what it found
-//! assert_eq!(report.maybe_lost, None, "{report}"); // else: let a peer catch it up first
-//!
-//! let log = LogStore::<TypeConfig>::new(log);
-//! let machine = StateMachine::open(&log, Counter::default())?; // as of its newest snapshot
-//! let state = machine.app(); // for reads: Arc<RwLock<Counter>>
-//! // let raft = openraft::Raft::new(id, config, network, log, machine).await?;
-//! # let _ = state;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! With openraft 0.9 it is the same under `hardlog_openraft::v0_9`:
+//! Create the log once, with `Log::create`, and open it at every start. `Node` recovers from power
+//! cuts by itself. The README has a full example for 0.10; with 0.9 it looks like this:
 //!
 #![cfg_attr(feature = "v0_9", doc = "```")]
 #![cfg_attr(not(feature = "v0_9"), doc = "```ignore")]
 //! # use openraft09 as openraft;
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let dir = tempfile::tempdir()?;
-//! # let path = dir.path().join("n1");
-//! use std::io::Cursor;
+//! use std::{io::Cursor, sync::Arc};
 //! use hardlog::{Log, Options};
-//! use hardlog_openraft::{App, v0_9::{LogStore, StateMachine}};
+//! use hardlog_openraft::{App, Error, MessagePack, v0_9::{LogStore, Node, StateMachine}};
+//! use openraft::{Entry, RaftNetworkFactory};
 //!
-//! openraft::declare_raft_types!(pub TypeConfig: D = String, R = u64,
-//!     SnapshotData = Cursor<Vec<u8>>);
-//! # #[derive(Clone, Default)]
-//! # struct Counter(u64);
-//! # impl App<openraft::Entry<TypeConfig>, u64> for Counter {
-//! #     fn apply(&mut self, _: &openraft::Entry<TypeConfig>) -> u64 { self.0 += 1; self.0 }
-//! #     fn write_to(&self, out: &mut dyn std::io::Write) -> std::io::Result<()> {
-//! #         out.write_all(&self.0.to_le_bytes())
-//! #     }
-//! #     fn read_from(input: &mut dyn std::io::Read) -> std::io::Result<Self> {
-//! #         let mut bytes = [0; 8];
-//! #         input.read_exact(&mut bytes)?;
-//! #         Ok(Self(u64::from_le_bytes(bytes)))
-//! #     }
-//! # }
+//! openraft::declare_raft_types!(pub Types: D = String, R = u64);
 //!
-//! let (log, report) = Log::open(&path, Options::new().create_if_missing(true))?;
-//! assert_eq!(report.maybe_lost, None, "{report}");
-//! let log = LogStore::<TypeConfig>::new(log);
-//! let machine = StateMachine::open(&log, Counter::default())?;
-//! // let raft = openraft::Raft::new(id, config, network, log, machine).await?;
-//! # let _ = machine;
-//! # Ok(())
-//! # }
+//! async fn start(
+//!     id: u64,
+//!     network: impl RaftNetworkFactory<Types> + Clone,
+//!     empty_state: impl App<Entry<Types>, u64>,
+//! ) -> Result<Node<Types>, Error> {
+//!     let (log, _report) = Log::open("data/raft-log", Options::new())?;
+//!     let log = LogStore::<Types, MessagePack>::open(log)?;
+//!     let machine = StateMachine::open(&log, empty_state)?;
+//!     Node::start(id, Arc::default(), network, log, machine).await
+//! }
 //! ```
-//!
-//! A whole service, three nodes that survive `kill -9`, is in `adapters/openraft/example`.
 //!
 //! # What is promised to openraft
 //!
@@ -108,6 +54,7 @@
 //! | the whole entry | its payload, through a [`Codec`] ([`Bincode`] unless another is named) |
 //! | vote | metadata slot 1, a promise; at most 4096 bytes |
 //! | committed id | metadata slot 2, ordered |
+//! | recovery in progress | metadata slot [`RECOVERY_SLOT`], ordered |
 //! | last purged id | the id before the window |
 //! | snapshot | a file of the snapshot store; its metadata beside it, at most 64 KiB |
 //!
@@ -123,7 +70,11 @@
 
 pub mod app;
 pub mod codec;
+mod digest;
 pub mod error;
+mod migrate;
+mod node;
+mod pool;
 mod shared;
 mod shelf;
 #[cfg(feature = "v0_10")]
@@ -132,8 +83,13 @@ pub mod v0_10;
 pub mod v0_9;
 
 pub use app::App;
-pub use codec::{Bincode, BoxError, Codec, LeaderTag};
+pub use codec::{Bincode, BoxError, Codec, LeaderTag, MessagePack};
+pub use digest::SnapshotDigest;
 pub use error::{Error, What};
+pub use hardlog_adapter_core::{
+    migration::{Migration, MigrationError},
+    recovery::{RECOVERY_SLOT, RecoveryStatus},
+};
 pub use shared::SharedLog;
 
 /// The README's example, compiled.

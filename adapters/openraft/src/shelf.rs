@@ -8,8 +8,9 @@
 //! durable without the earlier ones: votes and appends are in order without a sync between them.
 //! INVARIANT: no call blocks the thread of an async runtime on the disk, but for the copy of a write
 //! into the page cache and for reads: what would have to wait (a rotation, a full write window, a
-//! list that needs several batches) goes to a thread of its own.
+//! list that needs several batches) goes to the directory's worker pool.
 
+mod close;
 mod purge;
 mod read;
 mod snapshots;
@@ -28,19 +29,30 @@ use self::purge::Held;
 #[cfg(feature = "v0_9")]
 pub(crate) use self::purge::Marking;
 pub(crate) use self::read::{READ_MAX, Reader};
-use crate::{codec, error::Error};
+use crate::{
+    codec,
+    error::Error,
+    pool::{Pool, Pools},
+};
 
 /// Metadata slot of the vote, a promise: never forgotten in favour of an older one.
-const VOTE: u64 = 1;
+pub(crate) const VOTE: u64 = 1;
 /// Metadata slot of the last committed id: ordered like entries.
-const COMMITTED: u64 = 2;
+pub(crate) const COMMITTED: u64 = 2;
+/// The id under which `v0_10::receive` stages an unverified repeat. It sorts before every snapshot of a
+/// committed entry, so the log deletes it first.
+pub(crate) const STAGED_SNAPSHOT: EntryId = EntryId { index: 0, term: u64::MAX, tag: 0 };
 
 /// Writes a batch, and waits where it must, or refuses to.
 type Write = fn(&mut Log, &Batch) -> hardlog::Result<Ticket>;
 
 #[derive(Debug)]
 pub(crate) struct Shelf {
-    log: Mutex<Log>,
+    /// `None` only during `drop`.
+    log: Option<Mutex<Log>>,
+    pools: Arc<Pools>,
+    /// The callers waiting in `close`.
+    closers: Mutex<Vec<oneshot::Sender<Result<(), Error>>>>,
     /// Locked after `log` where both are.
     held: Mutex<Held>,
     reader: Reader,
@@ -54,9 +66,17 @@ pub(crate) struct Shelf {
 
 impl Shelf {
     pub(crate) fn new(log: Log, inline: bool) -> Arc<Self> {
-        let (reader, syncer, snapshots) = (Reader::new(&log), log.syncer(), log.snapshots());
-        let (held, current) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { log: Mutex::new(log), held, reader, syncer, snapshots, current, inline })
+        Arc::new(Self {
+            pools: Pools::of(&log),
+            closers: Mutex::default(),
+            held: Mutex::default(),
+            reader: Reader::new(&log),
+            syncer: log.syncer(),
+            snapshots: log.snapshots(),
+            current: Mutex::default(),
+            log: Some(Mutex::new(log)),
+            inline,
+        })
     }
 
     pub(crate) fn reader(&self) -> Reader {
@@ -104,7 +124,7 @@ impl Shelf {
         let ticket = match self.try_write(&batch) {
             // Larger than a batch, or there is none free now: in several, and on another thread.
             Err(LogError::WouldBlock | LogError::TooLarge { .. }) => {
-                self.elsewhere(move |shelf| shelf.log().append(&entries)).await??
+                self.offload(Pool::Log, move |shelf| shelf.log().append(&entries)).await??
             }
             written => written?,
         };
@@ -168,7 +188,7 @@ impl Shelf {
         self.reader.meta(COMMITTED)
     }
 
-    async fn write(self: &Arc<Self>, batch: Batch) -> Result<Ticket, Error> {
+    pub(crate) async fn write(self: &Arc<Self>, batch: Batch) -> Result<Ticket, Error> {
         self.step(move |_, log, write| write(log, &batch)).await
     }
 
@@ -183,7 +203,9 @@ impl Shelf {
         if !matches!(done, Err(LogError::WouldBlock)) {
             return Ok(done?);
         }
-        Ok(self.elsewhere(move |shelf| step(shelf, &mut shelf.log(), Log::write)).await??)
+        Ok(self
+            .offload(Pool::Log, move |shelf| step(shelf, &mut shelf.log(), Log::write))
+            .await??)
     }
 
     fn try_write(&self, batch: &Batch) -> hardlog::Result<Ticket> {
@@ -204,9 +226,10 @@ impl Shelf {
         if self.inline { Ok(self.syncer.sync()?) } else { Ok(()) }
     }
 
-    /// Runs `work` on a thread of its own.
-    pub(crate) async fn elsewhere<T: Send + 'static>(
+    /// Runs `work` on a worker thread.
+    pub(crate) async fn offload<T: Send + 'static>(
         self: &Arc<Self>,
+        pool: Pool,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, Error> {
         if self.inline {
@@ -214,20 +237,19 @@ impl Shelf {
         }
         let shelf = Arc::clone(self);
         let (told, result) = oneshot::channel();
-        std::thread::Builder::new()
-            .name("hardlog-openraft".to_owned())
-            .spawn(move || {
-                let result = work(&shelf);
-                // Before the caller goes on: it may close the log, and open it again.
-                drop(shelf);
-                drop(told.send(result));
-            })
-            .map_err(Error::Thread)?;
+        let job = move || {
+            let result = work(&shelf);
+            // Before the caller goes on: it may close the log, and open it again.
+            drop(shelf);
+            drop(told.send(result));
+        };
+        self.pools.submit(pool, Box::new(job)).map_err(Error::Thread)?;
         result.await.map_err(|_| Error::Closed)
     }
 
     pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
+        let log = self.log.as_ref().expect("taken only during drop");
         // A log is consistent after each call, also after one that panicked.
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,12 +1,17 @@
-//! openraft 0.10.0-alpha.37: [`LogStore`], [`LogReader`] and [`StateMachine`].
+//! openraft 0.10.0-alpha.37: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
 //!
 //! Above: openraft. Below: the crate's shelf, where versions of openraft are not known.
 
 mod log;
 mod machine;
+mod migrate;
+mod node;
+mod transfer;
 
 pub use log::{LogReader, LogStore};
-pub use machine::{SnapshotBuilder, StateMachine, receive};
+pub use machine::{SnapshotBuilder, StateMachine};
+pub use node::Node;
+pub use transfer::{receive, receive_verified};
 
 use openraft::{
     NodeId, RaftTypeConfig,

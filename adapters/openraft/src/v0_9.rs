@@ -1,4 +1,4 @@
-//! openraft 0.9 with `storage-v2`: [`LogStore`], [`LogReader`] and [`StateMachine`].
+//! openraft 0.9 with `storage-v2`: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
 //!
 //! Above: openraft. Below: the crate's shelf, where versions of openraft are not known.
 //! Where an application turns on openraft's `single-term-leader`, it turns on this crate's feature of
@@ -6,9 +6,14 @@
 
 mod log;
 mod machine;
+mod migrate;
+mod node;
+mod transfer;
 
 pub use log::{LogReader, LogStore};
 pub use machine::{SnapshotBuilder, StateMachine};
+pub use node::Node;
+pub use transfer::verify_snapshot;
 
 use openraft09::{CommittedLeaderId, NodeId, RaftTypeConfig, SnapshotMeta, Vote};
 

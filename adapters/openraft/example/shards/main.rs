@@ -31,6 +31,7 @@ use crate::{
 
 const USAGE: &str = "usage:
                                    the demonstration
+  init DIR                         create the logs of a new node
   node ID DIR ADDR,ADDR,ADDR       run node ID (1 to 3) of the store at these addresses
   set ADDR,ADDR,ADDR KEY VALUE     write
   get ADDR,ADDR,ADDR KEY           read
@@ -48,6 +49,7 @@ async fn main() -> Result {
     let args: Vec<String> = env::args().skip(1).collect();
     let command = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => return demonstrate(tempfile::tempdir()?.path()).await,
+        ["init", dir] => return node::init(Path::new(dir)),
         ["node", id, dir, list] => return node::run(id.parse()?, dir, &addrs(list)?).await,
         ["get", list, key] => {
             let value: Option<String> =
@@ -94,6 +96,7 @@ async fn demonstrate(dir: &Path) -> Result {
     let reserved = (0..3).map(reserve).collect::<io::Result<Vec<_>>>()?;
     let addrs = reserved.iter().map(TcpSocket::local_addr).collect::<io::Result<Vec<_>>>()?;
     let start_all = || (1..=3).map(|id| start(id, dir, &addrs)).collect::<io::Result<Vec<_>>>();
+    (1..=3).try_for_each(|id| node::init(&dir.join(id.to_string())))?;
     let mut nodes = start_all()?;
     println!("three nodes with three shards are up");
 

@@ -50,6 +50,7 @@ pub(crate) struct Router {
 }
 
 /// What openraft asks for the connections of one shard.
+#[derive(Clone)]
 pub(crate) struct Network(pub(crate) GroupNetworkFactory<Router, u64>);
 
 impl RaftNetworkFactory<C> for Network {

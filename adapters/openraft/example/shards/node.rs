@@ -9,17 +9,18 @@ use std::{
     mem,
     net::SocketAddr,
     ops::Range,
+    path::Path,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
 
-use hardlog::{Batch, Class, Groups, Log, Options};
+use hardlog::{Batch, Class, Groups, Log, Options, error::GroupError};
 use hardlog_openraft::{
-    SharedLog,
-    v0_10::{LogStore, StateMachine},
+    MessagePack, SharedLog,
+    v0_10::{self, LogStore, StateMachine},
 };
 use openraft::{
-    BasicNode, Config, Membership, Raft, RaftTypeConfig, ReadPolicy, SnapshotPolicy,
+    BasicNode, Config, Membership, RaftTypeConfig, ReadPolicy, SnapshotPolicy,
     entry::RaftEntry,
     type_config::alias::{EntryOf, LogIdOf},
     vote::RaftLeaderIdExt,
@@ -37,6 +38,7 @@ use crate::{
     store::{C, Command, Split, Store},
 };
 
+type Raft = v0_10::Node<C, StateMachine<C, Store, MessagePack>>;
 type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The shards of a new store, and the keys from which to which they own.
@@ -53,7 +55,7 @@ struct Node {
 
 #[derive(Clone)]
 struct Shard {
-    raft: Raft<C, StateMachine<C, Store>>,
+    raft: Raft,
     store: Arc<RwLock<Store>>,
     log: SharedLog,
 }
@@ -64,19 +66,23 @@ impl Shard {
     }
 }
 
+/// Creates the log directory and the first shards of a new node. Run it once: a node that recreated a
+/// missing log could vote twice.
+pub(crate) fn init(dir: &Path) -> Result {
+    let groups = Groups::create(dir, Options::new())?;
+    for (shard, Range { start, end }) in SHARDS {
+        let range = start.to_owned()..end.to_owned();
+        groups.add(shard)?.write(&beginning(&range, &BTreeMap::new())?)?;
+    }
+    Ok(groups.close()?)
+}
+
 pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result {
-    let (groups, _) = Groups::open(dir, Options::new().create_if_missing(true))?;
+    let (groups, _) = Groups::open(dir, Options::new())?;
     let node = Node { id, groups, router: Router::new(addrs), shards: RwLock::default() };
     let node = Arc::new(node);
-    for (shard, Range { start, end }) in SHARDS {
-        let mut log = node.log(shard)?;
-        if log.meta(RANGE).is_none() {
-            let range = start.to_owned()..end.to_owned();
-            log.write(&beginning(&range, &BTreeMap::new())?)?;
-        }
-    }
     for group in node.groups.list() {
-        let log = node.log(group.key)?;
+        let log = node.groups.get(group.key)?;
         // Else the node was killed in the middle of a split, and will apply it again.
         if let Some(range) = log.meta(RANGE) {
             node.start(group.key, log, serde_json::from_slice(&range)?).await?;
@@ -99,13 +105,17 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result {
 }
 
 impl Node {
-    /// The log of a shard, which is empty if there was none.
-    fn log(&self, shard: u64) -> hardlog::Result<Log> {
-        self.groups.get(shard).or_else(|_| self.groups.add(shard))
+    /// The log for the child of a split. The parent still owns the range, so the child has never run or
+    /// voted here; a crash may only have left its empty log behind.
+    fn child_log(&self, shard: u64) -> hardlog::Result<Log> {
+        match self.groups.add(shard) {
+            Err(hardlog::Error::Group { why: GroupError::Exists, .. }) => self.groups.get(shard),
+            added => added,
+        }
     }
 
     async fn start(&self, shard: u64, log: Log, range: Range<String>) -> Result {
-        let log = LogStore::new(log);
+        let log = LogStore::open(log)?;
         let store = Store { range, map: BTreeMap::new(), splits: Vec::new() };
         let machine = StateMachine::open(&log, store)?;
         let (store, shared) = (machine.app(), log.log());
@@ -117,7 +127,8 @@ impl Node {
             ..Config::default()
         };
         let network = Network(GroupNetworkFactory::new(self.router.clone(), shard));
-        let raft = Raft::new(self.id, Arc::new(config.validate()?), network, log, machine).await?;
+        let raft =
+            Raft::start(self.id, Arc::new(config.validate()?), network, log, machine).await?;
         let mut shards = self.shards.write().unwrap_or_else(PoisonError::into_inner);
         shards.insert(shard, Shard { raft, store, log: shared });
         Ok(())
@@ -136,7 +147,7 @@ impl Node {
                 mem::take(&mut store.splits)
             };
             for Split { child, given, kept, map } in splits {
-                let mut log = self.log(child)?;
+                let mut log = self.child_log(child)?;
                 let mut shrink = Batch::new();
                 shrink.meta(RANGE, Class::Ordered, to_vec(&kept)?);
                 let fill = beginning(&given, &map)?;
@@ -178,6 +189,7 @@ impl Node {
                 {
                     return Err("there is a shard with this number".into());
                 }
+                shard.raft.check(&command)?;
                 let done = shard.raft.client_write(command).await?;
                 if !*done.response() {
                     return Err("the key has moved".into());
@@ -197,7 +209,7 @@ impl Node {
     }
 
     /// The member of a shard. One that is not here yet comes with the split of its parent.
-    fn raft(&self, shard: u64) -> Result<Raft<C, StateMachine<C, Store>>> {
+    fn raft(&self, shard: u64) -> Result<Raft> {
         let shards = self.shards.read().unwrap_or_else(PoisonError::into_inner);
         Ok(shards.get(&shard).ok_or("no such shard")?.raft.clone())
     }
@@ -220,7 +232,7 @@ fn beginning(range: &Range<String>, map: &BTreeMap<String, String>) -> Result<Ba
         let set = Command::Set { key: key.clone(), value: value.clone() };
         entries.push(EntryOf::<C>::new_normal(id(index), set));
     }
-    let entries = entries.iter().map(LogStore::<C>::encode);
+    let entries = entries.iter().map(LogStore::<C, MessagePack>::encode);
     let mut batch = Batch::new();
     batch.reset(0, None).meta(RANGE, Class::Ordered, to_vec(range)?);
     batch.append(entries.collect::<std::result::Result<Vec<_>, _>>()?);

@@ -60,6 +60,7 @@ pub(crate) async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
     };
     let reserved = (0..3).map(reserve).collect::<io::Result<Vec<_>>>()?;
     let addrs = reserved.iter().map(|s| s.local_addr()).collect::<io::Result<Vec<_>>>()?;
+    (1..=3).try_for_each(|id| crate::node::init(&dir.join(format!("n{id}"))))?;
     let mut nodes = (0..3).map(|i| start(i, dir, &addrs)).collect::<io::Result<Vec<_>>>()?;
     println!("three nodes at {addrs:?}, their logs in {}", dir.display());
 

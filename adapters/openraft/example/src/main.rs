@@ -17,6 +17,7 @@ use crate::{
 
 const USAGE: &str = "usage:
   demo [DIR]                    run three nodes, kill them, look for what was lost
+  init DIR                      create the log of a new node
   node ID DIR ADDR,ADDR,ADDR    run node ID (1 to 3) of the cluster at these addresses
   set ADDR,ADDR,ADDR KEY VALUE  write
   get ADDR,ADDR,ADDR KEY        read";
@@ -30,8 +31,9 @@ fn addrs(list: &str) -> Result<Vec<SocketAddr>, Box<dyn Error>> {
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [] | ["demo"] => demo::run(&env::temp_dir().join("hardlog-openraft-demo")).await,
+        [] | ["demo"] => demo::run(tempfile::tempdir()?.path()).await,
         ["demo", dir] => demo::run(&PathBuf::from(dir)).await,
+        ["init", dir] => Ok(node::init(dir.as_ref())?),
         ["node", id, dir, list] => node::run(id.parse()?, dir, &addrs(list)?).await,
         ["set", list, key, value] => {
             let set = Set { key: (*key).to_owned(), value: (*value).to_owned() };

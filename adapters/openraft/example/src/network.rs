@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use hardlog::{Lack, SnapshotReader};
+use hardlog_openraft::SnapshotDigest;
 use openraft::{
     BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
@@ -26,13 +27,14 @@ pub(crate) enum Request {
     Append(AppendEntriesRequest<C>),
     Vote(VoteRequest<C>),
     /// The whole snapshot: fine while it is small.
-    Snapshot(VoteOf<C>, SnapshotMetaOf<C>, Vec<u8>),
+    Snapshot(VoteOf<C>, SnapshotMetaOf<C>, SnapshotDigest, Vec<u8>),
     /// Entries that a node lacks, before it takes part again.
     Entries(Vec<Lack>),
     Set(Set),
     Get(String),
 }
 
+#[derive(Clone)]
 pub(crate) struct Network;
 
 /// A connection to a node, made when it is needed.
@@ -123,9 +125,9 @@ impl RaftNetworkV2<C> for Peer {
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let mut bytes = Vec::new();
+        let (digest, mut bytes) = (SnapshotDigest::of(&snapshot.snapshot), Vec::new());
         let read = io::Read::read_to_end(&mut snapshot.snapshot, &mut bytes);
         read.map_err(|e| Unreachable::new(&e))?;
-        Ok(self.call(Request::Snapshot(vote, snapshot.meta, bytes)).await?)
+        Ok(self.call(Request::Snapshot(vote, snapshot.meta, digest, bytes)).await?)
     }
 }

@@ -4,19 +4,21 @@ use std::{
     collections::BTreeMap,
     error::Error,
     net::SocketAddr,
+    path::Path,
     sync::{Arc, PoisonError, RwLock},
 };
 
 use hardlog::{Entry, Lack, Log, LogReader, OnDamage, Options, SnapshotStore};
 use hardlog_openraft::{
-    Bincode,
-    v0_10::{LogStore, StateMachine, receive},
+    MessagePack,
+    v0_10::{self, LogStore, StateMachine, receive_verified},
 };
-use openraft::{BasicNode, Config, Raft, ReadPolicy, Snapshot, SnapshotPolicy};
+use openraft::{BasicNode, Config, ReadPolicy, Snapshot, SnapshotPolicy};
 use serde_json::{Value, to_value as json};
 use tokio::{
     io::{AsyncBufReadExt, BufStream},
     net::{TcpSocket, TcpStream},
+    task::spawn_blocking,
 };
 
 use crate::{
@@ -24,26 +26,28 @@ use crate::{
     store::{C, Store},
 };
 
+type Raft = v0_10::Node<C, StateMachine<C, Store, MessagePack>>;
+
 #[derive(Clone)]
 struct Node {
-    raft: Raft<C, StateMachine<C, Store>>,
+    raft: Raft,
     store: Arc<RwLock<Store>>,
     snapshots: SnapshotStore,
     log: LogReader,
 }
 
+/// Creates the log of a new node. Run it once: a node that recreated a missing log could vote twice.
+pub(crate) fn init(dir: &Path) -> hardlog::Result<()> {
+    Log::create(dir, Options::new())?.close()
+}
+
 #[expect(clippy::print_stderr, reason = "a program")]
 pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
-    let options = Options::new().create_if_missing(true).on_damage(OnDamage::Faulty);
+    let options = Options::new().on_damage(OnDamage::Faulty);
     let (log, report) = Log::open(dir, options)?;
     eprintln!("node {id}: {report}");
-    if report.maybe_lost.is_some() {
-        return Err(
-            "entries may be lost that this node had acknowledged: make it a new node".into()
-        );
-    }
     let reader = log.reader();
-    let log = LogStore::<C>::new(log);
+    let log = LogStore::open(log)?;
     heal(&log, id, addrs).await?;
     let machine = StateMachine::open(&log, Store::default())?;
     let (store, snapshots) = (machine.app(), machine.snapshots());
@@ -55,7 +59,7 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result<(), 
         max_in_snapshot_log_to_keep: 50,
         ..Config::default()
     };
-    let raft = Raft::new(id, Arc::new(config.validate()?), Network, log, machine).await?;
+    let raft = Raft::start(id, Arc::new(config.validate()?), Network, log, machine).await?;
 
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -72,7 +76,11 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result<(), 
 }
 
 /// Fetches the entries whose bytes are damaged from the other nodes: openraft would stop at them.
-async fn heal(log: &LogStore<C>, id: u64, addrs: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
+async fn heal(
+    log: &LogStore<C, MessagePack>,
+    id: u64,
+    addrs: &[SocketAddr],
+) -> Result<(), Box<dyn Error>> {
     let others = (1..).zip(addrs).filter(|(other, _)| *other != id);
     let others: Vec<SocketAddr> = others.map(|(_, addr)| *addr).collect();
     while let lacks @ [_, ..] = &*log.lacks() {
@@ -100,8 +108,12 @@ impl Node {
         Ok(match request {
             Request::Append(request) => json(&self.raft.append_entries(request).await?)?,
             Request::Vote(request) => json(&self.raft.vote(request).await?)?,
-            Request::Snapshot(vote, meta, bytes) => {
-                let file = receive::<C, Bincode>(&self.snapshots, &meta, &mut bytes.as_slice())?;
+            Request::Snapshot(vote, meta, digest, bytes) => {
+                let (files, received) = (self.snapshots.clone(), meta.clone());
+                let file = spawn_blocking(move || {
+                    receive_verified::<C, MessagePack>(&files, &received, digest, &mut &bytes[..])
+                })
+                .await??;
                 let snapshot = Snapshot { meta, snapshot: file };
                 json(&self.raft.install_full_snapshot(vote, snapshot).await?)?
             }
@@ -110,6 +122,7 @@ impl Node {
                 json(lacks.iter().filter_map(sound).collect::<Vec<_>>())?
             }
             Request::Set(set) => {
+                self.raft.check(&set)?;
                 self.raft.client_write(set).await?;
                 Value::Null
             }

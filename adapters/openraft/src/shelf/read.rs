@@ -14,7 +14,10 @@ use bytes::Bytes;
 use hardlog::{Entry, Error as LogError, Index, Log, LogReader};
 
 use super::VOTE;
-use crate::error::Error;
+use crate::{
+    codec::{self, Codec},
+    error::{Error, What},
+};
 
 /// Bytes of payload that one limited read returns, at least one entry.
 pub(crate) const READ_MAX: u64 = 4 << 20;
@@ -45,6 +48,19 @@ impl Reader {
 
     pub(crate) fn vote(&self) -> Option<Bytes> {
         self.meta(VOTE)
+    }
+
+    /// Checks that codec `K` decodes the vote `V` and the first and last entry `E`.
+    pub(crate) fn check_codec<V, E, K: Codec<V> + Codec<E>>(&self) -> Result<(), Error> {
+        if let Some(vote) = self.vote() {
+            codec::check_stored::<V, K>(&vote, What::Vote)?;
+        }
+        let (first, next) = self.window();
+        // Unreadable entries are skipped, because `refill` needs an open store to repair them.
+        let ends = [first, next.saturating_sub(1)].map(|index| self.log.at(index));
+        ends.into_iter().flatten().try_for_each(|entry| {
+            codec::check_stored::<E, K>(&entry.payload, What::Entry(entry.index()))
+        })
     }
 
     pub(super) fn meta(&self, key: u64) -> Option<Bytes> {

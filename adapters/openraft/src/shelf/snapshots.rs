@@ -12,8 +12,8 @@ use std::{
 
 use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, SnapshotWriter};
 
-use super::Shelf;
-use crate::error::Error;
+use super::{STAGED_SNAPSHOT, Shelf};
+use crate::{error::Error, pool::Pool};
 
 impl Shelf {
     #[cfg(feature = "v0_10")]
@@ -37,7 +37,7 @@ impl Shelf {
         if self.is_outdated(id) {
             return Ok(());
         }
-        let mark = self.elsewhere(move |shelf| {
+        let mark = self.offload(Pool::Snapshot, move |shelf| {
             let mut writer = shelf.snapshots.begin(id, &meta)?;
             fill(&mut writer).map_err(Error::App)?;
             Ok::<_, Error>(writer.commit()?)
@@ -75,7 +75,11 @@ impl Shelf {
     /// the file whole. It is the current one then.
     pub(crate) fn restore_snapshot(&self) -> Result<Option<SnapshotReader>, Error> {
         let Some(mark) = self.log().snapshot_mark() else { return Ok(None) };
-        let info = self.snapshots.usable(mark.id, self.log().first_log_index())?;
+        let mut info = self.snapshots.usable(mark.id, self.log().first_log_index())?;
+        if info.id == STAGED_SNAPSHOT {
+            // Unverified data is no fallback; report what is wrong with the marked snapshot.
+            info = self.snapshots.verify(mark.id)?;
+        }
         *self.current() = Some(info.id);
         self.current_snapshot()
     }

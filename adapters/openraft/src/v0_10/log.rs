@@ -38,11 +38,36 @@ pub struct LogReader<C, K = Bincode> {
 }
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
-    /// The log as openraft's. A log that has never held an entry begins wherever openraft's first
-    /// entry lies, whatever `Options::first_index` says.
+    /// Wraps a log after checking that codec `K` can read it. Pass the store to
+    /// [`Node::start`](super::Node::start), which handles `maybe_lost`.
     ///
-    /// Look at [`hardlog::RecoveryReport::maybe_lost`] before: where an open may have lost entries
-    /// that this node had acknowledged, it must not vote until it was caught up.
+    /// # Errors
+    /// `CodecMismatch` if the vote or the first or last entry does not decode. Nothing is written.
+    pub fn open(log: Log) -> Result<Self, Error> {
+        let store = Self::new(log);
+        store.check_codec()?;
+        Ok(store)
+    }
+
+    pub(super) fn check_codec(&self) -> Result<(), Error> {
+        self.shelf.reader().check_codec::<VoteOf<C>, C::Entry, K>()
+    }
+
+    /// Checks that codec `K` can encode `command` and decode it again. Call it before `client_write`,
+    /// because openraft stops the node if an append fails. [`Node::check`](super::Node::check) also
+    /// checks the size.
+    ///
+    /// # Errors
+    /// `Encode`, `Undecodable`.
+    pub fn check(command: &C::D) -> Result<(), Error>
+    where
+        K: Codec<C::D>,
+    {
+        codec::encode_checked::<_, K>(command, What::Command).map(drop)
+    }
+
+    /// As [`open`](Self::open), without the codec check. An empty log starts at the index of openraft's
+    /// first entry, regardless of `Options::first_index`.
     #[must_use]
     pub fn new(log: Log) -> Self {
         Self { shelf: Shelf::new(log, false), _of: PhantomData }
@@ -86,7 +111,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// with the same entries at each member.
     ///
     /// # Errors
-    /// `Encode` and `Leader`, where the store could not append it either.
+    /// `Encode`, `Undecodable` and `Leader`, if the store could not append it either.
     pub fn encode(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
         encode::<C, K>(entry)
     }
@@ -130,8 +155,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
-        let bytes = <K as Codec<VoteOf<C>>>::encode(vote);
-        let bytes = bytes.map_err(|e| Error::encode(What::Vote, e))?;
+        let bytes = codec::encode_checked::<_, K>(vote, What::Vote)?;
         Ok(self.shelf.save_vote(bytes).await?)
     }
 
@@ -170,15 +194,14 @@ pub(super) fn entry_id<C: Config>(id: &LogIdOf<C>) -> Result<EntryId, Error> {
 }
 
 /// The engine's id as openraft's.
-fn log_id<C: Config>(id: EntryId) -> Result<LogIdOf<C>, Error> {
+pub(super) fn log_id<C: Config>(id: EntryId) -> Result<LogIdOf<C>, Error> {
     Ok(LogId::new(codec::leader::<CommittedLeaderIdOf<C>>(&id)?, id.index))
 }
 
 fn encode<C: Config, K: Codecs<C>>(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
     let (leader, index) = entry.log_id_parts();
     let id = codec::entry_id(leader, index)?;
-    let bytes = <K as Codec<C::Entry>>::encode(entry);
-    let payload = bytes.map_err(|e| Error::encode(What::Entry(index), e))?;
+    let payload = codec::encode_checked::<_, K>(entry, What::Entry(id.index))?;
     Ok(hardlog::Entry { id, payload: payload.into() })
 }
 

@@ -8,7 +8,7 @@
 
 use std::{
     fmt::Debug,
-    io::{self, Read, Seek},
+    io::{self, Seek},
     marker::PhantomData,
     sync::{Arc, PoisonError, RwLock},
 };
@@ -25,16 +25,18 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     app::App,
-    codec::{Bincode, Codec},
+    codec::{self, Bincode, Codec},
     error::{Error, What},
-    shelf::Shelf,
+    pool::Pool,
+    shelf::{STAGED_SNAPSHOT, Shelf},
 };
 
 /// openraft's [`RaftStateMachine`] over an [`App`].
 ///
 /// The snapshot that openraft passes around is a [`SnapshotReader`]: the file of the node that took
-/// it. A network sends what it reads; the receiving side hands it to [`receive`], and the reader that
-/// returns to `Raft::install_full_snapshot`.
+/// it. The sender transmits its data and its [`SnapshotDigest`](crate::SnapshotDigest). The receiver
+/// passes both to [`receive_verified`](super::receive_verified), and the result to
+/// `Raft::install_full_snapshot`.
 pub struct StateMachine<C: Config, A, K = Bincode> {
     shelf: Arc<Shelf>,
     app: Arc<RwLock<A>>,
@@ -87,7 +89,7 @@ where
         Arc::clone(&self.app)
     }
 
-    /// The snapshot files of this node, for a network that receives one: see [`receive`].
+    /// The snapshot files of this node, for [`receive_verified`](super::receive_verified).
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStore {
         self.shelf.snapshots().clone()
@@ -98,23 +100,6 @@ where
         self.applied.last.clone_from(&meta.last_log_id);
         self.applied.membership = meta.last_membership.clone();
     }
-}
-
-/// Writes a snapshot that comes from a peer into the files of this node, chunk by chunk, and opens it.
-/// Durable when this returns; it counts only once openraft has installed it. Blocks on the disk.
-///
-/// # Errors
-/// What `input` and the disk say, and `StorageFull`; nothing is left of it then.
-pub fn receive<C: Config, K: Codecs<C>>(
-    files: &SnapshotStore,
-    meta: &SnapshotMetaOf<C>,
-    input: &mut impl Read,
-) -> io::Result<SnapshotReader> {
-    let id = id_of::<C>(meta)?;
-    let mut writer = files.begin(id, &encode_meta::<C, K>(meta)?).map_err(Error::Log)?;
-    io::copy(input, &mut writer)?;
-    writer.commit().map_err(Error::Log)?;
-    Ok(files.open(id).map_err(Error::Log)?)
 }
 
 impl<C, A, K> RaftStateMachine<C> for StateMachine<C, A, K>
@@ -170,6 +155,11 @@ where
         if self.shelf.is_outdated(id) {
             return Ok(());
         }
+        if snapshot.id() == STAGED_SNAPSHOT {
+            // An unverified repeat must not replace the installed snapshot.
+            let installed = self.shelf.current_snapshot()?.filter(|file| file.id() == id);
+            snapshot = installed.unwrap_or(snapshot);
+        }
         let encoded = encode_meta::<C, K>(meta)?;
         // Read before it is kept: a snapshot that this application cannot read is never marked.
         let work = move |_: &Shelf| {
@@ -177,7 +167,7 @@ where
             snapshot.rewind().map_err(Error::App)?;
             Ok::<_, Error>((app, snapshot))
         };
-        let (app, mut snapshot) = self.shelf.elsewhere(work).await??;
+        let (app, mut snapshot) = self.shelf.offload(Pool::Snapshot, work).await??;
         let own = self.shelf.snapshots().open(id).ok();
         match own.filter(|own| own.mark() == snapshot.mark() && *own.meta() == encoded) {
             // It is the very file: `receive` has written it.
@@ -216,13 +206,14 @@ where
 }
 
 /// The name of a snapshot's file; that of a state to which nothing was applied is zero.
-fn id_of<C: Config>(meta: &SnapshotMetaOf<C>) -> Result<EntryId, Error> {
+pub(super) fn id_of<C: Config>(meta: &SnapshotMetaOf<C>) -> Result<EntryId, Error> {
     meta.last_log_id.as_ref().map_or(Ok(EntryId::default()), entry_id::<C>)
 }
 
-fn encode_meta<C: Config, K: Codecs<C>>(meta: &SnapshotMetaOf<C>) -> Result<Vec<u8>, Error> {
-    let bytes = <K as Codec<SnapshotMetaOf<C>>>::encode(meta);
-    bytes.map_err(|e| Error::encode(What::SnapshotMeta, e))
+pub(super) fn encode_meta<C: Config, K: Codecs<C>>(
+    meta: &SnapshotMetaOf<C>,
+) -> Result<Vec<u8>, Error> {
+    codec::encode_checked::<_, K>(meta, What::SnapshotMeta)
 }
 
 fn decode_meta<C: Config, K: Codecs<C>>(

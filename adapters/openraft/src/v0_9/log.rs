@@ -37,11 +37,36 @@ pub struct LogReader<C, K = Bincode> {
 }
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
-    /// The log as openraft's. A log that has never held an entry begins wherever openraft's first
-    /// entry lies, whatever `Options::first_index` says.
+    /// Wraps a log after checking that codec `K` can read it. Pass the store to
+    /// [`Node::start`](super::Node::start), which handles `maybe_lost`.
     ///
-    /// Look at [`hardlog::RecoveryReport::maybe_lost`] before: where an open may have lost entries
-    /// that this node had acknowledged, it must not vote until it was caught up.
+    /// # Errors
+    /// `CodecMismatch` if the vote or the first or last entry does not decode. Nothing is written.
+    pub fn open(log: Log) -> Result<Self, Error> {
+        let store = Self::new(log);
+        store.check_codec()?;
+        Ok(store)
+    }
+
+    pub(super) fn check_codec(&self) -> Result<(), Error> {
+        self.shelf.reader().check_codec::<Vote<C::NodeId>, C::Entry, K>()
+    }
+
+    /// Checks that codec `K` can encode `command` and decode it again. Call it before `client_write`,
+    /// because openraft stops the node if an append fails. [`Node::check`](super::Node::check) also
+    /// checks the size.
+    ///
+    /// # Errors
+    /// `Encode`, `Undecodable`.
+    pub fn check(command: &C::D) -> Result<(), Error>
+    where
+        K: Codec<C::D>,
+    {
+        codec::encode_checked::<_, K>(command, What::Command).map(drop)
+    }
+
+    /// As [`open`](Self::open), without the codec check. An empty log starts at the index of openraft's
+    /// first entry, regardless of `Options::first_index`.
     #[must_use]
     pub fn new(log: Log) -> Self {
         Self { shelf: Shelf::new(log, false), _of: PhantomData }
@@ -85,7 +110,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// with the same entries at each member.
     ///
     /// # Errors
-    /// `Encode` and `Leader`, where the store could not append it either.
+    /// `Encode`, `Undecodable` and `Leader`, if the store could not append it either.
     pub fn encode(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
         encode::<C, K>(entry)
     }
@@ -137,8 +162,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
     async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Fallible<(), C> {
         let failed = |e: Error| StorageIOError::write_vote(AnyError::new(&e));
-        let bytes = <K as Codec<Vote<C::NodeId>>>::encode(vote);
-        let bytes = bytes.map_err(|e| failed(Error::encode(What::Vote, e)))?;
+        let bytes = codec::encode_checked::<_, K>(vote, What::Vote).map_err(failed)?;
         Ok(self.shelf.save_vote(bytes).await.map_err(failed)?)
     }
 
@@ -200,14 +224,13 @@ pub(super) fn entry_id<C: Config>(id: &LogId<C::NodeId>) -> Result<EntryId, Erro
 }
 
 /// The engine's id as openraft's.
-fn log_id<C: Config>(id: EntryId) -> Result<LogId<C::NodeId>, Error> {
+pub(super) fn log_id<C: Config>(id: EntryId) -> Result<LogId<C::NodeId>, Error> {
     Ok(LogId::new(codec::leader(&id)?, id.index))
 }
 
 fn encode<C: Config, K: Codecs<C>>(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
     let id = entry_id::<C>(entry.get_log_id())?;
-    let bytes = <K as Codec<C::Entry>>::encode(entry);
-    let payload = bytes.map_err(|e| Error::encode(What::Entry(id.index), e))?;
+    let payload = codec::encode_checked::<_, K>(entry, What::Entry(id.index))?;
     Ok(hardlog::Entry { id, payload: payload.into() })
 }
 

@@ -24,11 +24,13 @@ use openraft09::{
     StorageError, StorageIOError, StoredMembership, entry::RaftPayload, storage::RaftStateMachine,
 };
 
-use super::{Codecs, Config, LogStore, log::entry_id};
+use super::{Codecs, Config, LogStore, log::entry_id, transfer};
 use crate::{
     app::App,
-    codec::{Bincode, Codec},
+    codec::{self, Bincode, Codec},
+    digest::SnapshotDigest,
     error::{Error, What},
+    pool::Pool,
     shelf::{Marking, Shelf},
 };
 
@@ -155,12 +157,13 @@ where
         if self.shelf.is_outdated(id_of::<C>(meta).map_err(write::<C>)?) {
             return Ok(());
         }
-        let bytes = snapshot.into_inner();
+        let (bytes, received) = (snapshot.into_inner(), meta.clone());
         // Read before it is kept: a snapshot that this application cannot read is never marked.
         let work = move |_: &Shelf| {
+            transfer::verify_snapshot(&received, &bytes)?;
             A::read_from(&mut bytes.as_slice()).map(|app| (app, bytes)).map_err(Error::App)
         };
-        let read = self.shelf.elsewhere(work).await.and_then(|read| read);
+        let read = self.shelf.offload(Pool::Snapshot, work).await.and_then(|read| read);
         let (app, bytes) = read.map_err(write::<C>)?;
         let kept = keep::<C, K>(&self.shelf, meta, move |out| io::Write::write_all(out, &bytes));
         kept.await.map_err(write::<C>)?;
@@ -194,8 +197,7 @@ async fn keep<C: Config, K: Codecs<C>>(
     meta: &Meta<C>,
     fill: impl FnOnce(&mut hardlog::SnapshotWriter) -> io::Result<()> + Send + 'static,
 ) -> Result<(), Error> {
-    let bytes = <K as Codec<Meta<C>>>::encode(meta);
-    let bytes = bytes.map_err(|e| Error::encode(What::SnapshotMeta, e))?;
+    let bytes = codec::encode_checked::<_, K>(meta, What::SnapshotMeta)?;
     shelf.keep_snapshot(id_of::<C>(meta)?, bytes, fill).await
 }
 
@@ -219,10 +221,11 @@ where
         let Some(mut file) = shelf.current_snapshot()? else { return Ok(None) };
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut file, &mut bytes).map_err(Error::App)?;
-        let meta = decode_meta::<C, K>(&file)?;
+        let mut meta = decode_meta::<C, K>(&file)?;
+        transfer::add_digest(&mut meta.snapshot_id, SnapshotDigest::of(&file));
         Ok::<_, Error>(Some(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))
     };
-    let read = shelf.elsewhere(read).await.and_then(|read| read);
+    let read = shelf.offload(Pool::Snapshot, read).await.and_then(|read| read);
     read.map_err(|e| StorageIOError::read_snapshot(None, AnyError::new(&e)).into())
 }
 

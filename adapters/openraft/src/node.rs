@@ -1,0 +1,126 @@
+//! The version-independent state of a `Node`: its recovery from `maybe_lost`, and its hold on the log.
+//!
+//! `v0_9::Node` and `v0_10::Node` send the probes and filter vote requests. The rule itself is in
+//! `hardlog_adapter_core::recovery`.
+
+use std::{
+    collections::BTreeSet,
+    fmt::Debug,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::{Duration, Instant},
+};
+
+use hardlog::{EntryId, LogReader};
+use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
+
+use crate::{
+    codec::{self, Codec},
+    error::{Error, What},
+    shelf::Shelf,
+};
+
+/// Consecutive probes that a peer may miss before it counts as absent.
+const MISSED_PROBES_MAX: u64 = 3;
+/// Bytes of a batch reserved for its header and for the entry around a command.
+const ENTRY_OVERHEAD: u64 = 1024;
+
+/// `N` is openraft's node id and `L` its log id.
+pub(crate) struct NodeState<N, L> {
+    pub(crate) id: N,
+    pub(crate) reader: LogReader,
+    recovery: Mutex<Option<Recovery<N, Option<L>>>>,
+    /// Taken by `close`. The lock makes a concurrent `close` wait for the first one.
+    owner: futures_util::lock::Mutex<Option<Arc<Shelf>>>,
+    shelf: Weak<Shelf>,
+    command_len_max: u64,
+}
+
+/// A voter's answer to a probe.
+pub(crate) struct Answer<N, L> {
+    pub(crate) from: N,
+    pub(crate) last: Option<L>,
+    /// The voter leads, with a vote no older than this node's vote at start-up.
+    pub(crate) is_leader: bool,
+}
+
+impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
+    pub(crate) async fn new(id: N, shelf: Arc<Shelf>) -> Result<Self, Error> {
+        let (is_needed, reader, batch_max) = {
+            let log = shelf.log();
+            (recovery::is_needed(&log), log.reader(), log.batch_max())
+        };
+        if is_needed {
+            shelf.write(recovery::begin_batch()).await?;
+        }
+        Ok(Self {
+            recovery: Mutex::new(is_needed.then(|| Recovery::new(id.clone(), MISSED_PROBES_MAX))),
+            id,
+            reader,
+            shelf: Arc::downgrade(&shelf),
+            owner: Some(shelf).into(),
+            command_len_max: batch_max.saturating_sub(ENTRY_OVERHEAD),
+        })
+    }
+
+    pub(crate) fn status(&self) -> Option<RecoveryStatus<N>> {
+        self.recovery().as_ref().map(Recovery::status)
+    }
+
+    pub(crate) fn set_grace_period(&self, period: Option<Duration>) {
+        if let Some(recovery) = &mut *self.recovery() {
+            recovery.set_grace_period(period);
+        }
+    }
+
+    /// Whether a log that ends at `last` includes everything this node may have lost.
+    pub(crate) fn accepts(&self, last: &Option<L>) -> bool {
+        self.recovery().as_ref().is_none_or(|recovery| recovery.accepts(last))
+    }
+
+    /// Records the answers to probes sent since the previous call.
+    pub(crate) fn record(&self, configs: &[BTreeSet<N>], answers: Vec<Option<Answer<N, L>>>) {
+        let mut recovery = self.recovery();
+        let Some(recovery) = &mut *recovery else { return };
+        for Answer { from, last, is_leader } in answers.into_iter().flatten() {
+            if is_leader {
+                recovery.report_leader(last.clone());
+            }
+            recovery.report(from, last, Some(recovery.round()));
+        }
+        recovery.poll(configs, Instant::now());
+    }
+
+    /// Ends the recovery and returns true if the log has caught up.
+    pub(crate) async fn try_finish(&self, log_id: fn(EntryId) -> Result<L, Error>) -> bool {
+        let last = self.reader.last_id().and_then(|id| log_id(id).ok());
+        let Some(shelf) = self.shelf.upgrade().filter(|_| self.accepts(&last)) else {
+            return false;
+        };
+        if let Err(error) = shelf.write(recovery::finish_batch()).await {
+            tracing::warn!(node = ?self.id, %error, "cannot clear maybe_lost; retrying");
+            return false;
+        }
+        tracing::info!(node = ?self.id, "the log has caught up; voting normally again");
+        *self.recovery() = None;
+        true
+    }
+
+    pub(crate) fn check<D, K: Codec<D>>(&self, command: &D) -> Result<(), Error> {
+        let len = codec::encode_checked::<D, K>(command, What::Command)?.len() as u64;
+        let max = self.command_len_max;
+        if len > max { Err(hardlog::Error::TooLarge { len, max }.into()) } else { Ok(()) }
+    }
+
+    pub(crate) async fn close(&self) -> Result<(), Error> {
+        let mut owner = self.owner.lock().await;
+        // The fallback resumes a close that was cancelled.
+        match owner.take().or_else(|| self.shelf.upgrade()) {
+            Some(shelf) => shelf.close().await,
+            None => Ok(()),
+        }
+    }
+
+    fn recovery(&self) -> MutexGuard<'_, Option<Recovery<N, Option<L>>>> {
+        self.recovery.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

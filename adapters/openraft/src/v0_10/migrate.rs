@@ -1,0 +1,60 @@
+//! Migration from any openraft 0.10 log store. Only the source's read methods are called.
+
+use std::path::Path;
+
+use hardlog::Options;
+use openraft::{RaftLogReader, storage::RaftLogStorage};
+
+use super::{Codecs, Config, LogStore, log::entry_id};
+use crate::{
+    Migration, What, codec,
+    migrate::{Copier, Result, SourceState, source_error},
+};
+
+impl<C: Config, K: Codecs<C>> LogStore<C, K> {
+    /// Copies the entries, vote, committed id and purged id of a stopped node into a new log in `dir`.
+    /// The directory appears atomically once the copy is durable and verified; open it with
+    /// `Log::open`. Snapshots belong to the state machine and are not copied. Blocks on the disk.
+    ///
+    /// # Errors
+    /// See [`MigrationError`](crate::MigrationError).
+    pub async fn migrate(
+        source: &mut impl RaftLogStorage<C>,
+        dir: impl AsRef<Path>,
+        options: Options,
+    ) -> Result<()> {
+        let mut migration = Migration::begin(dir, options)?;
+        Self::copy_log(source, &mut migration, None).await?;
+        migration.finish()
+    }
+
+    /// Adds one log to a migration: as the group with this key, or as the single log for `None`.
+    ///
+    /// # Errors
+    /// See [`MigrationError`](crate::MigrationError). The migration cannot be finished after an error.
+    pub async fn copy_log(
+        source: &mut impl RaftLogStorage<C>,
+        migration: &mut Migration,
+        group: Option<u64>,
+    ) -> Result<()> {
+        let mut copier = Copier::new(migration.start_log(group)?, Self::state_of(source).await?)?;
+        let mut reader = source.get_log_reader().await;
+        while let Some(range) = copier.next_range() {
+            let entries = reader.try_get_log_entries(range).await.map_err(source_error)?;
+            copier.append(entries.iter().map(Self::encode))?;
+        }
+        copier.finish(&Self::state_of(source).await?)
+    }
+
+    async fn state_of(source: &mut impl RaftLogStorage<C>) -> Result<SourceState> {
+        let vote = source.get_log_reader().await.read_vote().await.map_err(source_error)?;
+        let committed = source.read_committed().await.map_err(source_error)?;
+        let ids = source.get_log_state().await.map_err(source_error)?;
+        Ok(SourceState {
+            vote: vote.map(|vote| codec::encode_checked::<_, K>(&vote, What::Vote)).transpose()?,
+            committed: committed.as_ref().map(entry_id::<C>).transpose()?,
+            purged: ids.last_purged_log_id.as_ref().map(entry_id::<C>).transpose()?,
+            last: ids.last_log_id.as_ref().map(entry_id::<C>).transpose()?,
+        })
+    }
+}

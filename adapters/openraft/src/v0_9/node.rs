@@ -1,0 +1,201 @@
+//! Node: an `openraft::Raft` that recovers from a power cut without an operator.
+//!
+//! A probe is a vote request of term 0. It changes nothing at the receiver, and the response carries
+//! the receiver's vote and last log id. Recovery therefore needs no new RPC, and works with peers on
+//! any log store.
+
+use std::{
+    fmt,
+    marker::PhantomData,
+    ops::Deref,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use openraft09::{
+    AsyncRuntime, LogId, Raft, RaftNetwork, RaftNetworkFactory, Vote,
+    error::RaftError,
+    network::RPCOption,
+    raft::{VoteRequest, VoteResponse},
+    storage::{RaftLogStorage, RaftStateMachine},
+};
+
+use super::{Codecs, Config, LogStore, log::log_id};
+use crate::{
+    Codec, Error, MessagePack, RecoveryStatus,
+    node::{Answer, NodeState},
+};
+
+/// The supported way to run openraft on hardlog. Cheap to clone.
+///
+/// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
+/// clears the flag. It dereferences to [`Raft`], but vote requests must go to [`Node::vote`]:
+/// `Raft::vote` bypasses the rule, and so does an election that the application triggers.
+pub struct Node<C: Config, K = MessagePack> {
+    inner: Arc<Inner<C>>,
+    _codec: PhantomData<fn() -> K>,
+}
+
+struct Inner<C: Config> {
+    raft: Raft<C>,
+    state: NodeState<C::NodeId, LogId<C::NodeId>>,
+    start_vote: Vote<C::NodeId>,
+}
+
+impl<C: Config, K: Codecs<C>> Node<C, K> {
+    /// Starts a node, as `Raft::new` does. `machine` may be any state machine.
+    ///
+    /// # Errors
+    /// `CodecMismatch`; `Raft` if openraft cannot start; `Log` if the log cannot be written.
+    pub async fn start<N>(
+        id: C::NodeId,
+        config: Arc<openraft09::Config>,
+        network: N,
+        mut log: LogStore<C, K>,
+        machine: impl RaftStateMachine<C>,
+    ) -> Result<Self, Error>
+    where
+        N: RaftNetworkFactory<C> + Clone,
+    {
+        log.check_codec()?;
+        let start_vote = log.read_vote().await.map_err(Error::raft)?.unwrap_or_default();
+        let state = NodeState::new(id.clone(), Arc::clone(&log.shelf)).await?;
+        let is_recovering = state.status().is_some();
+        if is_recovering && is_leader_vote::<C>(&start_vote, &id) {
+            // openraft would resume this term as leader and reuse the log ids of the lost entries.
+            let demoted = Vote { committed: false, ..start_vote.clone() };
+            log.save_vote(&demoted).await.map_err(Error::raft)?;
+        }
+        let adjusted = openraft09::Config {
+            enable_elect: config.enable_elect && !is_recovering,
+            ..(*config).clone()
+        };
+        let raft = Raft::new(id, Arc::new(adjusted), network.clone(), log, machine).await;
+        let inner = Arc::new(Inner { raft: raft.map_err(Error::raft)?, state, start_vote });
+        if is_recovering {
+            drop(C::AsyncRuntime::spawn(recover(Arc::downgrade(&inner), network, config)));
+        }
+        Ok(Self { inner, _codec: PhantomData })
+    }
+
+    /// As `Raft::vote`. A recovering node rejects candidates that may lack what it has lost.
+    ///
+    /// # Errors
+    /// Those of `Raft::vote`.
+    pub async fn vote(
+        &self,
+        request: VoteRequest<C::NodeId>,
+    ) -> Result<VoteResponse<C::NodeId>, RaftError<C::NodeId>> {
+        let Inner { raft, state, .. } = &*self.inner;
+        if state.accepts(&request.last_log_id) {
+            return raft.vote(request).await;
+        }
+        Ok(VoteResponse { vote_granted: false, ..raft.vote(probe::<C>()).await? })
+    }
+
+    /// Checks that the log can store `command`. Call it before `client_write`, because openraft stops
+    /// the node if an append fails.
+    ///
+    /// # Errors
+    /// `Encode`, `Undecodable`; `Log` with `TooLarge` if the command does not fit a batch.
+    pub fn check(&self, command: &C::D) -> Result<(), Error>
+    where
+        K: Codec<C::D>,
+    {
+        self.inner.state.check::<C::D, K>(command)
+    }
+
+    /// The progress of the recovery, or `None` if the node votes normally.
+    #[must_use]
+    pub fn recovery(&self) -> Option<RecoveryStatus<C::NodeId>> {
+        self.inner.state.status()
+    }
+
+    /// Sets how long a recovering node waits for an absent voter before it accepts a plain majority:
+    /// 30 s by default, forever for `None`. Zero ends a wait in progress.
+    pub fn set_grace_period(&self, period: Option<Duration>) {
+        self.inner.state.set_grace_period(period);
+    }
+
+    /// The age of the oldest unfinished write or sync in the log's directory. Takes no lock, so it
+    /// also answers while the disk is stalled.
+    #[must_use]
+    pub fn oldest_pending_io(&self) -> Option<Duration> {
+        self.inner.state.reader.oldest_pending_io()
+    }
+
+    /// Shuts openraft down, waits for any snapshot in progress, and syncs and releases the log. The
+    /// group can then be removed, or the directory reopened. Clones of the node may remain, but a
+    /// [`SharedLog`](crate::SharedLog) delays the close until it is dropped.
+    ///
+    /// # Errors
+    /// `Raft` if the shutdown failed; `Log` if the final sync failed. The log is released regardless.
+    pub async fn close(&self) -> Result<(), Error> {
+        let stopped = self.inner.raft.shutdown().await.map_err(Error::raft);
+        self.inner.state.close().await.and(stopped)
+    }
+}
+
+/// Probes the voters until the log has caught up or the node has stopped.
+async fn recover<C: Config>(
+    node: Weak<Inner<C>>,
+    mut network: impl RaftNetworkFactory<C>,
+    config: Arc<openraft09::Config>,
+) {
+    let timeout = Duration::from_millis(config.election_timeout_max);
+    while let Some(node) = node.upgrade() {
+        let Inner { raft, state, start_vote } = &*node;
+        // The metrics would not do: they show no members until openraft first publishes them.
+        let members =
+            raft.with_raft_state(|raft| raft.membership_state.effective().membership().clone());
+        let Ok(members) = members.await else { return };
+        let mut probes = Vec::new();
+        for from in members.voter_ids().filter(|id| *id != state.id).collect::<Vec<_>>() {
+            let Some(address) = members.get_node(&from) else { continue };
+            let mut client = network.new_client(from.clone(), address).await;
+            probes.push(async move {
+                let response = client.vote(probe::<C>(), RPCOption::new(timeout));
+                let VoteResponse { vote, last_log_id, .. } =
+                    C::AsyncRuntime::timeout(timeout, response).await.ok()?.ok()?;
+                let is_leader = vote >= *start_vote && is_leader_vote::<C>(&vote, &from);
+                Some(Answer { from, last: last_log_id, is_leader })
+            });
+        }
+        state.record(members.get_joint_config(), join_all(probes).await);
+        if state.try_finish(log_id::<C>).await {
+            return raft.runtime_config().elect(config.enable_elect);
+        }
+        drop(node);
+        C::AsyncRuntime::sleep(Duration::from_millis(config.heartbeat_interval)).await;
+    }
+}
+
+/// A request with the initial vote, which cannot change the receiver's vote.
+fn probe<C: Config>() -> VoteRequest<C::NodeId> {
+    VoteRequest::new(Vote::default(), None)
+}
+
+fn is_leader_vote<C: Config>(vote: &Vote<C::NodeId>, node: &C::NodeId) -> bool {
+    vote.is_committed() && vote.leader_id().voted_for().as_ref() == Some(node)
+}
+
+impl<C: Config, K> Deref for Node<C, K> {
+    type Target = Raft<C>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.inner.raft
+    }
+}
+
+impl<C: Config, K> Clone for Node<C, K> {
+    fn clone(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), _codec: PhantomData }
+    }
+}
+
+impl<C: Config, K> fmt::Debug for Node<C, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("id", &self.inner.state.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,278 @@
+//! Three nodes recover from power cuts and lost log tails, on simulated disks and in virtual time.
+//! The parent module supplies the types of one openraft version.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, RwLock},
+    time::Duration,
+};
+
+use hardlog::{Groups, LogReader, Options, fs::sim::SimFs};
+use hardlog_openraft::Error;
+use tokio::time::sleep;
+
+use super::{BasicNode, C, Config, LogStore, Node, RaftNetworkFactory, StateMachine};
+use crate::{
+    notes::Notes,
+    power::{LARGE_LEN, PowerCut, new_disk, open_logs},
+};
+
+#[derive(Clone)]
+struct Replica {
+    node: Node,
+    notes: Arc<RwLock<Notes>>,
+    log: LogReader,
+}
+
+/// The groups of each running node.
+type Running = Arc<Mutex<BTreeMap<u64, Vec<Replica>>>>;
+
+#[derive(Clone, Default)]
+pub(super) struct Link {
+    running: Running,
+    group: usize,
+    to: u64,
+}
+
+impl Link {
+    pub(super) async fn peer(&self) -> io::Result<Node> {
+        sleep(Duration::from_millis(1)).await;
+        let running = self.running.lock().unwrap();
+        Ok(running.get(&self.to).ok_or(io::ErrorKind::NotConnected)?[self.group].node.clone())
+    }
+}
+
+impl RaftNetworkFactory<C> for Link {
+    type Network = Self;
+
+    async fn new_client(&mut self, to: u64, _: &BasicNode) -> Self {
+        Self { to, ..self.clone() }
+    }
+}
+
+#[derive(Default)]
+struct Cluster {
+    group_count: u64,
+    disks: BTreeMap<u64, SimFs>,
+    running: Running,
+}
+
+impl Cluster {
+    /// Node 1 leads every group, and each has committed "first".
+    async fn new(group_count: u64, ids: &[u64]) -> Self {
+        let mut cluster = Self { group_count, ..Self::default() };
+        for &id in ids {
+            cluster.start(id, new_disk(id, group_count)).await;
+        }
+        let founders = cluster.running.lock().unwrap()[&1].clone();
+        for replica in founders {
+            replica.node.initialize(members(ids)).await.unwrap();
+        }
+        cluster.write_everywhere("first").await;
+        cluster
+    }
+
+    async fn start(&mut self, id: u64, disk: SimFs) {
+        // openraft 0.9 draws its timeout only once, so equal draws could split votes forever.
+        let timeout = 300 + 200 * id;
+        let config = Arc::new(Config {
+            heartbeat_interval: 100,
+            election_timeout_min: timeout,
+            election_timeout_max: timeout + 1,
+            ..Config::default()
+        });
+        let mut replicas = Vec::new();
+        for (group, log) in open_logs(&disk, self.group_count).into_iter().enumerate() {
+            let (log, store) = (log.reader(), LogStore::inline(log));
+            let machine = StateMachine::open(&store, Notes::default()).unwrap();
+            let (notes, link) =
+                (machine.app(), Link { running: self.running.clone(), group, to: 0 });
+            let node = Node::start(id, config.clone(), link, store, machine).await.unwrap();
+            node.set_grace_period(None);
+            replicas.push(Replica { node, notes, log });
+        }
+        self.running.lock().unwrap().insert(id, replicas);
+        self.disks.insert(id, disk);
+    }
+
+    /// Kills a node and returns its disk.
+    async fn kill(&self, id: u64) -> SimFs {
+        let replicas = self.running.lock().unwrap().remove(&id).unwrap();
+        for replica in replicas {
+            replica.node.shutdown().await.unwrap();
+        }
+        self.disks[&id].kill_image()
+    }
+
+    fn node(&self, id: u64) -> Node {
+        self.running.lock().unwrap()[&id][0].node.clone()
+    }
+
+    /// Whether any node of the group commits the line.
+    async fn try_write(&self, group: usize, line: &str) -> bool {
+        let nodes: Vec<_> =
+            self.running.lock().unwrap().values().map(|all| all[group].node.clone()).collect();
+        for node in nodes {
+            let write =
+                tokio::time::timeout(Duration::from_secs(10), node.client_write(line.to_owned()));
+            if matches!(write.await, Ok(Ok(_))) {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn write_everywhere(&self, line: &str) {
+        for group in 0..usize::try_from(self.group_count).unwrap() {
+            eventually("a leader commits", async || self.try_write(group, line).await).await;
+        }
+        self.expect_everywhere(line).await;
+    }
+
+    /// Waits until all replicas have applied the line and finished their recovery.
+    async fn expect_everywhere(&self, line: &str) {
+        let is_done = |Replica { node, notes, log }: &Replica| {
+            let is_applied = notes.read().unwrap().0.iter().any(|note| note == line);
+            is_applied && node.recovery().is_none() && log.maybe_lost().is_none()
+        };
+        eventually("all catch up", async || {
+            self.running.lock().unwrap().values().flatten().all(is_done)
+        })
+        .await;
+    }
+
+    /// Commits a large line in group 0, and restarts the nodes `ids` with that append torn. The node
+    /// `absent` is killed before they return.
+    async fn tear(&mut self, ids: &[u64], absent: Option<u64>) {
+        let cuts: Vec<_> =
+            ids.iter().map(|id| PowerCut::during_next_append(&self.disks[id])).collect();
+        assert!(self.try_write(0, &large()).await);
+        sleep(Duration::from_millis(200)).await;
+        for id in ids.iter().copied().chain(absent) {
+            self.kill(id).await;
+        }
+        for (id, cut) in ids.iter().zip(cuts) {
+            let disk = cut.torn_disk();
+            let logs = open_logs(&disk.kill_image(), self.group_count);
+            assert!(logs.iter().all(|log| log.maybe_lost().is_some()));
+            self.start(*id, disk).await;
+        }
+    }
+}
+
+fn members(ids: &[u64]) -> BTreeMap<u64, BasicNode> {
+    ids.iter().map(|id| (*id, BasicNode::default())).collect()
+}
+
+fn large() -> String {
+    "x".repeat(LARGE_LEN)
+}
+
+async fn eventually(what: &str, is_done: impl AsyncFn() -> bool) {
+    for _ in 0..600 {
+        if is_done().await {
+            return;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    panic!("timed out waiting until {what}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_nodes_lose_power_repeatedly_and_resume() {
+    for ids in [&[1][..], &[1, 2, 3]] {
+        let mut cluster = Cluster::new(1, ids).await;
+        for [before, after] in [["first", "second"], ["second", "third"]] {
+            cluster.tear(ids, None).await;
+            cluster.write_everywhere(after).await;
+            cluster.expect_everywhere(before).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_nodes_lose_power_with_100_groups_and_resume() {
+    let mut cluster = Cluster::new(100, &[1, 2, 3]).await;
+    cluster.tear(&[1, 2, 3], None).await;
+    cluster.write_everywhere("second").await;
+    cluster.expect_everywhere("first").await;
+}
+
+/// Nodes 1 and 2 committed a line. One of them lost it, the other is down, and node 3 never had it.
+async fn only_copy_is_absent(loser: u64, holder: u64) -> Cluster {
+    let mut cluster = Cluster::new(1, &[1, 2, 3]).await;
+    let outdated = cluster.kill(3).await;
+    cluster.tear(&[loser], Some(holder)).await;
+    cluster.start(3, outdated).await;
+    sleep(Duration::from_secs(10)).await;
+    assert!(!cluster.try_write(0, "overwrites the committed line").await);
+    assert_eq!(cluster.node(loser).recovery().unwrap().waiting_for, [holder]);
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_intact_copy_of_a_committed_entry_survives() {
+    for (loser, holder) in [(2, 1), (1, 2)] {
+        let mut cluster = only_copy_is_absent(loser, holder).await;
+        cluster.start(holder, cluster.disks[&holder].kill_image()).await;
+        cluster.write_everywhere("second").await;
+        cluster.expect_everywhere(&large()).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_majority_elects_after_the_grace_period() {
+    let cluster = only_copy_is_absent(2, 1).await;
+    cluster.node(2).set_grace_period(Some(Duration::ZERO));
+    cluster.write_everywhere("second").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_leader_resends_acknowledged_entries() {
+    let mut cluster = Cluster::new(1, &[1, 2, 3]).await;
+    cluster.kill(3).await;
+    cluster.tear(&[2], None).await;
+    cluster.expect_everywhere(&large()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovering_node_closes_and_resumes_its_recovery_after_a_trim() {
+    let mut cluster = only_copy_is_absent(2, 1).await;
+    let node = cluster.node(2);
+    node.trigger().snapshot().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    node.close().await.unwrap();
+    open_logs(&cluster.disks[&2], 1)[0].trim_before(2).unwrap();
+    cluster.start(2, cluster.disks[&2].clone()).await;
+    assert!(cluster.node(2).recovery().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn check_accepts_only_commands_that_fit_the_log() {
+    let cluster = Cluster::new(1, &[1]).await;
+    let refused = cluster.node(1).check(&"x".repeat(1 << 20));
+    let Err(Error::Log(hardlog::Error::TooLarge { max, .. })) = refused else {
+        panic!("{refused:?}")
+    };
+    // The encoding of a long string adds five bytes.
+    let largest = "x".repeat(usize::try_from(max).unwrap() - 5);
+    cluster.node(1).check(&largest).unwrap();
+    assert!(cluster.try_write(0, &largest).await);
+}
+
+#[tokio::test]
+async fn a_group_can_be_removed_after_close_while_the_node_is_still_held() {
+    let options = Options::new().segment_size(1 << 20);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let store = LogStore::open(groups.add(7).unwrap()).unwrap();
+    let machine = StateMachine::open(&store, Notes::default()).unwrap();
+    let node = Node::start(1, Arc::default(), Link::default(), store, machine).await.unwrap();
+    node.initialize(members(&[1])).await.unwrap();
+    node.wait(None).applied_index_at_least(Some(1), "leads").await.unwrap();
+    node.trigger().snapshot().await.unwrap();
+    let clone = node.clone();
+    tokio::spawn(async move { clone.close().await }).await.unwrap().unwrap();
+    groups.remove(7).unwrap();
+    node.close().await.unwrap();
+}

@@ -1,0 +1,52 @@
+//! Runs the cluster scenarios on openraft 0.9.
+
+#[expect(clippy::duplicate_mod, reason = "compiled against each version of openraft")]
+#[path = "cluster/scenarios.rs"]
+mod scenarios;
+
+use hardlog_openraft::v0_9::{self, LogStore, StateMachine};
+use openraft09::{
+    BasicNode, Config, RaftNetwork, RaftNetworkFactory,
+    error::{Infallible, InstallSnapshotError, RPCError, RaftError, Unreachable},
+    network::RPCOption,
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest,
+        InstallSnapshotResponse, VoteRequest, VoteResponse,
+    },
+};
+
+use self::scenarios::Link;
+use crate::notes::Older as C;
+
+type Node = v0_9::Node<C>;
+type Failure<E = Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
+
+fn down(error: impl std::error::Error + 'static) -> Failure {
+    Unreachable::new(&error).into()
+}
+
+impl RaftNetwork<C> for Link {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<C>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, Failure> {
+        self.peer().await.map_err(down)?.append_entries(request).await.map_err(down)
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<u64>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<u64>, Failure> {
+        self.peer().await.map_err(down)?.vote(request).await.map_err(down)
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _: InstallSnapshotRequest<C>,
+        _: RPCOption,
+    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+        panic!("these scenarios purge nothing")
+    }
+}

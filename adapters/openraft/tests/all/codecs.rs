@@ -1,0 +1,121 @@
+//! Common serde attributes work with MessagePack, and cannot make a Bincode log unreadable.
+
+use std::{collections::BTreeMap, fmt, io::Cursor, net::IpAddr};
+
+use hardlog::fs::sim::SimFs;
+use hardlog_openraft::{
+    Bincode, Codec, Error, MessagePack, What, v0_9,
+    v0_10::{Codecs, LogStore},
+};
+use openraft::{
+    EntryPayload, RaftLogReader,
+    entry::RaftEntry,
+    storage::{IOFlushed, RaftLogStorage},
+    type_config::alias::{EntryOf, VoteOf},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{cuts::open, log::id, now};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum Command {
+    Put {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ttl: Option<u64>,
+    },
+    Tagged(Tagged),
+    Flat {
+        #[serde(flatten)]
+        rest: BTreeMap<String, u64>,
+    },
+    Json(serde_json::Value),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "op")]
+enum Tagged {
+    Route { to: BTreeMap<u64, IpAddr> },
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:?}")
+    }
+}
+
+openraft::declare_raft_types!(C: D = Command, R = ());
+openraft09::declare_raft_types!(Older: D = Command, R = ());
+
+fn commands() -> [Command; 4] {
+    [
+        Command::Put { ttl: None },
+        Command::Tagged(Tagged::Route { to: [(1, [127, 0, 0, 1].into())].into() }),
+        Command::Flat { rest: [("a".to_owned(), 1)].into() },
+        Command::Json(serde_json::json!({"a": [1, null, 2.5]})),
+    ]
+}
+
+fn append<K: Codecs<C>>(disk: &SimFs, command: &Command) -> std::io::Result<()> {
+    let entry = EntryOf::<C>::new_normal(id(1, 1, 0), command.clone());
+    now(LogStore::<C, K>::inline(open(disk)).append([entry], IOFlushed::noop()))
+}
+
+#[test]
+fn message_pack_stores_common_serde_shapes() {
+    for command in commands() {
+        let disk = SimFs::new(1);
+        LogStore::<C, MessagePack>::check(&command).unwrap();
+        append::<MessagePack>(&disk, &command).unwrap();
+        let mut store = LogStore::<C, MessagePack>::open(open(&disk)).unwrap();
+        let read = now(now(store.get_log_reader()).try_get_log_entries(..)).unwrap();
+        assert!(matches!(&read[0].payload, EntryPayload::Normal(found) if *found == command));
+    }
+}
+
+#[test]
+fn bincode_rejects_them_before_they_are_written() {
+    for command in commands() {
+        let disk = SimFs::new(1);
+        assert!(LogStore::<C>::check(&command).is_err());
+        let error = append::<Bincode>(&disk, &command).unwrap_err();
+        assert!(error.to_string().contains("MessagePack"), "{error}");
+        assert_eq!(open(&disk).last_id(), None);
+
+        assert!(v0_9::LogStore::<Older>::check(&command).is_err());
+        let payload = openraft09::EntryPayload::Normal(command);
+        let entry = openraft09::Entry { log_id: openraft09::LogId::default(), payload };
+        assert!(v0_9::LogStore::<Older>::encode(&entry).is_err());
+        v0_9::LogStore::<Older, MessagePack>::encode(&entry).unwrap();
+    }
+}
+
+#[test]
+fn the_wrong_codec_is_detected_at_open() {
+    fn check<Right: Codecs<C>, Wrong: Codecs<C> + v0_9::Codecs<Older>>(name: &str) {
+        let disk = SimFs::new(1);
+        append::<Right>(&disk, &Command::Put { ttl: Some(1) }).unwrap();
+        for expected in [What::Entry(0), What::Vote] {
+            let error = LogStore::<C, Wrong>::open(open(&disk)).unwrap_err();
+            let Error::CodecMismatch { what, stored, .. } = error else { panic!("{error}") };
+            assert!(what == expected && stored.starts_with(name), "{what}: {stored}");
+            assert!(v0_9::LogStore::<Older, Wrong>::open(open(&disk)).is_err());
+            LogStore::<C, Right>::open(open(&disk)).unwrap();
+            now(LogStore::<C, Right>::inline(open(&disk)).save_vote(&VoteOf::<C>::new(7, 1)))
+                .unwrap();
+        }
+    }
+    check::<Bincode, MessagePack>("Bincode");
+    check::<MessagePack, Bincode>("MessagePack");
+}
+
+#[test]
+fn the_message_pack_format_is_stable_and_strict() {
+    let stored = b"\x82\xa9leader_id\x82\xa4term\x07\xa7node_id\x01\xa9committed\xc3";
+    let vote = VoteOf::<C>::new_committed(7, 1);
+    let decode = <MessagePack as Codec<VoteOf<C>>>::decode;
+    assert_eq!(MessagePack::encode(&vote).unwrap(), stored);
+    assert_eq!(decode(stored).unwrap(), vote);
+    assert!((0..stored.len()).all(|len| decode(&stored[..len]).is_err()));
+    assert!(decode(&[&stored[..], &[0]].concat()).is_err());
+    assert!(<MessagePack as Codec<String>>::decode(b"\xdb\xff\xff\xff\xff").is_err());
+}
