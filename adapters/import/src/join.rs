@@ -10,8 +10,8 @@
 //! Of the snapshots only the one that counts is copied.
 
 use std::{
-    collections::{BTreeMap, hash_map::DefaultHasher},
-    fs,
+    collections::{BTreeMap, BTreeSet, hash_map::DefaultHasher},
+    fs::{self, TryLockError},
     hash::{Hash, Hasher},
     io::{self, Read},
     path::Path,
@@ -19,16 +19,16 @@ use std::{
 
 use hardlog::{Batch, Entry, Groups, Log, Options, backup::backup, fs::disk::DiskFs};
 
-use crate::{Error, Group, Refusal, Result, appear, entries, io_error, unfinished};
+use crate::{Error, Group, Refusal, Result, appear, entries, io_error, unfinished, view};
 
 /// Bytes of entries that are held at once.
 const CHUNK: u64 = 4 << 20;
 
 /// Copies the logs in `from`, each in a directory that is named by its group's number, into the new
-/// directory `to` of [`hardlog::Groups`], and verifies them. The key of a group is its number. No process may
-/// have one of the logs open.
+/// directory `to` of [`hardlog::Groups`], and verifies them. The key of a group is its number.
 ///
 /// # Errors
+/// `InUse` if a process has one of the logs open, or opens one during the import.
 /// `Refused` where some were left out, since a power cut may have cost them entries: `to` holds the others.
 /// After any other error there is no `to`.
 pub fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>> {
@@ -41,6 +41,9 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
     if ids.is_empty() {
         return Err(Error::NoLogs(from.to_owned()));
     }
+    // Holding every lock until the end would exhaust the file descriptors with many groups.
+    let dirs: Vec<_> = ids.iter().map(|id| from.join(id.to_string())).collect();
+    let before = dirs.iter().map(|dir| idle_files(dir)).collect::<Result<Vec<_>>>()?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (made, source) = (partial.join("groups"), partial.join("source"));
     let of_dir = |source| Error::Groups { path: made.clone(), source };
@@ -74,9 +77,28 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
         }
     }
     groups.close().map_err(of_dir)?;
+    for (dir, before) in dirs.iter().zip(&before) {
+        check_still_idle(dir, before)?;
+    }
     appear(&made, to)?;
     fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     if refused.is_empty() { Ok(imported) } else { Err(Error::Refused { refused, imported }) }
+}
+
+/// The file names of a log that no process has open.
+fn idle_files(dir: &Path) -> Result<BTreeSet<String>> {
+    let _lock = view::lock(dir)?;
+    // A log also locks its directory, in case its lock file is deleted.
+    if let Ok(Err(TryLockError::WouldBlock)) = fs::File::open(dir).map(|dir| dir.try_lock_shared())
+    {
+        return Err(Error::InUse(dir.to_owned()));
+    }
+    Ok(entries(dir)?.into_iter().collect())
+}
+
+/// Fails if the log was opened since `before` was listed, because every open creates a segment.
+fn check_still_idle(dir: &Path, before: &BTreeSet<String>) -> Result<()> {
+    if idle_files(dir)? == *before { Ok(()) } else { Err(Error::InUse(dir.to_owned())) }
 }
 
 /// The same error of the log in `dir`, whose copy it tells of.
@@ -103,7 +125,11 @@ fn group(id: u64, log: &Log) -> Group {
 }
 
 fn copy(old: &Log, new: &mut Log) -> hardlog::Result<()> {
-    new.reset(old.first_log_index(), old.prev_id())?;
+    // A reset to `prev` would raise the commit index, which stays 0 in a log written by openraft.
+    match old.prev_id() {
+        Some(prev) => new.write(Batch::new().reset(prev.index, None).trim_through(prev))?,
+        None => new.reset(old.first_log_index(), None)?,
+    };
     for_each_chunk(old, |entries| new.append(entries).map(drop))?;
     let mut batch = Batch::new();
     batch.hard_state(old.hard_state());
@@ -157,4 +183,19 @@ fn for_each_chunk(
         with(&entries)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_ran_and_stopped_during_the_import_is_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        Log::create(&dir, Options::new()).unwrap().close().unwrap();
+        let before = idle_files(dir.path()).unwrap();
+        check_still_idle(dir.path(), &before).unwrap();
+        Log::open(&dir, Options::new()).unwrap().0.close().unwrap();
+        assert!(matches!(check_still_idle(dir.path(), &before), Err(Error::InUse(_))));
+    }
 }

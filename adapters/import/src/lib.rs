@@ -197,15 +197,30 @@ pub fn import(plan: &Plan) -> Result<Vec<Group>> {
 }
 
 /// Copies all groups and verifies them. Groups that hold neither entries nor a hard state (a store's
-/// own records) are left out. What is copied from is only read.
+/// own records) are left out. What is copied from is only read. Use [`import_reporting`] to learn
+/// which key-value records are not copied.
 ///
 /// # Errors
 /// `Refused` where some groups were left out: `plan.to` holds the others. After any other error it is
 /// as it was.
 pub fn import_with(plan: &Plan, options: &ImportOptions) -> Result<Vec<Group>> {
+    import_reporting(plan, options, &mut |_, _| {})
+}
+
+/// As [`import_with`], and calls `skipped` with the group and the key of every key-value record that
+/// is not copied. A log stores only the hard state and the membership, so the application must move
+/// these records itself before it deletes the source.
+///
+/// # Errors
+/// As [`import_with`].
+pub fn import_reporting(
+    plan: &Plan,
+    options: &ImportOptions,
+    skipped: &mut dyn FnMut(u64, &[u8]),
+) -> Result<Vec<Group>> {
     let from: Vec<&Path> =
         [&plan.from].into_iter().chain(&options.spill_dir).map(|d| &**d).collect();
-    unfinished(&plan.to, &from, |partial| import_into(partial, &from, plan, options))
+    unfinished(&plan.to, &from, |partial| import_into(partial, &from, plan, options, skipped))
 }
 
 /// Does the work of an import to `to` in a directory beside it, which goes if that fails.
@@ -232,11 +247,20 @@ fn import_into(
     from: &[&Path],
     plan: &Plan,
     options: &ImportOptions,
+    skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
     let source = Source::open(View::new(from, &partial.join("source"))?)?;
     let (mut wanted, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {
-        let found = match source.group(id, &plan.state, &options.committed)? {
+        let found = source.group(id, &plan.state, &options.committed)?;
+        source.each_key(id, |key| {
+            let is_raft_state =
+                key == plan.state.bytes() || Some(key) == plan.members_key.as_deref();
+            if found.is_none() || !is_raft_state {
+                skipped(id, key);
+            }
+        })?;
+        let found = match found {
             None => continue,
             Some(Err(why)) => {
                 refused.push(Refusal { group: id, why });

@@ -7,7 +7,7 @@ use std::{
 };
 
 use hardlog_import::{
-    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, import_with, join_logs,
+    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, import_reporting, join_logs,
 };
 
 const USAGE: &str = "\
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     let result = match &args[..] {
         [logs, from, to] if logs == "--logs" => join_logs(from.as_ref(), to.as_ref()),
         _ => match parse(args.into_iter()) {
-            Some((plan, options)) => import_with(&plan, &options),
+            Some((plan, options)) => import_reporting(&plan, &options, &mut warn_skipped),
             None => {
                 let _ = io::stderr().write_all(USAGE.as_bytes());
                 return ExitCode::from(2);
@@ -107,6 +107,14 @@ fn committed(told: &str) -> Option<Committed> {
         [group, index, term] => Some(Committed { group: Some(group), index, term }),
         _ => None,
     }
+}
+
+fn warn_skipped(group: u64, key: &[u8]) {
+    let key = key.escape_ascii();
+    let _ = writeln!(
+        io::stderr(),
+        "warning: group {group}: key \"{key}\" is not copied; move it before deleting the source"
+    );
 }
 
 fn left_out(refused: &[Refusal]) -> io::Result<()> {

@@ -129,6 +129,14 @@ impl Source {
         Ok(Some(found))
     }
 
+    /// Calls `with` for each key of a group.
+    pub(crate) fn each_key(&self, id: u64, mut with: impl FnMut(&[u8])) -> Result<()> {
+        Ok(self.engine.scan_raw_messages(id, None, None, false, |key, _| {
+            with(key);
+            true
+        })?)
+    }
+
     /// Calls `with` with all entries of a group, a few at a time, in order and without a hole.
     ///
     /// # Errors
@@ -184,7 +192,7 @@ fn before(group: &Group, known: &[Committed]) -> Result<Option<EntryId>, String>
 }
 
 impl StateKey {
-    fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Local(key) | Self::Bare(key) => key,
         }

@@ -107,9 +107,9 @@ fn queues(from: &[&Path]) -> Result<Vec<Vec<Numbered>>> {
     Ok(queues)
 }
 
-/// Takes the lock that raft-engine takes, shared: another import may run. None where there is no lock
-/// file, as in a copy.
-fn lock(dir: &Path) -> Result<Option<File>> {
+/// Takes a shared lock on the `LOCK` file of raft-engine or hardlog, without writing to it. Returns
+/// `None` if there is no such file, as in a copy.
+pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
     let path = dir.join("LOCK");
     let file = match File::open(&path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -77,3 +77,30 @@ fn a_source_without_logs_and_a_directory_that_is_none_are_refused() {
     let says = refused();
     assert!(says.contains(from.join("3").to_str().unwrap()) && !says.contains("partial"), "{says}");
 }
+
+#[test]
+fn a_log_that_is_in_use_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
+    [3, 12].iter().for_each(|id| written(&from, *id));
+    let (running, _) = Log::open(from.join("12"), Options::new()).unwrap();
+    assert!(matches!(join_logs(&from, &to), Err(Error::InUse(dir)) if dir.ends_with("12")));
+    fs::remove_file(from.join("12/LOCK")).unwrap();
+    assert!(matches!(join_logs(&from, &to), Err(Error::InUse(_))));
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    running.close().unwrap();
+    assert_eq!(join_logs(&from, &to).unwrap().len(), 2);
+}
+
+#[test]
+fn a_purged_log_without_a_commit_index_is_copied() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
+    let mut log = Log::create(from.join("3"), Options::new()).unwrap();
+    log.write(Batch::new().trim_through(EntryId::new(9, 1)).append([Entry::new(10, 1, "a")]))
+        .unwrap();
+    log.close().unwrap();
+    join_logs(&from, &to).unwrap();
+    let copy = Groups::open(&to, Options::new()).unwrap().0.get(3).unwrap();
+    assert_eq!((copy.prev_id(), copy.hard_state().commit), (Some(EntryId::new(9, 1)), 0));
+}

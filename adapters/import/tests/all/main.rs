@@ -4,5 +4,6 @@
 
 mod import;
 mod join;
+mod keys;
 mod rig;
 mod source;

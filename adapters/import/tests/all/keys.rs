@@ -1,0 +1,23 @@
+//! Key-value records that a log cannot hold are reported.
+
+use std::process::Command;
+
+use crate::rig::{append, entry, hard_state, local_state, open, put};
+
+#[test]
+fn every_key_that_is_not_copied_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let engine = open(&from);
+    append(&engine, 7, &[entry(1, 1, 10)]);
+    put(&engine, 7, b"R", local_state(&hard_state(1, 1, 1), 1));
+    put(&engine, 7, b"\x04apply", vec![1]);
+    put(&engine, 0, b"store", vec![2]);
+    drop(engine);
+    let run = Command::new(env!("CARGO_BIN_EXE_hardlog-import")).args([from, to]).output().unwrap();
+    let warnings = String::from_utf8(run.stderr).unwrap();
+    assert!(run.status.success(), "{warnings}");
+    assert_eq!(warnings.lines().count(), 2, "{warnings}");
+    assert!(warnings.contains(r#"group 0: key "store""#), "{warnings}");
+    assert!(warnings.contains(r#"group 7: key "\x04apply""#), "{warnings}");
+}
