@@ -104,6 +104,11 @@ pub(crate) fn is_state(sections: &[u8]) -> bool {
     sections.get(..2).is_some_and(|k| LE::read_u16(k) == kind::STATE)
 }
 
+/// Whether the first section of a batch holds rewritten entries.
+pub(crate) fn is_rewrite(sections: &[u8]) -> bool {
+    sections.get(..2).is_some_and(|k| matches!(LE::read_u16(k), kind::CARRY | kind::CARRY_LOST))
+}
+
 /// Whether all bytes are zero.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     // A cache line at once, without an early way out inside: this becomes vector code.
@@ -394,14 +399,15 @@ impl<'a> Fields<'a> {
         let first = self.u64()?;
         let next = self.u64().filter(|&next| next >= first)?;
         let prev = before(first, has(0), self.u64()?, self.u64()?)?;
-        let last = before(next, has(1), self.u64()?, self.u64()?)?;
+        // Earlier releases could record a last entry for a corrupt group that has no entries.
+        let last = before(next, has(1) && first < next, self.u64()?, self.u64()?)?;
         let (term, vote, commit): (Term, u64, Index) = (self.u64()?, self.u64()?, self.u64()?);
         let hard_state = HardState { term, vote: has(2).then_some(vote), commit };
         let mark = self.mark()?;
         let maybe_lost = self.u64()?;
         self.take(32)?;
         let (count, pad) = (self.u32()?, self.u32()?);
-        if count as usize > META_SLOTS_MAX || pad != 0 || (has(1) && first == next) {
+        if count as usize > META_SLOTS_MAX || pad != 0 {
             return None;
         }
         let mut slots = Vec::with_capacity(count as usize);

@@ -26,13 +26,15 @@ pub(crate) mod groups;
 pub(crate) mod pieces;
 pub(crate) mod promises;
 pub(crate) mod state;
+pub(crate) mod validate;
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
 pub(crate) use decode::{
-    BadPayload, Flaw, Head, Run, Section, Sections, bad_payloads, bodies_check, is_state, is_zero,
+    BadPayload, Flaw, Head, Run, Section, Sections, bad_payloads, bodies_check, is_rewrite,
+    is_state, is_zero,
 };
 pub(crate) use encode::{
     AROUND_RUN, LARGE, draft, encode, encode_state, entry_len, fill_block, fitting, promises, seal,

@@ -26,9 +26,10 @@ use crate::{
         pieces::Encoded,
         promises,
         state::LogState,
+        validate::is_decodable,
     },
     entry::Index,
-    error::Result,
+    error::{Error, Misfit, Result},
     segment::Segment,
 };
 
@@ -84,8 +85,7 @@ pub(crate) enum Need {
 /// A batch that fits, not written yet. Nothing in it depends on its place.
 pub(crate) struct Draft {
     pub(crate) bytes: Encoded,
-    /// The marker behind it, if the batch changes a promise. Where there are many groups the writer makes it,
-    /// who knows what it has to say.
+    /// The marker that follows the batch, if it changes hard state. Empty until the writer fills it.
     pub(crate) vow: Option<Vec<u8>>,
     pub(crate) need: Need,
     pub(crate) effect: Effect,
@@ -106,6 +106,18 @@ pub(crate) struct Effect {
 }
 
 impl Draft {
+    /// Rejects a batch that the reader could not decode.
+    #[inline(always)]
+    pub(crate) fn validate(&mut self, groups: bool) -> Result<()> {
+        // `goes_on` has checked the only field of a plain append that can be out of range.
+        let is_append = matches!(self.effect.changes, Changes::One(Change::Entries(_)));
+        if is_append && self.others.is_empty() || is_decodable(self.bytes.head_mut(), groups) {
+            return Ok(());
+        }
+        // Planning has checked everything except the range of indexes.
+        Err(Error::Invalid(Misfit::IndexSpace))
+    }
+
     /// What it does to each group.
     pub(crate) fn effects(&self) -> impl Iterator<Item = &Effect> {
         std::iter::once(&self.effect).chain(&self.others)
@@ -193,7 +205,7 @@ impl Version {
         let ops = &*resolve_trims(ops, self)?;
         let (effect, need) = self.foresee(ops)?;
         let bytes = draft(ops, max)?;
-        let vow = effect.vows.then(|| encode(&promises(&effect.after), u64::MAX)).transpose()?;
+        let vow = effect.vows.then(Vec::new);
         Ok(Draft { bytes, vow, need, effect, others: Vec::new(), growth: 0 })
     }
 

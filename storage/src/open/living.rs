@@ -58,7 +58,8 @@ impl Living {
             // Nobody reads it. But what is there is kept.
             let (first, next) = map.ends().unwrap_or((state.first, state.first));
             state.first = if number == 0 { first } else { state.first.min(next) };
-            (state.next, state.last) = (next, next.checked_sub(1).and_then(|last| map.id(last)));
+            state.next = next;
+            state.last = if state.is_empty() { None } else { map.id(next - 1) };
         }
         living
     }

@@ -110,6 +110,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         shared: None,
         seq: 0,
         again: &[],
+        batch_max_min: 0,
     };
     let begun = site.begin(&plan, None, None).map_err(|failure| match failure {
         Failure::Before(e) | Failure::AfterRename(e) => e,

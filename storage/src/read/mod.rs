@@ -467,7 +467,8 @@ impl Published {
     }
 
     fn region(&self, segment: &Segment, base: u64, len: usize) -> Result<Region> {
-        let max = usize::try_from(segment.header.batch_max).unwrap_or(usize::MAX).max(STRIDE);
+        let max = segment.header.read_len_max().min(segment.fence()).max(segment.header.batch_max);
+        let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
         // Not beyond P: a failed writeback may have made sectors there unreadable, and they count for
         // nothing. (A version from before the failure may still point there.)
         let left = match segment.sealed() {

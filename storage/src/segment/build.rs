@@ -16,6 +16,7 @@ use crate::{
         HEAD_LEN, PAGE, Seal,
         end_mark::{EndMark, untouched_from},
         fill_block, marker_at, seal,
+        validate::is_decodable,
     },
     error::{Error, Result},
     fs::{Dir, File, Fs, write_full},
@@ -86,6 +87,8 @@ pub(crate) struct NewSegment<'a> {
     /// Sequence and end of the last batch.
     seq: u64,
     end: u64,
+    /// The offset of the first batch that the reader would reject.
+    undecodable: Option<u64>,
 }
 
 /// A segment file that is complete, but not synced yet.
@@ -111,8 +114,18 @@ impl<'a> NewSegment<'a> {
     ) -> Result<Self> {
         let (file, len, sums) = (Arc::clone(&blank.file), blank.len, blank.sums.clone());
         let header = Header { reused: blank.reused, ..header };
-        let mut new =
-            Self { fs, file, path, len, sums, header, durable: seq, seq, end: BATCHES_AT };
+        let mut new = Self {
+            fs,
+            file,
+            path,
+            len,
+            sums,
+            header,
+            durable: seq,
+            seq,
+            end: BATCHES_AT,
+            undecodable: None,
+        };
         new.place(&mut state, seq);
         new.write(&state, BATCHES_AT)?;
         Ok(new)
@@ -136,6 +149,9 @@ impl<'a> NewSegment<'a> {
     fn seal(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
         seal(batch, Seal { salt, offset, seq, durable, marker });
+        if !is_decodable(batch, self.header.groups) {
+            self.undecodable.get_or_insert(offset);
+        }
         let len = batch.len() as u64;
         (self.seq, self.end) = (seq, offset + len);
         self.header.batch_max = self.header.batch_max.max(len);
@@ -157,6 +173,11 @@ impl<'a> NewSegment<'a> {
         fill_block(&mut marker, at, self.fs.block());
         self.end = at;
         self.seal(&mut marker, self.seq, true);
+        if let Some(offset) = self.undecodable {
+            let cause =
+                format!("the batch at offset {offset} would be unreadable; report this bug");
+            return Err(self.io(std::io::Error::new(std::io::ErrorKind::InvalidData, cause)));
+        }
         self.write(&marker, at)?;
         let end = self.end;
         let zeros = |from, to| fill(&*self.file, from, to).map_err(|e| self.io(e));

@@ -58,6 +58,14 @@ pub(crate) struct Header {
     pub(crate) groups: bool,
 }
 
+/// The longest batch of rewritten entries that a reader accepts.
+///
+/// Earlier releases ignored `batch_max` when they rewrote entries. Such a batch holds one entry of
+/// any valid size and some small ones, and its checksums are valid.
+pub(crate) const fn rewrite_len_max(batch_max: u64, groups: bool) -> u64 {
+    if groups { BATCH_LEN_MAX + (1 << 20) } else { batch_max }
+}
+
 /// Why two copies make no header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BadHeader {
@@ -70,6 +78,11 @@ pub(crate) enum BadHeader {
 }
 
 impl Header {
+    /// An upper bound for the length of any batch in this segment: see [`rewrite_len_max`].
+    pub(crate) const fn read_len_max(&self) -> u64 {
+        rewrite_len_max(self.batch_max, self.groups)
+    }
+
     /// One copy.
     pub(crate) fn encode(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];

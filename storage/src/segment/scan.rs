@@ -19,10 +19,10 @@ use crate::{
         Flaw, HEAD_LEN, Head,
         end_mark::{END_MARK_LEN, EndMark},
         groups::read::Only,
-        is_state, is_zero, magic_at, marker_at,
+        is_rewrite, is_state, is_zero, magic_at, marker_at,
     },
     fs::{File, read_full},
-    segment::header::Header,
+    segment::header::{Header, rewrite_len_max},
 };
 
 /// Bytes read at once.
@@ -112,6 +112,11 @@ impl Frame {
     pub(crate) const fn of(header: &Header, end: u64) -> Self {
         let Header { salt, batch_max, groups, .. } = *header;
         Self { salt, batch_max, end, groups }
+    }
+
+    /// The length limit for a batch that starts with these `sections`.
+    pub(crate) fn len_max(&self, sections: &[u8]) -> u64 {
+        rewrite_len_max(self.batch_max, self.groups && is_rewrite(sections))
     }
 }
 
@@ -203,7 +208,9 @@ pub(crate) fn head_at(
         return Ok(None);
     };
     let len = head.len() as u64;
-    if len > frame.batch_max || offset + len > frame.end {
+    let is_too_long =
+        len > frame.batch_max && len > frame.len_max(source.get(offset + HEAD_LEN as u64, 2)?);
+    if is_too_long || offset + len > frame.end {
         return Ok(None);
     }
     // The head alone first: a forged length makes nobody read a body.

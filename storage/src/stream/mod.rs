@@ -62,6 +62,8 @@ pub(crate) struct Stream {
     brought: u64,
     /// Up to here the disk has begun to write.
     begun: u64,
+    /// The least `batch_max` of future segments. Raised by a batch that exceeds the current one.
+    batch_max_min: u64,
     pub(crate) pending_io: Arc<PendingIo>,
 }
 
@@ -109,12 +111,17 @@ impl Stream {
             syncing: false,
             gathered: Gathered::default(),
             brought: 0,
+            batch_max_min: 0,
             pending_io: Arc::new(PendingIo::new()),
         }
     }
 
     pub(crate) const fn reach(&self) -> &Reach {
         &self.reach
+    }
+
+    pub(crate) const fn batch_max_min(&self) -> u64 {
+        self.batch_max_min
     }
 
     /// All segments, oldest first, the active one last.
@@ -186,6 +193,12 @@ impl Stream {
         entries: bool,
     ) -> Result<Room> {
         if self.halt.is_some() {
+            return Ok(Room::InSuccessor);
+        }
+        // A rewritten entry may predate the current options, and a marker may name many groups.
+        let longest = vow.map_or(0, |len| len as u64 + self.reach.block() + PAGE).max(batch as u64);
+        if longest > self.active().header.batch_max {
+            self.batch_max_min = self.batch_max_min.max(longest);
             return Ok(Room::InSuccessor);
         }
         let at = self.reach.end();

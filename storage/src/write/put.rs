@@ -9,11 +9,12 @@ use std::{
 
 use crate::{
     batch::{
-        Op,
+        Op, encode,
         groups::{
             Created, Number, SILENT, ago, said_of,
             write::{Part, relink},
         },
+        promises,
     },
     entry::Entry,
     error::{Error, Misfit, Result},
@@ -114,9 +115,12 @@ impl Wal {
                 planned = plan();
             }
             let Ok(draft) = &mut planned else { return Ok(None) };
+            draft.validate(writer.members.are_many())?;
             if writer.members.are_many() {
                 self.make_state_fit(writer, shares, draft)?;
-                writer.vow(shares, draft)?;
+                writer.vow(shares, draft);
+            } else if let Some(marker) = &mut draft.vow {
+                *marker = encode(&promises(&draft.effect.after), u64::MAX)?;
             }
             Ok(Some(((draft.bytes.len(), draft.vow.as_ref().map(Vec::len)), draft.need)))
         })?;
@@ -274,7 +278,7 @@ fn is_newest(shares: &[Share<'_>], draft: &Draft) -> bool {
 
 impl Writer {
     /// Makes the marker behind a batch, if one is due, where there are many groups.
-    fn vow(&mut self, shares: &[Share<'_>], draft: &mut Draft) -> Result<()> {
+    fn vow(&mut self, shares: &[Share<'_>], draft: &mut Draft) {
         let reach = self.stream.reach();
         let (seq, is_far) = (reach.seq() + 1, self.members.is_far(reach.end()));
         if draft.vow.is_some()
@@ -283,14 +287,8 @@ impl Writer {
         {
             let parts = shares.iter().map(|(_, part)| part);
             let batch: Vec<_> = parts.zip(draft.effects()).collect();
-            let marker = self.members.marker(seq, &batch);
-            let (len, max) = (marker.len() as u64, self.stream.active().header.batch_max);
-            if len > max {
-                return Err(Error::TooLarge { len, max });
-            }
-            draft.vow = Some(marker);
+            draft.vow = Some(self.members.marker(seq, &batch));
         }
-        Ok(())
     }
 
     /// The log of a group before a batch.

@@ -373,6 +373,7 @@ impl Logs {
             shared: writer.members.next_shared(next.predecessor.map_or(id, |p| p.id)),
             seq: next.p.seq,
             again: &next.again,
+            batch_max_min: writer.stream.batch_max_min(),
         }
     }
 

@@ -34,7 +34,13 @@ impl Harm {
 
     /// As the row of a group says it; zeros where it is sound, and where each open looks anew.
     pub(super) fn words(harm: Option<Self>) -> [u64; 2] {
-        let code = |harm: &Self| REASONS.iter().position(|known| *known == harm.reason);
+        let code = |harm: &Self| {
+            let reason = match harm.reason {
+                Reason::HeaderCopiesDiffer | Reason::ForeignLog => Reason::Header,
+                reason => reason,
+            };
+            REASONS.iter().position(|known| *known == reason)
+        };
         match harm.and_then(|harm| Some((harm, code(&harm)? as u64 + 1))) {
             Some((harm, code)) => [harm.segment, harm.offset.min(u32::MAX.into()) | code << 32],
             None => [0; 2],

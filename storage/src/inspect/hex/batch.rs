@@ -46,7 +46,7 @@ pub(super) fn fields(file: &dyn File, frame: Option<Frame>, offset: u64) -> io::
         1 => ("1: a marker".to_owned(), Good::Yes),
         other => (format!("{other:#x}: no such flags"), Good::No),
     });
-    let limit = frame.map_or(u64::MAX, |frame| frame.batch_max);
+    let limit = frame.map_or(u64::MAX, |frame| frame.len_max(at.bytes));
     let total = pad8(HEAD_LEN) as u64 + sections_len + bodies_len;
     if total > limit {
         let says = format!("{total} bytes, where {limit} are the limit of this segment");

@@ -44,6 +44,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) seq: u64,
     /// Batches after P.
     pub(crate) again: &'a [Kept],
+    /// The header must allow batches of at least this length.
+    pub(crate) batch_max_min: u64,
 }
 
 /// A group, as a successor finds it.
@@ -189,7 +191,7 @@ impl Site<'_> {
             id: plan.id,
             salt: self.fs.random().map_err(|e| Error::io("write to", &path, e))?,
             created: 0,
-            batch_max: self.batch_bound(plan.shared.is_some()),
+            batch_max: self.batch_bound(plan.shared.is_some()).max(plan.batch_max_min),
             predecessor: plan.predecessor,
             born_end: 0,
             reused: false,
