@@ -21,7 +21,7 @@ use crate::{
 
 /// Files in `tmp/` that keep space for the log on a full disk (`stream::ballast`). Whoever
 /// looks there takes them for space prepared for a segment, as it is.
-pub(crate) const BALLAST: [&str; 2] = ["spare-ballast-1", "spare-ballast-2"];
+pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "spare-ballast-3"];
 
 /// What is in a log's directory. Lengths are in bytes.
 #[derive(Clone, Debug)]

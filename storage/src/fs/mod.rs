@@ -338,6 +338,34 @@ pub trait File: Send + Sync + fmt::Debug {
     /// `StorageFull` and its kin; the file is as it was then.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
+    /// Shortens the file to `len` bytes and frees the space after that. Not durable.
+    ///
+    /// # Errors
+    /// `Unsupported` by default; any file system error.
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        let _ = len;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Bytes of disk space that the file occupies. This is less than its length if it is sparse.
+    /// Returns the length by default.
+    ///
+    /// # Errors
+    /// Any file system error.
+    fn allocated(&self) -> io::Result<u64> {
+        self.len()
+    }
+
+    /// Like [`File::read_at`], but reads from the device and bypasses the page cache. Offset and
+    /// length are multiples of [`Fs::block`], and no other thread uses this handle meanwhile.
+    ///
+    /// # Errors
+    /// `Unsupported` by default; any device error.
+    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let _ = (buf, offset);
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Maps the whole file for reading, if this storage can. The file must never change again.
     ///
     /// # Errors

@@ -453,9 +453,14 @@ impl Map {
         self.carried.truncate(from);
     }
 
+    /// Whether a trim to `first` drops all entries of the oldest sealed segment.
+    pub(crate) fn releases_segment(&self, first: Index) -> bool {
+        self.sealed.first().is_some_and(|span| span.hi <= first)
+    }
+
     /// Everything before `first` is gone.
     pub(crate) fn trim(&mut self, first: Index) {
-        if self.sealed.first().is_some_and(|span| span.hi <= first) {
+        if self.releases_segment(first) {
             Arc::make_mut(&mut self.sealed).retain(|span| span.hi > first);
         }
         let gone = self.runs.partition_point(|run| run.first <= first).saturating_sub(1);

@@ -3,7 +3,7 @@
 //! `stream` stands beside it: it knows the bytes, their order and the syncs. Neither names the other.
 
 pub(crate) mod index;
-pub(crate) mod needs;
+pub(crate) mod retention;
 pub(crate) mod rules;
 
 use std::sync::Arc;
@@ -70,15 +70,19 @@ impl Roster {
     }
 }
 
-/// What room is needed for, which says how much of the log's own space it may take on a full disk. What a
-/// batch needs is the greatest of what its changes do.
+/// What a write needs space for, which decides how much of the ballast it may use on a full disk.
+/// A batch has the greatest need of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
-    /// A vote and its like: as long as enough is left for a trim.
-    Promise,
-    /// A trim and its like, or that the log can be written at all: whatever is there.
-    Room,
-    /// Entries: none of it.
+    /// Hard state, metadata, a new group or an open.
+    Vote,
+    /// A snapshot mark, or a small trim or truncation.
+    Trim,
+    /// A group removal, a large trim, or a step that the log needs to delete files or stay durable.
+    Reclaim,
+    /// Live entries of an old segment.
+    Rewrite,
+    /// New entries, which use no ballast.
     Entries,
 }
 
@@ -91,8 +95,8 @@ pub(crate) struct Draft {
     pub(crate) effect: Effect,
     /// What it does to other groups.
     pub(crate) others: Vec<Effect>,
-    /// Bytes by which State grows, and its marker, where there are many groups: the writer counts them.
-    pub(crate) growth: u64,
+    /// Bytes by which State and its marker grow or shrink. The writer computes this.
+    pub(crate) growth: i64,
 }
 
 /// What a batch does to a group once it is written.
@@ -105,13 +109,28 @@ pub(crate) struct Effect {
     pub(crate) vows: bool,
 }
 
+impl Effect {
+    /// Whether the batch appends one run of entries to the group and does nothing else to it.
+    pub(crate) const fn is_plain_append(&self) -> bool {
+        matches!(self.changes, Changes::One(Change::Entries(_)))
+    }
+
+    pub(crate) fn drops_entries(&self) -> bool {
+        let drops =
+            |c: &Change| matches!(c, Change::Truncate(_) | Change::Trim(..) | Change::Reset(..));
+        self.changes.iter().any(drops)
+    }
+}
+
 impl Draft {
+    /// Whether the batch only appends one run of entries. Planning has fully validated such a batch.
+    pub(crate) const fn is_plain_append(&self) -> bool {
+        self.effect.is_plain_append() && self.others.is_empty()
+    }
+
     /// Rejects a batch that the reader could not decode.
-    #[inline(always)]
     pub(crate) fn validate(&mut self, groups: bool) -> Result<()> {
-        // `goes_on` has checked the only field of a plain append that can be out of range.
-        let is_append = matches!(self.effect.changes, Changes::One(Change::Entries(_)));
-        if is_append && self.others.is_empty() || is_decodable(self.bytes.head_mut(), groups) {
+        if is_decodable(self.bytes.head_mut(), groups) {
             return Ok(());
         }
         // Planning has checked everything except the range of indexes.
@@ -134,13 +153,13 @@ pub(crate) fn plan_together(
     max: u64,
 ) -> Result<Draft> {
     let mut all = Vec::with_capacity(parts.len());
-    let (mut effects, mut need) = (Vec::with_capacity(parts.len()), Need::Promise);
+    let (mut effects, mut need) = (Vec::with_capacity(parts.len()), Need::Vote);
     let mut is_told = false;
     for (part, before) in parts.iter().zip(before) {
         let ops = resolve_trims(part.ops, before)?;
         let (effect, its) = before.foresee(&ops)?;
         is_told |= effect.vows || part.created.is_some() || part.is_destroyed;
-        need = need.max(if part.is_destroyed { Need::Room } else { its });
+        need = need.max(if part.is_destroyed { Need::Reclaim } else { its });
         effects.push(effect);
         all.push((part, ops));
     }
@@ -219,12 +238,24 @@ impl Version {
         let vows = !after.same_promises(state);
         let need = if ops.iter().any(|op| matches!(op, Op::Entries(_) | Op::Refill(_))) {
             Need::Entries
-        } else if after.first > state.first || after.mark != state.mark {
-            Need::Room
         } else {
-            Need::Promise
+            self.need_without_entries(&after)
         };
         Ok((Effect { before: self.seq, changes, after, vows }, need))
+    }
+
+    /// A trim is large if it drops half of the entries, or all of them in the oldest segment. A log
+    /// allows only a few of those, so they can have a share of the ballast to themselves.
+    fn need_without_entries(&self, after: &LogState) -> Need {
+        let state = &self.state;
+        let (count, left) = (state.next - state.first, after.next - after.first);
+        if left < count && (left <= count / 2 || self.map.releases_segment(after.first)) {
+            Need::Reclaim
+        } else if left < count || after.first != state.first || after.mark != state.mark {
+            Need::Trim
+        } else {
+            Need::Vote
+        }
     }
 
     /// The version after a batch that was planned for this one, and written at `offset` of the active
@@ -265,6 +296,10 @@ impl Version {
     pub(crate) fn in_successor(&self, next: &Arc<Segment>) -> Self {
         let mut after = self.clone();
         after.map.rotate(self.state.next, Arc::clone(next));
+        if self.state.is_empty() {
+            // Trimmed entries before a truncation must not keep their segment alive.
+            after.map.trim(self.state.first);
+        }
         after
     }
 

@@ -186,7 +186,7 @@ pub(super) fn place(map: &mut Map, before: &LogState, changes: &[Change], offset
             }
             Change::Truncate(from) if *from < next => {
                 map.truncate(*from);
-                map.drop_spent(first);
+                map.trim(first);
                 next = *from;
             }
             Change::Trim(to, _) if *to >= next => {

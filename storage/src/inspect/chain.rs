@@ -14,7 +14,7 @@ use crate::{
     entry::Index,
     error::Error,
     fs::{Access, Dir, Fs},
-    group::{index::file::Identity, needs},
+    group::{index::file::Identity, retention},
     inspect::{
         ahead::{Got, Job, Member, with_ahead},
         brought::Brought,
@@ -256,7 +256,7 @@ impl Reaches {
         match (self, own.and_then(Brought::older)) {
             (Self::Segment(oldest), _) => member.header.id > oldest,
             (Self::Entry(Some(first)), Some(older)) => {
-                needs::needs_older(older, first, own.and_then(|own| own.cut))
+                retention::needs_older(older, first, own.and_then(|own| own.cut))
             }
             (Self::Entry(_), _) => true,
         }

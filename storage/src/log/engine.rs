@@ -7,7 +7,7 @@ use std::{any::Any, sync::Arc, thread::JoinHandle};
 
 use crate::{
     open::{Opened, report::RecoveryReport},
-    write::{Wal, keeper, scrub, wake::Wake},
+    write::{Wal, scrub, wake::Wake, worker},
 };
 
 /// A directory that is open. It ends with the last handle, and syncs nothing then.
@@ -29,8 +29,8 @@ impl Engine {
         let mut threads = Vec::new();
         let monitor_wake = Arc::<Wake>::default();
         if wal.options.background {
-            let keeper = Arc::downgrade(&wal);
-            threads.extend(spawn("hardlog-keeper", move || keeper::run(&keeper)));
+            let background = Arc::downgrade(&wal);
+            threads.extend(spawn("hardlog-keeper", move || worker::run(&background)));
             let scrubber = Arc::downgrade(&wal);
             threads.extend(spawn("hardlog-scrub", move || scrub::run(&scrubber)));
             let (wal, wake) = (Arc::clone(&wal), Arc::clone(&monitor_wake));

@@ -302,6 +302,7 @@ impl Groups {
         let wal = self.engine.wal();
         wal.mark_damaged();
         let settled = wal.settle_for_good();
+        wal.delete_snapshots();
         wal.shut();
         settled
     }

@@ -396,7 +396,9 @@ impl Log {
         self.wal().writer().stream.halted().map(str::to_owned)
     }
 
-    /// Makes trims durable and removes the files they have made superfluous.
+    /// Makes all trims, snapshot marks and group removals in the directory durable, and deletes the
+    /// files that they have made obsolete. On a full disk it also rewrites the live entries of
+    /// groups until there is room for new entries or nothing more can be freed.
     ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.
@@ -433,7 +435,11 @@ impl Log {
         // No other thread appends any more.
         drop(owner);
         engine.wal().mark_damaged();
-        engine.wal().settle_for_good()
+        engine.wal().settle_for_good()?;
+        if Arc::strong_count(&engine) == 1 {
+            engine.wal().delete_snapshots();
+        }
+        Ok(())
     }
 }
 
@@ -447,7 +453,10 @@ impl Wal {
                 || !self.marker(&mut writer)?
         };
         // DURABILITY: the marker itself, so that the last batch stays provable.
-        if stated { Ok(()) } else { self.sync() }
+        if !stated {
+            self.sync()?;
+        }
+        Ok(())
     }
 }
 

@@ -32,7 +32,7 @@ use crate::{
             load::{read_front, read_index, read_index_into, read_rows},
             stored::{Load, Stored},
         },
-        needs::needs_older,
+        retention::needs_older,
     },
     layout::SegmentId,
     open::{

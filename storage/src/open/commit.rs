@@ -7,10 +7,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
+    batch::groups::Number,
     directory::{Inventory, list},
     entry::EntryId,
     error::{Error, Result},
     fs::{Dir, Found, Fs, Kind, SyncPoint},
+    group::retention::Release,
     layout::{SegmentId, index_name, segment_name},
     open::{
         Diagnosis,
@@ -62,7 +64,8 @@ pub(super) fn commit(
         next_group,
         x,
         again,
-        little,
+        durable,
+        is_loaded,
         carry,
         faulty,
         damaged,
@@ -71,8 +74,8 @@ pub(super) fn commit(
     } = found;
     let mut chain: Vec<Arc<Segment>> =
         links.iter().rev().map(|link| Arc::clone(&link.segment)).collect();
-    let reach = Reach::new(fs.block(), base.seq, base.end).and_then(x.seq, x.end);
-    let recent = Recent::new(top.id(), base, again, little);
+    let reach = Reach::new(fs.block(), durable.seq, durable.end).and_then(x.seq, x.end);
+    let recent = Recent::new(top.id(), base, again, is_loaded);
     // Moved, not cloned: the open may remove this segment and need its space at once.
     chain.push(top);
     let unindexed = |Link { segment, identity, scanned, .. }| Some((segment, identity, scanned?));
@@ -82,6 +85,7 @@ pub(super) fn commit(
     let roster = newest.roster(next_group);
     let wal = Wal::new((fs, options), log_id, stream, (roster, recent));
     wal.writer().chores.unindexed = unindexed;
+    wal.record_snapshots(&inventory, next_group.unwrap_or(0));
     aside::keep(&*wal.fs, &aside)?;
     // Before any index file is written: the next open must find the holes again.
     wal.published.holes.mark(damaged);
@@ -89,8 +93,9 @@ pub(super) fn commit(
     report.read_only = made.map(|e| e.to_string());
     if report.read_only.is_none() {
         wal.remove_leftovers(&inventory, &mut report.removed);
-        wal.retire(wal.published.version().state.mark);
-        wal.writer().spares.ballast.keep(&*wal.fs);
+        wal.delete_snapshots();
+        // Without room for the ballast the log still opens, and restocks it later.
+        let _ = wal.restock(&mut wal.writer());
     }
     let logs: Vec<Arc<Published>> = wal.writer().members.logs().cloned().collect();
     logs.iter().for_each(|log| log.holes.search());
@@ -167,10 +172,8 @@ impl Wal {
         found: &Inventory,
         removed: &mut Vec<String>,
     ) -> Result<Option<Error>> {
-        let next = || {
-            if carry { self.replace() } else { self.go_on(&self.lane(), &mut self.writer()) }
-        };
-        let made = match self.prepare(removed).and_then(|()| next()) {
+        let next = || self.begin_after_open(carry);
+        let made = match self.prepare(found, removed).and_then(|()| next()) {
             Err(Error::Full { .. }) if self.give_back(found, removed) => next(),
             made => made,
         };
@@ -188,7 +191,7 @@ impl Wal {
         }
     }
 
-    fn prepare(&self, removed: &mut Vec<String>) -> Result<()> {
+    fn prepare(&self, found: &Inventory, removed: &mut Vec<String>) -> Result<()> {
         let io = |e| Error::io("make directories in", self.root(), e);
         self.fs.make_dirs().map_err(io)?;
         let mut spares = Vec::new();
@@ -207,20 +210,47 @@ impl Wal {
             self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
         }
         removed.extend(self.writer().spares.take_over(spares));
+        for id in self.replaced(found) {
+            // A crash on a full disk may have kept it from becoming a standby file again.
+            let name = segment_name(*id);
+            if self.writer().spares.ballast.recycle(&name, found.segments[id], None) {
+                removed.push(name);
+            }
+        }
         Ok(())
     }
 
     /// Removes, on a full disk, what no open needs: segments that another one has replaced, and index
     /// files. Tells whether there were any.
     fn give_back(&self, found: &Inventory, removed: &mut Vec<String>) -> bool {
-        let header = self.writer().stream.active().header;
-        // DURABILITY: the name of the newest segment is durable by now, and nothing between it and the
-        // one that it names as its predecessor counts.
-        let before = header.predecessor.map_or(0, |p| p.id);
-        let replaced = found.segments.keys().filter(|&&id| before < id && id < header.id);
         let count = removed.len();
-        self.remove(replaced, found.indexes.keys(), removed);
+        self.remove(self.replaced(found), found.indexes.keys(), removed);
         removed.len() > count
+    }
+
+    /// The segments that the newest one has replaced.
+    fn replaced<'a>(&self, found: &'a Inventory) -> impl Iterator<Item = &'a SegmentId> + use<'a> {
+        let header = self.writer().stream.active().header;
+        // DURABILITY: the name of the newest segment is durable by now, so no segment between it
+        // and its predecessor is needed.
+        let before = header.predecessor.map_or(0, |p| p.id);
+        found.segments.keys().filter(move |&&id| before < id && id < header.id)
+    }
+
+    /// Queues the snapshots that became obsolete before this open. Numbers from `next_group` on
+    /// have not been assigned. The new segment proves the releases durable.
+    fn record_snapshots(&self, found: &Inventory, next_group: Number) {
+        let writer = &mut *self.writer();
+        let numbers = found.group_snapshots.keys().map(|(number, ..)| *number);
+        let numbers: BTreeSet<Number> = numbers.filter(|n| *n < next_group).chain([0]).collect();
+        for number in numbers {
+            let release = match writer.members.log(number).map(|log| log.version().state.mark) {
+                Some(Some(mark)) => Release::Mark(number, mark.id),
+                Some(None) => continue,
+                None => Release::Removal(number),
+            };
+            writer.retention.record(writer.stream.reach().seq(), release);
+        }
     }
 
     /// Removes segments and index files that the chain does not name.

@@ -28,7 +28,13 @@ use std::{any::Any, collections::BTreeSet, sync::Arc, time::Instant};
 use bytes::Bytes;
 
 use crate::{
-    batch::{BadPayload, groups::Number, pieces::Held, state::LogState},
+    batch::{
+        BadPayload,
+        change::Change,
+        groups::{Number, deeds::Deeds},
+        pieces::Held,
+        state::LogState,
+    },
     directory::{Inventory, is_log, lock, occupied},
     entry::{EntryId, LogId},
     error::{Error, Evidence, Reason, Result},
@@ -62,12 +68,13 @@ use crate::{
         verdict::{Row, Verdict},
         walk::Ending,
     },
-    stream::{Stream, reach::Reach},
+    stream::{Stream, ballast::Ballast, reach::Reach},
     write::{
         Wal,
         successor::{
             make::{Failure, Plan, Site, Standing},
-            squeeze::carry_max,
+            replace_max,
+            standby::ENTRIES_DIVISOR,
         },
     },
 };
@@ -124,7 +131,8 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     let window = (version.state.first, version.state.next);
     let wal = Wal::new((fs, options), log_id, stream, (Roster::alone(version), recent));
     let _ = wal.snapshots.remove_unfinished();
-    wal.writer().spares.ballast.keep(&*wal.fs);
+    // The log also works without ballast, and restocks it later.
+    let _ = wal.restock(&mut wal.writer());
     let report = RecoveryReport {
         log_id,
         incarnation: 1,
@@ -201,9 +209,11 @@ struct Diagnosis {
     /// Where the batches end.
     x: Proven,
     again: Vec<Kept>,
-    /// Little stands in the last segment, and all of it is in `again`.
-    little: bool,
-    /// And nothing else was there: the next one takes its place.
+    /// The end of the batches that a successor need not copy.
+    durable: Proven,
+    /// `again` holds all batches of the newest segment.
+    is_loaded: bool,
+    /// The newest segment is small and ends cleanly, so its successor replaces it.
     carry: bool,
     /// What comes of entries with bad payloads.
     on_damage: OnDamage,
@@ -260,12 +270,13 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 
     let file = (found.file, found.path);
     let top = Arc::new(Segment::new(header, file, outline.own.state.end(), found.len));
-    let little = is_little(&outline, carry_max(options));
+    let little = is_little(&outline, replace_max(options));
     let carry = little
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
     let proven = outline.proven(header.born_end, fs.block());
-    let p = if little { 0 } else { proven };
+    let is_loaded = little || may_be_standby(fs, &outline, found.len);
+    let p = if is_loaded { 0 } else { proven };
     let (base, again, mut newest) = replay_all(&top, maps, &outline, p)?;
     let Ending { seq, verdict, .. } = outline.ending;
     newest.settle(&outline.heard, (verdict == Verdict::Unproven).then_some(seq.saturating_add(1)));
@@ -286,11 +297,13 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         return Err(newest.missing_snapshot(fs));
     }
     let links = chain.links;
-    report.batches_again = if little {
-        outline.items.places().skip(proven + 1).filter(|item| item.is_batch).count()
-    } else {
-        again.len()
-    };
+    let (mut durable, mut unproven) = (base, again.len());
+    if is_loaded {
+        unproven = outline.items.places().skip(proven + 1).filter(|item| item.is_batch).count();
+        let last = again.iter().rev().nth(unproven).filter(|_| !little);
+        durable = last.map_or(base, |last| Proven { end: last.end, seq: last.seq });
+    }
+    report.batches_again = unproven;
     // Where there are many groups, the damage of one must not stop the others.
     let on_damage = if header.groups { OnDamage::Faulty } else { options.on_damage };
     let (faulty, damaged) =
@@ -305,7 +318,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         next_group: header.groups.then_some(outline.heard.shared.next),
         x: Proven { end: outline.ending.x, seq: outline.ending.seq },
         again,
-        little,
+        durable,
+        is_loaded,
         carry,
         on_damage,
         faulty,
@@ -342,6 +356,25 @@ fn is_little(outline: &Outline, max: u64) -> bool {
             len += batch.end - batch.offset;
             len <= max
         })
+}
+
+/// Whether the newest segment may be a standby file of the ballast. The open then loads all of its
+/// batches, because on a full disk the other standby file has to replace it.
+fn may_be_standby(fs: &dyn Fs, outline: &Outline, file_len: u64) -> bool {
+    let has_entries = |deeds: &Deeds| {
+        let mut changes = deeds.each().iter().flat_map(|done| done.changes.iter());
+        matches!(deeds, Deeds::Carried(_)) || changes.any(|c| matches!(c, Change::Entries(_)))
+    };
+    let mut len = 0;
+    outline.bad.is_empty()
+        && !outline.lost.is_any()
+        && !Ballast::is_standby_complete_in(fs)
+        && outline.items.iter().filter(|item| item.deeds.as_ref().is_some_and(has_entries)).all(
+            |item| {
+                len += item.end - item.offset;
+                len <= file_len / ENTRIES_DIVISOR
+            },
+        )
 }
 
 /// Applies the batches of the last segment to what its State and the sealed segments say. Returns where

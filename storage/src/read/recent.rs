@@ -10,7 +10,6 @@ use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
     batch::{groups::Number, pieces::Held},
-    entry::Index,
     group::Version,
     layout::SegmentId,
 };
@@ -78,10 +77,6 @@ impl Replaced {
             Self::Many(all) => all,
         }
     }
-
-    fn of_mut(&mut self, number: Number) -> Option<&mut Arc<Version>> {
-        self.all_mut().iter_mut().find(|(found, _)| *found == number).map(|(_, version)| version)
-    }
 }
 
 /// Batches in the order in which they were written.
@@ -95,13 +90,15 @@ pub(crate) struct Recent {
     base: Proven,
     /// It is State: all batches of the segment are here.
     whole: bool,
+    /// No batch of the active segment is evicted, because a successor will replace that segment.
+    pub(crate) keeps_active: bool,
 }
 
 impl Recent {
     /// The batches `again` after `base` in the segment `active`; whether they are the whole of it.
     pub(crate) fn new(active: SegmentId, base: Proven, again: Vec<Kept>, whole: bool) -> Self {
         let bytes = again.iter().map(weight).sum();
-        Self { kept: again.into(), bytes, active, base, whole }
+        Self { kept: again.into(), bytes, active, base, whole, keeps_active: false }
     }
 
     pub(crate) fn push(&mut self, kept: Kept) {
@@ -114,7 +111,7 @@ impl Recent {
     pub(crate) fn evict(&mut self, max: u64, safe: u64) -> Vec<Kept> {
         let mut gone = Vec::new();
         while self.bytes > max
-            && let Some(kept) = self.pop(safe, |_| true)
+            && let Some(kept) = self.pop(safe)
         {
             gone.push(kept);
         }
@@ -124,7 +121,7 @@ impl Recent {
 
     /// The same of the oldest one.
     pub(crate) fn evict_one(&mut self, max: u64, safe: u64) -> Option<Kept> {
-        let gone = if self.is_over(max) { self.pop(safe, |_| true)? } else { return None };
+        let gone = if self.is_over(max) { self.pop(safe)? } else { return None };
         self.begin_behind(Some(&gone));
         Some(gone)
     }
@@ -132,22 +129,6 @@ impl Recent {
     /// Whether there is something to evict.
     pub(crate) const fn is_over(&self, max: u64) -> bool {
         self.bytes > max
-    }
-
-    /// Lets go of the files behind everything of group 0 before `first`, whose trim of sequence `seq` is
-    /// proven: each batch holds the version before it, and a version its files. Drops the batches before
-    /// the trim as [`Self::evict`] would, and takes the trimmed part out of what must stay.
-    pub(crate) fn release(&mut self, (seq, first): (u64, Index), safe: u64) {
-        let mut last = None;
-        while let Some(kept) = self.pop(safe, |kept| kept.seq < seq) {
-            last = Some(kept);
-        }
-        self.begin_behind(last.as_ref());
-        for kept in self.kept.iter_mut().take_while(|k| k.seq <= seq) {
-            if let Some(before) = kept.before.of_mut(0) {
-                Arc::make_mut(before).map.trim(first);
-            }
-        }
     }
 
     /// Takes out the versions before all batches of older segments, for the caller to drop where nobody waits
@@ -181,10 +162,10 @@ impl Recent {
         self.bytes = 0;
     }
 
-    /// Takes the oldest batch, if it is safe on disk and `goes`.
-    fn pop(&mut self, safe: u64, goes: impl FnOnce(&Kept) -> bool) -> Option<Kept> {
+    /// Takes the oldest batch, if it is safe on disk.
+    fn pop(&mut self, safe: u64) -> Option<Kept> {
         let front = self.kept.front()?;
-        if !goes(front) || (front.segment >= self.active && front.end > safe) {
+        if front.segment >= self.active && (front.end > safe || self.keeps_active) {
             return None;
         }
         self.bytes -= weight(front);

@@ -35,7 +35,7 @@ use bytes::Bytes;
 
 use crate::{
     error::{Error, Result},
-    fs::{Dir, File, Fs, write_full},
+    fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
     segment::{header::Header, scan::Frame, sums::Sums},
 };
@@ -56,8 +56,10 @@ pub(crate) struct Segment {
     /// P, once there is a successor: nothing beyond counts.
     sealed_end: OnceLock<(u64, u64)>,
     fence: AtomicU64,
-    /// How much space the file was given.
-    filling: Mutex<u64>,
+    /// The length that this process has allocated; 0 before the first allocation.
+    allocated: AtomicU64,
+    /// Held while space is prepared.
+    filling: Mutex<()>,
     map: OnceLock<Bytes>,
     /// What stands behind the batches in a file that was used before, once somebody has read it.
     pub(crate) sums: OnceLock<Arc<Sums>>,
@@ -84,7 +86,8 @@ impl Segment {
             older,
             sealed_end: OnceLock::new(),
             fence: AtomicU64::new(fence),
-            filling: Mutex::new(0),
+            allocated: AtomicU64::new(0),
+            filling: Mutex::new(()),
             map: OnceLock::new(),
             sums: OnceLock::new(),
             made_here: false,
@@ -205,6 +208,27 @@ impl Segment {
         self.fence.load(Ordering::Acquire)
     }
 
+    /// The disk space that the file occupies, including preallocated space.
+    pub(crate) fn disk_len(&self) -> u64 {
+        self.fence().max(self.allocated.load(Ordering::Relaxed))
+    }
+
+    /// Frees the preallocated space of a sealed segment from `len` on. Returns the bytes freed.
+    pub(crate) fn release_tail(&self, fs: &dyn Fs, len: u64) -> std::io::Result<u64> {
+        let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        let unused = self.disk_len().saturating_sub(len);
+        let file = fs.open(Dir::Root, &segment_name(self.id()), Access::ReadWrite)?;
+        // In a hard-linked copy of the directory, this may be the newest segment.
+        if unused == 0 || !file.is_sole()? {
+            return Ok(0);
+        }
+        // DURABILITY: no sync: nothing after the sealed length is read, so either length is valid.
+        file.truncate(len)?;
+        self.fence.fetch_min(len, Ordering::AcqRel);
+        self.allocated.store(len, Ordering::Relaxed);
+        Ok(unused)
+    }
+
     /// Prepares space by `step` bytes, 1 MiB at most, towards `len`. Called by the
     /// writer and by the keeper.
     ///
@@ -230,15 +254,15 @@ impl Segment {
 
     /// Gives the file `len` bytes of space, and moves the fence to where `fill` says.
     fn prepare(&self, len: u64, fill: impl FnOnce(u64) -> std::io::Result<u64>) -> Result<()> {
-        let mut given = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let from = self.fence();
         if from >= len || self.sealed().is_some() {
             return Ok(());
         }
         let wrap = |e| Error::io("prepare space in", &self.path, e);
-        if *given < len {
+        if self.disk_len() < len {
             self.file.allocate(len).map_err(wrap)?;
-            *given = len;
+            self.allocated.store(len, Ordering::Relaxed);
         }
         self.fence.store(fill(from).map_err(wrap)?, Ordering::Release);
         if self.sealed().is_some() {

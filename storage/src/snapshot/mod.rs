@@ -26,7 +26,6 @@ mod tests;
 mod writer;
 
 use std::{
-    collections::BTreeMap,
     io,
     path::PathBuf,
     sync::{
@@ -49,6 +48,7 @@ use crate::{
     entry::{EntryId, Index, LogId, Term},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, File, Found, Fs, Kind, SyncPoint},
+    group::retention::ObsoleteSnapshots,
     layout::{self, Classified, classify},
     options::Options,
 };
@@ -78,15 +78,6 @@ pub(crate) struct Inner {
 
 /// Group, index and term that the name of a snapshot says, and the length of its file.
 type Named = (Number, Index, Term, u64);
-
-/// The newest marks of a directory's groups, which can no longer be lost.
-#[derive(Debug)]
-pub(crate) struct Marked {
-    /// Of each group that lives; None where it has none.
-    pub(crate) groups: BTreeMap<Number, Option<EntryId>>,
-    /// Lower numbers that are not here are of groups that are gone.
-    pub(crate) next: Number,
-}
 
 /// What is known of one snapshot file.
 #[derive(Clone, Debug)]
@@ -266,41 +257,37 @@ impl SnapshotStore {
     /// # Errors
     /// `Io`; some may be gone then.
     pub fn remove_older(&self, newest_marked: EntryId, kept: usize) -> Result<usize> {
-        let mut older = self.names()?;
-        older
-            .retain(|(index, term, _)| (*index, *term) < (newest_marked.index, newest_marked.term));
-        let count = older.len().saturating_sub(kept.saturating_sub(1));
-        let mut names = older.iter().take(count).map(|(i, term, _)| self.inner.name(*i, *term));
-        names.try_for_each(|name| self.inner.remove(&name))?;
-        Ok(count)
+        self.remove_obsolete(&[(self.inner.group, Some(newest_marked))].into(), kept)
     }
 
-    /// As [`SnapshotStore::remove_older`] for all groups at once, which look at the directory together.
-    /// Groups that are gone keep none.
+    /// [`SnapshotStore::remove_older`] for several groups, with one directory listing.
     ///
     /// # Errors
-    /// `Io`; some may be gone then.
-    pub(crate) fn remove_superfluous(&self, marked: &Marked, kept: usize) -> Result<()> {
+    /// `Io`. A failure in one group does not stop the deletions in the others.
+    pub(crate) fn remove_obsolete(
+        &self,
+        obsolete: &ObsoleteSnapshots,
+        kept: usize,
+    ) -> Result<usize> {
+        let mut removed = Ok(0);
         for of_group in self.inner.names()?.chunk_by(|(a, ..), (b, ..)| a == b) {
-            let group = of_group[0].0;
-            let count = match marked.groups.get(&group) {
+            let count = match obsolete.get(&of_group[0].0) {
                 Some(Some(newest)) => {
                     let is_older =
                         |(_, i, term, _): &&Named| (*i, *term) < (newest.index, newest.term);
                     let older = of_group.iter().take_while(is_older).count();
                     older.saturating_sub(kept.saturating_sub(1))
                 }
-                // It was made since.
-                None if group >= marked.next => 0,
-                None => of_group.len(),
-                Some(None) => 0,
+                Some(None) => of_group.len(),
+                None => 0,
             };
             let mut names = of_group[..count]
                 .iter()
                 .map(|(group, index, term, _)| layout::group_snapshot_name(*group, *index, *term));
-            names.try_for_each(|name| self.inner.remove(&name))?;
+            let result = names.try_for_each(|name| self.inner.remove(&name));
+            removed = result.and(removed).map(|sum| sum + count);
         }
-        Ok(())
+        removed
     }
 
     /// Removes what writers left that were cut off, and returns what went. What cannot be removed stays,

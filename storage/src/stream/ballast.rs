@@ -1,164 +1,215 @@
-//! Space that the log keeps for itself, so that a full disk is no dead end.
+//! Disk space that the log reserves in `tmp/`, so that it can recover from a full disk.
 //!
-//! ```text
-//!   tmp/spare-ballast-1, -2 ─ no room for the next segment ─▶ one of them becomes it
-//!     ─▶ a vote, or a trim, is written there ─▶ superfluous files go ─▶ the ballast is made again
-//! ```
+//! - Two **standby files** become segments when no file can be allocated. They hold votes, trims
+//!   and group removals, never new entries. When one is used up or the process restarts, its
+//!   batches are copied to the other without their markers, and it becomes a standby file again.
+//!   No block is freed on the way, so another process cannot take the space.
+//! - The **rewrite pool** exists only with groups. It is shrunk step by step to make room for the
+//!   live entries of old segments, and grows back as those segments are deleted.
 //!
-//! A trim is a write like any other, and after an open each write needs a new segment. So on a disk
-//! without a free block the log could neither vote nor ever get room again. The blocks of a ballast
-//! file are the log's own: nobody can take them between two calls. Entries never use them.
-//!
-//! Two files, since the segment that one of them became may be the newest when the process is killed:
-//! the next open uses the other, carries over what little stands in that segment, and removes it.
-//! (FORMAT.md, "Opening".)
-//!
-//! With many groups a segment begins with the State of all. So the files grow before a group, or a slot, is
-//! written that the next State would have no room for.
-//!
-//! Above: `write::successor::squeeze`, which decides who may use it. Below: `fs`.
+//! `write::full` decides which write may use the space.
 
-use std::sync::Arc;
+mod file;
 
+use std::{io, sync::Arc};
+
+use self::file::Reserved;
 use crate::{
     batch::PAGE,
     directory::BALLAST as NAMES,
     error::{Error, Result},
-    fs::{Access, Dir, File, Fs},
+    fs::{Access, Dir, Fs},
     options::Options,
-    segment::{build::Blank, fill},
+    segment::{Segment, build::Blank, header::BATCHES_AT},
 };
 
-/// Smallest length of one: headers, State, all batches of the smallest segment, and a trim with its
-/// markers.
+/// The smallest standby file, in bytes and in file system blocks.
 const LEN_MIN: u64 = 64 << 10;
-/// The same in blocks of the file system, where these are larger than a page.
 const BLOCKS_MIN: u64 = 10;
-/// Which of the files are there.
+/// Blocks that a new segment needs for one trim and the marker that proves it durable.
+pub(crate) const TRIM_BLOCKS: u64 = 3;
+/// A standby file holds the State of all groups once, and five times as much in batches.
+const STATE_FACTOR: u64 = 6;
+
+/// The reserved files. `state_len` below is the size of the next State and its marker.
 #[derive(Debug)]
 pub(crate) struct Ballast {
-    there: [bool; 2],
-    /// Length of each, at least.
-    len: u64,
-    /// The same where State is that of a single log.
-    least: u64,
+    fs: Arc<dyn Fs>,
+    standby: [Reserved; 2],
+    /// The length of both standby files, also while one of them is the active segment.
+    standby_len: u64,
+    /// The length of a standby file if State is small.
+    base_len: u64,
+    pool: Reserved,
+    /// Bytes that were taken from the pool and have not been returned.
+    pool_debt: u64,
 }
 
 impl Ballast {
-    /// None is there yet. Each has the bytes that a segment keeps for votes and trims.
-    pub(crate) fn new(options: &Options, block: u64) -> Self {
-        let len = options.reserve().max(LEN_MIN).max(BLOCKS_MIN * block).next_multiple_of(PAGE);
-        Self { there: [false; 2], len, least: len }
+    /// Creates no file yet.
+    pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
+        let base_len = options.reserve().max(LEN_MIN).max(BLOCKS_MIN * fs.block());
+        let base_len = base_len.next_multiple_of(PAGE);
+        let [first, second, pool] = NAMES.map(|name| Reserved::new(fs, name));
+        let (fs, standby) = (Arc::clone(fs), [first, second]);
+        Self { fs, standby, standby_len: base_len, base_len, pool, pool_debt: 0 }
     }
 
-    /// Length of a file.
-    pub(crate) const fn len(&self) -> u64 {
-        self.len
-    }
-
-    /// Whether `name`, found in `tmp/` with this length, is one of them: it stays there at open. It may be
-    /// longer than that of a single log.
-    pub(crate) fn claim(&mut self, name: &str, len: u64) -> bool {
-        let at = NAMES.iter().position(|known| *known == name).filter(|_| len >= self.least);
-        at.is_some_and(|at| {
-            self.len = if self.there == [false; 2] { len } else { self.len.min(len) };
-            self.there[at] = true;
-            true
+    /// Whether a closed directory has both standby files. If not, one may be the newest segment.
+    pub(crate) fn is_standby_complete_in(fs: &dyn Fs) -> bool {
+        NAMES[..2].iter().all(|name| {
+            let file = fs.open(Dir::Tmp, name, Access::Read);
+            file.and_then(|file| Ok(file.is_sole()? && file.len()? >= LEN_MIN)).unwrap_or(false)
         })
     }
 
-    /// Makes both files so long that one can become a segment whose State and marker take so many bytes, as
-    /// with many groups.
+    /// Adopts a file that an open found in `tmp/`. Returns false if it is not usable ballast.
+    pub(crate) fn claim(&mut self, name: &str, len: u64) -> bool {
+        let Some(at) = NAMES.iter().position(|known| *known == name) else { return false };
+        let Some(file) = self.standby.get_mut(at) else { return self.pool.adopt().is_ok() };
+        if len < LEN_MIN || file.adopt().is_err() {
+            return false;
+        }
+        let lens = self.standby.iter().map(Reserved::len).filter(|len| *len > 0);
+        self.standby_len = lens.min().unwrap_or(self.base_len);
+        true
+    }
+
+    pub(crate) const fn standby_len(&self) -> u64 {
+        self.standby_len
+    }
+
+    /// The number of standby files that are available.
+    pub(crate) fn standby_count(&self) -> usize {
+        self.standby.iter().filter(|file| file.len() > 0).count()
+    }
+
+    /// An upper bound for the headers, State and first marker of a segment.
+    pub(crate) fn segment_overhead(&self, state_len: u64) -> u64 {
+        BATCHES_AT + state_len + state_len / 64 + PAGE + self.fs.block()
+    }
+
+    /// The bytes of batches that one standby file can pass on to the other.
+    pub(crate) fn batch_capacity(&self, state_len: u64) -> u64 {
+        let fixed = self.segment_overhead(state_len) + TRIM_BLOCKS * self.fs.block();
+        self.standby_len.saturating_sub(fixed)
+    }
+
+    fn standby_target(&self, state_len: u64) -> u64 {
+        let len = self.base_len / 8 * 7 + STATE_FACTOR * state_len;
+        len.max(self.base_len).next_multiple_of(PAGE)
+    }
+
+    /// Creates missing standby files and resizes both for `state_len`.
     ///
     /// # Errors
-    /// `Full`: such a State must not be.
-    pub(crate) fn cover(&mut self, fs: &dyn Fs, state: u64) -> Result<()> {
-        let need = self.least + state;
-        if need <= self.len {
-            return Ok(());
+    /// `Full`. Other failures are only logged, because they must not stop writes.
+    pub(crate) fn restock_standby(&mut self, state_len: u64) -> Result<()> {
+        let restocked = self.resize_standby(state_len);
+        self.only_full(restocked)
+    }
+
+    fn resize_standby(&mut self, state_len: u64) -> io::Result<()> {
+        let target = self.standby_target(state_len);
+        if self.standby_count() == 0 {
+            // Two small files are more useful than one large file.
+            let least = (self.base_len + state_len - state_len % PAGE).min(target);
+            self.standby_len = self.standby_len.max(least);
         }
-        // And some more, since groups come one by one.
-        let len = (need + state / 4).next_multiple_of(PAGE);
-        for (name, there) in NAMES.iter().zip(&mut self.there) {
-            let file = match *there {
-                true => fs.open(Dir::Tmp, name, Access::ReadWrite),
-                false => anew(fs, name),
-            };
-            match file.and_then(|file| file.allocate(len)) {
-                Ok(()) => *there = true,
-                Err(e) => {
-                    let e =
-                        Error::io("keep space in", fs.root().join(Dir::Tmp.name()).join(name), e);
-                    if matches!(e, Error::Full { .. }) {
-                        return Err(e);
-                    }
-                    tracing::warn!(error = %e, "no ballast");
-                }
-            }
+        let before = self.standby_len;
+        self.standby.iter_mut().try_for_each(|file| file.grow(before))?;
+        if before < target || before > 2 * target {
+            // Leave a margin, because groups are added one at a time.
+            let len = (target + state_len / 2).next_multiple_of(PAGE);
+            let grown = self.standby.iter_mut().try_for_each(|file| file.grow(len));
+            self.standby_len = if grown.is_ok() { len } else { before };
+            self.standby.iter_mut().for_each(|file| file.shrink(self.standby_len));
+            grown?;
         }
-        self.len = len;
         Ok(())
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
-        self.there == [true; 2]
-    }
-
-    /// Makes the files that are missing, where there is room.
-    pub(crate) fn keep(&mut self, fs: &dyn Fs) {
-        for (name, there) in NAMES.iter().zip(&mut self.there) {
-            if *there {
-                continue;
+    /// Grows the pool to `target` bytes, or else as far back to its earlier length as possible.
+    ///
+    /// # Errors
+    /// As [`Self::restock_standby`].
+    pub(crate) fn restock_pool(&mut self, target: u64) -> Result<()> {
+        let grown = self.pool.grow(target);
+        if grown.is_ok() {
+            self.pool_debt = 0;
+        } else if self.pool_debt > 0 {
+            let free = self.fs.free_space().unwrap_or(0);
+            let repaid = self.pool_debt.min(free) / PAGE * PAGE;
+            if self.pool.grow(self.pool.len() + repaid).is_ok() {
+                self.pool_debt -= repaid;
             }
-            if let Err(e) = anew(fs, name).and_then(|file| file.allocate(self.len)) {
-                tracing::debug!(name, error = %e, "no ballast");
-                let _ = fs.unlink(Dir::Tmp, name);
-                return;
-            }
-            *there = true;
         }
+        self.only_full(grown)
     }
 
-    /// Makes what is missing as soon as there is plenty of room again.
-    pub(crate) fn restock(&mut self, fs: &dyn Fs) {
-        if !self.is_complete() && fs.free_space().is_ok_and(|free| free > 4 * self.len) {
-            self.keep(fs);
+    pub(crate) const fn pool_len(&self) -> u64 {
+        self.pool.len()
+    }
+
+    /// Frees the part of the pool that exceeds `target`.
+    pub(crate) fn shrink_pool(&mut self, target: u64) {
+        self.pool.shrink(target);
+    }
+
+    /// Frees a part of the pool. Returns false if the pool is empty.
+    pub(crate) fn draw_from_pool(&mut self) -> bool {
+        let before = self.pool.len();
+        self.pool.shrink(before.saturating_sub(self.base_len));
+        self.pool_debt += before - self.pool.len();
+        before > 0
+    }
+
+    /// Lets the pool take back `len` bytes that were freed elsewhere.
+    pub(crate) const fn owe_pool(&mut self, len: u64) {
+        self.pool_debt += len;
+    }
+
+    /// A zero-filled standby file for the next segment.
+    pub(crate) fn take_standby(&mut self) -> Option<Blank> {
+        self.standby.iter_mut().find_map(Reserved::take)
+    }
+
+    /// Turns the segment file `name`, which a successor has replaced, into the missing standby file.
+    /// `segment` is its handle, if it has one. Returns false if the caller should delete the file.
+    pub(crate) fn recycle(&mut self, name: &str, len: u64, segment: Option<&Arc<Segment>>) -> bool {
+        if len < LEN_MIN.max(self.standby_len / 2) || self.standby_count() > 0 {
+            return false;
         }
-    }
-
-    /// One of the files, ready to become a segment.
-    pub(crate) fn take(&mut self, fs: &dyn Fs) -> Option<Blank> {
-        let blank = |name: &str| -> std::io::Result<Option<Blank>> {
-            let file = fs.open(Dir::Tmp, name, Access::ReadWrite)?;
-            if !file.is_sole()? {
-                // After a power cut it may still have this name and be a segment by now; or somebody
-                // has linked the whole directory.
-                return Ok(None);
-            }
-            let len = file.len()?;
-            // An attempt that was cut off may have left its batches there.
-            fill(&*file, 0, len)?;
-            Ok(Some(Blank { name: name.to_owned(), file, len, reused: false, sums: None }))
-        };
-        for (name, there) in NAMES.iter().zip(&mut self.there) {
-            if !std::mem::take(there) {
-                continue;
-            }
-            match blank(name) {
-                Ok(Some(spare)) => return Some(spare),
-                Ok(None) => {}
-                Err(e) => tracing::warn!(name, error = %e, "the ballast cannot be used"),
-            }
-            let _ = fs.unlink(Dir::Tmp, name);
+        let is_recycled = self.standby[0].recycle(name, segment).is_ok();
+        if is_recycled {
+            let limit = if segment.is_some() { self.standby_len } else { u64::MAX };
+            self.standby_len = self.standby[0].len().min(limit);
         }
-        None
+        is_recycled
     }
-}
 
-/// An empty file in the place of one that may be there.
-fn anew(fs: &dyn Fs, name: &str) -> std::io::Result<Arc<dyn File>> {
-    // DURABILITY: neither name nor length need be durable: what a crash loses is free again, and the next open
-    // makes the file anew.
-    let _ = fs.unlink(Dir::Tmp, name);
-    fs.create(Dir::Tmp, name)
+    /// Repairs files that another program has deleted, replaced, linked, truncated or made sparse.
+    pub(crate) fn audit(&mut self) {
+        self.standby.iter_mut().chain([&mut self.pool]).for_each(Reserved::audit);
+    }
+
+    /// Whether `len` more bytes can be allocated. The free space alone does not show quotas.
+    pub(crate) fn can_allocate(&self, len: u64) -> bool {
+        let mut probe = Reserved::new(&self.fs, file::SCRATCH);
+        let fits = self.fs.free_space().is_ok_and(|free| free >= len) && probe.grow(len).is_ok();
+        probe.shrink(0);
+        fits
+    }
+
+    fn only_full(&self, result: io::Result<()>) -> Result<()> {
+        let Err(e) = result else { return Ok(()) };
+        // Freeing space would not lift a limit on the size of one file.
+        let is_file_limit = e.kind() == io::ErrorKind::FileTooLarge;
+        let e = Error::io("reserve space in", self.fs.root().join(Dir::Tmp.name()), e);
+        if matches!(e, Error::Full { .. }) && !is_file_limit {
+            return Err(e);
+        }
+        tracing::debug!(error = %e, "failed to restock the ballast; retrying later");
+        Ok(())
+    }
 }

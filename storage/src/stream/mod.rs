@@ -14,7 +14,7 @@ pub(crate) mod spares;
 pub(crate) mod stall;
 pub(crate) mod watermark;
 
-use std::sync::Arc;
+use std::{io::ErrorKind, sync::Arc};
 
 use self::{
     gather::Gathered,
@@ -53,8 +53,7 @@ pub(crate) struct Stream {
     chain: Vec<Arc<Segment>>,
     reach: Reach,
     halt: Option<Halt>,
-    /// The active segment was made of the log's own space on a full disk: entries wait for other space.
-    tight: bool,
+    pub(crate) growth: Growth,
     /// An fdatasync is under way without the writer's lock, or will be at once: batches are gathered.
     syncing: bool,
     gathered: Gathered,
@@ -84,7 +83,27 @@ pub(crate) struct Spent;
 pub(crate) enum Room {
     Here,
     AfterSync,
+    /// After the running reclamation pass.
+    AfterReclaim,
     InSuccessor,
+}
+
+/// How the active segment's file is extended when a write reaches its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Growth {
+    /// To the full segment size at once.
+    WholeSegment,
+    /// Only as far as the write requires, because the disk is full.
+    AsNeeded,
+    /// Not at all, because the file must stay as long as the other standby file.
+    Fixed,
+}
+
+/// The lengths of a batch and of the marker that is written with it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteLen {
+    pub(crate) batch: usize,
+    pub(crate) marker: Option<usize>,
 }
 
 /// A batch as it stands in a segment.
@@ -107,7 +126,7 @@ impl Stream {
             begun: reach.end(),
             reach,
             halt: None,
-            tight: false,
+            growth: Growth::WholeSegment,
             syncing: false,
             gathered: Gathered::default(),
             brought: 0,
@@ -181,59 +200,66 @@ impl Stream {
         ahead(self.reach.end().saturating_sub(self.active().header.born_end))
     }
 
-    /// Whether a batch of this length, and the marker of its promises, fits where the writer stands;
-    /// prepares space up to there.
+    /// Whether a write fits in the active segment and leaves `keep_free` bytes after it. Prepares
+    /// that much space.
     ///
     /// # Errors
     /// `Full` and its kin: nothing was written.
     #[inline(always)]
-    pub(crate) fn room(
-        &mut self,
-        (batch, vow): (usize, Option<usize>),
-        entries: bool,
-    ) -> Result<Room> {
+    pub(crate) fn room(&mut self, len: WriteLen, keep_free: u64) -> Result<Room> {
+        let WriteLen { batch, marker } = len;
         if self.halt.is_some() {
             return Ok(Room::InSuccessor);
         }
         // A rewritten entry may predate the current options, and a marker may name many groups.
-        let longest = vow.map_or(0, |len| len as u64 + self.reach.block() + PAGE).max(batch as u64);
+        let longest =
+            marker.map_or(0, |len| len as u64 + self.reach.block() + PAGE).max(batch as u64);
         if longest > self.active().header.batch_max {
             self.batch_max_min = self.batch_max_min.max(longest);
             return Ok(Room::InSuccessor);
         }
         let at = self.reach.end();
         let end = at + batch as u64;
-        let marked = |vow| filled_end(marker_at(end), vow as u64, self.reach.block());
-        let end = self.written_to(vow.map_or(end, marked));
+        let marked = |len| filled_end(marker_at(end), len as u64, self.reach.block());
+        let end = self.written_to(marker.map_or(end, marked));
         let unsynced = self.reach.unsynced();
         if unsynced > 0 && unsynced + (end - at) > self.options.write_window {
             return Ok(Room::AfterSync);
         }
-        let much = self.would_bring_much(end - at);
-        let segment = self.active();
-        let end = end + if entries { self.options.reserve() } else { 0 };
-        let size = self.options.segment_size.max(segment.fence());
-        let used = at > segment.header.born_end;
-        if end > size && used {
-            return Ok(Room::InSuccessor);
+        let needed = end + keep_free;
+        if needed > self.active().fence() {
+            if needed > self.options.segment_size && self.has_writes() {
+                return Ok(Room::InSuccessor);
+            }
+            self.extend(needed, (!self.would_bring_much(end - at)).then(|| self.ahead()))?;
         }
-        let end = if entries && self.tight { end.max(segment.fence() + 1) } else { end };
+        Ok(Room::Here)
+    }
+
+    /// Whether anything was written to the active segment after it was created.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.reach.end() > self.active().header.born_end
+    }
+
+    /// Prepares the active segment up to `end`, zero-filling it in steps of `zero_step` if given.
+    fn extend(&self, end: u64, zero_step: Option<u64>) -> Result<()> {
+        // A whole number of pages: any other length shows that a file was truncated.
+        let (segment, end) = (self.active(), end.next_multiple_of(PAGE));
+        let len = match self.growth {
+            Growth::WholeSegment => end.max(self.options.segment_size),
+            Growth::AsNeeded => end,
+            Growth::Fixed => {
+                return Err(Error::io("extend", &segment.path, ErrorKind::StorageFull.into()));
+            }
+        };
+        let _io = self.pending_io.begin(IoSlot::Writer);
         while segment.fence() < end {
-            let _io = self.pending_io.begin(IoSlot::Writer);
-            // A whole number of pages: any other length shows that a file was cut.
-            let len = size.max(end).next_multiple_of(PAGE);
-            let prepared = match much {
-                true => segment.reserve(len, end.next_multiple_of(PAGE)),
-                false => segment.fill_step(len, self.ahead()),
-            };
-            match prepared {
-                // A successor may be made of space that the log keeps for that.
-                Err(Error::Full { .. }) if !entries && used => return Ok(Room::InSuccessor),
-                filled => filled?,
+            match zero_step {
+                Some(step) => segment.fill_step(len, step)?,
+                None => segment.reserve(len, end)?,
             }
         }
-        self.tight &= !entries;
-        Ok(Room::Here)
+        Ok(())
     }
 
     /// Up to where a write goes whose last batch or marker ends at `end`.
@@ -298,12 +324,11 @@ impl Stream {
         let end = offset + promises.len() as u64;
         let (need, size) = (self.written_to(end), self.options.segment_size);
         // Where nothing prepares space ahead, a segment that is not full has room for it all the same.
-        while self.active().fence() < need && need <= size {
-            let _io = self.pending_io.begin(IoSlot::Writer);
-            if let Err(e) = self.active().fill_step(size, STEP) {
-                tracing::debug!(error = %e, "no room for a marker");
-                return Ok(false);
-            }
+        if self.active().fence() < need
+            && need <= size
+            && let Err(e) = self.extend(need, Some(STEP))
+        {
+            tracing::debug!(error = %e, "no room for a marker");
         }
         if need > self.active().fence() {
             return Ok(false);
@@ -401,12 +426,7 @@ impl Stream {
         self.reach = Reach::new(self.reach.block(), self.reach.seq(), next.header.born_end);
         self.begun = self.reach.end();
         self.chain.push(next);
-        (self.halt, self.tight, self.syncing) = (None, false, false);
-    }
-
-    /// Says that the active segment was made of space that the log keeps for votes and trims.
-    pub(crate) const fn tighten(&mut self) {
-        self.tight = true;
+        (self.halt, self.syncing) = (None, false);
     }
 
     /// Takes the segments before the one at `oldest` out of the chain.

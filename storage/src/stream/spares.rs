@@ -68,7 +68,7 @@ impl Waiting {
 impl Spares {
     pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
         Self {
-            ballast: Ballast::new(options, fs.block()),
+            ballast: Ballast::new(fs, options),
             fs: Arc::clone(fs),
             options: options.clone(),
             ready: Vec::new(),

@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use crate::{
-    batch::groups::{Number, Shared},
+    batch::groups::Number,
+    error::Error,
     group::{
         Need, Version,
         index::{Summary, file::Identity},
     },
     layout::SegmentId,
     segment::{STEP, Segment},
-    snapshot::Marked,
     stream::Room,
-    write::carry::Stuck,
+    write::rewrite::Stuck,
 };
 
 /// While a spare is being made, the keeper looks at the writer each time it went [`STEP`] bytes, but not
@@ -33,27 +33,16 @@ pub(crate) struct Turn {
     pub(super) old: Option<(Arc<Segment>, Identity)>,
     /// All logs as of its end.
     pub(super) logs: Vec<(Number, Arc<Version>)>,
-    /// What the new State says for all, where there are many groups.
-    pub(super) shared: Option<Shared>,
 }
 
-/// What follows from a [`Turn`].
-pub(super) type Filed = (Option<Sealed>, Option<Marked>);
-
 impl Turn {
-    pub(super) fn filed(self) -> Filed {
-        let Self { old, logs, shared } = self;
-        let marked = shared.map(|Shared { next, .. }| {
-            let mark = |(number, log): &(_, Arc<Version>)| (*number, log.state.mark.map(|m| m.id));
-            Marked { groups: logs.iter().map(mark).collect(), next }
-        });
-        let sealed = old.map(|(segment, identity)| {
-            let summaries = logs.iter().map(|(number, log)| (*number, log.summary_of(&segment)));
-            let brought = |(number, summary): &(_, Summary)| *number == 0 || !summary.is_empty();
-            let summaries = summaries.filter(brought).collect();
-            (segment, identity, summaries)
-        });
-        (sealed, marked)
+    /// The contents of the sealed segment's index file. None if the segment was replaced.
+    pub(super) fn into_sealed(self) -> Option<Sealed> {
+        let (segment, identity) = self.old?;
+        let summaries = self.logs.iter().map(|(number, log)| (*number, log.summary_of(&segment)));
+        let brought = |(number, summary): &(_, Summary)| *number == 0 || !summary.is_empty();
+        let summaries = summaries.filter(brought).collect();
+        Some((segment, identity, summaries))
     }
 }
 
@@ -64,14 +53,16 @@ pub(crate) struct Chores {
     pub(crate) unindexed: Vec<Sealed>,
     /// Rotations that nobody has looked back at.
     pub(super) turns: Vec<Turn>,
-    /// Where there are many groups: older snapshots than these may go.
-    pub(crate) marked: Option<Marked>,
-    /// The disk had no room for entries, or for an ordinary segment, when that was last tried.
-    pub(super) is_full: bool,
+    /// Obsolete segments whose deletion is pending or has failed, oldest first.
+    pub(super) undeleted: Vec<Arc<Segment>>,
+    /// Entries were dropped or rewritten since the last rotation.
+    pub(super) has_released: bool,
+    /// A full-disk pass found nothing more to reclaim, and no entries were dropped since.
+    pub(super) is_exhausted: bool,
+    /// Why the rotation that `try_write` asked for has failed. The next such call returns it.
+    pub(super) rotation_error: Option<(Need, Error)>,
     /// The segment that was carried last, and the group that came last.
     pub(super) carried: Option<(SegmentId, Number)>,
-    /// The files before this segment may go, and somebody holds them.
-    pub(super) held_back: Option<SegmentId>,
     /// Something that is to be carried cannot be read.
     pub(super) stuck: Option<Stuck>,
     /// Somebody who may not wait found the write window full: the keeper syncs.
@@ -85,10 +76,9 @@ pub(crate) struct Chores {
 }
 
 impl Chores {
-    /// Takes note of what follows from a rotation.
-    pub(super) fn file(&mut self, (sealed, marked): Filed) {
-        self.unindexed.extend(sealed);
-        self.marked = marked.or(self.marked.take());
+    /// Records that entries were dropped or rewritten, so that a segment may have become obsolete.
+    pub(super) const fn released(&mut self) {
+        (self.has_released, self.is_exhausted) = (true, false);
     }
 
     /// Leaves it to the keeper to make room, and says in which segment there is none.

@@ -59,8 +59,6 @@ pub(crate) struct Members {
     wrote: Vec<Number>,
     /// Where the next batch behind that marker began.
     marked_at: Option<u64>,
-    /// Entries left old segments since the last State.
-    may_free: bool,
 }
 
 impl Members {
@@ -73,16 +71,7 @@ impl Members {
         let living: BTreeMap<_, _> = living.collect();
         let added = living.iter().filter(|(number, _)| **number != 0);
         let keys = added.map(|(&number, living)| (living.key, number)).collect();
-        Self {
-            living,
-            keys,
-            next,
-            oldest,
-            marker: 0,
-            wrote: Vec::new(),
-            marked_at: None,
-            may_free: false,
-        }
+        Self { living, keys, next, oldest, marker: 0, wrote: Vec::new(), marked_at: None }
     }
 
     /// Whether batches say whose they are.
@@ -93,6 +82,11 @@ impl Members {
     /// Says whether the next segment is one of many groups.
     pub(super) const fn become_many(&mut self, many: bool) {
         self.next = if many { Some(1) } else { None };
+    }
+
+    /// The number of groups, including group 0.
+    pub(super) fn count(&self) -> u32 {
+        u32::try_from(self.living.len()).unwrap_or(u32::MAX)
     }
 
     /// The log that every directory has.
@@ -136,7 +130,7 @@ impl Members {
     }
 
     /// The log of a group that lives.
-    pub(super) fn log(&self, number: Number) -> Option<&Arc<Published>> {
+    pub(crate) fn log(&self, number: Number) -> Option<&Arc<Published>> {
         self.living.get(&number).map(|living| &living.log)
     }
 
@@ -206,19 +200,11 @@ impl Members {
         end.saturating_sub(from) >= FAR
     }
 
-    /// A group wrote: its log was `before`, and is `after` now.
-    pub(super) fn note(&mut self, number: Number, before: &Version, after: &Version) {
-        if self.are_many() {
-            if before.seq <= self.marker {
-                self.wrote.push(number);
-            }
-            self.may_free |= after.state.first > before.state.first;
+    /// Records that a group wrote a batch. `before` is its previous version.
+    pub(super) fn note(&mut self, number: Number, before: &Version) {
+        if self.are_many() && before.seq <= self.marker {
+            self.wrote.push(number);
         }
-    }
-
-    /// Entries were carried to the newest segment.
-    pub(super) const fn carried(&mut self) {
-        self.may_free = true;
     }
 
     /// A group was created.
@@ -234,26 +220,20 @@ impl Members {
     pub(super) fn remove(&mut self, number: Number) {
         if let Some(gone) = self.living.remove(&number) {
             self.keys.remove(&gone.key);
-            self.may_free = true;
         }
     }
 
-    /// What the next State says for all groups, where there are many. `predecessor` is the segment before.
-    pub(super) fn next_shared(&self, predecessor: SegmentId) -> Option<Shared> {
-        // What repairs the directory needs the predecessor in any case.
+    /// What the next State records for all groups. It retains the segments from `kept` on even if
+    /// they hold no live entry. None for a single log.
+    pub(super) fn next_shared(&self, kept: SegmentId) -> Option<Shared> {
         let logs = self.logs().filter_map(|log| log.version().map.oldest());
-        let oldest = logs.fold(predecessor, SegmentId::min);
+        let oldest = logs.fold(kept, SegmentId::min);
         Some(Shared { next: self.next?, oldest })
     }
 
     /// A segment was begun whose State says this, and whose marker has this sequence.
     pub(super) fn begun(&mut self, shared: Shared, seq: u64) {
-        (self.oldest, self.may_free) = (shared.oldest, false);
+        self.oldest = shared.oldest;
         self.marked(seq);
-    }
-
-    /// Whether entries left old segments since the last State.
-    pub(super) const fn may_free(&self) -> bool {
-        self.may_free
     }
 }

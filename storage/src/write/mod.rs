@@ -7,36 +7,41 @@
 //! ```
 //!
 //! Above: `log`, which owns the one writer. Below: `stream`, `group`, `read::published`.
-//! `put`, `sync` and `successor` are one flow each. The threads `keeper` and `scrub` only call them.
+//! `put`, `sync` and `successor` are one flow each. The threads `worker` and `scrub` only call them.
 //!
-//! INVARIANT (lock order): lane, then writer, then recent or published. No fdatasync of batches
+//! INVARIANT (lock order): reclaiming, then lane, then writer, then recent or published. No fdatasync of batches
 //! happens with the writer locked. What a sync covers is read before the call.
 //! INVARIANT: after a failed write or sync the active segment takes no byte more; the log goes on in a
 //! successor that holds again all that was not proven durable, or it stops.
 
 pub(crate) mod aside;
-mod carry;
 mod chores;
-pub(crate) mod keeper;
+mod delete;
+mod full;
+mod index_files;
 pub(crate) mod members;
+mod preallocate;
 pub(crate) mod put;
 mod reclaim;
+mod rewrite;
 pub(crate) mod scrub;
 pub(crate) mod successor;
 mod sync;
+mod usage;
 pub(crate) mod wake;
+pub(crate) mod worker;
 
 use std::{
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
 };
 
-use self::{chores::Chores, members::Members, wake::Wake};
+use self::{chores::Chores, full::DiskFull, members::Members, wake::Wake};
 use crate::{
+    batch::groups::said_of,
     entry::LogId,
     fs::Fs,
-    group::{Roster, needs::Needs},
-    layout::SegmentId,
+    group::{Roster, retention::Retention},
     options::Options,
     read::{
         published::{Memory, Published},
@@ -55,20 +60,16 @@ use crate::{
 pub(crate) struct Writer {
     pub(crate) stream: Stream,
     pub(crate) members: Members,
-    /// What group 0 needs.
-    pub(crate) needs: Needs,
+    pub(crate) retention: Retention,
     pub(crate) spares: Spares,
     pub(crate) chores: Chores,
-    /// Bytes of the next State and its marker, at most, where there are many groups.
-    said: u64,
+    /// Bytes of the next State and its marker.
+    state_len: u64,
+    /// Set from a failed allocation until entries can be written again.
+    full: Option<DiskFull>,
 }
 
 impl Writer {
-    /// All segments, oldest first.
-    fn chain(&self) -> Vec<SegmentId> {
-        self.stream.chain().iter().map(|segment| segment.id()).collect()
-    }
-
     /// The file of a trimmed segment that may be written over now.
     pub(crate) fn take_unnamed(&mut self) -> Option<Waiting> {
         self.spares.take_unnamed(self.stream.active().id())
@@ -82,6 +83,8 @@ pub(crate) struct Wal {
     pub(crate) options: Options,
     pub(crate) log_id: LogId,
     pub(crate) snapshots: SnapshotStore,
+    /// Held while a thread rewrites entries or deletes files to reclaim space.
+    reclaiming: Mutex<()>,
     lane: Mutex<()>,
     writer: Mutex<Writer>,
     /// What all groups share in memory.
@@ -116,13 +119,15 @@ impl Wal {
         let members = Members::new(roster, &memory, oldest);
         let published = Arc::clone(members.first());
         let durable = stream.reach().durable();
+        let state_len = members.logs().map(|log| said_of(&log.version().state)).sum();
         let writer = Writer {
             stream,
             members,
-            needs: Needs::default(),
+            retention: Retention::new(oldest),
             spares: Spares::new(&fs, &options),
             chores: Chores::default(),
-            said: 0,
+            state_len,
+            full: None,
         };
         Self {
             snapshots,
@@ -130,6 +135,7 @@ impl Wal {
             fs,
             options,
             log_id,
+            reclaiming: Mutex::new(()),
             lane: Mutex::new(()),
             writer: Mutex::new(writer),
             memory,
@@ -139,6 +145,10 @@ impl Wal {
             helper: Once::new(),
             holds: Arc::default(),
         }
+    }
+
+    fn reclaiming(&self) -> MutexGuard<'_, ()> {
+        self.reclaiming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn lane(&self) -> Lane<'_> {
@@ -165,6 +175,7 @@ impl Wal {
         self.wake.stop();
         self.scrub_wake.stop();
         {
+            let _reclaiming = self.reclaiming();
             // Wait for a running sync: if it fails, it creates a segment, and that must not happen
             // after the directory lock is released.
             let (_lane, mut writer) = (self.lane(), self.writer());

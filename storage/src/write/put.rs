@@ -18,24 +18,24 @@ use crate::{
     },
     entry::Entry,
     error::{Error, Misfit, Result},
-    group::{Draft, Effect, Need, Version, plan_alone, plan_together},
+    group::{Draft, Effect, Need, Version, plan_alone, plan_together, retention::Release},
     metrics,
     read::{
         published::Published,
         recent::{Kept, Replaced},
     },
-    stream::{Placed, Room},
+    stream::{Placed, Room, WriteLen},
     write::{Wal, Writer},
 };
 
 /// Most bytes of the State of all groups, and the marker behind it: a segment may be sixteen times as long.
-const SAID_MAX: u64 = 64 << 20;
+const STATE_LEN_MAX: u64 = 64 << 20;
 
 /// What a batch does to a group, and that group's log.
 pub(crate) type Share<'a> = (&'a Arc<Published>, Part<'a>);
 
-/// Lengths of a batch and of the marker behind it, and what room is needed for.
-pub(super) type Wanted = ((usize, Option<usize>), Need);
+/// The length of a write and what it needs the space for.
+pub(super) type Wanted = (WriteLen, Need);
 
 /// A share of a group that lives before and after the batch.
 pub(crate) fn share<'a>(log: &'a Arc<Published>, ops: &'a [Op<'a>]) -> Share<'a> {
@@ -115,14 +115,17 @@ impl Wal {
                 planned = plan();
             }
             let Ok(draft) = &mut planned else { return Ok(None) };
-            draft.validate(writer.members.are_many())?;
-            if writer.members.are_many() {
+            if !draft.is_plain_append() {
+                draft.validate(writer.members.are_many())?;
                 self.make_state_fit(writer, shares, draft)?;
+            }
+            if writer.members.are_many() {
                 writer.vow(shares, draft);
             } else if let Some(marker) = &mut draft.vow {
                 *marker = encode(&promises(&draft.effect.after), u64::MAX)?;
             }
-            Ok(Some(((draft.bytes.len(), draft.vow.as_ref().map(Vec::len)), draft.need)))
+            let (batch, marker) = (draft.bytes.len(), draft.vow.as_ref().map(Vec::len));
+            Ok(Some((WriteLen { batch, marker }, draft.need)))
         })?;
         let draft = planned?;
         let mut writer = writer.expect("there is room for what was planned");
@@ -136,7 +139,7 @@ impl Wal {
                 let left = writer.stream.active().id();
                 drop(writer);
                 // The log goes on in a successor if it can; this batch's fate is unknown either way.
-                if wait && let Err(next) = self.leave(left, Need::Room) {
+                if wait && let Err(next) = self.leave(left, Need::Reclaim) {
                     tracing::warn!(error = %next, "no successor after a failed write yet");
                 }
                 Err(e)
@@ -144,7 +147,7 @@ impl Wal {
         }
     }
 
-    /// Sees to it that the next State has room, and on a full disk too: else nothing could be trimmed there.
+    /// Checks that the State after a batch fits in a segment and in the standby files.
     fn make_state_fit(
         &self,
         writer: &mut Writer,
@@ -152,24 +155,22 @@ impl Wal {
         draft: &mut Draft,
     ) -> Result<()> {
         let growth = |((log, part), effect): (&Share<'_>, &Effect)| {
-            let before = log.version();
-            match part.created {
-                Some(_) => said_of(&effect.after),
-                None if Arc::ptr_eq(&before.state.slots, &effect.after.slots) => 0,
-                None => said_of(&effect.after).saturating_sub(said_of(&before.state)),
-            }
+            let before = if part.created.is_some() { 0 } else { said_of(&log.version().state) };
+            let after = if part.is_destroyed { 0 } else { said_of(&effect.after) };
+            after.cast_signed() - before.cast_signed()
         };
         draft.growth = shares.iter().zip(draft.effects()).map(growth).sum();
-        if draft.growth > 0 {
-            let len = writer.said + draft.growth;
-            if len > SAID_MAX.min(self.options.segment_size / 2) {
-                let what =
-                    "the state of all groups would take more than half a segment, or than 64 MiB";
-                return Err(Error::Options { what });
-            }
-            writer.spares.ballast.cover(&*self.fs, len)?;
+        if draft.growth <= 0 {
+            return Ok(());
         }
-        Ok(())
+        let len = writer.state_len.saturating_add_signed(draft.growth);
+        if writer.members.are_many() && len > STATE_LEN_MAX.min(self.options.segment_size / 2) {
+            let what =
+                "the state of all groups would take more than half a segment, or than 64 MiB";
+            return Err(Error::Options { what });
+        }
+        let adds_groups = shares.iter().any(|(_, part)| part.created.is_some());
+        self.reserve_state(writer, len, adds_groups)
     }
 
     /// Locks the writer, with room for a batch. With the writer locked `look` says what the batch needs, and once
@@ -183,42 +184,51 @@ impl Wal {
         wait: bool,
         mut look: impl FnMut(&mut Writer) -> Result<Option<Wanted>>,
     ) -> Result<Option<MutexGuard<'_, Writer>>> {
+        let mut has_reclaimed = false;
         loop {
             let mut writer = self.writer();
-            let Some((lens, need)) = look(&mut writer)? else { return Ok(None) };
-            let room = match writer.room(lens, need) {
-                Ok(room) => room,
-                Err(e) => return Err(self.without_room(&mut writer, e)),
+            let Some((len, need)) = look(&mut writer)? else { return Ok(None) };
+            let room = match self.admit(&mut writer, len, need) {
+                Ok(Room::Here) => return Ok(Some(writer)),
+                room => room,
             };
-            match room {
-                Room::Here => return Ok(Some(writer)),
-                room if !wait => {
-                    let active = writer.stream.active().id();
-                    writer.chores.make_room(room, (active, need));
-                    self.wake.now();
-                    return Err(Error::WouldBlock);
+            match self.make_room(writer, room, need, wait) {
+                // Without a background worker, the write that needs the space reclaims it.
+                Err(Error::Full { .. })
+                    if need == Need::Entries && !self.options.background && !has_reclaimed =>
+                {
+                    has_reclaimed = true;
+                    self.reclaim_if_released();
                 }
-                Room::AfterSync => {
-                    drop(writer);
-                    self.sync()?;
-                }
-                Room::InSuccessor => {
-                    let full = writer.stream.active().id();
-                    drop(writer);
-                    self.leave(full, need)?;
-                }
+                made => made?,
             }
         }
     }
 
-    /// On a full disk the keeper looks what can go.
+    /// Does what `room` asks for, or leaves it to the background worker if the caller cannot `wait`.
     #[cold]
-    fn without_room(&self, writer: &mut Writer, e: Error) -> Error {
-        if let Error::Full { .. } = e {
-            writer.chores.is_full = true;
+    fn make_room(
+        &self,
+        mut writer: MutexGuard<'_, Writer>,
+        room: Result<Room>,
+        need: Need,
+        wait: bool,
+    ) -> Result<()> {
+        let (room, active) = (room?, writer.stream.active().id());
+        if !wait {
+            writer.chores.make_room(room, (active, need));
             self.wake.now();
+            let failed = writer.chores.rotation_error.take_if(|(failed, _)| *failed == need);
+            return Err(failed.map_or(Error::WouldBlock, |(_, e)| e));
         }
-        e
+        drop(writer);
+        match room {
+            Room::Here => {}
+            Room::AfterSync => self.sync()?,
+            Room::AfterReclaim => drop(self.reclaiming()),
+            Room::InSuccessor => self.leave(active, need)?,
+        }
+        Ok(())
     }
 
     /// Returns the sequence of the batch, and what memory no longer keeps: to be dropped with no lock held.
@@ -243,9 +253,9 @@ impl Wal {
                     wrote => ago(seq, wrote),
                 }
             });
-            writer.said += growth;
         }
         let Placed { segment, offset, end, seq, bytes } = writer.stream.append(bytes, vow)?;
+        writer.state_len = writer.state_len.saturating_add_signed(growth);
         let (first, rest) = shares.split_first().expect("a batch is of one group at least");
         let before = writer.log_before(first);
         let mut replaced = Replaced::one(first.0.number, Arc::clone(&before));
@@ -259,12 +269,15 @@ impl Wal {
         if is_marked {
             writer.members.marked(seq);
         }
-        let may_free = writer.needs.unproven() == Some(seq);
+        let may_free = writer.retention.unproven() == Some(seq) && !writer.members.are_many();
         // While syncs bring much, no spare is in the making.
         let has_spare = writer.spares.is_ready() || writer.stream.brings_much();
         let at = writer.stream.reach().end();
         if writer.chores.wrote(at, has_spare) || may_free {
             self.wake.now();
+            if !self.options.background {
+                self.top_up_pool(writer);
+            }
         }
         metrics::batch_written(len);
         Ok((seq, gone))
@@ -333,29 +346,33 @@ impl Writer {
         effect: Effect,
         (seq, offset): (u64, u64),
     ) {
-        let after = Arc::new(before.after(effect, seq, offset));
-        self.members.note(log.number, before, &after);
-        if log.number == 0 {
-            self.needs.note(before, &after);
+        if !effect.is_plain_append() {
+            self.record_releases(log.number, before, &effect, seq);
         }
+        let after = Arc::new(before.after(effect, seq, offset));
+        self.members.note(log.number, before);
         log.publish(after);
         if let Some(created) = created {
             self.members.add(log, created);
         }
         if is_destroyed {
             self.members.remove(log.number);
+            self.retention.record(seq, Release::Removal(log.number));
+            self.chores.released();
         }
     }
 
-    /// Whether there is room for a batch of this length, and the marker behind it, or what makes room.
-    #[inline(always)]
-    fn room(&mut self, parts: (usize, Option<usize>), need: Need) -> Result<Room> {
-        loop {
-            match self.stream.room(parts, need == Need::Entries) {
-                // Files that wait to be used again are space too.
-                Err(Error::Full { .. }) if self.spares.give_back() => {}
-                room => return room,
-            }
+    /// Records what the batch `seq` does to a group that can make files obsolete.
+    fn record_releases(&mut self, number: Number, before: &Version, effect: &Effect, seq: u64) {
+        let (before, after) = (&before.state, &effect.after);
+        if effect.drops_entries() {
+            self.chores.released();
+        }
+        if after.first != before.first && !self.members.are_many() {
+            self.retention.record(seq, Release::Trim(after.first));
+        }
+        if let Some(mark) = after.mark.filter(|mark| Some(*mark) != before.mark) {
+            self.retention.record(seq, Release::Mark(number, mark.id));
         }
     }
 }

@@ -8,13 +8,14 @@
 //! Three callers, one way: a full segment (P is its end), a failed write or sync (P is the last batch
 //! proven durable before the harmed page), and recovery at open (the same). (FORMAT.md, "Succession".)
 //! Where little stands in the old segment, an open carries all of it over and removes the file, so that
-//! restarts leave no pile. On a full disk `squeeze` finds the room.
+//! restarts leave no pile. On a full disk `standby` provides the file.
 //!
 //! INVARIANT: before the rename is issued any failure leaves the old segment as it was. From the
 //! moment it is issued, whatever it returned, the old segment takes no byte more.
 
 pub(crate) mod make;
-pub(crate) mod squeeze;
+pub(crate) mod standby;
+mod verify;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,15 +25,16 @@ use std::{
 use self::make::{Begun, Failure, Plan, Site, Standing};
 use crate::{
     batch::{
-        groups::{Number, harm::Harm},
+        groups::{Number, Shared, harm::Harm},
         promises::Promises,
         state::LogState,
     },
     error::{Error, Result},
     fs::{Access, Dir, SyncPoint},
-    group::{Did, Need, Version, index::file::Identity, tell_deeds},
+    group::{Did, Need, Version, index::file::Identity, retention::Release, tell_deeds},
     layout::{SegmentId, segment_name},
     metrics,
+    options::Options,
     read::recent::{Kept, Proven, Replaced},
     segment::{
         Segment,
@@ -57,6 +59,10 @@ impl Takeover {
         self.predecessor.is_some_and(|p| p.id == old.id())
     }
 
+    fn again_len(&self) -> u64 {
+        self.again.iter().map(|kept| kept.bytes.len() as u64).sum()
+    }
+
     /// The logs as of P of the groups that wrote behind it. All others are as they are now.
     fn as_of_p(&self) -> BTreeMap<Number, Arc<Version>> {
         let mut first = BTreeMap::new();
@@ -65,6 +71,12 @@ impl Takeover {
         }
         first
     }
+}
+
+/// The most bytes of batches that an open copies in order to replace the newest segment.
+pub(crate) fn replace_max(options: &Options) -> u64 {
+    // An empty segment is replaced in any case.
+    if options.carry { options.reserve().min(96 << 10) } else { 0 }
 }
 
 impl Wal {
@@ -96,7 +108,7 @@ impl Wal {
             return Ok(());
         }
         writer.members.become_many(true);
-        let begun = self.rotate_from(&lane, &mut writer, Need::Promise);
+        let begun = self.rotate_from(&lane, &mut writer, Need::Vote);
         if !writer.stream.active().header.groups {
             writer.members.become_many(false);
         }
@@ -107,7 +119,7 @@ impl Wal {
         let _span = tracing::debug_span!("rotate", from = writer.stream.active().id()).entered();
         writer.stream.check_poison()?;
         if writer.stream.halted().is_some() {
-            return self.go_on(lane, writer);
+            return self.succeed(writer, self.after_failure(writer), need);
         }
         let started = std::time::Instant::now();
         if writer.stream.flush().is_err() {
@@ -136,21 +148,30 @@ impl Wal {
     /// Goes on in a new segment after a failed write or sync: State as of P, everything after P
     /// written again from memory. Only the lane's holder may.
     pub(crate) fn go_on(&self, _lane: &Lane<'_>, writer: &mut Writer) -> Result<()> {
-        writer.stream.active().distrust();
-        let (p, again) = self.memory.recent().since(writer.stream.reach().proven_to());
-        let predecessor = named(&writer.stream.active().header, p);
-        self.succeed(writer, Takeover { p, again, predecessor }, Need::Room)
+        self.succeed(writer, self.after_failure(writer), Need::Reclaim)
     }
 
-    /// Goes on behind the predecessor of a segment in which little stands, all of which is carried
-    /// over: restarts leave no pile. Only open may.
-    pub(crate) fn replace(&self) -> Result<()> {
-        let lane = self.lane();
-        let mut writer = self.writer();
-        match self.carried(&writer, u64::MAX) {
-            Some(next) => self.succeed(&mut writer, next, Need::Room),
-            None => self.go_on(&lane, &mut writer),
-        }
+    /// A successor that copies every batch which a failed writeback may have damaged.
+    fn after_failure(&self, writer: &Writer) -> Takeover {
+        writer.stream.active().distrust();
+        let (p, again) = self.memory.recent().since(writer.stream.reach().proven_to());
+        Takeover { p, again, predecessor: named(&writer.stream.active().header, p) }
+    }
+
+    /// A successor that replaces the active segment and copies all of its batches. None if they
+    /// exceed `max` bytes or are not all in memory.
+    fn replacement(&self, writer: &Writer, max: u64) -> Option<Takeover> {
+        let (p, again) = self.memory.recent().all(max)?;
+        Some(Takeover { p, again, predecessor: writer.stream.active().header.predecessor })
+    }
+
+    /// Creates the segment that commits an open. If `replaces`, it replaces the newest segment, so
+    /// that restarts do not accumulate small files.
+    pub(crate) fn begin_after_open(&self, replaces: bool) -> Result<()> {
+        let (_lane, mut writer) = (self.lane(), self.writer());
+        let next = replaces.then(|| self.replacement(&writer, u64::MAX)).flatten();
+        let next = next.unwrap_or_else(|| self.after_failure(&writer));
+        self.succeed(&mut writer, next, Need::Vote)
     }
 
     /// Whether somebody has removed the active segment's file. What is written there is lost with the
@@ -163,9 +184,9 @@ impl Wal {
     /// Puts a segment in the place of one that somebody has removed, if all it held is in memory.
     fn restore(&self, writer: &mut Writer) -> Result<()> {
         let path = segment_path(&*self.fs, writer.stream.active().id());
-        if let Some(next) = self.carried(writer, u64::MAX) {
+        if let Some(next) = self.replacement(writer, u64::MAX) {
             tracing::error!(path = %path.display(), "somebody removed it: it is written again");
-            return self.succeed(writer, next, Need::Room);
+            return self.succeed(writer, next, Need::Reclaim);
         }
         let why = format!("{} was removed by somebody: what it held is lost", path.display());
         self.poison(writer, why.clone());
@@ -186,50 +207,76 @@ impl Wal {
     /// Makes the successor, and goes on in it.
     fn succeed(&self, writer: &mut Writer, next: Takeover, need: Need) -> Result<()> {
         let _io = self.memory.pending_io.begin(IoSlot::Writer);
-        let logs = Logs::of(writer, &next);
-        let plan = logs.plan(writer, &next);
+        if !self.options.background {
+            writer.spares.ballast.audit();
+        }
+        // The standby files have the first claim on any free space.
+        let restocked = self.restock_standby(writer, writer.state_len);
+        let lacks_standby = restocked.is_err() && writer.spares.ballast.standby_count() < 2;
+        let made = match restocked {
+            Err(e) if lacks_standby => Err(Failure::Before(e)),
+            _ if writer.full.is_some() && need != Need::Entries => {
+                Err(Failure::Before(self.no_room("the disk is full; trim or free disk space")))
+            }
+            _ => self.begin_in_free_space(writer, &next),
+        };
+        let is_full = matches!(made, Err(Failure::Before(Error::Full { .. })));
+        let made = match made {
+            Err(Failure::Before(full)) if is_full => {
+                self.begin_in_standby(writer, next, need, full)
+            }
+            made => made.map(|(logs, begun)| (next, logs, begun)),
+        };
+        let (next, logs, begun) = made.map_err(|failure| match failure {
+            Failure::Before(e) => e,
+            Failure::AfterRename(e) => {
+                self.poison(writer, e.to_string());
+                e
+            }
+        })?;
+        let (copied, written) = (next.again_len(), writer.stream.reach().end());
+        let seals = next.names(writer.stream.active());
+        self.adopt(writer, next, logs, begun);
+        if let Some(full) = &mut writer.full {
+            full.has_rotated = is_full;
+        }
+        self.set_standby_used(writer, is_full.then_some(copied));
+        if self.restock(writer).is_err() {
+            self.set_full(writer);
+            if seals {
+                self.release_sealed_tail(writer, written);
+                let _ = self.restock(writer);
+            }
+        }
+        if !self.options.background {
+            self.write_indexes(writer);
+        }
+        self.wake.now();
+        Ok(())
+    }
+
+    /// Creates the successor in a preallocated, recycled or new file.
+    fn begin_in_free_space(
+        &self,
+        writer: &mut Writer,
+        next: &Takeover,
+    ) -> Result<(Logs, Begun), Failure> {
+        let logs = Logs::of(writer, next);
+        let plan = logs.plan(writer, next);
         let mut made =
             self.site().begin(&plan, writer.spares.take(writer.stream.active().id()), None);
         if matches!(&made, Err(Failure::Before(e)) if e.is_not_found()) {
-            // Somebody has removed the spare: one more is made.
+            // Another program has deleted the preallocated file.
             made = self.site().begin(&plan, None, None);
         }
         if matches!(&made, Err(Failure::Before(Error::Full { .. }))) && writer.spares.give_back() {
             made = self.site().begin(&plan, None, None);
         }
-        let tight = matches!(&made, Err(Failure::Before(Error::Full { .. })));
-        writer.chores.is_full = tight;
-        let made = match made {
-            Err(Failure::Before(full)) if tight => {
-                drop(logs);
-                self.squeeze(writer, next, (need, full))
-            }
-            made => made.map(|begun| (next, logs, begun)),
-        };
-        match made {
-            Ok((next, logs, begun)) => {
-                self.adopt(writer, &next, logs, begun);
-                if tight {
-                    writer.stream.tighten();
-                }
-                // Its versions hold the old segment, whose space may be needed.
-                drop(next);
-                if let Err(e) = writer.spares.ballast.cover(&*self.fs, writer.said) {
-                    tracing::debug!(error = %e, "less ballast than there should be");
-                }
-                writer.spares.ballast.keep(&*self.fs);
-                Ok(())
-            }
-            Err(Failure::Before(e)) => Err(e),
-            Err(Failure::AfterRename(e)) => {
-                self.poison(writer, e.to_string());
-                Err(e)
-            }
-        }
+        made.map(|begun| (logs, begun))
     }
 
     /// The successor is named and durable: the writer stands in it.
-    fn adopt(&self, writer: &mut Writer, next: &Takeover, logs: Logs, begun: Begun) {
+    fn adopt(&self, writer: &mut Writer, next: Takeover, logs: Logs, begun: Begun) {
         let p = (next.p.end, next.p.seq);
         let old = Arc::clone(writer.stream.active());
         let segment = begun.segment;
@@ -271,49 +318,49 @@ impl Wal {
         if old_one.is_none() {
             self.forget(writer, &old);
         }
-        self.remove_files(writer, seq);
-        if let Some(shared) = begun.shared {
-            writer.members.begun(shared, seq);
-            writer.said = begun.said;
-            self.remove_before(writer, shared.oldest);
-        }
-        writer.chores.turns.push(Turn {
-            old: old_one,
-            logs: logs.into_at_p(),
-            shared: begun.shared,
-        });
-        if !(many && self.options.background) {
-            // One log, or nobody else to do it.
+        writer.chores.turns.push(Turn { old: old_one, logs: logs.into_at_p() });
+        if !(many && self.options.background) || writer.full.is_some() {
+            // This is cheap, or there is no worker, or the old files must be closed right away.
             writer.follow_all(0, usize::MAX);
             if many {
                 drop(self.memory.recent().take_versions());
             }
             let turns = std::mem::take(&mut writer.chores.turns);
-            turns.into_iter().for_each(|turn| writer.chores.file(turn.filed()));
+            writer.chores.unindexed.extend(turns.into_iter().filter_map(Turn::into_sealed));
         }
-        if !self.options.background {
-            self.write_indexes(writer);
-            if !self.is_held() {
-                self.retire_all(writer.chores.marked.take());
-            }
-        }
-        self.wake.now();
+        self.release_files(writer, begun.shared);
     }
 
-    /// Removes the file of a segment in whose place another one stands.
-    fn forget(&self, writer: &mut Writer, old: &Segment) {
-        writer.stream.forget(old.id());
-        if let Err(e) = old.leave() {
-            tracing::warn!(segment = old.id(), error = %e, "a replaced segment stays for now");
-            return;
+    /// Deletes the files that the new State has made obsolete. `shared` is its record for groups.
+    fn release_files(&self, writer: &mut Writer, shared: Option<Shared>) {
+        let seq = writer.stream.reach().seq();
+        if shared.is_none() && writer.full.is_some() {
+            // An earlier trim may have emptied the segment that was active then.
+            writer.retention.record(seq, Release::Trim(self.published.version().state.first));
         }
-        // DURABILITY: no directory sync: a name that comes back lies between two of the chain, and is
-        // recognised as a leftover.
-        match self.fs.unlink(Dir::Root, &segment_name(old.id())) {
-            Err(e) if !is_missing(&e) => {
-                tracing::warn!(segment = old.id(), error = %e, "a replaced segment is still there");
-            }
-            _ => {}
+        writer.retention.prove(seq, writer.stream.chain());
+        if let Some(shared) = shared {
+            writer.members.begun(shared, seq);
+            writer.retention.oldest = shared.oldest;
+        }
+        (writer.chores.has_released, writer.chores.rotation_error) = (false, None);
+        writer.chores.is_exhausted &= writer.full.is_some();
+        self.delete_obsolete(writer);
+    }
+
+    /// Recycles a replaced segment as a standby file, or queues it for deletion.
+    fn forget(&self, writer: &mut Writer, old: &Arc<Segment>) {
+        writer.stream.forget(old.id());
+        let name = segment_name(old.id());
+        // DURABILITY: no directory sync: if the name reappears, the chain skips it and the next
+        // open deletes it.
+        let is_gone = old.leave().is_ok()
+            && (writer.full.is_some()
+                && writer.spares.ballast.recycle(&name, old.disk_len(), Some(old))
+                || self.fs.unlink(Dir::Root, &name).is_ok());
+        if !is_gone {
+            old.distrust();
+            writer.chores.undeleted.push(Arc::clone(old));
         }
     }
 }
@@ -366,11 +413,16 @@ impl Logs {
             }
         };
         let id = writer.stream.active().id() + 1;
+        // A repair falls back on the predecessor, so it is kept even without live entries. On a full
+        // disk, a replacement lets it go: the replaced segment cannot be sealed to take that role.
+        let needs_space = writer.full.is_some() && !next.names(writer.stream.active());
+        let predecessor =
+            next.predecessor.filter(|p| p.id >= writer.retention.oldest && !needs_space);
         Plan {
             id,
             predecessor: next.predecessor,
             groups: self.newest.iter().map(standing).collect(),
-            shared: writer.members.next_shared(next.predecessor.map_or(id, |p| p.id)),
+            shared: writer.members.next_shared(predecessor.map_or(id, |p| p.id)),
             seq: next.p.seq,
             again: &next.again,
             batch_max_min: writer.stream.batch_max_min(),

@@ -59,7 +59,9 @@ impl Wal {
         writer.stream.synced(covered);
         let gone = self.memory.evict(writer.stream.reach().safe());
         self.watermark.advance(covered.seq);
-        self.remove_files(writer, writer.stream.reach().stated());
+        if writer.retention.prove(writer.stream.reach().stated(), writer.stream.chain()) {
+            self.delete_obsolete(writer);
+        }
         gone
     }
 

@@ -21,7 +21,10 @@ use std::{
     fs,
     io::{self, ErrorKind, IoSlice},
     ops::Deref,
-    os::{fd::OwnedFd, unix::fs::FileExt},
+    os::{
+        fd::OwnedFd,
+        unix::fs::{FileExt, MetadataExt},
+    },
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak,
         atomic::{AtomicBool, Ordering, fence},
@@ -266,6 +269,21 @@ impl File for DiskFile {
         self.hold()?;
         let file = self.open()?;
         allocate(&file, len, |before| system::reserve(&file, before, len))
+    }
+
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        self.hold()?;
+        self.open()?.set_len(len)
+    }
+
+    fn allocated(&self) -> io::Result<u64> {
+        Ok(self.open()?.metadata()?.blocks().saturating_mul(512))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let file = self.open()?;
+        uninterrupted(|| system::read_direct(&file, buf, offset))
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {

@@ -6,7 +6,8 @@ use std::{fs, io, os::fd::AsRawFd};
 
 use rustix::{
     fs::{
-        FallocateFlags, IFlags, SeekFrom, fstatfs, fstatvfs, ioctl_getflags, ioctl_setflags, seek,
+        FallocateFlags, IFlags, OFlags, SeekFrom, fcntl_getfl, fcntl_setfl, fstatfs, fstatvfs,
+        ioctl_getflags, ioctl_setflags, seek,
     },
     io::Errno,
 };
@@ -78,6 +79,21 @@ pub(super) fn written(file: &fs::File) -> io::Result<Option<u64>> {
         Err(e) => Err(e.into()),
         Ok(_) => Ok(None),
     }
+}
+
+/// See [`File::read_direct`](crate::fs::File::read_direct).
+pub(super) fn read_direct(file: &fs::File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+    /// `O_DIRECT` needs memory that is aligned to the block size, which is at most this.
+    const ALIGN: usize = 64 << 10;
+    let mut memory = vec![0_u8; buf.len() + ALIGN];
+    let start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
+    let aligned = &mut memory[start..start + buf.len()];
+    let flags = fcntl_getfl(file)?;
+    let read = fcntl_setfl(file, flags | OFlags::DIRECT)
+        .and_then(|()| rustix::io::pread(file, &mut *aligned, offset));
+    fcntl_setfl(file, flags)?;
+    buf.copy_from_slice(aligned);
+    read.map_err(|e| if e == Errno::INVAL { io::ErrorKind::Unsupported.into() } else { e.into() })
 }
 
 /// Bytes free for this process on the disk of a directory.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::{
     Call, Effect, SimFs, Step,
+    content::SECTOR,
     inode::Inode,
     lock, on, plain,
     state::{Ino, Key, State},
@@ -164,6 +165,26 @@ impl File for SimFile {
                 inode.allocate(len);
                 Ok(())
             })
+        })
+    }
+
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        self.hold()?;
+        self.step((Call::Allocate, 0, len), |state, effect| {
+            plain(effect, || {
+                self.writable(Some(len)).map(|()| state.inode_mut(self.ino).truncate(len))
+            })
+        })
+    }
+
+    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.look(Call::Read, |inode| {
+            let len = buf.len() as u64;
+            let sectors = offset / SECTOR..(offset + len) / SECTOR;
+            if inode.is_unreadable(offset, len) || inode.harmed.range(sectors).next().is_some() {
+                return Err(Errno::IO.into());
+            }
+            Ok(inode.durable.read(buf, offset))
         })
     }
 

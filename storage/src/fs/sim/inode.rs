@@ -106,6 +106,21 @@ impl Inode {
         }
     }
 
+    /// Shortens the file. This is durable at once, because its space can be used again at once.
+    pub(super) fn truncate(&mut self, len: u64) {
+        for content in [&mut self.live, &mut self.durable] {
+            content.cut(len.min(content.len));
+        }
+        let (pages, sectors) = (len.div_ceil(PAGE), len.div_ceil(SECTOR));
+        self.reserved = self.reserved.min(pages);
+        self.scattered.retain(|page| *page < pages);
+        self.dirty.retain(|page| *page < pages);
+        self.pending.retain(|sector, _| *sector < sectors);
+        self.harmed.retain(|sector| *sector < sectors);
+        self.pending_lens.retain(|pending| *pending <= len);
+        self.note_len();
+    }
+
     /// A good sync: what is dirty is durable.
     pub(super) fn sync(&mut self) {
         for page in std::mem::take(&mut self.dirty) {

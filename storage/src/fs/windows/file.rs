@@ -110,6 +110,10 @@ impl File for DiskFile {
         if file.metadata()?.len() < len { file.set_len(len) } else { Ok(()) }
     }
 
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        self.writer()?.set_len(len)
+    }
+
     fn map(&self) -> io::Result<Option<Bytes>> {
         map::map(self.reader(), &self.maps).map(Some)
     }

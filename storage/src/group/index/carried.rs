@@ -9,9 +9,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Map, Span, TermRun, groups::Rows};
+use super::{Map, Row, Span, TermRun, groups::Rows};
 use crate::{
-    batch::change::Appended,
+    batch::{AROUND_RUN, change::Appended},
     entry::{EntryId, Index},
     layout::SegmentId,
     segment::Segment,
@@ -61,11 +61,6 @@ impl Carried {
     /// Those that stand in a segment.
     pub(super) fn of(&self, segment: SegmentId) -> impl Iterator<Item = &Moved> {
         self.0.values().filter(move |(at, _)| at.id() == segment).map(|(_, moved)| moved)
-    }
-
-    /// Payload bytes, somewhat more than count.
-    pub(super) fn bytes(&self) -> u64 {
-        self.0.values().map(|(_, moved)| u64::from(moved.bytes)).sum()
     }
 
     /// The oldest segment that has any.
@@ -168,33 +163,43 @@ impl Map {
         (at < hi).then(|| (at, hi.min(self.carried.begins_behind(at))))
     }
 
-    /// Payload bytes of the window `first..` that count in a sealed segment, about, and how many entries.
-    pub(crate) fn held_bytes(&self, segment: SegmentId, first: Index) -> (u64, u64) {
-        let carried = self.carried.of(segment).filter(|moved| moved.next > first);
-        let carried = carried.map(|moved| (u64::from(moved.bytes), moved.next - moved.first.index));
-        let own = self.sealed.iter().find(|span| span.segment.id() == segment).map(|span| {
+    /// Reports, without reading the disk, about how many bytes it takes to rewrite the entries
+    /// `first..next` of each segment. A segment may be reported several times.
+    pub(crate) fn live_bytes(
+        &self,
+        first: Index,
+        next: Index,
+        mut add: impl FnMut(SegmentId, u64),
+    ) {
+        let mut add = |segment: &Segment, count: u64, payload: u64| {
+            if count > 0 {
+                add(segment.id(), count.saturating_mul(8).saturating_add(payload + AROUND_RUN));
+            }
+        };
+        for (segment, moved) in self.carried.0.values() {
+            let count = moved.next.saturating_sub(moved.first.index.max(first));
+            let total = moved.next - moved.first.index;
+            add(segment, count, u64::from(moved.bytes).saturating_mul(count) / total.max(1));
+        }
+        for span in self.sealed.iter() {
             let (mut at, mut count) = (span.rows.about.first.max(first), 0);
             while at < span.hi {
                 if let Some((_, moved)) = self.carried.at(at) {
                     at = moved.next;
                 } else {
                     let next = span.hi.min(self.carried.begins_behind(at));
-                    (at, count) = (next, count + next - at);
+                    (at, count) = (next, count + (next - at));
                 }
             }
-            (span.bytes_of(count), count)
-        });
-        carried.chain(own).fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1))
-    }
-
-    /// Payload bytes of the window `first..` in sealed segments and those that were carried, as far as they are
-    /// known without reading.
-    pub(crate) fn sealed_bytes(&self, first: Index) -> u64 {
-        let sealed = self
-            .sealed
-            .iter()
-            .map(|span| span.bytes_of(span.hi.saturating_sub(span.rows.about.first.max(first))));
-        sealed.sum::<u64>() + self.carried.bytes()
+            add(&span.segment, count, span.bytes_of(count).min(u32::MAX.into()));
+        }
+        if let Some(lo) = self.active_rows.lo {
+            let payload = self.active_rows.with(|rows| {
+                let from = rows.partition_point(|row| row.first <= first).saturating_sub(1);
+                rows[from..].iter().filter_map(Row::payload_bytes).sum()
+            });
+            add(&self.active, next.saturating_sub(lo.max(first)), payload);
+        }
     }
 
     /// The bytes of entries of the window `first..` now stand in the batch at `offset` of the active segment.

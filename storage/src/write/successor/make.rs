@@ -10,9 +10,8 @@ use bytes::Bytes;
 use super::is_missing;
 use crate::{
     batch::{
-        BLOCK_MAX, PAGE, encode, encode_state, filled_end,
+        BLOCK_MAX, PAGE, encode, encode_state,
         groups::{self, Created, Number, Shared, ago, harm::Harm, summary::Summary},
-        marker_at,
         pieces::Held,
         promises,
         state::LogState,
@@ -26,7 +25,7 @@ use crate::{
     segment::{
         STEP, Segment,
         build::{Blank, Built, NewSegment},
-        header::{BATCHES_AT, Header, Predecessor},
+        header::{Header, Predecessor},
         segment_path,
     },
     stream::Placed,
@@ -92,18 +91,6 @@ impl<'a> Plan<'a> {
             promises: self.groups.iter().map(|group| (group.number, group.newest)).collect(),
         }))
     }
-
-    /// Bytes up to the end of that marker.
-    ///
-    /// # Errors
-    /// None that a log which was written can have.
-    pub(super) fn born_len(&self, block: u64) -> Result<u64> {
-        let state: u64 = self.state_batches().iter().map(|batch| batch.len() as u64).sum();
-        let again: u64 = self.again.iter().map(|kept| kept.bytes.len() as u64).sum();
-        let seq = self.again.last().map_or(self.seq, |kept| kept.seq);
-        let marker = self.marker(seq)?.len() as u64;
-        Ok(filled_end(marker_at(BATCHES_AT + state + again), marker, block))
-    }
 }
 
 /// A segment that has its name.
@@ -111,8 +98,6 @@ pub(crate) struct Begun {
     pub(crate) segment: Arc<Segment>,
     /// End of State.
     pub(crate) state_end: u64,
-    /// Bytes of State and of the marker behind it.
-    pub(crate) said: u64,
     /// What it says for all groups, where there are many.
     pub(crate) shared: Option<Shared>,
     /// The batches written again, where they stand now.
@@ -242,7 +227,6 @@ impl Site<'_> {
         };
         let room = |end| room.map_or_else(|| usual(end), |room| end + room);
         let marker = plan.marker(new.seq())?;
-        let said = state_end - BATCHES_AT + marker.len() as u64;
         let Built { header, file, path, fence } = new.finish(marker, room)?;
         let mut segment = Segment::new(header, (file, path), plan.groups[0].state.end(), fence);
         segment.made_here = true;
@@ -250,7 +234,7 @@ impl Site<'_> {
             let _ = segment.sums.set(Arc::clone(sums));
         }
         let (segment, shared) = (Arc::new(segment), plan.shared);
-        Ok(Begun { segment, state_end, said, shared, moved })
+        Ok(Begun { segment, state_end, shared, moved })
     }
 
     /// Largest batch that may stand in the segment. What is written again may be larger: it may stem from

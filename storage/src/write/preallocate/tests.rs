@@ -23,29 +23,20 @@ fn fill_to(log: &mut Log, offset: u64) {
     }
 }
 
-fn seen() -> Seen {
-    Seen {
-        writes: 0,
-        at: Instant::now() + Duration::from_secs(3600),
-        spare: None,
-        carrying: Carrying::default(),
-    }
-}
-
 #[test]
 fn a_spare_is_made_in_step_with_the_writer_and_synced_once() {
     let (fs, mut log) = made();
-    let mut seen = seen();
+    let mut partial = None;
     fill_to(&mut log, MIB);
     let writes = fs.count(Call::Write);
-    log.wal().prepare_spare(&mut seen).expect("prepares");
+    log.wal().prepare_spare(&mut partial, false).expect("prepares");
     assert_eq!(fs.count(Call::Write), writes, "too early");
     let (mut rounds, mut syncs, mut at) = (0, 0, 21 * MIB / 16);
     while !log.wal().writer().spares.is_ready() {
         fill_to(&mut log, at);
         at += STEP;
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        log.wal().prepare_spare(&mut seen).expect("prepares");
+        log.wal().prepare_spare(&mut partial, false).expect("prepares");
         let steps = fs.count(Call::Write) - before.0;
         assert!(steps <= 4, "{steps} steps in round {rounds}");
         syncs += fs.count(Call::Sync) - before.1;
@@ -65,19 +56,15 @@ fn a_spare_that_is_late_waits_for_the_disk_after_each_quarter_of_a_mebibyte() {
     fill_to(&mut log, 5 * MIB / 2);
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
     let due = log.wal().spare_due(false).expect("half of it");
-    let mut late = seen();
-    log.wal().prepare_spare(&mut late).expect("prepares");
-    let to = late.spare.as_ref().expect("half of it").len;
+    let mut late = None;
+    log.wal().prepare_spare(&mut late, false).expect("prepares");
+    let to = late.as_ref().expect("half of it").len;
     assert!((5 * MIB / 2..3 * MIB).contains(&to), "{to}");
     assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(STEP));
     assert_eq!(fs.count(Call::Sync) - syncs, due / ROUND);
     // The writer pauses: the rest at once.
-    (late.at, late.writes) = (Instant::now(), log.wal().writer().chores.writes());
-    while late.at.elapsed() < log.wal().options.idle_marker {
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    log.wal().prepare_spare(&mut late).expect("prepares");
-    assert!(log.wal().writer().spares.is_ready() && late.spare.is_none());
+    log.wal().prepare_spare(&mut late, true).expect("prepares");
+    assert!(log.wal().writer().spares.is_ready() && late.is_none());
     assert_eq!(fs.count(Call::Sync) - syncs, due / ROUND + (4 * MIB - to).div_ceil(ROUND));
 }
 

@@ -1,0 +1,168 @@
+//! One ballast file. It stays open, so its space remains reserved even if its name is deleted.
+//!
+//! DURABILITY: neither names nor lengths are synced. Space that a power cut takes from a ballast
+//! file is free afterwards, and the next open reserves it again.
+
+use std::{
+    io,
+    sync::{Arc, Weak},
+};
+
+use crate::{
+    batch::PAGE,
+    fs::{Access, Dir, File, Fs, read_full, write_full},
+    segment::{Segment, build::Blank, fill},
+};
+
+/// The name of a short-lived file: a replacement or a probe for free space.
+pub(super) const SCRATCH: &str = "spare-ballast-new";
+
+#[derive(Debug)]
+pub(super) struct Reserved {
+    fs: Arc<dyn Fs>,
+    name: &'static str,
+    /// INVARIANT: the file had one name when it was opened. Any further link is therefore a copy's
+    /// ballast, which that copy's open discards, and not a segment.
+    file: Option<Arc<dyn File>>,
+    len: u64,
+    /// Set if the file was a segment. Its readers must finish before it is overwritten.
+    former_segment: Option<Weak<Segment>>,
+    /// False once the file system has turned out not to report link counts.
+    counts_links: bool,
+}
+
+impl Reserved {
+    pub(super) fn new(fs: &Arc<dyn Fs>, name: &'static str) -> Self {
+        let fs = Arc::clone(fs);
+        Self { fs, name, file: None, len: 0, former_segment: None, counts_links: true }
+    }
+
+    /// The reserved bytes; 0 if there is no file.
+    pub(super) const fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Takes over the existing file of this name.
+    pub(super) fn adopt(&mut self) -> io::Result<()> {
+        let file = self.fs.open(Dir::Tmp, self.name, Access::ReadWrite)?;
+        let len = file.len()?;
+        // After a power cut during a rename, a second name may be the newest segment.
+        if !file.is_sole()? || !len.is_multiple_of(PAGE) {
+            return Err(io::Error::other("the file is linked elsewhere or truncated"));
+        }
+        if file.allocated()? < len {
+            file.allocate(len)?;
+        }
+        (self.file, self.len) = (Some(file), len);
+        Ok(())
+    }
+
+    /// Takes over the file of a replaced segment.
+    pub(super) fn recycle(&mut self, name: &str, segment: Option<&Arc<Segment>>) -> io::Result<()> {
+        self.former_segment = Some(segment.map_or_else(Weak::new, Arc::downgrade));
+        let renamed = self.fs.rename((Dir::Root, name), (Dir::Tmp, self.name));
+        renamed.and_then(|()| self.adopt()).inspect_err(|_| self.delete())
+    }
+
+    /// Creates or extends the file so that it has at least `len` bytes.
+    pub(super) fn grow(&mut self, len: u64) -> io::Result<()> {
+        if len <= self.len {
+            return Ok(());
+        }
+        if let Some(file) = &self.file {
+            file.allocate(len)?;
+        } else {
+            self.delete();
+            let file = self.fs.create(Dir::Tmp, self.name)?;
+            file.allocate(len).inspect_err(|_| self.delete())?;
+            self.file = Some(file);
+        }
+        self.len = len;
+        Ok(())
+    }
+
+    /// Frees everything after `len`.
+    pub(super) fn shrink(&mut self, len: u64) {
+        let Some(file) = self.file.as_ref().filter(|_| len < self.len) else { return };
+        if len > 0 && self.former_segment.is_none() && file.truncate(len).is_ok() {
+            self.len = len;
+        } else {
+            self.recreate(len);
+        }
+    }
+
+    fn recreate(&mut self, len: u64) {
+        self.delete();
+        if let Err(e) = self.grow(len) {
+            tracing::warn!(name = self.name, error = %e, "failed to recreate a ballast file");
+        }
+    }
+
+    fn delete(&mut self) {
+        (self.file, self.len, self.former_segment) = (None, 0, None);
+        let _ = self.fs.unlink(Dir::Tmp, self.name);
+    }
+
+    /// Hands the file over, filled with zeros. None if it is missing, unusable or still being read.
+    pub(super) fn take(&mut self) -> Option<Blank> {
+        let is_read = self.former_segment.as_ref().is_some_and(|old| old.strong_count() > 0);
+        if self.len == 0 || is_read {
+            return None;
+        }
+        let cleared = self.clear().or_else(|e| {
+            tracing::warn!(name = self.name, error = %e, "recreating an unusable ballast file");
+            self.recreate(self.len);
+            self.clear()
+        });
+        cleared.ok()?;
+        self.former_segment = None;
+        let (file, len) = (self.file.take()?, std::mem::take(&mut self.len));
+        Some(Blank { name: self.name.to_owned(), file, len, reused: false, sums: None })
+    }
+
+    /// Checks that the name still refers to the open file, and fills the file with zeros.
+    fn clear(&self) -> io::Result<()> {
+        let file = self.file.as_deref().ok_or(io::ErrorKind::NotFound)?;
+        if self.former_segment.is_some() {
+            // DURABILITY: the removal of the segment's name, before its contents are overwritten.
+            self.fs.sync_dir(Dir::Root)?;
+        }
+        let (token, mut found) = (self.fs.random()?.to_le_bytes(), [0; 8]);
+        write_full(file, &token, 0)?;
+        read_full(&*self.fs.open(Dir::Tmp, self.name, Access::Read)?, &mut found, 0)?;
+        if found != token || file.len()? > self.len {
+            return Err(io::Error::other("another program replaced the file"));
+        }
+        fill(file, 0, self.len)
+    }
+
+    /// See [`Ballast::audit`](super::Ballast::audit).
+    pub(super) fn audit(&mut self) {
+        if let Err(e) = self.repair() {
+            tracing::debug!(name = self.name, error = %e, "failed to repair a ballast file");
+        }
+    }
+
+    fn repair(&mut self) -> io::Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let is_sole = file.is_sole()?;
+        let has_name = match self.fs.open(Dir::Tmp, self.name, Access::Read) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => false,
+            named => named?.is_sole()? == is_sole,
+        };
+        if !has_name {
+            self.recreate(self.len);
+        } else if !is_sole && self.counts_links {
+            // The next open would discard a linked file. Keep it until a replacement exists.
+            let mut new = Self::new(&self.fs, SCRATCH);
+            new.grow(self.len)?;
+            let renamed = self.fs.rename((Dir::Tmp, SCRATCH), (Dir::Tmp, self.name));
+            renamed.inspect_err(|_| new.delete())?;
+            (self.file, self.former_segment) = (new.file, None);
+            self.counts_links = self.file.as_ref().map_or(Ok(true), |file| file.is_sole())?;
+        } else if file.allocated()?.min(file.len()?) < self.len {
+            file.allocate(self.len)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,309 @@
+//! Recovery from a full disk, with a single log and with 1, 200 and 10,000 groups.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    Batch, Class, Entry, Error, Groups, Log, Options,
+    directory::BALLAST,
+    fs::{
+        Dir, Fs,
+        sim::{Call, Model, Rng, SimFs},
+    },
+    write::worker::WorkerState,
+};
+
+const SINGLE: u64 = 0;
+
+/// A directory on a simulated disk. `logs` holds all groups, or the single log.
+struct Store {
+    fs: SimFs,
+    options: Options,
+    groups: Groups,
+    logs: Vec<Log>,
+}
+
+impl Store {
+    fn create(count: u64) -> Self {
+        let size = if count > 1000 { 16 << 20 } else { 512 << 10 };
+        let (fs, options) =
+            (SimFs::new(count), Options::new().segment_size(size).background(false));
+        let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        drop((groups.add_all(0..count).unwrap(), groups));
+        Self::open(fs, options)
+    }
+
+    fn open(fs: SimFs, options: Options) -> Self {
+        let (groups, report) = Groups::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        assert_eq!(report.read_only, None);
+        let mut logs: Vec<_> = groups.list().iter().map(|g| groups.get(g.key).unwrap()).collect();
+        if logs.is_empty() {
+            logs.push(groups.own().unwrap());
+        }
+        Self { fs, options, groups, logs }
+    }
+
+    /// Kills the process, lets another program take all free space, and opens the store.
+    fn restart(self) -> Self {
+        let fs = self.fs.kill_image();
+        fs.set_capacity(Some(fs.used()));
+        Self::open(fs, self.options)
+    }
+
+    /// Appends to all groups in turn for `segments` segments, and then until the disk is full.
+    fn fill(mut self, segments: u64) -> Self {
+        let last = self.logs[0].incarnation() + segments;
+        for at in (0..self.logs.len()).cycle() {
+            if self.logs[0].incarnation() == last && self.fs.free_space().unwrap() > 0 {
+                self.fs.set_capacity(Some(self.fs.used()));
+            }
+            match append(&mut self.logs[at]) {
+                Err(Error::Full { .. }) => break,
+                result => result.unwrap(),
+            }
+        }
+        self.logs[0].sync().unwrap();
+        self.fs.set_capacity(Some(self.fs.used()));
+        self
+    }
+
+    /// Removes nine groups in ten, or trims nine tenths of the only log.
+    fn release_most(&mut self) {
+        if let [log] = &mut self.logs[..] {
+            log.trim_before(log.next_log_index() / 10 * 9).unwrap();
+        }
+        for (key, log) in (0..).zip(std::mem::take(&mut self.logs)) {
+            if key % 10 == 0 {
+                self.logs.push(log);
+            } else {
+                drop(log);
+                self.groups.remove(key).unwrap();
+            }
+        }
+    }
+
+    fn assert_intact(&self) {
+        for log in &self.logs {
+            for index in log.first_log_index()..log.next_log_index() {
+                assert!(log.at(index).unwrap().payload == payload(log, index));
+            }
+        }
+    }
+
+    /// Checks that more than a segment of entries fits and that no entry was lost.
+    fn assert_recovers(mut self) {
+        self.logs[0].reclaim().unwrap();
+        for _ in 0..self.options.segment_size / 4000 {
+            append(&mut self.logs[0]).unwrap();
+        }
+        self.restart().assert_intact();
+    }
+}
+
+fn payload(log: &Log, index: u64) -> Vec<u8> {
+    [&log.log_id().0[..8], &index.to_le_bytes()].concat().repeat(250)
+}
+
+fn append(log: &mut Log) -> crate::Result<()> {
+    log.append_commands(1, [payload(log, log.next_log_index())]).map(drop)
+}
+
+#[test]
+fn four_votes_per_group_and_restarts_leave_room_to_reclaim() {
+    for count in [SINGLE, 1, 200, 10_000] {
+        let mut store = Store::create(count).fill(5);
+        for term in 2..6 {
+            for log in &mut store.logs {
+                log.save_term(term).unwrap();
+                log.save_vote(term, 1).unwrap();
+            }
+            store = store.restart();
+            assert!(store.logs.iter().all(|log| log.hard_state().term == term));
+        }
+        store.release_most();
+        store.assert_recovers();
+    }
+}
+
+#[test]
+fn votes_and_small_trims_cannot_use_the_share_for_reclamation() {
+    for count in [SINGLE, 1, 200] {
+        let mut store = Store::create(count).fill(8).restart();
+        let refused = (2..100_000).find_map(|term| store.logs[0].save_vote(term, 1).err());
+        assert!(matches!(refused, Some(Error::Full { .. })), "{refused:?}");
+        let mut trims = (0..store.logs.len()).cycle().take(300);
+        let refused = trims.find_map(|at| {
+            let log = &mut store.logs[at];
+            log.trim_before(log.first_log_index() + 1).err()
+        });
+        assert!(matches!(refused, None | Some(Error::Full { .. })), "{refused:?}");
+        for _ in 0..10 {
+            store = store.restart();
+        }
+        store.release_most();
+        store.assert_recovers();
+    }
+}
+
+#[test]
+fn votes_in_new_metadata_slots_work_while_freed_space_is_taken_at_once() {
+    let mut store = Store::create(200).fill(5);
+    for term in 2..6 {
+        let fs = store.fs.kill_image();
+        fs.set_capacity(Some(0));
+        store = Store::open(fs, store.options);
+        for log in &mut store.logs {
+            log.save_meta(1, Class::Promise, &[term; 40]).unwrap();
+        }
+    }
+    store.release_most();
+    store.restart().assert_recovers();
+}
+
+#[test]
+fn fully_live_segments_are_rewritten_to_reach_the_garbage_after_them() {
+    let mut store = Store::create(20);
+    (0..600).for_each(|_| append(&mut store.logs[0]).unwrap());
+    let mut store = store.fill(10);
+    store.release_most();
+    store.assert_recovers();
+}
+
+#[test]
+fn a_kill_after_a_large_batch_needs_no_space_for_a_copy() {
+    for count in [SINGLE, 1] {
+        let mut store = Store::create(count);
+        let log = &mut store.logs[0];
+        (0..900).for_each(|_| append(log).unwrap());
+        log.rotate_now().unwrap();
+        (0..100).for_each(|_| append(log).unwrap());
+        for term in 2..8 {
+            store = store.restart();
+            store.logs[0].save_vote(term, 1).unwrap();
+            store.logs[0].sync().unwrap();
+        }
+        for image in store.fs.crash_images(Model::Strict, 5, &mut Rng::new(1)) {
+            image.fs.set_capacity(None);
+            let store = Store::open(image.fs, store.options.clone());
+            assert_eq!(store.logs[0].next_log_index(), 1001);
+            store.assert_intact();
+        }
+        store.release_most();
+        store.assert_recovers();
+    }
+}
+
+#[test]
+fn a_tail_whose_writeback_failed_is_not_declared_durable() {
+    let mut store = Store::create(SINGLE);
+    (0..100).for_each(|_| append(&mut store.logs[0]).unwrap());
+    let (fs, name) =
+        (store.fs.kill_image(), crate::layout::segment_name(store.logs[0].incarnation()));
+    fs.fail_writeback(Dir::Root, &name);
+    fs.set_capacity(Some(fs.used()));
+    // The first open consumes the error. The second one sees only clean pages.
+    for _ in 0..2 {
+        let (log, report) = Log::open_on(Arc::new(fs.clone()), store.options.clone()).unwrap();
+        assert!(report.read_only.is_some() && log.durable() < log.written(), "{report}");
+    }
+}
+
+#[test]
+fn reclamation_continues_after_a_power_cut_at_any_sync_or_rename() {
+    let mut store = Store::create(20).fill(5).restart();
+    store.release_most();
+    let (images, cuts) = std::sync::mpsc::channel();
+    store.fs.on_step(move |fs, step| {
+        if matches!(step.call, Call::Sync | Call::SyncDir | Call::Rename) {
+            let states = fs.crash_images(Model::Strict, 3, &mut Rng::new(step.number));
+            states.for_each(|image| images.send(image.fs).unwrap());
+        }
+    });
+    store.logs[0].reclaim().unwrap();
+    store.fs.clear_hook();
+    let capacity = store.fs.used() + store.fs.free_space().unwrap();
+    let mut count = 0;
+    for fs in cuts.try_iter() {
+        fs.set_capacity(Some(capacity.max(fs.used())));
+        let recovered = Store::open(fs, store.options.clone());
+        assert_eq!(recovered.logs[1].next_log_index(), store.logs[1].next_log_index());
+        recovered.assert_recovers();
+        count += 1;
+    }
+    assert!(count > 10, "{count}");
+}
+
+#[test]
+fn the_worker_reclaims_although_preallocation_fails() {
+    for count in [SINGLE, 20] {
+        let mut store = Store::create(count).fill(5);
+        store.release_most();
+        let (wal, start) = (store.groups.engine.wal(), Instant::now());
+        let mut state = WorkerState::new(start);
+        for second in 1..4 {
+            wal.run_worker_round(&mut state, start + Duration::from_secs(second));
+        }
+        assert!(store.fs.free_space().unwrap() >= 2 * store.options.segment_size);
+    }
+}
+
+#[test]
+fn try_write_reports_a_full_disk() {
+    let (fs, options) = (SimFs::new(1), Options::new().segment_size(64 << 10));
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    fs.set_capacity(Some(fs.used()));
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        match log.try_write(Batch::new().append([Entry::new(
+            log.next_log_index(),
+            1,
+            vec![7; 900],
+        )])) {
+            Err(Error::Full { .. }) => break,
+            Ok(_) | Err(Error::WouldBlock) => {
+                assert!(Instant::now() < deadline, "it blocks forever")
+            }
+            Err(e) => panic!("{e}"),
+        }
+    }
+}
+
+#[test]
+fn the_ballast_survives_other_programs() {
+    let changes: [fn(&SimFs, &str); 4] = [
+        |fs, name| fs.link((Dir::Tmp, name), (Dir::Quarantine, name)).unwrap(),
+        |fs, name| fs.remove_file(Dir::Tmp, name),
+        |fs, name| fs.truncate_file(Dir::Tmp, name, 0),
+        |fs, name| {
+            fs.remove_file(Dir::Tmp, name);
+            fs.write_file(Dir::Tmp, name, b"");
+        },
+    ];
+    for change in changes {
+        let store = Store::create(20);
+        BALLAST.iter().for_each(|name| change(&store.fs, name));
+        let mut store = store.fill(5).restart();
+        store.release_most();
+        store.assert_recovers();
+
+        // There is no room to replace the files if the disk is already full.
+        let mut store = Store::create(20).fill(5);
+        BALLAST.iter().for_each(|name| change(&store.fs, name));
+        store.release_most();
+        store.assert_recovers();
+    }
+}
+
+#[test]
+fn a_store_with_the_smaller_ballast_of_an_earlier_release_opens_and_trims() {
+    let store = Store::create(200).fill(8);
+    store.fs.remove_file(Dir::Tmp, BALLAST[2]);
+    BALLAST[..2].iter().for_each(|name| store.fs.truncate_file(Dir::Tmp, name, 136 << 10));
+    let mut store = store.restart().restart();
+    for log in &mut store.logs {
+        log.trim_before(log.next_log_index()).unwrap();
+    }
+    store.assert_recovers();
+}

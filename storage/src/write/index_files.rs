@@ -1,0 +1,104 @@
+//! Writes the index files of sealed segments.
+
+use crate::{
+    batch::groups::Number,
+    fs::{Dir, write_full},
+    group::index::{
+        Summary,
+        file::{Identity, encode as encode_index},
+        groups,
+        load::{read_as, read_index},
+    },
+    layout::index_name,
+    segment::Segment,
+    write::{Wal, Writer},
+};
+
+impl Wal {
+    /// Like [`Self::write_indexes`], without holding the writer lock.
+    pub(super) fn write_pending_indexes(&self) {
+        let queue = std::mem::take(&mut self.writer().chores.unindexed);
+        for (segment, identity, summaries) in queue {
+            self.write_index(segment.id(), &self.index_of(&segment, identity, &summaries));
+            // The segment may have been deleted before its index file existed.
+            if !self.writer().stream.chain().iter().any(|kept| kept.id() == segment.id()) {
+                let _ = self.fs.unlink(Dir::Root, &index_name(segment.id()));
+            }
+        }
+    }
+
+    /// Writes the index files of all segments sealed since the last time.
+    pub(crate) fn write_indexes(&self, writer: &mut Writer) {
+        for (segment, identity, summaries) in std::mem::take(&mut writer.chores.unindexed) {
+            self.write_index(segment.id(), &self.index_of(&segment, identity, &summaries));
+        }
+    }
+
+    fn index_of(
+        &self,
+        segment: &Segment,
+        identity: Identity,
+        summaries: &[(Number, Summary)],
+    ) -> Vec<u8> {
+        let identity = self.stated(identity);
+        match summaries {
+            [(_, own), ..] if !segment.header.groups => encode_index(&identity, own),
+            _ => groups::encode(&identity, summaries),
+        }
+    }
+
+    /// What the index file of a segment says of its state.
+    fn stated(&self, identity: Identity) -> Identity {
+        if self.published.holes.is_marked(identity.id) { identity.damaged() } else { identity }
+    }
+
+    /// The index file of a sealed segment, with what is known of its state now.
+    fn index_again(&self, segment: &Segment) -> Option<Vec<u8>> {
+        // What the file states may be of a damaged segment already.
+        let identity = self.stated(Identity::of(&segment.header, segment.sealed()?));
+        if segment.header.groups {
+            return read_as(&*self.fs, segment.id(), &identity);
+        }
+        let (_, summary) = read_index(&*self.fs, segment.id())?;
+        Some(encode_index(&identity, &summary))
+    }
+
+    /// Has the index files of segments with bad payloads say so, so that the next open finds them again.
+    /// It also finds out whether they were refilled: here the segments stay marked.
+    pub(crate) fn mark_damaged(&self) {
+        let unwritten = self.published.holes.unwritten();
+        if unwritten.is_empty() {
+            return;
+        }
+        for segment in self.sealed_segments().iter().filter(|s| unwritten.contains(&s.id())) {
+            let (id, is_scanned) = (segment.id(), self.published.holes.is_marked(segment.id()));
+            if let Some(index) = self.index_again(segment) {
+                self.write_index(id, &index);
+                // DURABILITY: else a power cut may bring back the old file, and with it the belief that
+                // the segment is whole.
+                if let Err(e) = self.fs.sync_dir(Dir::Root) {
+                    tracing::warn!(segment = id, error = %e, "a power cut may hide damage for now");
+                    continue;
+                }
+            }
+            self.published.holes.wrote(id, is_scanned);
+        }
+    }
+
+    fn write_index(&self, id: u64, bytes: &[u8]) {
+        let name = index_name(id);
+        let written = (|| {
+            let _ = self.fs.unlink(Dir::Tmp, &name);
+            let file = self.fs.create(Dir::Tmp, &name)?;
+            write_full(&*file, bytes, 0)?;
+            // DURABILITY: no sync of file or directory is needed for correctness: an index that is
+            // torn or missing is made again from the segment. This one spares the next open a scan.
+            file.sync()?;
+            self.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
+        })();
+        if let Err(e) = written {
+            let _ = self.fs.unlink(Dir::Tmp, &name);
+            tracing::debug!(segment = id, error = %e, "no index file");
+        }
+    }
+}

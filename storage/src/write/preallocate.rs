@@ -1,0 +1,221 @@
+//! The background worker's preallocation: zero-fills ahead of the writer, and prepares or recycles
+//! the file for the next segment.
+
+use std::sync::Arc;
+
+use crate::{
+    batch::end_mark::untouched_from,
+    error::{Error, Result},
+    fs::{Dir, SyncPoint},
+    group::Need,
+    layout::segment_name,
+    segment::{STEP, build::Blank, fill, sums::Sums},
+    stream::spares::reuse,
+    write::{Wal, worker::report},
+};
+
+/// Where at least so many zeros are due, the worker writes so many at once and waits for the disk: a sync
+/// of batches can meet as many.
+const ROUND: u64 = 256 << 10;
+/// Above this backlog the worker writes [`ROUND_MAX`] at once: else a fast writer would need the spare
+/// before it is whole.
+const FAR: u64 = 8 << 20;
+const ROUND_MAX: u64 = 1 << 20;
+
+/// How many zeros come next where `due` of them are, and whether the worker waits for the disk then.
+/// A writer that comes back from a pause, being `idle`, should not meet the longest rounds.
+const fn round(due: u64, idle: bool) -> (u64, bool) {
+    if due < ROUND {
+        (STEP, false)
+    } else if due < FAR || idle {
+        (ROUND, true)
+    } else {
+        (ROUND_MAX, true)
+    }
+}
+
+impl Wal {
+    /// Runs all preallocation tasks. `partial` is the unfinished file for the next segment. If the
+    /// log is idle, `idle_after` is the number of writes so far.
+    pub(super) fn preallocate(&self, partial: &mut Option<Blank>, idle_after: Option<u64>) {
+        if self.writer().full.is_some() {
+            if let Some(unused) = partial.take() {
+                // DURABILITY: no sync: the next open deletes leftovers in tmp/.
+                let _ = self.fs.unlink(Dir::Tmp, &unused.name);
+            }
+            return;
+        }
+        if self.writer().stream.halted().is_some() {
+            return;
+        }
+        report("zero-fill the active segment", self.fill_ahead());
+        report("recycle a segment", self.reuse_trimmed(partial));
+        // The tasks above can take long enough for the writer to resume.
+        let is_idle = idle_after == Some(self.writer().chores.writes());
+        report("preallocate the next segment", self.prepare_spare(partial, is_idle));
+        report("checksum a recycled segment", self.sum_active());
+    }
+
+    fn fill_ahead(&self) -> Result<()> {
+        loop {
+            let (segment, offset, ahead) = {
+                let stream = &self.writer().stream;
+                (Arc::clone(stream.active()), stream.reach().end(), stream.ahead())
+            };
+            let (size, from) = (self.options.segment_size, segment.fence());
+            if from >= size.min(offset + ahead) || self.wake.is_stopped() {
+                return Ok(());
+            }
+            // Where much was written already, few syncs that take much along.
+            segment.fill_step(size, (ahead / 4).max(STEP))?;
+            // DURABILITY: a hint: the next sync of batches has less to do for what is begun now.
+            segment.file.write_back(from, segment.fence() - from);
+        }
+    }
+
+    /// Makes the next spare of a trimmed file, as soon as there is one: nothing of it need be filled.
+    fn reuse_trimmed(&self, partial: &mut Option<Blank>) -> Result<()> {
+        let newest = {
+            let writer = self.writer();
+            writer.spares.wants_sync(writer.stream.active().id())
+        };
+        if let Some(newest) = newest {
+            // DURABILITY: the loss of the old names, before anybody writes over the files.
+            if self.options.omit_sync != Some(SyncPoint::LostName) {
+                self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
+            }
+            self.writer().spares.synced(newest);
+        }
+        if self.writer().spares.is_ready() || partial.as_ref().is_some_and(|half| half.reused) {
+            return Ok(());
+        }
+        let Some(mut spare) = reuse(&*self.fs, || self.writer().take_unnamed()) else {
+            return Ok(());
+        };
+        if let Some(half) = partial.take() {
+            // DURABILITY: none needed: nobody relies on a name in tmp/.
+            let _ = self.fs.unlink(Dir::Tmp, &half.name);
+        }
+        if let Err(e) = spare.read_sums(&*self.fs, |read| self.may_read_on(read)) {
+            let _ = self.fs.unlink(Dir::Tmp, &spare.name);
+            return Err(e);
+        }
+        if spare.len >= self.options.segment_size {
+            self.writer().spares.put(spare);
+        } else {
+            *partial = Some(spare);
+        }
+        Ok(())
+    }
+
+    /// Reads what stands behind the end of the active segment, where its file was used before and nobody
+    /// has read it yet.
+    fn sum_active(&self) -> Result<()> {
+        let (segment, end) = {
+            let stream = &self.writer().stream;
+            (Arc::clone(stream.active()), stream.reach().end())
+        };
+        if !segment.header.reused || segment.sums.get().is_some() {
+            return Ok(());
+        }
+        // Meanwhile the writer goes on. What it writes over counts for no later mark.
+        let from = untouched_from(end);
+        let read = segment.file.len();
+        let read = read
+            .and_then(|len| Sums::read(&*segment.file, from, len, |read| self.may_read_on(read)));
+        match read {
+            Ok(sums) => {
+                sums.and_then(|sums| segment.sums.set(Arc::new(sums)).err());
+                Ok(())
+            }
+            Err(e) => {
+                // The next open would fail there.
+                let e = Error::io("read", &segment.path, e);
+                tracing::error!(error = %e, "the log goes on in another file");
+                {
+                    let mut writer = self.writer();
+                    if writer.stream.active().id() != segment.id() {
+                        return Ok(());
+                    }
+                    writer.stream.spend(e.to_string());
+                }
+                self.rotate(Need::Reclaim)
+            }
+        }
+    }
+
+    /// Whether the worker goes on reading an old file. Other work does not wait for that.
+    fn may_read_on(&self, read: u64) -> bool {
+        if read % (4 << 20) < 256 << 10 {
+            report("unblock try_write", self.unblock_writers());
+            report("zero-fill the active segment", self.fill_ahead());
+        }
+        !self.wake.is_stopped()
+    }
+
+    /// Makes the file that the next rotation will use, in step with the writer: begun when three
+    /// eighths of the segment are used, complete at seven, or as soon as the writer pauses. Whatever
+    /// is on its way to the disk holds up the writer's next sync, so each step is small, and handed
+    /// to the disk at once.
+    fn prepare_spare(&self, partial: &mut Option<Blank>, idle: bool) -> Result<()> {
+        let Some(due) = self.spare_due(idle) else { return Ok(()) };
+        let mut half = match partial.take() {
+            Some(half) => half,
+            None => self.begin_spare()?,
+        };
+        let len = self.options.segment_size;
+        while half.len < due && !self.wake.is_stopped() {
+            let (step, is_late) = round(due - half.len, idle);
+            let to = len.min(half.len + step);
+            let filled = fill(&*half.file, half.len, to).and_then(|()| {
+                half.file.write_back(half.len, to - half.len);
+                // DURABILITY: for speed only: the zeros are on disk before batches replace them, and
+                // no sync of batches waits behind more than one round.
+                if is_late || to == len { half.file.sync() } else { Ok(()) }
+            });
+            if let Err(e) = filled {
+                let _ = self.fs.unlink(Dir::Tmp, &half.name);
+                let path = self.root().join(Dir::Tmp.name()).join(&half.name);
+                return Err(Error::io("prepare", path, e));
+            }
+            half.len = to;
+        }
+        if half.len >= len {
+            self.writer().spares.put(half);
+        } else {
+            *partial = Some(half);
+        }
+        Ok(())
+    }
+
+    /// How much of a spare should be made by now; None where none is needed yet.
+    fn spare_due(&self, idle: bool) -> Option<u64> {
+        let writer = self.writer();
+        let size = self.options.segment_size;
+        // A segment that is hardly used needs no successor yet.
+        let room = size - self.options.reserve();
+        let used = writer
+            .stream
+            .reach()
+            .end()
+            .checked_sub(3 * room / 8)
+            // Skip zero-filling when syncs are large: it writes every byte twice.
+            .filter(|_| !writer.spares.is_ready() && (idle || !writer.stream.brings_much()))?;
+        Some(if idle { size } else { (2 * used * size / room).min(size) })
+    }
+
+    /// An empty file in `tmp/` that will be a spare.
+    fn begin_spare(&self) -> Result<Blank> {
+        let name = format!("spare-{}", segment_name(self.writer().stream.active().id() + 1));
+        // DURABILITY: names in tmp/ need no directory sync; the next open removes what is left there.
+        let blank = Blank::create(&*self.fs, name)?;
+        blank.file.allocate(self.options.segment_size).map_err(|e| {
+            let _ = self.fs.unlink(Dir::Tmp, &blank.name);
+            Error::io("create", self.root().join(Dir::Tmp.name()).join(&blank.name), e)
+        })?;
+        Ok(blank)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,122 @@
+//! Reclamation of segments and snapshots on a disk that has room.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    EntryId, Groups, Log, Options,
+    fs::{
+        Dir, Fs,
+        sim::{Call, EIO, Effect, Fault, SimFs, When},
+    },
+    layout::segment_name,
+    write::worker::WorkerState,
+};
+
+fn create() -> (SimFs, Groups) {
+    let (fs, options) = (SimFs::new(1), Options::new().segment_size(32 << 10).background(false));
+    (fs.clone(), Groups::create_on(Arc::new(fs), options).unwrap())
+}
+
+fn snapshot(log: &mut Log, index: u64) {
+    let mark = log.snapshots().begin(EntryId::new(index, 1), b"").unwrap().commit().unwrap();
+    log.mark_snapshot(mark).unwrap();
+}
+
+fn run_worker(groups: &Groups) {
+    let start = Instant::now();
+    let mut state = WorkerState::new(start);
+    for second in 0..4 {
+        groups.engine.wal().run_worker_round(&mut state, start + Duration::from_secs(second));
+    }
+}
+
+/// Appends and trims until eight more segments exist.
+fn churn(log: &mut Log) {
+    let last = log.incarnation() + 8;
+    while log.incarnation() < last {
+        log.append_commands(1, [vec![7; 4000]]).unwrap();
+        log.trim_before(log.next_log_index()).unwrap();
+    }
+}
+
+#[test]
+fn snapshots_of_quiet_and_removed_groups_are_deleted_without_a_rotation() {
+    let (fs, groups) = create();
+    let mut logs = groups.add_all([1, 2]).unwrap();
+    let segment = logs[0].incarnation();
+    for index in 1..6 {
+        logs.iter_mut().for_each(|log| snapshot(log, index));
+    }
+    run_worker(&groups);
+    assert_eq!((fs.names(Dir::Snapshots).len(), logs[0].incarnation()), (4, segment));
+    logs.pop();
+    groups.remove(2).unwrap();
+    run_worker(&groups);
+    assert_eq!(fs.names(Dir::Snapshots).len(), 2);
+}
+
+#[test]
+fn a_group_whose_creation_rotates_keeps_its_snapshot() {
+    let (fs, groups) = create();
+    let segment = groups.add(0).unwrap().incarnation();
+    let (hold, mut count) = (groups.hold(), 0);
+    while groups.own().unwrap().incarnation() == segment {
+        count += 1;
+        snapshot(&mut groups.add(count).unwrap(), 9);
+    }
+    drop(hold);
+    run_worker(&groups);
+    assert_eq!(fs.names(Dir::Snapshots).len() as u64, count);
+}
+
+#[test]
+fn the_worker_rewrites_the_smallest_segments() {
+    let (fs, groups) = create();
+    let mut quiet = groups.add(1).unwrap();
+    quiet.append_commands(1, ["x"]).unwrap();
+    let segment = segment_name(quiet.incarnation());
+    churn(&mut groups.add(2).unwrap());
+    run_worker(&groups);
+    assert!(!fs.names(Dir::Root).contains(&segment));
+    assert_eq!(quiet.at(1).unwrap().payload, "x");
+}
+
+#[test]
+fn a_log_emptied_by_a_trim_and_a_truncation_pins_no_segment() {
+    for rotates_first in [false, true] {
+        let (fs, groups) = create();
+        let mut quiet = groups.add(1).unwrap();
+        quiet.append_commands(1, ["x", "y"]).unwrap();
+        let segment = segment_name(quiet.incarnation());
+        if rotates_first {
+            quiet.rotate_now().unwrap();
+        }
+        quiet.trim_before(2).unwrap();
+        quiet.truncate_from(2).unwrap();
+        churn(&mut groups.add(2).unwrap());
+        assert!(!fs.names(Dir::Root).contains(&segment));
+    }
+}
+
+#[test]
+fn deletions_resume_after_a_backup_and_after_a_failure() {
+    for key in [None, Some(1)] {
+        let (fs, groups) = create();
+        let mut log = key.map_or_else(|| groups.own(), |key| groups.add(key)).unwrap();
+        let segments = || fs.names(Dir::Root).iter().filter(|name| name.ends_with(".wal")).count();
+        let pin = fs.pin().unwrap();
+        (1..6).for_each(|index| snapshot(&mut log, index));
+        churn(&mut log);
+        log.reclaim().unwrap();
+        assert!(segments() > 8 && fs.names(Dir::Snapshots).len() == 5);
+        drop(pin);
+        fs.inject(Fault::from_then_on(When::Kind(Call::Unlink, 0), Effect::Fail(EIO)));
+        log.reclaim().unwrap();
+        fs.clear_faults();
+        run_worker(&groups);
+        assert!(segments() <= 2 && fs.names(Dir::Snapshots).len() == 2);
+    }
+}

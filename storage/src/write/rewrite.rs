@@ -1,0 +1,273 @@
+//! Rewrites the live entries of an old segment to the active one, so that its file can be deleted.
+//!
+//! Entries are read without a lock and checked again under the writer lock. An entry that stays
+//! unreadable is eventually rewritten without its payload, and its segment is kept in `quarantine/`.
+//!
+//! INVARIANT: a rewrite changes no group's log. It skips entries that were trimmed, truncated or
+//! refilled after they were read.
+
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    batch::{
+        change::Appended,
+        groups::{
+            Number,
+            write::{Carry, carry},
+        },
+    },
+    entry::{Entry, EntryId, Lack},
+    error::Result,
+    group::{Need, Version},
+    layout::SegmentId,
+    read::{
+        LogReader,
+        published::Published,
+        recent::{Kept, Replaced},
+    },
+    stream::{Placed, WriteLen},
+    write::{Wal, Writer, aside},
+};
+
+/// The most bytes that one batch rewrites, unless a single entry is larger.
+const BATCH: u64 = 64 << 10;
+
+/// How often an entry that cannot be read is asked for before it is given up, and how long it is between that.
+const TRIES: u32 = 10;
+const PAUSE: Duration = Duration::from_secs(60);
+
+/// A segment of which something cannot be read that is left there: how often that was tried, and when last.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stuck {
+    segment: SegmentId,
+    tries: u32,
+    last: Instant,
+}
+
+impl Stuck {
+    /// One more try, unless the last one was just now.
+    fn again(before: Option<Self>, segment: SegmentId, pause: Duration, now: Instant) -> Self {
+        match before.filter(|before| before.segment == segment) {
+            None => Self { segment, tries: 1, last: now },
+            Some(before) if now - before.last < pause => before,
+            Some(Self { tries, .. }) => Self { segment, tries: tries + 1, last: now },
+        }
+    }
+}
+
+/// What a batch carries of one group.
+struct Taken {
+    log: Arc<Published>,
+    what: What,
+}
+
+enum What {
+    /// As they were read; one at least.
+    Entries(Vec<Entry>),
+    /// One that cannot be read.
+    Lost(Lack),
+}
+
+impl Taken {
+    fn item(&self) -> Carry<'_> {
+        let number = self.log.number;
+        match &self.what {
+            What::Entries(entries) => Carry::Entries(number, entries),
+            What::Lost(Lack { id, checksum, .. }) => Carry::Lost(number, *id, *checksum),
+        }
+    }
+
+    /// Runs of one term and tag.
+    fn runs(&self) -> Vec<Appended> {
+        let run = |run: &[Entry]| Appended {
+            first: run[0].id,
+            count: run.len() as u64,
+            bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
+        };
+        let kind = |entry: &Entry| (entry.id.term, entry.id.tag);
+        match &self.what {
+            What::Entries(entries) => {
+                entries.chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
+            }
+            What::Lost(lack) => vec![Appended { first: lack.id, count: 1, bytes: 0 }],
+        }
+    }
+
+    fn ends(&self) -> (EntryId, EntryId) {
+        match &self.what {
+            What::Entries(entries) => (entries[0].id, entries[entries.len() - 1].id),
+            What::Lost(lack) => (lack.id, lack.id),
+        }
+    }
+
+    /// Whether all of them still count in the segment.
+    fn count_in(&self, segment: SegmentId) -> bool {
+        let Version { state, map, .. } = &*self.log.version();
+        let (first, last) = self.ends();
+        let held = map.held_by(segment, state.first);
+        held.is_some_and(|(from, next)| from == first.index && last.index < next)
+    }
+}
+
+impl Wal {
+    /// Rewrites one batch of a sealed segment's live entries. Returns about how many bytes it
+    /// wrote, and 0 if no readable entry is left.
+    ///
+    /// # Errors
+    /// `Full`, `Io`, `Poisoned`.
+    pub(crate) fn carry(&self, from: SegmentId) -> Result<u64> {
+        self.carry_some(from, || self.take(from))
+    }
+
+    /// Like [`Self::carry`], but eventually abandons the payloads of unreadable entries.
+    pub(super) fn rewrite_batch(&self, from: SegmentId, now: Instant) -> Result<u64> {
+        match self.carry(from)? {
+            0 if self.has_live_entries(from) => self.abandon_unreadable(from, now),
+            len => Ok(len),
+        }
+    }
+
+    pub(super) fn has_live_entries(&self, segment: SegmentId) -> bool {
+        self.held(segment, 0).next().is_some()
+    }
+
+    /// Rewrites each group's first unreadable entry without its payload, once reading has failed
+    /// [`TRIES`] times and the disk is full or the segments occupy twice their limit.
+    fn abandon_unreadable(&self, from: SegmentId, now: Instant) -> Result<u64> {
+        let (tries, is_full) = {
+            // Without a background worker, every call to `reclaim` counts as an attempt.
+            let pause = if self.options.background { PAUSE } else { Duration::ZERO };
+            let Writer { chores, full, .. } = &mut *self.writer();
+            let stuck = Stuck::again(chores.stuck, from, pause, now);
+            (chores.stuck.insert(stuck).tries, full.is_some())
+        };
+        let is_due = tries >= TRIES && (is_full || self.usage().exceeds_limit(2));
+        if !is_due || self.take_lost(from).is_empty() {
+            return Ok(0);
+        }
+        aside::keep(&*self.fs, &BTreeSet::from([from]))?;
+        let carried = self.carry_some(from, || self.take_lost(from))?;
+        tracing::error!(segment = from, count = carried, "gave up entries that cannot be read");
+        Ok(carried)
+    }
+
+    /// Writes a batch of what `take` finds in a sealed segment.
+    fn carry_some(&self, from: SegmentId, take: impl Fn() -> Vec<Taken>) -> Result<u64> {
+        loop {
+            let taken = take();
+            if taken.is_empty() {
+                return Ok(0);
+            }
+            let items: Vec<_> = taken.iter().map(Taken::item).collect();
+            // If the batch exceeds the active segment's limit, admission starts a suitable segment.
+            let bytes = carry(&items, u64::MAX)?;
+            let writer = self.with_room(true, |writer| {
+                writer.stream.check_poison()?;
+                let counts = taken.iter().all(|taken| taken.count_in(from));
+                Ok(counts.then_some((WriteLen { batch: bytes.len(), marker: None }, Need::Rewrite)))
+            })?;
+            // Some of it was trimmed, truncated or refilled meanwhile.
+            let Some(mut writer) = writer else { continue };
+            let mut before = Replaced::default();
+            for Taken { log, .. } in &taken {
+                before.and(log.number, writer.follow(log));
+            }
+            let Placed { segment, offset, end, seq, bytes } = writer.stream.append(bytes, None)?;
+            let kept = Kept { segment, offset, end, seq, bytes, before };
+            drop(self.memory.show(kept, writer.stream.reach().safe()));
+            let mut carried = 0;
+            for taken in &taken {
+                let mut after = Version::clone(&taken.log.version());
+                for run in taken.runs() {
+                    after.carry(&run, offset);
+                    carried += run.bytes + run.count;
+                }
+                taken.log.publish(Arc::new(after));
+            }
+            writer.chores.has_released = true;
+            return Ok(carried);
+        }
+    }
+
+    /// The logs from this number on that have entries in a sealed segment, and the first that count there: one
+    /// index, and one past the last. None in a single log, whose files go by its window.
+    fn held(
+        &self,
+        from: SegmentId,
+        first: Number,
+    ) -> impl Iterator<Item = (Arc<Published>, (u64, u64))> {
+        /// Logs that are taken at once, while everybody waits.
+        const SOME: usize = 256;
+        let mut next = self.writer().members.are_many().then_some(first);
+        let some = move || {
+            let members = &self.writer().members;
+            let mut logs = members.logs_from(next?);
+            let some: Vec<_> = logs.by_ref().take(SOME).cloned().collect();
+            next = logs.next().map(|log| log.number);
+            Some(some)
+        };
+        std::iter::from_fn(some).flatten().filter_map(move |log| {
+            let version = log.version();
+            let held = version.map.held_by(from, version.state.first)?;
+            Some((log, held))
+        })
+    }
+
+    /// Reads what fits a batch of the entries that count in a segment. Goes on with the group that came last. An
+    /// entry that has no bytes there is taken as it is.
+    fn take(&self, from: SegmentId) -> Vec<Taken> {
+        let last = self.writer().chores.carried.filter(|(segment, _)| *segment == from);
+        let first = last.map_or(0, |(_, number)| number);
+        let mut taken = self.take_behind(from, first);
+        if taken.is_empty() && first > 0 {
+            taken = self.take_behind(from, 0);
+        }
+        self.writer().chores.carried = taken.last().map(|taken| (from, taken.log.number));
+        taken
+    }
+
+    fn take_behind(&self, from: SegmentId, first: Number) -> Vec<Taken> {
+        let (mut taken, mut left) = (Vec::new(), BATCH.min(self.options.segment_size / 16));
+        for (log, (first, next)) in self.held(from, first) {
+            let reader = LogReader { published: Arc::clone(&log) };
+            // One that cannot be read keeps its file, and all behind it, until it is given up.
+            // The count is limited too, because empty entries do not use up the byte limit.
+            let next = next.min(first.saturating_add(BATCH / 8));
+            let entries: Vec<Entry> =
+                reader.entries(first..next, left).map_while(Result::ok).collect();
+            let read: u64 = entries.iter().map(|entry| entry.payload.len() as u64 + 64).sum();
+            if read > left + BATCH && !taken.is_empty() {
+                // A large entry gets a batch of its own.
+                break;
+            }
+            if !entries.is_empty() {
+                taken.push(Taken { log, what: What::Entries(entries) });
+            } else if log.version().map.has_no_bytes(first)
+                && let Some(lack) = log.lack(first)
+            {
+                taken.push(Taken { log, what: What::Lost(lack) });
+            }
+            left = left.saturating_sub(read);
+            if left == 0 {
+                break;
+            }
+        }
+        taken
+    }
+
+    /// Of each group the first entry that counts in a segment, if its bytes are known to be bad.
+    fn take_lost(&self, from: SegmentId) -> Vec<Taken> {
+        let lost = |(log, (first, _)): (Arc<Published>, _)| {
+            let what = What::Lost(log.lack(first)?);
+            Some(Taken { log, what })
+        };
+        self.held(from, 0).filter_map(lost).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,141 @@
+//! Measures the live data in each segment, and decides which segment is worth rewriting.
+//!
+//! Segments can only be deleted oldest first. To free a mostly dead segment, the log must therefore
+//! also rewrite the live entries of all older ones.
+
+use crate::{
+    batch::PAGE,
+    group::Version,
+    layout::SegmentId,
+    write::{Wal, Writer},
+};
+
+/// Segments may occupy this multiple of the live data, plus two segments, before they are rewritten.
+const SPACE_FACTOR: u64 = 4;
+/// A segment is rewritten earlier if at most this fraction of it is live, because that is cheap.
+const CHEAP_DIVISOR: u64 = 16;
+
+/// One segment's use of the disk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SegmentUsage {
+    pub(super) id: SegmentId,
+    /// The disk space that deleting it frees.
+    len: u64,
+    /// The estimated bytes needed to rewrite its live entries; 0 only if it has none.
+    pub(super) live: u64,
+}
+
+/// The segments that are not obsolete yet, oldest first. The last one is the active segment.
+#[derive(Debug)]
+pub(super) struct Usage {
+    segments: Vec<SegmentUsage>,
+    segment_size: u64,
+    /// The headers, State and first marker of a new segment.
+    overhead: u64,
+    standby_len: u64,
+    /// The format of a single log cannot hold rewritten entries.
+    can_rewrite: bool,
+}
+
+impl Wal {
+    /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
+    pub(super) fn usage(&self) -> Usage {
+        let writer = self.writer();
+        let logs: Vec<_> = writer.members.logs().cloned().collect();
+        let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest);
+        let segments = chain.map(|s| SegmentUsage { id: s.id(), len: s.disk_len(), live: 0 });
+        let mut usage = Usage {
+            segments: segments.collect(),
+            segment_size: self.options.segment_size,
+            overhead: writer.spares.ballast.segment_overhead(writer.state_len),
+            standby_len: writer.spares.ballast.standby_len(),
+            can_rewrite: writer.members.are_many(),
+        };
+        if let Some(active) = usage.segments.last_mut() {
+            // Its preallocated space is not garbage.
+            active.len = writer.stream.reach().end();
+        }
+        drop(writer);
+        for log in logs {
+            let Version { state, map, .. } = &*log.version();
+            map.live_bytes(state.first, state.next, |id, bytes| {
+                if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {
+                    let segment = &mut usage.segments[at];
+                    segment.live = segment.live.saturating_add(bytes).min(segment.len);
+                }
+            });
+        }
+        usage
+    }
+}
+
+impl Usage {
+    fn sealed(&self) -> &[SegmentUsage] {
+        self.segments.split_last().map_or(&[], |(_, sealed)| sealed)
+    }
+
+    /// The number of sealed segments before the first live entry.
+    pub(super) fn dead_count(&self) -> usize {
+        self.sealed().iter().take_while(|segment| segment.live == 0).count()
+    }
+
+    /// The nominal size of the segments from the first live entry on, and their sealed live bytes.
+    fn totals(&self) -> (u64, u64) {
+        let needed = &self.segments[self.dead_count()..];
+        let files = needed.iter().map(|segment| segment.len.max(self.segment_size)).sum();
+        (files, self.sealed().iter().map(|segment| segment.live).sum())
+    }
+
+    /// Whether the segments occupy more than `times` their usual limit.
+    pub(super) fn exceeds_limit(&self, times: u64) -> bool {
+        let (files, live) = self.totals();
+        files > times * (SPACE_FACTOR * live + 2 * self.segment_size)
+    }
+
+    /// The segment to rewrite while the disk has room.
+    pub(super) fn due(&self) -> Option<SegmentId> {
+        let oldest = self.sealed().get(self.dead_count()).filter(|_| self.can_rewrite)?;
+        let ((files, live), size) = (self.totals(), self.segment_size);
+        let is_cheap = oldest.live <= size / CHEAP_DIVISOR && files > live + 2 * size;
+        let is_small = files + self.dead_count() as u64 * size <= 3 * size;
+        (!is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
+    }
+
+    /// The segment to empty next on a full disk. It is the oldest one after the dead segments, if it
+    /// starts a run of segments of which at least a quarter is garbage.
+    pub(super) fn due_on_full_disk(&self) -> Option<SegmentUsage> {
+        let needed = &self.segments[self.dead_count()..];
+        let (mut freed, mut cost) = (0, 0);
+        let mut movable = needed.iter().take_while(|segment| self.can_rewrite || segment.live == 0);
+        let pays = movable.any(|segment| {
+            freed += segment.len.saturating_sub(self.overhead);
+            cost += segment.live;
+            // The last rotation of a pass may leave a standby file partly unused.
+            cost <= freed / 4 * 3 && freed - cost > self.standby_len.min(self.segment_size / 2)
+        });
+        needed.first().copied().filter(|_| pays)
+    }
+}
+
+/// The size of the rewrite pool: the most space that rewriting the segments in order can need at
+/// any point, assuming that everything in them is live.
+pub(super) fn pool_target(writer: &Writer, segment_size: u64) -> u64 {
+    if !writer.members.are_many() {
+        return 0;
+    }
+    let ballast = &writer.spares.ballast;
+    let overhead = ballast.segment_overhead(writer.state_len);
+    let capacity = segment_size.saturating_sub(overhead).max(segment_size / 4);
+    let (mut written, mut freed, mut peak) = (0_u64, 0, 0);
+    for segment in writer.stream.chain() {
+        // Stay ahead of the writer in the active segment.
+        let active_end = || (2 * writer.stream.reach().end()).min(segment_size);
+        let end = segment.sealed().map_or_else(active_end, |(end, _)| end);
+        written += end.saturating_sub(segment.header.born_end.min(overhead));
+        peak = peak.max((written + written.div_ceil(capacity) * overhead).saturating_sub(freed));
+        freed += segment.disk_len();
+    }
+    // A pass first replaces the standby file in use. The rest covers restarts and concurrent votes.
+    let margin = ballast.standby_len() + 4 * overhead + peak / 8;
+    (peak + margin).next_multiple_of((segment_size / 16).next_multiple_of(PAGE))
+}
