@@ -80,7 +80,6 @@ impl Drop for Backup {
 }
 
 #[test]
-#[ignore = "reclamation does not check for pins yet"]
 fn a_backup_pins_files_until_it_finishes_or_is_killed() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();

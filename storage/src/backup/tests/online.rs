@@ -133,7 +133,6 @@ fn assert_restores(copy: &SimFs, made: &Backup) {
 }
 
 #[test]
-#[ignore = "reclamation does not check for pins yet"]
 fn a_backup_succeeds_while_the_writer_obsoletes_every_file_before_every_call() {
     for many in [false, true] {
         let (disk, to) = (SimFs::new(1), SimFs::new(2));
