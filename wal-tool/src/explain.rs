@@ -112,6 +112,14 @@ fn heals(code: Code) -> Page {
             "Start the node. It continues without these bytes. If this is the only replica, look \
              at them first: wal-tool dump DIR --batches.",
         ),
+        Code::W107 => page(
+            "The newest segment is shorter than any crash can leave it. An interrupted copy is the \
+             usual cause.",
+            "Synced entries, terms and votes may be lost. The log opens, but a node that uses it \
+             may vote twice in one term.",
+            "Copy the directory again. If the original is gone, remove the node from its cluster \
+             and add a new one under a new id.",
+        ),
         Code::W102 => page(
             "A marker is missing, and the batches behind it continue in order. A marker only \
              repeats what other batches say.",

@@ -9,7 +9,9 @@ use hardlog::{
     Verdict,
     error::Evidence,
     fs::LockState,
-    inspect::{self, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport},
+    inspect::{
+        self, Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport,
+    },
 };
 use serde_json::json;
 
@@ -269,7 +271,13 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     if next::may_heal(report) && next::repair(dir).is_some() {
         out.line("  Start the node first: it may heal from the others. If it does not:")?;
     }
-    let worst = report.findings.iter().max_by_key(|f| (f.severity, std::cmp::Reverse(f.code)));
+    if report.findings.iter().any(|finding| finding.code == Code::W107) {
+        out.line("  A vote may be lost: do not let this node vote under its old id.")?;
+    }
+    let worst = report
+        .findings
+        .iter()
+        .max_by_key(|f| (f.severity, f.code == Code::W107, std::cmp::Reverse(f.code)));
     if let Some(finding) = worst.filter(|f| f.severity > Severity::Note) {
         let mut commands = next::about(finding, dir);
         if let Some(first) = commands.first_mut().filter(|first| first.contains(" repair ")) {

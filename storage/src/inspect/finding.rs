@@ -71,6 +71,7 @@ codes! {
     W504 "gap between snapshot and log": "Entries between the newest mark and the window are gone.";
     W601 "replicas differ below commit": "Two replicas hold different entries that both call committed.";
     W602 "replicas differ above commit": "Two replicas hold different entries that not both call committed.";
+    W107 "truncated segment": "A crash cannot explain the length of the newest segment: a vote may be lost.";
 }
 
 impl Code {

@@ -29,7 +29,7 @@ use crate::{
         tally::Tally,
     },
     layout::{SegmentId, index_name, segment_name},
-    segment::{segment_path, verdict::Verdict, walk::Ending},
+    segment::{length::Length, segment_path, verdict::Verdict, walk::Ending},
 };
 
 /// Findings kept of a directory; the rest is counted.
@@ -185,7 +185,7 @@ impl Judge<'_> {
     /// Bytes behind the last batch of which nothing proves that they were durable, or were not.
     fn torn(&mut self, top: &Member, ending: Ending) {
         let severity = if self.live { Severity::Note } else { Severity::Warning };
-        let says = match ending.behind {
+        let mut says = match ending.behind {
             _ if self.live => "a write of the live process may be under way".to_owned(),
             0 if top.header.reused => {
                 "the file was used before, and behind its end stand bytes of an older \
@@ -195,7 +195,16 @@ impl Judge<'_> {
             0 => "nothing later states that it was durable".to_owned(),
             n => format!("nothing later states that it was durable; valid heads behind it: {n}"),
         };
-        let finding = Finding::new(Code::W101, severity, segment_path(self.fs, top.header.id))
+        let path = segment_path(self.fs, top.header.id);
+        // A live writer may have extended the file since its length was read.
+        match ending.length.warning().filter(|_| !self.live) {
+            Some(warning) if ending.length == Length::Truncated => {
+                self.find(Finding::new(Code::W107, severity, &path).at(ending.x, 0).says(warning));
+            }
+            Some(warning) => says = format!("{says}; {warning}"),
+            None => {}
+        }
+        let finding = Finding::new(Code::W101, severity, path)
             .at(ending.x, ending.dropped)
             .judged(ending.verdict, ending.evidence)
             .says(says);

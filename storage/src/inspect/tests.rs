@@ -13,6 +13,7 @@ mod damage;
 mod diff;
 mod groups;
 mod live;
+mod truncated;
 
 /// Payloads large enough that a segment of the smallest size holds some dozens.
 fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
@@ -111,9 +112,9 @@ fn every_code_has_a_name_that_finds_it_again() {
     for &code in Code::ALL {
         assert_eq!(Code::parse(&code.name().to_lowercase()), Some(code));
     }
-    assert_eq!(names.len(), 25);
+    assert_eq!(names.len(), 26);
     names.dedup();
-    assert_eq!(names.len(), 25);
+    assert_eq!(names.len(), 26);
     assert_eq!(Code::parse("W999"), None);
 }
 

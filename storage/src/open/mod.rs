@@ -63,6 +63,7 @@ use crate::{
         Segment,
         file::SegmentFile,
         header::Header,
+        length::Length,
         scan::Source,
         segment_path,
         verdict::{Row, Verdict},
@@ -164,6 +165,9 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Re
     options.on_damage = diagnosis.on_damage;
     let (wal, mut report) = commit(fs, options, diagnosis)?;
     report.took = started.elapsed();
+    if report.vote_maybe_lost() {
+        tracing::error!("the newest segment was truncated, and not by a crash; a vote may be lost");
+    }
     metrics::recovered(report.took, report.dropped_bytes);
     tracing::info!(
         log_id = %report.log_id,
@@ -278,8 +282,10 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let is_loaded = little || may_be_standby(fs, &outline, found.len);
     let p = if is_loaded { 0 } else { proven };
     let (base, again, mut newest) = replay_all(&top, maps, &outline, p)?;
-    let Ending { seq, verdict, .. } = outline.ending;
-    newest.settle(&outline.heard, (verdict == Verdict::Unproven).then_some(seq.saturating_add(1)));
+    let Ending { seq, verdict, length, .. } = outline.ending;
+    // Truncation can remove batches of any group, however long it was idle.
+    let lost_from = if length == Length::Truncated { 0 } else { seq.saturating_add(1) };
+    newest.settle(&outline.heard, (verdict == Verdict::Unproven).then_some(lost_from));
     let snapshots = &inventory.snapshots;
     let mark = newest.own.state.mark;
     let lost = mark.filter(|m| !snapshots.contains_key(&(m.id.index, m.id.term)));
@@ -431,6 +437,7 @@ fn report_of(top: &Segment, links: &[Link], outline: &Outline, newest: &Version)
         reused_file: top.header.reused,
         dropped_bytes: if verdict == Verdict::Unproven { dropped } else { 0 },
         batches_beyond: heads,
+        length: outline.ending.length,
         maybe_lost: newest.state.maybe_lost,
         window: (newest.state.first, newest.state.next),
         missing_markers: missing_markers.cloned().collect(),

@@ -5,7 +5,10 @@ use std::{fmt, path::PathBuf, time::Duration};
 use crate::{
     entry::{EntryId, Index, LogId},
     error::{Damage, Evidence},
-    segment::verdict::{Row, Verdict},
+    segment::{
+        length::Length,
+        verdict::{Row, Verdict},
+    },
 };
 
 /// A place where only markers are missing: nothing but they stood there, and the batches go on behind.
@@ -86,9 +89,20 @@ pub struct RecoveryReport {
     pub read_only: Option<String>,
     /// How long it took.
     pub took: Duration,
+    pub(crate) length: Length,
 }
 
 impl RecoveryReport {
+    /// Returns whether the newest segment was truncated in a way that no crash explains, for
+    /// example by an interrupted copy. Every group may then have forgotten a synced term or vote,
+    /// and must not vote again under its old identity.
+    ///
+    /// Only the open that finds the truncated file reports this, so record it durably.
+    #[must_use]
+    pub fn vote_maybe_lost(&self) -> bool {
+        self.length == Length::Truncated
+    }
+
     /// Whether nothing but an ordinary clean end was found.
     #[must_use]
     pub fn is_clean(&self) -> bool {
@@ -102,6 +116,34 @@ impl RecoveryReport {
 }
 
 impl RecoveryReport {
+    /// Describes how the newest segment ended.
+    fn fmt_tail(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let (Some((path, offset)), Some(verdict)) = (&self.end, self.verdict) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let dropped = self.dropped_bytes;
+            match verdict {
+                Verdict::CleanEnd => write!(f, "\n  {name} ends cleanly at {offset:#x}")?,
+                Verdict::Unproven if self.vote_maybe_lost() => {
+                    write!(f, "\n  {name} is truncated after {offset:#x}")?
+                }
+                Verdict::Unproven if self.reused_file => write!(
+                    f,
+                    "\n  {name} ends at {offset:#x}, in a file that was used before: behind it stand bytes of an older segment, and nothing states whether any that are gone were durable (an ordinary power cut leaves this)"
+                )?,
+                Verdict::Unproven => write!(
+                    f,
+                    "\n  {name}: unproven tail at {offset:#x}: {dropped} bytes dropped; nothing states that they were durable (an ordinary power cut leaves this)"
+                )?,
+                Verdict::MarkersMissing => write!(f, "\n  {name}: only markers are missing")?,
+                Verdict::Corrupt => write!(f, "\n  {name}: damaged at {offset:#x}")?,
+            }
+            if let Some(warning) = self.length.warning() {
+                write!(f, "\n  {name}: {warning}")?;
+            }
+        }
+        Ok(())
+    }
+
     /// The groups that are not well, the first of them by name.
     fn say_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const NAMED: usize = 20;
@@ -144,23 +186,7 @@ impl fmt::Display for RecoveryReport {
         }
         let ms = self.took.as_secs_f64() * 1e3;
         write!(f, ", incarnation {}, opened in {ms:.1} ms", self.incarnation)?;
-        if let (Some((path, offset)), Some(verdict)) = (&self.end, self.verdict) {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let dropped = self.dropped_bytes;
-            match verdict {
-                Verdict::CleanEnd => write!(f, "\n  {name} ends cleanly at {offset:#x}")?,
-                Verdict::Unproven if self.reused_file => write!(
-                    f,
-                    "\n  {name} ends at {offset:#x}, in a file that was used before: behind it stand bytes of an older segment, and nothing states whether any that are gone were durable (an ordinary power cut leaves this)"
-                )?,
-                Verdict::Unproven => write!(
-                    f,
-                    "\n  {name}: unproven tail at {offset:#x}: {dropped} bytes dropped; nothing states that they were durable (an ordinary power cut leaves this)"
-                )?,
-                Verdict::MarkersMissing => write!(f, "\n  {name}: only markers are missing")?,
-                Verdict::Corrupt => write!(f, "\n  {name}: damaged at {offset:#x}")?,
-            }
-        }
+        self.fmt_tail(f)?;
         if self.batches_again > 0 {
             let again = self.batches_again;
             write!(f, "\n  {again} batches were valid and not proven durable: written again")?;

@@ -120,6 +120,7 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: How<'_>) -> Result<Plan,
             plan = planning.plan;
         }
     }
+    plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
     plan.seal(&found);
     Ok(plan)
 }

@@ -37,6 +37,7 @@ use crate::{
     segment::{
         file::SegmentFile,
         header::{BATCHES_AT, Header, Predecessor},
+        length::Length,
         verdict::Verdict,
         walk::{BadBody, Gap, Met},
     },
@@ -204,7 +205,8 @@ impl Replay<'_> {
         }
         if is_top {
             (found.promises, found.x) = (heard.own, ending.x.max(header.born_end));
-            found.hidden = self.hidden;
+            found.hidden =
+                if ending.length == Length::Truncated { Hidden::ALL } else { self.hidden };
             found.is_stateless = !self.stated;
             if gone.is_some() || !is_newest {
                 // What the newest segment said is gone with it.

@@ -17,6 +17,7 @@ pub(crate) mod codec;
 pub(crate) mod evidence;
 pub(crate) mod file;
 pub(crate) mod header;
+pub(crate) mod length;
 pub(crate) mod scan;
 pub(crate) mod sums;
 pub(crate) mod verdict;

@@ -33,6 +33,7 @@ use crate::{
         evidence::{Judged, Suspect},
         file::SegmentFile,
         header::{BATCHES_AT, HEADER_LEN},
+        length::{Length, LengthCheck},
         scan::{Frame, HeadAt, Next, Scan, Stop},
         verdict::{Row, Verdict},
     },
@@ -147,6 +148,8 @@ pub(crate) struct Ending {
     pub(crate) heads: u64,
     /// Valid heads behind X.
     pub(crate) behind: u64,
+    /// Whether the file appears to have been truncated.
+    pub(crate) length: Length,
     /// Sequence of the last batch.
     pub(crate) seq: u64,
 }
@@ -168,8 +171,17 @@ impl SegmentFile {
     ) -> Result<(Ending, Heard)> {
         let (segment, frame) = (self, self.frame(sealed));
         let heard = Heard::default();
-        let mut walk =
-            Walk { segment, sealed, frame, looks, begun: false, vow: false, heard, each };
+        let mut walk = Walk {
+            segment,
+            sealed,
+            frame,
+            looks,
+            begun: false,
+            vow: false,
+            length: LengthCheck::default(),
+            heard,
+            each,
+        };
         walk.run().map(|ending| (ending, walk.heard))
     }
 }
@@ -183,6 +195,7 @@ struct Walk<'a, F> {
     begun: bool,
     /// The last batch changed a promise and its marker has not come yet.
     vow: bool,
+    length: LengthCheck,
     heard: Heard,
     each: F,
 }
@@ -234,13 +247,7 @@ impl<F: FnMut(Met<'_>) -> ControlFlow<()>> Walk<'_, F> {
             let judged = segment.judge(self.sealed, suspect)?;
             let evidence = judged.evidence;
             let (flow, go_on) = match (judged.verdict, bad) {
-                (Verdict::CleanEnd | Verdict::Unproven, _) => {
-                    for vow in &judged.beyond.vows {
-                        self.heard.hear(vow, true);
-                    }
-                    self.heard.behind.extend(&judged.beyond.groups);
-                    return Ok(judged.ending(here, before));
-                }
+                (Verdict::CleanEnd | Verdict::Unproven, _) => return self.finish(suspect, &judged),
                 (Verdict::Corrupt, _) if self.looks && reread != Some(here) => {
                     // What states these bytes durable was written after them, so they are whole by now,
                     // or damaged.
@@ -263,6 +270,22 @@ impl<F: FnMut(Met<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 None => return Ok(judged.ending(here, before)),
             }
         }
+    }
+
+    /// Ends the walk at the end of the valid data.
+    fn finish(&mut self, end: Suspect, judged: &Judged) -> Result<Ending> {
+        for vow in &judged.beyond.vows {
+            self.heard.hear(vow, true);
+        }
+        self.heard.behind.extend(&judged.beyond.groups);
+        let mut ending = judged.ending(end.x, end.seq.wrapping_sub(1));
+        if self.sealed.is_none() {
+            ending.length = self.length.finish(self.segment, end)?;
+        }
+        if ending.length == Length::Truncated {
+            (ending.row, ending.verdict) = (Some(Row::Otherwise), Verdict::Unproven);
+        }
+        Ok(ending)
     }
 
     /// Tells where bytes that must be zeros are not. In a file that was used before old bytes may
@@ -312,11 +335,13 @@ impl<F: FnMut(Met<'_>) -> ControlFlow<()>> Walk<'_, F> {
             self.vow = false;
             let changes = Changes::One(Change::Entries(run));
             let deeds = Deeds::One(Done { number, link, changes, ..Done::default() });
+            self.length.add(self.segment, at, &deeds);
             return (self.each)(Met::Batch(at, bytes, deeds));
         }
         match self.frame.deeds(&at.head, bytes) {
             Ok(deeds) if !at.state => {
                 self.vow = self.hear(at, &deeds);
+                self.length.add(self.segment, at, &deeds);
                 (self.each)(Met::Batch(at, bytes, deeds))
             }
             Ok(_) | Err(_) => self.meaningless(at, Why::Meaning),
@@ -439,6 +464,7 @@ const fn stated(x: u64, seq: u64) -> Ending {
         durable: 0,
         heads: 0,
         behind: 0,
+        length: Length::Plausible,
         seq,
     }
 }
@@ -455,6 +481,7 @@ impl Judged {
             durable: beyond.durable.map_or(0, |(_, durable)| durable),
             heads: beyond.heads,
             behind: beyond.heads - u64::from(beyond.here.is_some()),
+            length: Length::Plausible,
             seq,
         }
     }

@@ -18,13 +18,14 @@ use crate::{code, directories as made, forge::Forge, samples::settled, text, too
 /// Code, exit code, and what makes the directory.
 type Case = (&'static str, i32, fn() -> SimFs);
 
-const CASES: [Case; 23] = [
+const CASES: [Case; 24] = [
     ("W101", 1, made::torn),
     ("W102", 1, markerless),
     ("W103", 1, unfinished),
     ("W104", 1, made::bad_index),
     ("W105", 1, made::harmless),
     ("W106", 1, made::many_stopped),
+    ("W107", 1, truncated),
     ("W201", 3, made::headless),
     ("W202", 3, made::rotten),
     ("W203", 3, too_long),
@@ -65,6 +66,12 @@ fn markerless() -> SimFs {
         let marker = *forge.of_kind(2, true).iter().find(|at| **at > born).expect("a marker");
         forge.zero(marker, 88);
     })
+}
+
+fn truncated() -> SimFs {
+    let disk = made::healthy();
+    disk.truncate_file(Dir::Root, &segment_name(5), 20_000);
+    disk
 }
 
 fn unfinished() -> SimFs {
@@ -184,7 +191,8 @@ fn each_code_has_a_directory_that_shows_it_and_its_words_are_kept() {
     }
     assert!(wrong.is_empty(), "not as kept:\n{}", wrong.join("\n"));
     let shown: Vec<&str> = runs.iter().map(|run| run.0).collect();
-    let known: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
+    let mut known: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
+    known.sort_unstable();
     assert_eq!(shown, known, "each code has a directory");
 }
 

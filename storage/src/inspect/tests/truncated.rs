@@ -1,0 +1,79 @@
+//! A truncated newest segment is told apart from what crashes and backups leave.
+
+use std::sync::Arc;
+
+use crate::{
+    Groups, Log, Options,
+    fs::{
+        Dir,
+        sim::{Model, Rng, SimFs},
+    },
+    inspect::{Code, VerifyOptions, verify},
+    layout::segment_name,
+};
+
+fn options() -> Options {
+    Options::new().segment_size(256 << 10).background(false)
+}
+
+/// Votes in 31 terms, with a synced entry in each.
+fn elections(fs: &SimFs, many: bool, payload_len: usize) -> crate::Result<Log> {
+    let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
+    let mut log = if many { groups.add(7)? } else { groups.own()? };
+    for term in 1..=31 {
+        log.save_vote(term, 1)?;
+        log.append_commands(term, [vec![1; payload_len]])?;
+        log.sync()?;
+    }
+    Ok(log)
+}
+
+/// Returns whether a vote is reported as possibly lost. Open and verify must agree.
+fn warns(fs: SimFs) -> bool {
+    let verified = verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
+    let (_, report) = Groups::open_on(Arc::new(fs), options()).unwrap();
+    let warns = report.vote_maybe_lost();
+    assert_eq!(verified.findings.iter().any(|finding| finding.code == Code::W107), warns);
+    assert!(!warns || !report.is_clean() && report.to_string().contains("vote may be lost"));
+    warns
+}
+
+#[test]
+fn a_segment_cut_in_the_middle_opens_and_reports_that_a_vote_may_be_lost() {
+    for many in [false, true] {
+        let fs = SimFs::new(1);
+        let _log = elections(&fs, many, 100).unwrap();
+        for len in (65_536..80_000).step_by(128) {
+            let cut = fs.kill_image();
+            cut.truncate_file(Dir::Root, &segment_name(1 + u64::from(many)), len);
+            assert!(warns(cut), "cut at {len}");
+        }
+    }
+}
+
+#[test]
+fn power_cuts_raise_no_alarm() {
+    // The larger entries cross the initial length of the file in a single write.
+    for payload_len in [9000, 120_000] {
+        for call in 25..70 {
+            let fs = SimFs::new(1);
+            fs.cut_at(call);
+            assert!(elections(&fs, false, payload_len).is_err());
+            for image in fs.crash_images(Model::Strict, 8, &mut Rng::new(call)) {
+                assert!(!warns(image.fs), "power cut at call {call}");
+            }
+        }
+    }
+}
+
+#[test]
+fn online_backups_and_segments_filled_by_votes_raise_no_alarm() {
+    let fs = SimFs::new(1);
+    let mut log = elections(&fs, false, 100).unwrap();
+    for term in 32..70 {
+        let copy = SimFs::new(2);
+        crate::backup::backup(&fs, &copy, &mut |_| {}).unwrap();
+        assert!(!warns(copy) && !warns(fs.kill_image()), "term {term}");
+        log.save_vote(term, 1).unwrap();
+    }
+}

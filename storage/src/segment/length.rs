@@ -1,0 +1,108 @@
+//! Decides whether a crash can explain the length of the newest segment.
+//!
+//! A crash loses only unsynced data. An interrupted copy can also lose synced votes, and the
+//! file's length is the only evidence of that. The writer guarantees two things:
+//!
+//! - A segment is always a whole number of pages long.
+//! - Before it writes entries, it extends the file to leave `Options::reserve` bytes after them.
+//!   The sync that makes the entries durable also makes that length durable.
+//!
+//! A crash can undo an extension that was never synced, so a file that ends inside a batch is not
+//! proof by itself.
+
+use crate::{
+    batch::{HEAD_LEN, Head, PAGE, change::Change, groups::deeds::Deeds, marker_at},
+    error::Result,
+    fs::read_full,
+    segment::{evidence::Suspect, file::SegmentFile, scan::HeadAt},
+};
+
+/// What the length of the newest segment says about lost data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Length {
+    /// Nothing suggests that the file was truncated.
+    #[default]
+    Plausible,
+    /// The file ends inside a write that a crash may have torn, or it has an impossible length
+    /// although the data ends well before the end of the file.
+    Suspicious,
+    /// The data runs up to the end of the file, and no crash leaves this length.
+    Truncated,
+}
+
+impl Length {
+    /// The warning for reports.
+    pub(crate) const fn warning(self) -> Option<&'static str> {
+        match self {
+            Self::Plausible => None,
+            Self::Suspicious => {
+                Some("the file has an unexpected length; if it is a copy, a vote may be lost")
+            }
+            Self::Truncated => Some(
+                "a crash cannot explain the length of the file, so a vote may be lost along with \
+                 synced entries; copy the directory again, or replace the node",
+            ),
+        }
+    }
+}
+
+/// Collects the evidence while a segment is read.
+#[derive(Default)]
+pub(super) struct LengthCheck {
+    /// The highest sequence that any batch header records as durable.
+    durable_seq: u64,
+    /// The first batch of entries that ends within the reserve of a segment of this length.
+    seq_in_reserve: Option<u64>,
+    /// The first one that ends within the last page, which is the smallest possible reserve.
+    seq_in_last_page: Option<u64>,
+}
+
+impl LengthCheck {
+    /// Records a valid batch.
+    pub(super) fn add(&mut self, segment: &SegmentFile, batch: &HeadAt, deeds: &Deeds) {
+        self.durable_seq = self.durable_seq.max(batch.head.durable);
+        let free = segment.len.saturating_sub(batch.end());
+        let in_reserve = free < (segment.len / 8).clamp(PAGE, 1 << 20);
+        let mut changes = deeds.each().iter().flat_map(|done| done.changes.iter());
+        if in_reserve
+            && batch.end() > segment.header.born_end
+            && changes.any(|change| matches!(change, Change::Entries(_)))
+        {
+            self.seq_in_reserve.get_or_insert(batch.head.seq);
+            if free < PAGE {
+                self.seq_in_last_page.get_or_insert(batch.head.seq);
+            }
+        }
+    }
+
+    /// Classifies the length of a segment whose valid data ends at `end`.
+    pub(super) fn finish(&self, segment: &SegmentFile, end: Suspect) -> Result<Length> {
+        let marker = marker_at(end.x);
+        let lacks_header = |offset: u64| offset + HEAD_LEN as u64 > segment.len;
+        let ends_in_write = lacks_header(if end.vow { marker } else { end.x })
+            || crosses_end(segment, end.x, end.seq)?
+            || crosses_end(segment, marker, end.seq.wrapping_sub(1))?;
+        // If a crash cut a write short, the file was about to grow, so the configured segment size
+        // and its reserve are at least those of this length.
+        let too_close = if ends_in_write { self.seq_in_reserve } else { self.seq_in_last_page };
+        let lacks_reserve = too_close.is_some_and(|seq| seq <= self.durable_seq);
+        let is_unaligned = !segment.len.is_multiple_of(PAGE);
+        Ok(if lacks_reserve || is_unaligned && (ends_in_write || lacks_header(marker)) {
+            Length::Truncated
+        } else if ends_in_write || is_unaligned {
+            Length::Suspicious
+        } else {
+            Length::Plausible
+        })
+    }
+}
+
+/// Returns whether a batch with sequence `seq` starts at `offset` and extends past the file's end.
+fn crosses_end(segment: &SegmentFile, offset: u64, seq: u64) -> Result<bool> {
+    let mut bytes = [0; HEAD_LEN];
+    let len = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;
+    Ok(Head::peek(&bytes[..len], segment.header.salt, offset).is_some_and(|head| {
+        let len = head.len() as u64;
+        head.seq == seq && len <= segment.header.batch_max && offset + len > segment.len
+    }))
+}
