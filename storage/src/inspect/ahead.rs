@@ -125,7 +125,7 @@ fn read(fs: &dyn Fs, job: Job, quick: bool) -> Got {
 }
 
 fn fill(fs: &dyn Fs, member: &mut Member, indexed: Option<Indexed>) -> crate::Result<()> {
-    let segment = SegmentFile::open_any(fs, member.header.id)?;
+    let segment = SegmentFile::open_any(fs, member.header.id)?.sealed_by(member.sealed);
     let sealed = member.sealed.map(|sealed| sealed.end);
     if let Some(indexed) = indexed {
         member.logs = indexed.logs;

@@ -290,7 +290,7 @@ impl Show<'_, '_> {
             Err(e) if e.is_not_found() => {
                 return Ok((ControlFlow::Continue(()), None));
             }
-            other => other?,
+            other => SegmentFile { last_seq: row.last_seq, ..other? },
         };
         let sealed = (row.role == Role::Sealed).then_some(row.end);
         let frame = found.frame(sealed);

@@ -432,6 +432,7 @@ impl Judge<'_> {
                 contents,
                 indexed: member.is_some_and(|member| member.indexed),
                 needed: (0, 0),
+                last_seq: member.and_then(|member| member.sealed).map(|sealed| sealed.last_seq),
             }
         };
         self.found.segments.iter().map(row).collect()

@@ -133,6 +133,8 @@ pub struct SegmentReport {
     pub indexed: bool,
     /// How many groups count on entries that stand here, and on how many entries.
     pub needed: (usize, u64),
+    /// The sequence of its last batch, as its successor records it.
+    pub(crate) last_seq: Option<u64>,
 }
 
 /// One snapshot file.

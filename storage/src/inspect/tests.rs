@@ -13,6 +13,7 @@ mod damage;
 mod diff;
 mod groups;
 mod live;
+mod markers;
 mod truncated;
 
 /// Payloads large enough that a segment of the smallest size holds some dozens.

@@ -191,7 +191,7 @@ fn link(
     let missing = |reason| Error::corrupt(&path, 0, reason, Evidence::Chain);
     let found = match SegmentFile::open_any(&**fs, predecessor.id) {
         Err(e) if e.is_not_found() => return Err(missing(Reason::MissingSegment)),
-        other => other?,
+        other => other?.sealed_by(Some(*predecessor)),
     };
     let header = found.header;
     if header.log_id != successor.log_id {

@@ -183,7 +183,7 @@ impl Replay<'_> {
         let is_newest = is_top && header.id == newest;
         let gone = indexed_end(self.fs, &header).filter(|_| is_newest);
         let sealed = stated.or(gone);
-        let segment = SegmentFile::open(self.fs, header.id)?;
+        let segment = SegmentFile::open(self.fs, header.id)?.sealed_by(sealed);
         (self.header, self.sound, self.begun) = (header, segment.copies == [true; 2], false);
         (self.hidden, self.stated) = (Hidden::default(), false);
         let (ending, heard) = segment.walk(sealed.map(|sealed| sealed.end), true, |met| {

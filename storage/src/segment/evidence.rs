@@ -6,10 +6,10 @@ use std::{collections::BTreeSet, ops::ControlFlow};
 
 use crate::{
     batch::{
-        HEAD_LEN, PAGE,
+        HEAD_LEN, Head, PAGE,
         end_mark::{END_MARK_LEN, EndMark, untouched_from},
         groups::{Number, deeds::Deeds},
-        is_zero,
+        is_zero, marker_at,
     },
     error::{Evidence, Result},
     fs::read_full,
@@ -71,6 +71,7 @@ impl SegmentFile {
             })
             .map_err(|e| self.io(e))?;
         }
+        beyond.go_on = self.after_markers(sealed, at, &beyond)?;
         let untouched = match rest {
             // A writer gives a file a whole number of pages; at any other length it was cut.
             Rest::Zeros => self.len.is_multiple_of(PAGE),
@@ -96,6 +97,47 @@ impl SegmentFile {
             Row::Zeros | Row::Otherwise => Evidence::Chain,
         };
         Ok(Judged { row, verdict, evidence, beyond })
+    }
+
+    /// Returns the offset at which reading can continue if the corruption hit only markers.
+    fn after_markers(
+        &self,
+        sealed: Option<u64>,
+        at: Suspect,
+        beyond: &Beyond,
+    ) -> Result<Option<u64>> {
+        if !at.begun || beyond.here.is_some_and(|here| !here.head.is_marker()) {
+            return Ok(None);
+        }
+        let last_seq = at.seq.wrapping_sub(1);
+        if let Some(next) = beyond.first {
+            let expected = if next.head.is_marker() { last_seq } else { at.seq };
+            return Ok((next.head.seq == expected).then_some(next.offset));
+        }
+        match sealed {
+            Some(end) => Ok((end <= self.len && self.last_seq == Some(last_seq)).then_some(end)),
+            None => Ok(self.is_initial_marker_next(at)?.then_some(self.header.born_end)),
+        }
+    }
+
+    /// Returns whether only padding and one marker appear to lie between X and the initial synced
+    /// length. No later batch confirms this, so the walk goes on to report an unproven tail.
+    fn is_initial_marker_next(&self, at: Suspect) -> Result<bool> {
+        let (marker, end) = (marker_at(at.x), self.header.born_end);
+        let io = |e| self.io(e);
+        if marker >= end
+            || end > self.len
+            || content_end(&*self.file, at.x, marker).map_err(io)? > at.x
+        {
+            return Ok(false);
+        }
+        let mut bytes = [0; HEAD_LEN];
+        read_full(&*self.file, &mut bytes, marker).map_err(io)?;
+        let is_recognizable = Head::peek_any(&bytes).is_some_and(|head| {
+            head.len() as u64 == end - marker
+                || head.is_marker() && head.seq.wrapping_add(1) == at.seq
+        });
+        Ok(is_recognizable || end - marker <= PAGE)
     }
 
     /// What stands from X to the end of the file.
@@ -152,7 +194,7 @@ pub(crate) struct Beyond {
     pub(crate) end: u64,
     /// The head that states the highest sequence durable: its offset, and that sequence.
     pub(crate) durable: Option<(u64, u64)>,
-    /// Where only markers are missing: the batch with the expected sequence.
+    /// The offset at which reading continues if only markers are missing.
     pub(crate) go_on: Option<u64>,
     /// The valid head at X itself, whose sequence is another one or whose bodies are bad.
     pub(crate) here: Option<HeadAt>,
@@ -169,7 +211,7 @@ impl Beyond {
         match found {
             Found::Head(at, bytes) => {
                 self.newest = self.newest.max(Some(at.head.seq));
-                self.head(x.x, x.seq, at);
+                self.head(x.x, at);
                 let deeds = frame.deeds(&at.head, bytes).ok();
                 self.groups.extend(deeds.iter().flat_map(Deeds::writers));
                 self.vows.extend(deeds.and_then(|deeds| deeds.vows(at.bodies.is_ok())));
@@ -178,7 +220,7 @@ impl Beyond {
         }
     }
 
-    fn head(&mut self, x: u64, seq: u64, at: HeadAt) {
+    fn head(&mut self, x: u64, at: HeadAt) {
         self.heads += 1;
         self.end = self.end.max(at.end());
         if self.durable.is_none_or(|(_, durable)| at.head.durable > durable) {
@@ -188,8 +230,6 @@ impl Beyond {
             self.here = Some(at);
         } else if self.first.is_none() {
             self.first = Some(at);
-            let is_next = !at.head.is_marker() && at.head.seq == seq && at.bodies.is_ok();
-            self.go_on = is_next.then_some(at.offset);
         }
     }
 }

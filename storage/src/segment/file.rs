@@ -14,7 +14,7 @@ use crate::{
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
     segment::{
-        header::{BATCHES_AT, BadHeader, FORMAT_MAJOR, FORMAT_MINOR, GROUPS, Header},
+        header::{BATCHES_AT, BadHeader, FORMAT_MAJOR, FORMAT_MINOR, GROUPS, Header, Predecessor},
         scan::{Frame, Source, head_at},
         segment_path,
     },
@@ -32,6 +32,8 @@ pub(crate) struct SegmentFile {
     pub(crate) len: u64,
     /// Which of the two copies of the header check: one is enough.
     pub(crate) copies: [bool; 2],
+    /// The sequence of the last batch as the successor records it, if known.
+    pub(crate) last_seq: Option<u64>,
 }
 
 impl SegmentFile {
@@ -70,7 +72,19 @@ impl SegmentFile {
         if header.id != id {
             return Err(corrupt(Reason::Header, Evidence::Chain));
         }
-        Ok(Self { file, path, header, len, copies: Header::sound_copies(&front[..read]) })
+        Ok(Self {
+            file,
+            path,
+            header,
+            len,
+            last_seq: None,
+            copies: Header::sound_copies(&front[..read]),
+        })
+    }
+
+    /// Adds what the successor records, which shows whether corruption at the end hit any batch.
+    pub(crate) fn sealed_by(self, record: Option<Predecessor>) -> Self {
+        Self { last_seq: record.map(|record| record.last_seq), ..self }
     }
 
     /// What reading its batches needs to know; up to `sealed`, the P of its successor, where that is

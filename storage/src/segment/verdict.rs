@@ -14,8 +14,7 @@ pub(crate) struct Observed {
     pub(crate) before_sealed_end: bool,
     /// A later valid head, a marker included, states a durable sequence ≥ s.
     pub(crate) stated_durable: bool,
-    /// The first valid head strictly after X (before P) is no marker, its bodies check, and it has
-    /// exactly the sequence s: only markers are missing.
+    /// The corruption at X hit nothing but markers and their padding.
     pub(crate) only_markers_missing: bool,
     /// A zero head stands at X, and nothing behind it was written since the file is this segment: zeros
     /// follow to the end of the file, or what the end mark of the last batch says.
@@ -58,14 +57,12 @@ pub enum Row {
 
 /// The verdict, with the row it came from.
 ///
-/// Row 1 needs no exception for markers: what lies before `born_end` was written and synced in one
-/// piece, so nothing of it may be missing. A successor's P may lie before `born_end` (a failed
-/// writeback may have harmed that page); beyond it nothing counts, and nobody asks.
+/// Markers only repeat what State and batches record, so their loss is tolerated in every row.
 pub(crate) const fn judge(seen: &Observed) -> (Row, Verdict) {
     let excused =
         if seen.only_markers_missing { Verdict::MarkersMissing } else { Verdict::Corrupt };
     match (seen.before_born_end, seen.before_sealed_end, seen.stated_durable) {
-        (true, _, _) => (Row::BornEnd, Verdict::Corrupt),
+        (true, _, _) => (Row::BornEnd, excused),
         (false, true, _) => (Row::SealedEnd, excused),
         (false, false, true) => (Row::StatedDurable, excused),
         (false, false, false) if seen.untouched && !seen.marker_was_due => {
@@ -117,12 +114,11 @@ mod tests {
         for observed in all() {
             let durable =
                 observed.before_born_end || observed.before_sealed_end || observed.stated_durable;
-            let (row, verdict) = judge(&observed);
+            let (_, verdict) = judge(&observed);
             match verdict {
                 Verdict::Corrupt => assert!(durable, "{observed:?}"),
                 Verdict::MarkersMissing => {
                     assert!(durable && observed.only_markers_missing, "{observed:?}");
-                    assert_ne!(row, Row::BornEnd, "{observed:?}");
                 }
                 Verdict::CleanEnd | Verdict::Unproven => assert!(!durable, "{observed:?}"),
             }

@@ -24,6 +24,7 @@ use crate::{
             whose::{Missing, Whose},
         },
         is_zero,
+        promises::Promises,
     },
     error::{Evidence, Reason, Result},
     fs::read_full,
@@ -179,6 +180,7 @@ impl SegmentFile {
             begun: false,
             vow: false,
             length: LengthCheck::default(),
+            initial: Promises::default(),
             heard,
             each,
         };
@@ -196,6 +198,8 @@ struct Walk<'a, F> {
     /// The last batch changed a promise and its marker has not come yet.
     vow: bool,
     length: LengthCheck,
+    /// The hard state and promise slots of group 0 in State.
+    initial: Promises,
     heard: Heard,
     each: F,
 }
@@ -255,12 +259,17 @@ impl<F: FnMut(Met<'_>) -> ControlFlow<()>> Walk<'_, F> {
                     scan = Scan::new(&*segment.file, self.frame, here, before);
                     continue;
                 }
-                (Verdict::MarkersMissing, _) => {
-                    let to = judged.beyond.go_on.unwrap_or(self.frame.end);
-                    let flow = (self.each)(Met::MarkersMissing { from: here, to, evidence });
-                    (flow, Some((to, before)))
+                // A marker of many groups still records which of them wrote, so it is not skipped.
+                (_, Some((at, _))) if at.head.is_marker() && self.begun && !self.frame.groups => {
+                    let flow = self.skip_markers(here, at.end(), evidence);
+                    self.vow = false;
+                    (flow, Some((at.end(), before)))
                 }
-                (Verdict::Corrupt, Some((at, bytes))) => {
+                (Verdict::MarkersMissing, None) => {
+                    let to = judged.beyond.go_on.unwrap_or(self.frame.end);
+                    (self.skip_markers(here, to, evidence), Some((to, before)))
+                }
+                (Verdict::Corrupt | Verdict::MarkersMissing, Some((at, bytes))) => {
                     (self.bad_body(&at, bytes, evidence), Some((at.end(), at.head.seq)))
                 }
                 (Verdict::Corrupt, None) => self.gap(suspect, &judged)?,
@@ -270,6 +279,16 @@ impl<F: FnMut(Met<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 None => return Ok(judged.ending(here, before)),
             }
         }
+    }
+
+    fn skip_markers(&mut self, from: u64, to: u64, evidence: Evidence) -> ControlFlow<()> {
+        if from < self.segment.header.born_end {
+            // Batches copied from the predecessor may hold an older vote than State. The initial
+            // marker would have overridden it.
+            self.heard.own.update(&self.initial);
+            self.vow = true;
+        }
+        (self.each)(Met::MarkersMissing { from, to, evidence })
     }
 
     /// Ends the walk at the end of the valid data.
@@ -328,6 +347,7 @@ impl<F: FnMut(Met<'_>) -> ControlFlow<()>> Walk<'_, F> {
             };
             self.begun = stated.shared.is_some();
             self.heard.rows(&stated.rows, stated.shared);
+            self.initial.clone_from(&self.heard.own);
             return (self.each)(Met::State(at, stated));
         }
         if let Ok(Some(Only { number, link, run })) = at.bodies {

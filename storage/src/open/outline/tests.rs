@@ -58,14 +58,14 @@ fn row_1_what_was_born_with_the_file_may_not_be_bad() {
     let born = Evidence::BornEnd(state.header.born_end);
     assert_eq!(refused(&state, None), (BATCHES_AT, Reason::State, born));
 
-    // Not even the marker may be missing, and nothing excuses it.
+    // The marker only repeats State, and the next batch proves that nothing else is missing.
     let mut marker = Tape::fresh();
     let end = marker.header.born_end;
     marker.entry(1, 10);
     marker.zero(marker.born.1, end);
-    let (x, reason, evidence) = refused(&marker, None);
-    assert_eq!((reason, evidence), (Reason::BatchHead, Evidence::BornEnd(end)));
-    assert!(x < end, "{x:#x}");
+    let outline = open(&marker);
+    assert_eq!((outline.ending.x, outline.ending.verdict), (marker.at, Verdict::CleanEnd));
+    assert_eq!(outline.missing_markers[0].evidence, Evidence::BornEnd(end));
 }
 
 #[test]

@@ -106,7 +106,7 @@ impl Own {
         (header, sealed): (Header, Option<Predecessor>),
         named: Option<Predecessor>,
     ) -> Result<()> {
-        let segment = SegmentFile::open_any(fs, header.id)?;
+        let segment = SegmentFile::open_any(fs, header.id)?.sealed_by(sealed);
         self.whose.begin();
         self.groups = header.groups;
         self.found.ledger.pause();

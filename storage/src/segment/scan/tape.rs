@@ -283,7 +283,7 @@ impl Image {
     /// The same as a segment that was found.
     pub(crate) fn file(self, header: Header) -> SegmentFile {
         let (len, path) = (self.bytes.len() as u64, "00000000000000000007.wal".into());
-        SegmentFile { file: Arc::new(self), path, header, len, copies: [true; 2] }
+        SegmentFile { file: Arc::new(self), path, header, len, copies: [true; 2], last_seq: None }
     }
 }
 
