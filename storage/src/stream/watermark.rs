@@ -495,5 +495,6 @@ impl std::fmt::Debug for Watermark {
     }
 }
 
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 mod tests;
