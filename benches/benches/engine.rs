@@ -1,7 +1,7 @@
-//! Absolute times of the engine, with criterion: for comparing one commit with the next.
+//! Criterion benchmarks that report absolute times, for comparing two commits.
 //!
-//! `cargo bench -p hardlog-benches --bench engine`. What a time means on this machine, and how the
-//! tails look, only `ratios` tells.
+//! Run `cargo bench -p hardlog-benches --bench engine`. Use the `ratios` benchmark for tail
+//! latencies and for a comparison with raw disk I/O on the same machine.
 
 use std::{hint::black_box, path::Path, time::Duration};
 
@@ -82,7 +82,7 @@ fn group_commit(c: &mut Criterion) {
     }
 }
 
-/// A closed log of 128 MiB.
+/// Creates a closed log with 128 MiB of payload.
 fn filled() -> (TempDir, Content) {
     let (dir, content) = (scratch(), Content { bytes: 128 << 20, batch: 64 });
     let log = fill(&dir.path().join("log"), content).expect("room");
@@ -93,7 +93,7 @@ fn filled() -> (TempDir, Content) {
 fn open_and_trim(c: &mut Criterion) {
     let (dir, content) = filled();
     let (log, copy) = (dir.path().join("log"), dir.path().join("copy"));
-    // Open changes nothing of what it finds, so links will do for a fresh copy.
+    // Opening a log does not modify existing segment files, so hard links serve as a fresh copy.
     let fresh = || {
         let _ = std::fs::remove_dir_all(&copy);
         link(&log, &copy).expect("links in one file system");

@@ -1,11 +1,11 @@
-//! The engine and the bare disk in turns, as a table of ratios against the targets.
+//! Alternates between the log and raw disk I/O, and prints a table of ratios and their targets.
 //!
 //! `cargo bench -p hardlog-benches --bench ratios -- [--quick] [--rounds N] [--only GROUP]...
 //! [--size SIZE]... [--reuse-files N] [DIR]`
 //!
-//! DIR is a directory on the file system to be measured; by default one beside the build's output.
-//! The exit code is 0 whatever the table says: a busy machine
-//! makes no test fail.
+//! DIR is a directory on the file system to measure. The default is Cargo's temporary directory
+//! under `target`. A missed target does not change the exit code, because timings on a busy machine
+//! must not fail a build.
 
 use std::{
     io::{self, Write},
@@ -35,7 +35,7 @@ use hardlog_benches::{
     table::{Figure, HEADING},
 };
 
-/// A group of measurements, and what it is called on the command line.
+/// A group of measurements: its `--only` name and the function that runs it.
 type Group = (&'static str, fn(&Plan) -> Vec<Figure>);
 
 const GROUPS: [Group; 10] = [
@@ -126,7 +126,7 @@ fn run(plan: &Plan, groups: &[Group]) -> io::Result<()> {
     writeln!(out, "\n{met} of {judged} targets met")
 }
 
-/// One large log: opened, read, trimmed.
+/// Fills one large log with `batch` entries per batch, then measures open, reads and trim.
 fn sealed(plan: &Plan, batch: usize) -> Vec<Figure> {
     let content = Content { bytes: plan.pick(160 << 20, 1 << 30), batch };
     let scratch = plan.scratch();

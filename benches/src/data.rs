@@ -1,4 +1,4 @@
-//! Logs of a given content: filled by a child process that is then killed, or closed in peace.
+//! Test data for benchmarks: payloads, filled logs, and child processes that simulate a crash.
 
 use std::{
     fs, io,
@@ -10,15 +10,15 @@ use std::{
 use bytes::Bytes;
 use hardlog::{Entry, Log, Options, Result};
 
-/// Bytes of each payload in a filled log.
+/// The payload size, in bytes, of the entries that [`fill`] writes.
 pub const PAYLOAD: usize = 256;
 
-/// Numbers without a pattern, from a seed.
+/// A seeded pseudorandom number generator.
 #[derive(Clone, Debug)]
 pub struct Dice(pub u64);
 
 impl Dice {
-    /// The next number.
+    /// Returns the next number.
     pub fn roll(&mut self) -> u64 {
         // SplitMix64.
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
@@ -28,46 +28,46 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// `len` bytes that no disk can compress.
+    /// Returns `len` incompressible bytes.
     pub fn bytes(&mut self, len: usize) -> Bytes {
         let words = (0..len.div_ceil(8)).flat_map(|_| self.roll().to_le_bytes());
         words.take(len).collect::<Vec<u8>>().into()
     }
 
-    /// `count` payloads of `len` bytes, each another: a batch of one payload over and over is nothing
-    /// to an engine that compresses.
+    /// Returns `count` distinct payloads of `len` bytes. Repeating one payload within a batch would
+    /// favour engines that compress.
     pub fn payloads(&mut self, count: usize, len: usize) -> Vec<Bytes> {
         (0..count).map(|_| self.bytes(len)).collect()
     }
 }
 
-/// The content of a log.
+/// The size and batching of a log to fill.
 #[derive(Clone, Copy, Debug)]
 pub struct Content {
-    /// Bytes of all payloads.
+    /// The total payload size in bytes.
     pub bytes: u64,
-    /// Entries of [`PAYLOAD`] bytes in a batch.
+    /// The number of entries per batch. Each has [`PAYLOAD`] bytes.
     pub batch: usize,
 }
 
 impl Content {
-    /// How many entries that are.
+    /// Returns the total number of entries.
     #[must_use]
     pub const fn entries(&self) -> u64 {
         self.bytes / PAYLOAD as u64
     }
 }
 
-/// Entries `first..` of a batch.
+/// Builds `count` entries with consecutive indexes, starting at `first`.
 #[must_use]
 pub fn entries(first: u64, count: usize, payload: &Bytes) -> Vec<Entry> {
     (first..).take(count).map(|index| Entry::new(index, 1, payload.clone())).collect()
 }
 
-/// Writes a log of `content` into `dir`, a sync after each mebibyte.
+/// Creates a log in `dir` and fills it with `content`, syncing after each MiB.
 ///
 /// # Errors
-/// What the engine says.
+/// Returns any error from the log.
 pub fn fill(dir: &Path, content: Content) -> Result<Log> {
     let mut log = Log::create(dir, Options::new())?;
     let payload = Dice(1).bytes(PAYLOAD);
@@ -83,10 +83,11 @@ pub fn fill(dir: &Path, content: Content) -> Result<Log> {
     Ok(log)
 }
 
-/// Runs this very program as a child with `args`, and returns it with the first line it prints.
+/// Runs the current executable with `args` followed by `dir`. Returns the child process and the
+/// first line that it prints.
 ///
 /// # Errors
-/// Where it cannot be started or prints nothing.
+/// Fails if the child cannot be started or exits without printing a line.
 pub fn child(args: &[&str], dir: &Path) -> io::Result<(Child, String)> {
     let mut child = Command::new(std::env::current_exe()?)
         .args(args)
@@ -105,29 +106,29 @@ pub fn child(args: &[&str], dir: &Path) -> io::Result<(Child, String)> {
     Ok((child, line))
 }
 
-/// SIGKILL, and waits until the process is gone.
+/// Sends SIGKILL to `child` and waits for it to exit.
 ///
 /// # Errors
-/// What the system says.
+/// Returns any I/O error.
 pub fn kill(mut child: Child) -> io::Result<()> {
     child.kill()?;
     child.wait().map(drop)
 }
 
-/// What a child does after it has said its line: waits to be killed, or until its parent is gone.
+/// Called in a child process: prints `line` for the parent, then blocks until it is killed.
 pub fn say_and_wait(line: &str) {
     let mut out = io::stdout();
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_ok() {
-        // Ends when the parent kills this process, or with an empty line when the parent is gone.
+        // If the parent exits without killing this process, the read returns at end of file.
         let _ = io::stdin().read_line(&mut String::new());
     }
 }
 
-/// A second directory of the same log, of hard links: an open writes no byte of the files it finds,
-/// so the first stays as it is, to be opened again.
+/// Copies a log by hard-linking its segment and index files. Opening a log never writes to those
+/// files, so the original is unchanged and can be copied again.
 ///
 /// # Errors
-/// What the file system says.
+/// Returns any I/O error.
 pub fn link(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for found in fs::read_dir(from)? {
@@ -140,10 +141,10 @@ pub fn link(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The segment files of a log, oldest first.
+/// Returns the paths of a log's segment files, oldest first.
 ///
 /// # Errors
-/// What the file system says.
+/// Returns any I/O error.
 pub fn segments(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,29 +1,31 @@
-//! What the device under a directory has counted since the machine started.
+//! Reads the kernel's I/O counters for the block device that holds a directory.
 
 use std::{fs, ops::Sub, os::unix::fs::MetadataExt, path::Path};
 
-/// Bytes of a sector in the kernel's statistics, whatever the disk's are.
+/// The sector size in the kernel's statistics, which is independent of the disk's sector size.
 pub const SECTOR: u64 = 512;
 
-/// Counters of a block device. Everybody's writes are in them, so nothing else may use the disk. A
-/// process's own counter would not do: it counts neither the journal nor what the device is asked.
+/// The counters of a block device since boot.
+///
+/// They include writes by all processes, so the disk must be otherwise idle. Per-process counters
+/// are not a substitute, because they omit journal writes and device requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// Bytes written.
     pub bytes: u64,
     /// Write requests.
     pub writes: u64,
-    /// Requests to empty the drive's cache. The system counts them for whole disks, not for partitions.
+    /// Cache flush requests. Linux counts them for whole disks only, not for partitions.
     pub flushes: u64,
 }
 
 impl Counters {
-    /// Of the device that `dir` is on. None where its file system is on no device of its own, and
-    /// where the system does not say: only Linux does.
+    /// Reads the counters of the device that holds `dir`. Returns `None` if the file system has no
+    /// block device, or on systems other than Linux.
     #[must_use]
     pub fn of(dir: &Path) -> Option<Self> {
         let dev = fs::metadata(dir).ok()?.dev();
-        // As glibc takes it apart.
+        // Decode the device number in the same way as glibc's `major` and `minor`.
         let major = ((dev >> 8) & 0xfff) | ((dev >> 32) & !0xfff);
         let minor = (dev & 0xff) | ((dev >> 12) & !0xff);
         Self::parse(&fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?)

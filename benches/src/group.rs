@@ -1,4 +1,4 @@
-//! A log that many threads write to, in the two ways there are.
+//! Group commit from many threads, through either an `Appender` or a `Syncer`.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -7,10 +7,10 @@ use hardlog::{Appender, Entry, Log, Result, Syncer};
 
 use crate::life::Trimmer;
 
-/// Entries between two looks at whether a segment was filled.
+/// The number of entries between checks for a segment rotation, which triggers a trim.
 const LOOK: u64 = 1024;
 
-/// The log and what each thread appends to it.
+/// A log shared by committing threads, and the payload that they append.
 #[derive(Debug)]
 pub struct LogGroup {
     log: Mutex<(Log, Trimmer)>,
@@ -20,17 +20,17 @@ pub struct LogGroup {
 }
 
 impl LogGroup {
-    /// Around a log; each commit appends `payload`.
+    /// Wraps `log`. Each commit appends `payload`.
     #[must_use]
     pub fn new(log: Log, trimmer: Trimmer, payload: Bytes) -> Self {
         let (appender, syncer) = (log.appender(), log.syncer());
         Self { log: Mutex::new((log, trimmer)), appender, syncer, payload }
     }
 
-    /// One durable entry through the log's appender.
+    /// Commits one entry through the [`Appender`] and returns once it is durable.
     ///
     /// # Errors
-    /// What the engine says.
+    /// Returns any error from the log.
     pub fn commit(&self) -> Result<()> {
         let id = self.appender.commit(self.payload.clone())?;
         if id.index % LOOK == 0 {
@@ -40,10 +40,11 @@ impl LogGroup {
         Ok(())
     }
 
-    /// One durable entry that is appended under a lock; then the thread waits for its own ticket.
+    /// Appends one entry under a mutex, then releases the mutex and waits on the [`Syncer`] until
+    /// the entry is durable.
     ///
     /// # Errors
-    /// What the engine says.
+    /// Returns any error from the log.
     pub fn commit_by_ticket(&self) -> Result<()> {
         let ticket = {
             let (log, trimmer) = &mut *self.log();

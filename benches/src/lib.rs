@@ -1,15 +1,14 @@
-//! What the benches share: the disk without the engine, logs of a given content, percentiles, and
-//! the table of ratios.
+//! Shared benchmark code: raw disk I/O, test data, percentiles and the result table.
 //!
-//! Two benches stand on it. `engine` is criterion's: absolute times, for comparing one commit with
-//! the next. `ratios` gives the engine and the bare disk a turn each in every round, and holds their
-//! quotient against the targets: on a busy machine only that is worth anything.
+//! Two benchmarks use this crate. `engine` uses criterion and reports absolute times, for comparing
+//! two commits. `ratios` runs the log and raw disk I/O alternately in every round and compares
+//! their ratio with a target, because absolute times mean little on a busy machine.
 //!
-//! The raw limit is what the disk alone takes for the same *payload* bytes: a pwrite into a file
-//! that was written before, and an fdatasync. What the engine adds to the payload (heads, checksums)
-//! counts against it.
+//! The *raw baseline* (`raw limit` in the output) is the cost of writing the same *payload* bytes
+//! without the log: one `pwrite` into a file whose blocks are already allocated and written, and
+//! one `fdatasync`. Batch headers and checksums therefore count as overhead of the log.
 //!
-//! Nothing here is used by the engine.
+//! The storage engine does not depend on this crate.
 
 #[cfg(not(unix))]
 compile_error!("the benchmarks need Unix: they measure the disk through its calls");

@@ -1,4 +1,5 @@
-//! Logs as their users have them: just opened and growing, or trimmed all the time.
+//! Sets up logs in the two states that the benchmarks measure: *growing* (just reopened and never
+//! trimmed) and *steady* (trimmed as fast as it is written, so that segments are recycled).
 
 use std::{path::Path, thread, time::Duration};
 
@@ -6,52 +7,54 @@ use hardlog::{Entry, Index, Log, Options, Result};
 
 use crate::shape::Shape;
 
-/// What a log has taken before it counts as steady.
+/// The payload bytes written to a log before it is considered to be in steady state.
 pub const USED: usize = 256 << 20;
-/// What a log takes in its life before it is opened: half a segment, so that its next one is prepared.
+/// The payload bytes written before a growing log is reopened. Half a segment is enough to trigger
+/// preallocation of the next segment.
 const BEFORE: usize = 32 << 20;
-/// Appended until then.
+/// The batch used to fill a growing log. Its size is also the sync interval while filling.
 const FILLING: Shape = Shape { count: 1, len: 64 << 10 };
-/// The least that is appended at a time.
+/// The smallest batch used to fill a steady log.
 const LEAST: Shape = Shape { count: 1, len: 4 << 10 };
-/// How long the log has to prepare its next segment.
+/// The idle time after filling, in which the log can preallocate its next segment.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A log that was closed after a while and opened again.
+/// Creates a growing log: fills it, closes it and reopens it.
 ///
 /// # Errors
-/// What the engine says.
+/// Returns any error from the log.
 pub fn just_opened(dir: &Path, options: &Options) -> Result<Log> {
     filled(dir, options, (BEFORE, FILLING))?.close()?;
     Ok(Log::open(dir, options.clone())?.0)
 }
 
-/// A new log that took `bytes` in batches of `shape`, a sync for each 64 KiB at most, and had a second to
-/// prepare what comes next.
+/// Creates a log and appends `of.0` payload bytes in batches of shape `of.1`, syncing at most once
+/// per 64 KiB. Then waits one second so that the log can preallocate its next segment.
 ///
 /// # Errors
-/// What the engine says.
+/// Returns any error from the log.
 pub fn filled(dir: &Path, options: &Options, of: (usize, Shape)) -> Result<Log> {
     let mut log = Log::create(dir, options.clone())?;
     fill(&mut log, of, |_| Ok(()))?;
     Ok(log)
 }
 
-/// A log that took `shape` before, and was trimmed by a segment for each that it filled, with the one who
-/// goes on doing so.
+/// Creates a log in steady state by appending batches of `shape` and trimming one segment for each
+/// segment filled. The caller uses the returned [`Trimmer`] to continue trimming.
 ///
 /// # Errors
-/// What the engine says.
+/// Returns any error from the log.
 pub fn steady(dir: &Path, options: &Options, shape: Shape) -> Result<(Log, Trimmer)> {
     let mut log = Log::create(dir, options.clone())?;
     let mut trimmer = Trimmer::new(&log);
-    // Small ones would take minutes.
+    // Filling with smaller batches would take minutes.
     let shape = if shape.bytes() < LEAST.bytes() { LEAST } else { shape };
     fill(&mut log, (USED, shape), |log| trimmer.look(log))?;
     Ok((log, trimmer))
 }
 
-/// Appends `bytes` in batches of `shape`, a sync for each 64 KiB at most, and leaves the log alone for a moment.
+/// Appends `bytes` in batches of `shape`, syncing at most once per 64 KiB, then sleeps for
+/// [`PAUSE`]. Calls `after` following each batch.
 fn fill(
     log: &mut Log,
     (bytes, shape): (usize, Shape),
@@ -69,25 +72,26 @@ fn fill(
     Ok(())
 }
 
-/// Keeps the segment that is written and the one before it.
+/// Trims a log so that it retains only the active segment and the previous one.
 #[derive(Debug)]
 pub struct Trimmer {
     segment: u64,
-    /// The first index after the last change of segments.
+    /// The next log index at the time the last segment rotation was observed.
     begins: Index,
 }
 
 impl Trimmer {
-    /// For a log in which nothing is to be trimmed yet.
+    /// Creates a trimmer for `log`. The first rotation trims nothing.
     #[must_use]
     pub fn new(log: &Log) -> Self {
         Self { segment: log.incarnation(), begins: log.first_log_index() }
     }
 
-    /// Trims by a segment if the last append began one. The next sync makes that durable.
+    /// Trims one segment's worth of entries if the log has rotated since the last call. The trim
+    /// becomes durable with the next sync.
     ///
     /// # Errors
-    /// What the engine says.
+    /// Returns any error from the log.
     pub fn look(&mut self, log: &mut Log) -> Result<()> {
         let segment = log.incarnation();
         if segment == self.segment {
@@ -99,10 +103,10 @@ impl Trimmer {
     }
 }
 
-/// Appends `batch` at the end of the log, whatever indexes it had.
+/// Renumbers the entries of `batch` to follow the last entry of the log, and appends them.
 ///
 /// # Errors
-/// What the engine says.
+/// Returns any error from the log.
 pub fn append(log: &mut Log, batch: &mut [Entry]) -> Result<()> {
     for (index, entry) in (log.next_log_index()..).zip(&mut *batch) {
         entry.id.index = index;

@@ -1,5 +1,5 @@
-//! The measurements of `ratios`: each runs engine and bare disk in turns and yields lines of the
-//! table.
+//! The measurements of the `ratios` benchmark. Each one alternates between the log and raw disk
+//! I/O, and returns rows for the result table.
 
 pub mod buffered;
 pub mod latency;
@@ -20,45 +20,45 @@ use crate::{
     turn::{Turn, rest},
 };
 
-/// Where and how long.
+/// The settings of a benchmark run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// A directory on the file system to be measured; everything made there is removed again.
+    /// A directory on the file system to measure. The benchmark removes the files that it creates.
     pub dir: PathBuf,
-    /// Rounds, of which the median counts; at least 3.
+    /// The number of rounds, at least 3. Results are medians over the rounds.
     pub rounds: usize,
-    /// Less of everything: for a first look.
+    /// Whether to use smaller sizes and shorter runs.
     pub quick: bool,
-    /// What one writer writes at a time.
+    /// The batch sizes for the single-writer measurements.
     pub shapes: Vec<Shape>,
-    /// Of the logs that are written to.
+    /// The options for the logs in the write measurements.
     pub options: Options,
 }
 
 impl Plan {
-    /// One of two sizes.
+    /// Returns `quick` in a quick run and `full` otherwise.
     #[must_use]
     pub fn pick<T>(&self, quick: T, full: T) -> T {
         if self.quick { quick } else { full }
     }
 
-    /// How long each contender writes in a round.
+    /// Returns how long each contender writes per round.
     #[must_use]
     pub fn span(&self) -> Duration {
         self.pick(Duration::from_millis(400), Duration::from_secs(4))
     }
 
-    /// A directory for one measurement, removed when dropped.
+    /// Creates a temporary directory that is removed on drop.
     ///
     /// # Panics
-    /// Where none can be made.
+    /// Panics if the directory cannot be created.
     #[must_use]
     pub fn scratch(&self) -> tempfile::TempDir {
         tempfile::tempdir_in(&self.dir).expect("the directory to be measured can be written to")
     }
 }
 
-/// In each round, a turn of each of `N` contenders; who begins changes.
+/// Runs each of `N` contenders once per round, rotating which one runs first.
 fn in_turns<const N: usize>(plan: &Plan, mut turn: impl FnMut(usize) -> Turn) -> [Vec<Turn>; N] {
     let mut all = [const { Vec::new() }; N];
     for round in 0..plan.rounds {

@@ -1,9 +1,9 @@
-//! What the system says of this process.
+//! Memory usage of the current process.
 
 use std::fs;
 
-/// A line of this process's status that counts kibibytes: `VmRSS:` is what is resident now, `VmHWM:`
-/// the most that ever was. None where the system does not say: only Linux does.
+/// Reads a value in KiB from `/proc/self/status`, such as `VmRSS:` (resident memory) or `VmHWM:`
+/// (peak resident memory). Returns `None` if the field is missing or the system is not Linux.
 #[must_use]
 pub fn memory(line: &str) -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -12,8 +12,7 @@ pub fn memory(line: &str) -> Option<u64> {
     number.and_then(|number| number.parse().ok())
 }
 
-/// By how many kibibytes the peak of this process's memory exceeds `before`; not a number where the
-/// system does not say.
+/// Returns how many KiB the peak resident memory exceeds `before`, or NaN if either is unknown.
 #[must_use]
 #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
 pub fn grown_since(before: Option<u64>) -> f64 {

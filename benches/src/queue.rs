@@ -1,7 +1,7 @@
-//! The best that many threads can do with the bare disk: one queue before a plain file. One thread writes
-//! all that waits in one pwrite and one fdatasync, and wakes all others at once.
+//! The baseline for group commit: a minimal write queue in front of a raw file. A leader thread
+//! writes all queued payloads with one `pwrite` and one `fdatasync`, then wakes all followers.
 //!
-//! Nothing in it is the engine's, so that the engine cannot share its own limits with it.
+//! It shares no code with the log, so a bottleneck in the log cannot slow down the baseline too.
 
 use std::{
     io,
@@ -10,45 +10,46 @@ use std::{
 
 use crate::raw::RawFile;
 
-/// A file written before, and who waits to write to it.
+/// A preallocated file and the payloads queued for it.
 #[derive(Debug)]
 pub struct Queue {
     waiting: Mutex<Waiting>,
     file: Mutex<RawFile>,
-    /// Nobody writes any more.
+    /// Signalled when a leader finishes its write.
     free: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// All payloads of the next write.
+    /// The concatenated payloads of the next write group.
     bytes: Vec<u8>,
     next: Arc<Write>,
     is_writing: bool,
 }
 
-/// Set once the write is durable, or has failed.
+/// The result of a write group. It is set once the write is durable or has failed.
 type Write = OnceLock<Result<(), io::ErrorKind>>;
 
 impl Queue {
-    /// Before `file`.
+    /// Creates a queue that writes to `file`.
     #[must_use]
     pub fn new(file: RawFile) -> Self {
         Self { waiting: Mutex::default(), file: Mutex::new(file), free: Condvar::new() }
     }
 
-    /// Returns when `payload` is durable.
+    /// Queues `payload` and returns once it is durable.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     pub fn commit(&self, payload: &[u8]) -> io::Result<()> {
         let mut waiting = lock(&self.waiting);
         let is_first = waiting.bytes.is_empty();
         waiting.bytes.extend_from_slice(payload);
         let ours = Arc::clone(&waiting.next);
         let is_open = |waiting: &Waiting| Arc::ptr_eq(&ours, &waiting.next);
-        // One of each write waits until the file is free. Who comes just then writes in its place: the
-        // disk need not wait until a sleeping thread has a processor.
+        // The first thread of each write group waits for the previous group to finish. A thread
+        // that arrives just as the file becomes free leads the group instead, so that the disk does
+        // not sit idle until the sleeping thread is scheduled.
         while is_first && waiting.is_writing && is_open(&waiting) {
             waiting = self.free.wait(waiting).unwrap_or_else(PoisonError::into_inner);
         }
@@ -60,7 +61,7 @@ impl Queue {
         Ok((*ours.wait())?)
     }
 
-    /// Writes all that waits, for everybody.
+    /// Writes and syncs all queued payloads as the leader of their group.
     fn write(&self, mut waiting: MutexGuard<'_, Waiting>) {
         waiting.is_writing = true;
         let (bytes, write) =
@@ -70,7 +71,8 @@ impl Queue {
         let written = file.append(&bytes).and_then(|()| file.sync());
         drop(file);
         lock(&self.waiting).is_writing = false;
-        // All: one may be there whose write another thread took, and it would do nothing.
+        // Wake all waiters: `notify_one` could pick a thread whose group already has a leader, and
+        // that thread would not start the next write.
         self.free.notify_all();
         write.set(written.map_err(|e| e.kind())).expect("nobody else wrote it");
     }

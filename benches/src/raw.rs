@@ -1,4 +1,4 @@
-//! The disk without the engine: the limit that each figure is a ratio to.
+//! Raw file I/O without the log, used as the baseline for ratios.
 
 use std::{
     fs::{File, OpenOptions},
@@ -7,12 +7,13 @@ use std::{
     path::Path,
 };
 
-/// Bytes written at once when the file is prepared.
+/// The size of each write when zero-filling a file.
 const STEP: usize = 1 << 20;
-/// Bytes of a file that is written over and over: as many as a segment has.
+/// The size of a preallocated file. It equals the default segment size.
 const LEN: u64 = 64 << 20;
 
-/// A file whose blocks were all written and synced before the first measurement.
+/// A file for baseline writes. Unless it is created with [`RawFile::growing`], all its blocks are
+/// written and synced before the first measurement.
 #[derive(Debug)]
 pub struct RawFile {
     file: File,
@@ -21,19 +22,19 @@ pub struct RawFile {
 }
 
 impl RawFile {
-    /// A file in `dir` that is as long as a segment.
+    /// Creates a zero-filled, segment-sized file in `dir`.
     ///
     /// # Panics
-    /// Where it cannot be made.
+    /// Panics if the file cannot be created.
     #[must_use]
     pub fn prepared(dir: &Path) -> Self {
         Self::create(&dir.join("raw"), LEN).expect("room for the raw file")
     }
 
-    /// Makes the file, fills `len` bytes of it with zeros and syncs them.
+    /// Creates a file, fills it with zeros to `len` bytes (rounded up to whole MiB) and syncs it.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Returns any I/O error.
     pub fn create(path: &Path, len: u64) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
         let zeros = vec![0; STEP];
@@ -46,19 +47,19 @@ impl RawFile {
         Ok(Self { file, len: at, offset: 0 })
     }
 
-    /// An empty file that grows with each write, into blocks that nobody wrote before.
+    /// Creates an empty file that grows with each write, so that writes must allocate new blocks.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Returns any I/O error.
     pub fn growing(path: &Path) -> io::Result<Self> {
         Ok(Self { file: File::create_new(path)?, len: u64::MAX, offset: 0 })
     }
 
-    /// Writes `bytes` behind what was written last, from the front again at the end: blocks that
-    /// were written before, always.
+    /// Writes `bytes` after the previous write. A preallocated file wraps around to offset 0 when
+    /// it is full, so that every write overwrites existing blocks.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.offset + bytes.len() as u64 > self.len {
             self.offset = 0;
@@ -68,10 +69,10 @@ impl RawFile {
         Ok(())
     }
 
-    /// fdatasync.
+    /// Calls `fdatasync`.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }

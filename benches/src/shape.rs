@@ -1,4 +1,4 @@
-//! What one write holds: its entries, and the bytes of each.
+//! Batch shapes: the number of entries per write and their payload size.
 
 use std::{fmt, str::FromStr};
 
@@ -7,16 +7,16 @@ use hardlog::Entry;
 
 use crate::data::Dice;
 
-/// One write of `count` payloads of `len` bytes.
+/// A batch of `count` entries with payloads of `len` bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// Entries.
+    /// The number of entries.
     pub count: usize,
-    /// Bytes of each payload.
+    /// The size of each payload in bytes.
     pub len: usize,
 }
 
-/// All that are measured.
+/// The shapes that the benchmarks measure.
 pub const SHAPES: [Shape; 6] = [
     Shape { count: 1, len: 128 },
     Shape { count: 1, len: 4 << 10 },
@@ -27,25 +27,25 @@ pub const SHAPES: [Shape; 6] = [
 ];
 
 impl Shape {
-    /// Its name on a command line: `64KiB`, `64x256B`.
+    /// Returns the name used on the command line, such as `64KiB` or `64x256B`.
     #[must_use]
     pub fn word(self) -> String {
         self.to_string().replace(' ', "").replace('×', "x")
     }
 
-    /// Bytes of all payloads.
+    /// Returns the total payload size in bytes.
     #[must_use]
     pub const fn bytes(self) -> usize {
         self.count * self.len
     }
 
-    /// Its payloads, each another, and no disk can compress them.
+    /// Returns distinct, incompressible payloads for one batch.
     #[must_use]
     pub fn payloads(self) -> Vec<Bytes> {
         Dice(7).payloads(self.count, self.len)
     }
 
-    /// The same as entries. Who appends them says at which index.
+    /// Returns the payloads as entries with index 0. The caller must assign the indexes.
     #[must_use]
     pub fn batch(self) -> Vec<Entry> {
         self.payloads().into_iter().map(|payload| Entry::new(0, 1, payload)).collect()
@@ -65,7 +65,7 @@ impl fmt::Display for Shape {
     }
 }
 
-/// One of [`SHAPES`], by its [word](Shape::word).
+/// Parses the [command-line name](Shape::word) of one of the [`SHAPES`].
 impl FromStr for Shape {
     type Err = ();
 

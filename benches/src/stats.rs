@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-/// Durations of one kind, in nanoseconds.
+/// A set of measured durations, in nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Samples {
     nanos: Vec<f64>,
 }
 
 impl Samples {
-    /// Runs `work` and keeps how long it took.
+    /// Runs `work` and records its duration.
     pub fn time<T>(&mut self, work: impl FnOnce() -> T) -> T {
         let started = Instant::now();
         let result = work();
@@ -17,38 +17,38 @@ impl Samples {
         result
     }
 
-    /// Keeps one duration.
+    /// Records one duration.
     pub fn push(&mut self, took: Duration) {
         self.nanos.push(took.as_secs_f64() * 1e9);
     }
 
-    /// How many there are.
+    /// Returns the number of samples.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.nanos.len()
     }
 
-    /// Whether there are none.
+    /// Returns `true` if there are no samples.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.nanos.is_empty()
     }
 
-    /// All of them together, in nanoseconds.
+    /// Returns the sum of all samples in nanoseconds.
     #[must_use]
     pub fn sum(&self) -> f64 {
         self.nanos.iter().sum()
     }
 
-    /// Takes the samples of `other` too.
+    /// Adds the samples of `other`.
     pub fn extend(&mut self, other: Self) {
         self.nanos.extend(other.nanos);
     }
 
-    /// The sample below which `part` (0 to 1) of all samples lie, in nanoseconds.
+    /// Returns the sample at quantile `part` (0 to 1), in nanoseconds.
     ///
     /// # Panics
-    /// Where there are no samples.
+    /// Panics if there are no samples.
     #[must_use]
     #[expect(
         clippy::cast_possible_truncation,
@@ -64,17 +64,17 @@ impl Samples {
     }
 }
 
-/// The middle one, the upper of the two middle ones where the count is even.
+/// Returns the median. For an even count, returns the larger of the two middle values.
 ///
 /// # Panics
-/// Where there are none.
+/// Panics if `values` is empty.
 #[must_use]
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     values[values.len() / 2]
 }
 
-/// The same percentile of each round, and the median of those.
+/// Computes quantile `part` of each round and returns the median of the results.
 #[must_use]
 pub fn over_rounds(rounds: &[Samples], part: f64) -> f64 {
     median(rounds.iter().map(|round| round.percentile(part)).collect())

@@ -1,37 +1,37 @@
-//! Figures against their targets, one line each.
+//! Formats results and their targets as rows of a Markdown table.
 
 use std::fmt;
 
-/// What a figure must be.
+/// The target for a result.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
-    /// No larger.
+    /// The result must not exceed this value.
     AtMost(f64),
-    /// No smaller.
+    /// The result must reach this value.
     AtLeast(f64),
-    /// Whatever it is: shown, not judged.
+    /// There is no target; the result is only reported.
     Shown,
 }
 
-/// One line of the table.
+/// One row of the result table.
 #[derive(Clone, Debug)]
 pub struct Figure {
-    /// What was measured.
+    /// The name of the measurement.
     pub name: String,
-    /// What the engine took, with its unit.
+    /// The log's measurement, formatted with its unit.
     pub engine: String,
-    /// What the disk alone took.
+    /// The baseline's measurement, formatted with its unit.
     pub raw: String,
-    /// The figure to be judged.
+    /// The result that is compared with the target.
     pub value: f64,
-    /// Its unit; `×` for a ratio to the disk alone, nothing for a count.
+    /// The unit of `value`: `×` for a ratio to the baseline, or empty for a count.
     pub unit: &'static str,
-    /// What it must be.
+    /// The target for `value`.
     pub target: Target,
 }
 
 impl Figure {
-    /// Whether the target is met; None where there is none.
+    /// Returns whether the target is met, or `None` if there is no target.
     #[must_use]
     pub fn is_met(&self) -> Option<bool> {
         match self.target {
@@ -42,7 +42,7 @@ impl Figure {
     }
 }
 
-/// The heading of the table.
+/// The header rows of the table.
 pub const HEADING: &str = "\
 | figure | engine | raw limit | result | target | |
 |---|---:|---:|---:|---:|---|";
@@ -65,7 +65,7 @@ impl fmt::Display for Figure {
     }
 }
 
-/// Nanoseconds, for people.
+/// Formats a duration given in nanoseconds with a suitable unit.
 #[must_use]
 pub fn time(nanos: f64) -> String {
     match nanos {

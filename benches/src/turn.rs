@@ -1,4 +1,5 @@
-//! One contender's turn: it writes for some seconds, and everything it did in them is kept.
+//! A *turn* is one timed run of one contender (the log, another store or the raw baseline). In each
+//! round of a benchmark, every contender gets one turn.
 
 use std::{
     path::Path,
@@ -12,28 +13,28 @@ use crate::{
     stats::{Samples, median},
 };
 
-/// A pause between two turns: what a contender still does behind its writer's back must not fall on the
-/// next one.
+/// Sleeps between turns, so that one contender's background work does not slow down the next.
 pub fn rest() {
     thread::sleep(Duration::from_millis(300));
 }
 
-/// What came of a turn.
+/// The measurements of one turn.
 #[derive(Clone, Debug)]
 pub struct Turn {
-    /// How long each write took, its sync included.
+    /// The latency of each write, including its sync.
     pub samples: Samples,
-    /// How long the turn took.
+    /// The duration of the turn.
     pub seconds: f64,
-    /// What the device did meanwhile.
+    /// The change in the device counters during the turn, if they are available.
     pub device: Option<Counters>,
 }
 
 impl Turn {
-    /// One thread that calls `write` for as long as `span`. `dir` says which device is asked.
+    /// Calls `write` repeatedly for `span` on the current thread. Reads the counters of the device
+    /// that holds `dir`.
     ///
     /// # Errors
-    /// That of the first write that fails.
+    /// Returns the error of the first write that fails.
     pub fn run<E>(
         dir: &Path,
         span: Duration,
@@ -47,7 +48,7 @@ impl Turn {
         Ok(Self::ended(dir, before, started, samples))
     }
 
-    /// `threads` threads that each do so.
+    /// Like [`Turn::run`], but calls `write` from `threads` threads concurrently.
     #[must_use]
     pub fn run_threads(
         dir: &Path,
@@ -82,14 +83,15 @@ impl Turn {
         Self { samples, seconds, device }
     }
 
-    /// Writes per second.
+    /// Returns the number of writes per second.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "some million writes")]
     pub fn rate(&self) -> f64 {
         self.samples.len() as f64 / self.seconds
     }
 
-    /// What the device counted for each of `each`, per write; not a number where it does not count.
+    /// Returns the device counter selected by `pick`, divided by the number of writes. Returns NaN
+    /// if device counters are unavailable.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
     pub fn device_per_write(&self, pick: fn(&Counters) -> u64) -> f64 {
@@ -98,13 +100,14 @@ impl Turn {
     }
 }
 
-/// The median of `figure` over turns.
+/// Returns the median of `figure` over `turns`.
 #[must_use]
 pub fn middle(turns: &[Turn], figure: impl Fn(&Turn) -> f64) -> f64 {
     median(turns.iter().map(figure).collect())
 }
 
-/// The median of what `figure` is to that of `other` in the same round.
+/// Computes the ratio of `figure` between `turns` and `other` in each round, and returns the
+/// median.
 #[must_use]
 pub fn quotient(turns: &[Turn], other: &[Turn], figure: impl Fn(&Turn) -> f64) -> f64 {
     median(turns.iter().zip(other).map(|(ours, raw)| figure(ours) / figure(raw)).collect())

@@ -1,10 +1,10 @@
-//! The commands. The arguments of each are in its own file.
+//! The subcommands. Each subcommand's module defines its arguments.
 
 use clap::{Parser, Subcommand};
 
 use crate::{columns, export, play, soak, timeline};
 
-/// See a cluster run, crash and come back.
+/// Run Raft clusters, inject faults and view the resulting traces.
 #[derive(Debug, Parser)]
 #[command(name = "raft-lab", version, max_term_width = 100)]
 pub(crate) struct Arguments {
@@ -14,20 +14,20 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// A trace in the terminal: one column for each node.
+    /// Show a trace in the terminal, with one column per node.
     Columns(columns::Args),
-    /// Tests again and again, on all cores, until something breaks.
+    /// Run tests repeatedly on all cores to find rare failures.
     Soak(soak::Args),
-    /// Started by `soak` itself.
+    /// Internal: the watchdog process that `soak` starts.
     #[command(hide = true)]
     SoakGuard,
-    /// A trace as a page for a browser: one file that loads nothing.
+    /// Render a trace as a self-contained HTML timeline.
     Timeline(timeline::Args),
-    /// A trace in the format of other viewers: Perfetto, ShiViz.
+    /// Convert a trace for Perfetto or ShiViz.
     Export(export::Args),
-    /// A cluster to play with, in virtual time or as processes.
+    /// Control a cluster interactively, in the simulator or as real processes.
     Play(play::Args),
-    /// A guided lesson: a script for `play` with a sentence for each step.
+    /// Run a guided lesson: a `play` script that explains each step.
     Lesson(play::lesson::Args),
 }
 

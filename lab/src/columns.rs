@@ -1,8 +1,8 @@
-//! `raft-lab columns`: a trace in the terminal, one column for each node.
+//! `raft-lab columns`: shows a trace in the terminal, with one column per node.
 //!
-//! Rows are read, chosen and printed one by one, so a file of any length needs the memory of a few
-//! rows. Only the names of the nodes must be known before the first row: a file is read once for
-//! them; what cannot be read twice gets a new heading when a node appears.
+//! Rows are parsed, filtered and printed one at a time, so memory use does not depend on the file
+//! size. The heading needs the set of nodes in advance, so a regular file is scanned once for them
+//! first. For input that cannot be read twice, a new heading is printed whenever a node appears.
 
 mod choose;
 
@@ -24,21 +24,21 @@ use crate::{
     row::{Place, Role, Row, visible},
 };
 
-/// Columns where neither a terminal nor `--width` says how many there are.
+/// The output width if neither `--width`, the terminal nor `COLUMNS` provides one.
 const WIDTH: usize = 120;
-/// Narrower than this nothing can be read.
+/// The minimum output width. Narrower output is unreadable.
 const WIDTH_MIN: usize = 20;
 
-/// What is shown, and how.
+/// The arguments of `raft-lab columns`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A trace, a log in the format of the 6.824 helpers, or the output of `go test -v`; `-` reads
+    /// A trace, a log from the MIT 6.824 debug helpers, or the output of `go test -v`; `-` reads
     /// standard input.
     file: PathBuf,
-    /// Only these topics or kinds of event, separated by commas.
+    /// Show only these topics or event kinds (comma-separated).
     #[arg(short = 'j', long, visible_alias = "just", value_delimiter = ',', value_name = "TOPICS")]
     only: Vec<String>,
-    /// Not these topics or kinds of event.
+    /// Hide these topics or event kinds (comma-separated).
     #[arg(
         short = 'i',
         long,
@@ -47,45 +47,45 @@ pub(crate) struct Args {
         value_name = "TOPICS"
     )]
     skip: Vec<String>,
-    /// Only these nodes.
+    /// Show only these nodes (comma-separated).
     #[arg(short = 'n', long, value_delimiter = ',')]
     nodes: Vec<u64>,
-    /// Only what concerns the entry at this index, with what stands around it.
+    /// Show only events about the entry at this index, with context rows.
     #[arg(long, value_name = "INDEX")]
     around: Option<u64>,
-    /// Begin at this time: 1.5s, 200ms, 12:00:01.5, or as the time column prints it.
+    /// Start at this time: 1.5s, 200ms, 12:00:01.5, or a value from the time column.
     #[arg(long, value_parser = Moment::parse)]
     from: Option<Moment>,
-    /// End at this time.
+    /// Stop at this time.
     #[arg(long, value_parser = Moment::parse)]
     to: Option<Moment>,
-    /// Go to the first broken rule, failed test or panic, and end soon after it.
+    /// Show only the first safety violation, failed test or panic, with context rows.
     #[arg(long)]
     first_violation: bool,
-    /// Rows shown before and after with --around (2) and --first-violation (20).
+    /// Context rows before and after a match [default: 2 for --around, 20 for --first-violation]
     #[arg(short = 'C', long, value_name = "ROWS")]
     context: Option<usize>,
-    /// Wait for more at the end of the file.
+    /// Keep reading as the file grows.
     #[arg(short, long)]
     follow: bool,
-    /// What colours say: topic, term or role; role for `go test`, topic otherwise.
+    /// Colour rows by topic, term or role [default: role for `go test` logs, otherwise topic]
     #[arg(long, value_enum)]
     by: Option<By>,
-    /// Colour; `auto` heeds NO_COLOR, CLICOLOR_FORCE and whether a terminal listens.
+    /// When to use colour; `auto` respects NO_COLOR and CLICOLOR_FORCE.
     #[arg(long, value_enum, default_value_t)]
     color: When,
     /// The same as --color never.
     #[arg(long)]
     no_color: bool,
-    /// Columns of the terminal.
+    /// Output width in characters [default: the terminal's width]
     #[arg(long)]
     width: Option<usize>,
-    /// Write to the terminal without $PAGER.
+    /// Do not send the output through $PAGER.
     #[arg(long)]
     no_pager: bool,
 }
 
-/// Prints the view.
+/// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let named = |error: io::Error| Failure::Wrong(format!("{}: {error}", args.file.display()));
     let mut lines = Lines::open(&args.file, args.follow).map_err(named)?;
@@ -98,7 +98,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if ended.is_ok() {
         view.total(reading.tally())?;
     }
-    // Whatever happened, the pager gets what there is.
+    // Close the pager even after an error, so that it shows the rows printed so far.
     let closed = view.screen.close();
     ended?;
     closed?;
@@ -111,7 +111,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads once for the columns, where the file can be read again.
+/// Scans the file for its format and nodes. Returns empty state if the input cannot be read twice
+/// or is being followed.
 fn known(args: &Args) -> Result<Reading, Failure> {
     let mut reading = Reading::default();
     if args.follow || !args.file.metadata().is_ok_and(|meta| meta.is_file()) {
@@ -134,20 +135,20 @@ fn pump(lines: &mut Lines, reading: &mut Reading, view: &mut View) -> Result<(),
     Ok(())
 }
 
-/// What is on the screen so far.
+/// The output state.
 struct View {
     screen: Screen,
     depth: Depth,
     by: Option<By>,
     width: usize,
     nodes: Vec<u64>,
-    /// The columns of a file that was read before.
+    /// The format and nodes found by [`prescan`].
     known: Reading,
     layout: Option<Layout>,
     choice: Choice,
-    /// Term and role of each node.
+    /// The current term and role of each node.
     state: BTreeMap<Place, (Option<u64>, Option<Role>)>,
-    /// Rows printed.
+    /// The number of rows printed.
     shown: u64,
 }
 
@@ -169,7 +170,7 @@ impl View {
         }
     }
 
-    /// How the tests ended, where there were any.
+    /// Prints the test summary, if the log contained test results.
     fn total(&mut self, tally: Tally) -> io::Result<()> {
         let Tally { passed, failed, skipped } = tally;
         if passed + failed + skipped == 0 || self.choice.searches() {
@@ -183,10 +184,10 @@ impl View {
         self.screen.line(&line)
     }
 
-    /// Takes a row; `false` when nothing more is wanted.
+    /// Processes one row. Returns `false` if no further rows are needed.
     fn row(&mut self, reading: &Reading, row: Row) -> io::Result<bool> {
         if &*row.kind == "test" {
-            // Each test begins with nodes of its own.
+            // Each test starts a new cluster.
             self.state.clear();
         }
         let node = self.state.entry(row.place).or_default();
@@ -212,7 +213,7 @@ impl View {
         Ok(more)
     }
 
-    /// Names the columns, at first and when there are new ones.
+    /// Prints the heading before the first row and whenever the set of columns changes.
     fn head(&mut self, reading: &Reading) -> io::Result<()> {
         let (nodes, world) = (self.known.nodes().union(reading.nodes()), reading.world());
         let wanted = |node: &u64| self.nodes.is_empty() || self.nodes.contains(node);
@@ -224,7 +225,7 @@ impl View {
         if self.layout.as_ref().is_some_and(|layout| layout.places() == places) {
             return Ok(());
         }
-        // A file that was read to its end says it better than its first lines.
+        // Prefer the format from the prescan, which has seen the entire file.
         let format = self.known.format().or(reading.format());
         let time = match format {
             Some(Format::Trace) => 11,
@@ -242,7 +243,7 @@ impl View {
     }
 }
 
-/// A column's name, in the words of its format.
+/// Returns a column's heading in the notation of the log format.
 fn named(format: Option<Format>, place: Place) -> String {
     match (format, place) {
         (Some(Format::Students), Place::Node(node)) => format!("S{node}"),

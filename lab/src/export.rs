@@ -1,11 +1,11 @@
-//! `raft-lab export`: a trace in the format of other viewers.
+//! `raft-lab export`: converts a trace for other viewers.
 //!
 //! ```text
 //!   rows ─▶ chrome   the trace event format: Perfetto, chrome://tracing
 //!        ─▶ shiviz   a line with a vector clock, then the event: ShiViz
 //! ```
-//! Rows go through one by one. What an event leaves behind for a later one (open spans, clocks of
-//! messages that may still come) is bounded.
+//! Rows are streamed. The state kept between events (open spans and the vector clocks of sent
+//! messages) is bounded.
 
 mod chrome;
 mod shiviz;
@@ -20,17 +20,17 @@ use std::{
 
 use crate::{Failure, format::Reading, lines::Lines, row::Row};
 
-/// Messages on their way that are remembered; later ones have no arrow.
+/// The maximum number of messages tracked. Further sends are not linked to their receives.
 const MESSAGES_MAX: usize = 1 << 20;
 
-/// What is exported, as what, and where to.
+/// The arguments of `raft-lab export`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A trace; `-` reads standard input.
     file: PathBuf,
     #[command(flatten)]
     format: FormatArgs,
-    /// The file that is written; `-`, the default, is standard output.
+    /// The output file; `-` writes to standard output.
     #[arg(short, long, default_value = "-")]
     output: PathBuf,
 }
@@ -38,23 +38,23 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct FormatArgs {
-    /// Trace event format (JSON), for ui.perfetto.dev and chrome://tracing.
+    /// Write the trace event format (JSON), for ui.perfetto.dev and chrome://tracing.
     #[arg(long)]
     chrome: bool,
-    /// A log with vector clocks for ShiViz, as its standard parser reads it.
+    /// Write a log with vector clocks, for ShiViz's default parser.
     #[arg(long)]
     shiviz: bool,
 }
 
-/// Writes a trace in another format.
+/// An output format.
 trait Export {
     fn row(&mut self, row: &Row, to: &mut dyn Write) -> io::Result<()>;
 
-    /// Everything was seen.
+    /// Finishes the output after the last row.
     fn end(&mut self, to: &mut dyn Write) -> io::Result<()>;
 }
 
-/// Writes the file.
+/// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let named =
         |path: &Path, error: io::Error| Failure::Wrong(format!("{}: {error}", path.display()));
@@ -81,7 +81,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A number of an event.
+/// Returns an integer field of an event.
 fn number(row: &Row, key: &str) -> Option<u64> {
     row.fields.get(key).and_then(serde_json::Value::as_u64)
 }

@@ -1,4 +1,4 @@
-//! Rows laid out in columns: the time, then one column for each node, words wrapped in it.
+//! Lays out rows as a time column and one word-wrapped column per node.
 //!
 //! ```text
 //!   time     │ n1                  │ n2                  │ n3
@@ -13,22 +13,22 @@ use crate::{
     row::{Place, Row, visible},
 };
 
-/// Narrower than this no column is made; the lines get longer than the terminal instead.
+/// The minimum column width. If the columns do not fit, lines exceed the terminal width.
 const COLUMN_MIN: usize = 14;
 const BETWEEN: &str = " │ ";
 
-/// Where each column stands.
+/// The order and widths of the columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layout {
     places: Vec<Place>,
     time: usize,
     column: usize,
-    /// What stands across all columns may be so wide.
+    /// The width available to a row that spans all node columns.
     whole: usize,
 }
 
 impl Layout {
-    /// Columns for `places` on `width` characters; `time` of them for the time.
+    /// Divides `width` characters between a time column of `time` characters and `places`.
     pub(crate) fn new(places: Vec<Place>, time: usize, width: usize) -> Self {
         let count = places.len().max(1);
         let room = width.saturating_sub(time + count * 3);
@@ -40,7 +40,7 @@ impl Layout {
         &self.places
     }
 
-    /// The line that names the columns.
+    /// Formats the heading line.
     pub(crate) fn heading(&self, depth: Depth, name: impl Fn(Place) -> String) -> String {
         let mut line = pad("time", self.time);
         for (i, place) in self.places.iter().enumerate() {
@@ -54,13 +54,13 @@ impl Layout {
         out
     }
 
-    /// The row, as one line or more.
+    /// Formats a row as one or more lines.
     pub(crate) fn lines(&self, row: &Row, depth: Depth, colour: Option<Rgb>) -> Vec<String> {
         let at = self.places.iter().position(|place| *place == row.place);
         let width = if at.is_some() { self.column } else { self.whole };
         let words = visible(&row.text);
         if &*row.kind == "test" {
-            // A new test: a line across.
+            // Mark the start of a test with a horizontal rule.
             let text = format!("{} ━━ {words} ", "━".repeat(self.time.saturating_sub(1)));
             let rest = (self.time + 3 + self.whole).saturating_sub(text.width());
             let mut line = String::new();
@@ -73,7 +73,7 @@ impl Layout {
             let clock = if i == 0 { row.clock.as_str() } else { "" };
             let mut line = String::new();
             depth.paint(&mut line, Some(paint::QUIET), false, &right(clock, self.time));
-            // One at least: words across stand there before any node is known.
+            // Iterate at least once, because a full-width row can appear before any node is known.
             for column in 0..=at.unwrap_or(0) {
                 depth.paint(&mut line, Some(paint::QUIET), false, BETWEEN);
                 if at.is_none_or(|at| at == column) {
@@ -103,8 +103,8 @@ fn right(text: &str, width: usize) -> String {
     format!("{}{text}", " ".repeat(width.saturating_sub(text.width())))
 }
 
-/// `text` in lines of at most `width` columns: broken at spaces, or anywhere in a word that is
-/// wider. Never empty.
+/// Wraps `text` to `width` columns. Breaks at spaces, or within a word that is too wide. Always
+/// returns at least one line.
 pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut used = 0;

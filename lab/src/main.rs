@@ -1,16 +1,16 @@
-//! `raft-lab`: see a cluster run, crash and come back.
+//! `raft-lab`: runs Raft clusters, injects faults and displays traces.
 //!
 //! ```text
 //!   args ─▶ one file per command ─▶ raft-lab-timeline (bytes ─▶ a line ─▶ a row; rows ─▶ a page)
 //!              └─▶ layout, paint, pager: a terminal
 //! ```
 //!
-//! It reads `hardlog.trace/1` and the logs of three teaching projects, and recognises them by their
-//! content. It does not judge a trace: it shows what the file says, and marks lines that it cannot
-//! understand.
+//! The viewers read `hardlog.trace/1` and the logs of three teaching projects, and detect the
+//! format from the content. They do not check a trace for correctness: they display its events and
+//! flag lines that cannot be parsed.
 //!
-//! Exit codes: 0, done; 1, nothing found of what was asked for; 2, wrong arguments or a file that
-//! cannot be read; 130, stopped by Ctrl-C.
+//! Exit codes: 0 on success; 1 if nothing matched, or a script command or test run failed; 2 for
+//! invalid arguments or an I/O error; 130 after Ctrl-C.
 
 #[cfg(not(unix))]
 compile_error!("raft-lab needs Unix: it stops and kills real nodes with signals");
@@ -28,26 +28,26 @@ mod timeline;
 use std::{io, path::Path, process::ExitCode};
 
 use clap::Parser;
-// Under the names that they have there.
+// Imported at the crate root so that modules can refer to them as `crate::clock` and so on.
 use raft_lab_timeline::{clock, format, lines, row};
 
 use crate::args::{Arguments, Command};
 
-/// Why a command did not end well.
+/// The ways in which a command can end early or unsuccessfully.
 #[derive(Debug)]
 enum Failure {
-    /// What was asked for is not there.
+    /// The command ran, but nothing matched, or a script command or test run failed. Exit code 1.
     Nothing(String),
-    /// The arguments or the file are not what they should be.
+    /// The arguments or the input are invalid, or I/O failed. Exit code 2.
     Wrong(String),
-    /// Somebody pressed Ctrl-C.
+    /// The user pressed Ctrl-C. Exit code 130.
     Stopped,
-    /// Whoever read the output has gone.
+    /// The reader of standard output closed the pipe. Exit code 0.
     Gone,
 }
 
 impl Failure {
-    /// Why, in words.
+    /// Returns the error message.
     fn words(self) -> String {
         match self {
             Self::Nothing(why) | Self::Wrong(why) => why,
@@ -81,7 +81,7 @@ impl From<raft_lab_timeline::Error> for Failure {
     }
 }
 
-/// No line of the file is of a known format, and all are shown as they are.
+/// Returns the error for a file in which no line has a known format.
 fn unknown(file: &Path) -> Failure {
     Failure::Nothing(format!(
         "{}: no line has a format that is known, so they are shown as they are; \

@@ -1,7 +1,7 @@
-//! Sends the output to a pager on a terminal, and to standard output elsewhere.
+//! Sends output to a pager if standard output is a terminal, and to standard output otherwise.
 //!
-//! `$PAGER` is split at spaces and started as it is, without a shell; `less` where it is not set.
-//! An empty one, `cat`, or one that cannot be started means no pager.
+//! `$PAGER` is split at whitespace and run without a shell. The default is `less`. No pager is used
+//! if the variable is empty or `cat`, or if the program cannot be started.
 
 use std::{
     env,
@@ -9,14 +9,14 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// Where lines go.
+/// A buffered output stream, optionally connected to a pager.
 pub(crate) struct Screen {
     to: Option<BufWriter<Box<dyn Write>>>,
     pager: Option<Child>,
 }
 
 impl Screen {
-    /// Opens the pager if `paged`, standard output otherwise.
+    /// Starts the pager if `paged` is set and standard output is a terminal.
     pub(crate) fn open(paged: bool) -> Self {
         let mut pager = if paged && io::stdout().is_terminal() { start() } else { None };
         let to: Box<dyn Write> = match pager.as_mut().and_then(|child| child.stdin.take()) {
@@ -26,7 +26,7 @@ impl Screen {
         Self { to: Some(BufWriter::with_capacity(64 << 10, to)), pager }
     }
 
-    /// One line.
+    /// Writes one line.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
         match &mut self.to {
             Some(to) => writeln!(to, "{text}"),
@@ -34,12 +34,12 @@ impl Screen {
         }
     }
 
-    /// Shows what was written so far.
+    /// Flushes buffered output.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.to.as_mut().map_or(Ok(()), Write::flush)
     }
 
-    /// Ends, and waits until the reader has left the pager.
+    /// Closes the stream and waits for the pager to exit.
     pub(crate) fn close(mut self) -> io::Result<()> {
         let flushed = self.flush();
         drop(self.to.take());
@@ -57,7 +57,7 @@ fn start() -> Option<Child> {
     let mut command = Command::new(program);
     command.args(words).stdin(Stdio::piped());
     if env::var_os("LESS").is_none() {
-        // Colours, no folding of lines, no pause over what fits on a screen.
+        // Pass colours through, do not wrap lines, and exit if the output fits on one screen.
         command.env("LESS", "-RSFX");
     }
     command.spawn().ok()

@@ -1,6 +1,6 @@
-//! Colours of rows in a terminal.
+//! Terminal colours for rows.
 //!
-//! INVARIANT: colour adds no information: the words are the same without it.
+//! INVARIANT: colour is never the only carrier of information. The text is the same without it.
 
 use std::{env, fmt::Write};
 
@@ -11,7 +11,7 @@ use crate::row::{Role, Row};
 /// When to use colour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum When {
-    /// Where a terminal listens, unless NO_COLOR is set.
+    /// Use colour on a terminal, unless NO_COLOR is set.
     #[default]
     Auto,
     /// Always.
@@ -20,21 +20,21 @@ pub(crate) enum When {
     Never,
 }
 
-/// What a row's colour says.
+/// The property that determines a row's colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum By {
-    /// Its topic.
+    /// The row's topic.
     Topic,
-    /// The term that its node is in.
+    /// The node's current term.
     Term,
-    /// The role that its node has.
+    /// The node's current role.
     Role,
 }
 
 /// Red, green, blue.
 pub(crate) type Rgb = (u8, u8, u8);
 
-/// How many colours the terminal has.
+/// The terminal's colour support: none, 256 colours or 24-bit colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Depth {
     None,
@@ -43,7 +43,7 @@ pub(crate) enum Depth {
 }
 
 impl Depth {
-    /// What `when` comes to for standard output.
+    /// Determines the colour support from `when`, the environment and whether output is a terminal.
     pub(crate) fn of(when: When, terminal: bool) -> Self {
         let set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
         let forced = env::var_os("CLICOLOR_FORCE").is_some_and(|v| !v.is_empty() && v != "0");
@@ -60,7 +60,7 @@ impl Depth {
         if full { Self::Full } else { Self::Palette }
     }
 
-    /// Adds `text` to `out` in `colour`.
+    /// Appends `text` to `out` in `colour`.
     pub(crate) fn paint(self, out: &mut String, colour: Option<Rgb>, bold: bool, text: &str) {
         let Some((red, green, blue)) = colour.filter(|_| self != Self::None) else {
             out.push_str(text);
@@ -75,7 +75,7 @@ impl Depth {
     }
 }
 
-/// The nearest colour of the 6×6×6 cube that terminals with 256 colours have.
+/// Returns the nearest colour in the 6×6×6 cube of the 256-colour palette.
 pub(crate) fn nearest((red, green, blue): Rgb) -> u8 {
     let level = |value: u8| match value {
         0..=47 => 0,
@@ -85,12 +85,12 @@ pub(crate) fn nearest((red, green, blue): Rgb) -> u8 {
     16 + 36 * level(red) + 6 * level(green) + level(blue)
 }
 
-/// What is said by the way: the frame, the time.
+/// The colour of secondary text, such as column separators and times.
 pub(crate) const QUIET: Rgb = (0x9a, 0x9a, 0x99);
-/// What is wrong.
+/// The colour of errors and violations.
 pub(crate) const ALARM: Rgb = (0xfe, 0x26, 0x26);
 
-/// Colours of topics: those of the 6.824 helpers, and ours in the same key.
+/// Topic colours: those of the MIT 6.824 helpers, followed by matching ones for hardlog's topics.
 const TOPICS: [(&str, Rgb); 32] = [
     ("TIMR", QUIET),
     ("VOTE", (0x67, 0xa0, 0xb2)),
@@ -126,7 +126,7 @@ const TOPICS: [(&str, Rgb); 32] = [
     ("broken", ALARM),
 ];
 
-/// Colours of terms, in turn.
+/// Term colours, used cyclically.
 const TERMS: [Rgb; 8] = [
     (0x5f, 0xaf, 0xff),
     (0xff, 0xaf, 0x5f),
@@ -138,7 +138,7 @@ const TERMS: [Rgb; 8] = [
     (0xd7, 0x87, 0x5f),
 ];
 
-/// The colour of a row; `term` and `role` are those that its node has.
+/// Returns the colour of a row. `term` and `role` are the current state of the row's node.
 pub(crate) fn colour(by: By, row: &Row, term: Option<u64>, role: Option<Role>) -> Option<Rgb> {
     if row.alarm || row.broken {
         return Some(ALARM);

@@ -1,14 +1,14 @@
-//! `raft-lab play`: a cluster to break, line by line.
+//! `raft-lab play`: controls a cluster and injects faults, one command per line.
 //!
 //! ```text
-//!   terminal (editor, ─┐
-//!     or a screen)     │
+//!   terminal (prompt  ─┐
+//!     or full screen)  │
 //!   standard input ────┼─▶ command ─▶ game ─▶ world ─┬─▶ simulated: time, network and disks
-//!   lesson ────────────┘                │            └─▶ real: one process a node
-//!                                       └─▶ show: every node after each command
+//!   lesson ────────────┘                │            └─▶ real: one process per node
+//!                                       └─▶ show: prints the node table
 //! ```
-//! A line that makes no sense or cannot be done is an error message. On a terminal nothing else
-//! comes of it; a script goes on too, and ends with exit code 1.
+//! An invalid or failed command prints an error, and the session continues. If the commands come
+//! from a script, the program then exits with code 1 at the end.
 
 mod command;
 mod editor;
@@ -30,36 +30,36 @@ use std::{
 use self::game::{Game, Ground, Outcome};
 use crate::{Failure, lines::Lines, row::visible, timeline};
 
-/// How the game begins.
+/// The arguments of `raft-lab play`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The run is drawn from this number: the same lines give the same run.
+    /// The simulator's random seed. The same seed and commands reproduce the same run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Where `w` writes the timeline.
+    /// The default output file for the `w` command.
     #[arg(short, long, default_value = "play.html")]
     output: PathBuf,
-    /// Keeps the lines of a terminal in this file, for the next time.
+    /// Load and save the prompt's command history in this file.
     #[arg(long)]
     history: Option<PathBuf>,
-    /// Shows nodes, logs and their files on the whole screen, while time passes.
+    /// Show a live, full-screen view of the nodes, their logs and their segment files.
     #[arg(long)]
     tui: bool,
-    /// Plays with processes of hardlog-kv on this machine, and not in the simulator.
+    /// Run hardlog-kv processes on this machine instead of the simulator.
     #[arg(long, conflicts_with = "seed")]
     real: bool,
-    /// The directory of their cluster: what is there goes on, and it stays [default: a temporary
-    /// one]
+    /// Keep the cluster's data in this directory, and reuse any data already there [default: a
+    /// temporary directory]
     #[arg(long, requires = "real")]
     dir: Option<PathBuf>,
-    /// The program hardlog-kv; beside this one or on the path otherwise.
+    /// Path to hardlog-kv [default: next to raft-lab, or on PATH]
     #[arg(long, requires = "real")]
     binary: Option<PathBuf>,
 }
 
-/// Plays until there are no more lines.
+/// Executes commands until `stop` or the end of input.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    // Asked for before anything else, so that nothing is begun.
+    // Check this first, so that nothing has to be cleaned up on failure.
     if args.tui && (!io::stdin().is_terminal() || !io::stdout().is_terminal()) {
         return Err(Failure::Wrong("a screen needs a terminal".to_owned()));
     }
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     table.end()
 }
 
-/// Where the cluster is to live.
+/// Selects the simulator or real processes, and installs the signal handler if one is needed.
 fn ground(args: &Args) -> Result<Ground, Failure> {
     if !args.real && !args.tui {
         return Ok(Ground::Simulator(args.seed));
@@ -104,11 +104,11 @@ fn ground(args: &Args) -> Result<Ground, Failure> {
     Ok(Ground::Processes(place))
 }
 
-/// A game, and what becomes of its lines.
+/// Executes command lines, prints their results and counts errors.
 struct Table {
     game: Game,
     output: PathBuf,
-    /// Lines that could not be done.
+    /// The number of commands that failed.
     errors: u64,
 }
 
@@ -117,9 +117,9 @@ impl Table {
         Self { game: Game::new(ground), output, errors: 0 }
     }
 
-    /// Does what a line says. False if it was the last.
+    /// Executes one line and writes its output to `to`. Returns `false` after `stop`.
     fn line(&mut self, text: Result<&str, String>, to: &mut dyn Write) -> Result<bool, Failure> {
-        // `fails` in front of a line: it is right only if it fails.
+        // The `fails` prefix inverts the result: the line succeeds only if its command fails.
         let (text, fails) = match text.map(|text| (text, text.trim().strip_prefix("fails "))) {
             Ok((_, Some(rest))) => (Ok(rest), true),
             Ok((text, None)) => (Ok(text), false),
@@ -147,7 +147,7 @@ impl Table {
         Ok(true)
     }
 
-    /// Writes the timeline, or the trace as it is.
+    /// Writes the raw trace if the path ends in `.ndjson`, and the HTML timeline otherwise.
     fn write(&self, path: Option<String>) -> Result<String, String> {
         let path = path.map_or_else(|| self.output.clone(), PathBuf::from);
         let trace = self.game.trace()?;
@@ -160,7 +160,7 @@ impl Table {
         Ok(format!("written: {}\n", path.display()))
     }
 
-    /// A script whose lines could not all be done has failed.
+    /// Shuts the cluster down. Returns an error if any command failed.
     fn end(mut self) -> Result<(), Failure> {
         self.game.end().map_err(Failure::Wrong)?;
         match self.errors {

@@ -1,16 +1,16 @@
-//! `raft-lab soak`: the same tests again and again, until something breaks.
+//! `raft-lab soak`: runs tests repeatedly with different seeds to find rare failures.
 //!
 //! ```text
-//!   target (what is run: suites, the simulator, a command) ─▶ build (cargo)
+//!   target (suites, the simulator, a command) ─▶ build (cargo)
 //!      └─▶ pool (all cores) ─▶ job (one process: timeout, output, kill)
-//!              └─▶ tally ─▶ board (live table) · keep (what a failure leaves) · report
-//!              └─▶ journal (a line for each run: what --resume goes on from)
-//!              └─▶ guard (a process: ends what is under way if this one is killed)
+//!              └─▶ tally ─▶ board (live table) · artifacts (of failed runs) · report
+//!              └─▶ journal (one line per run, read by --resume)
+//!              └─▶ guard (a watchdog process that kills the runs if the soak is killed)
 //! ```
-//! Every run is a process of its own with a seed of its own, so whatever breaks breaks alone.
-//! A run that was begun and not finished counts nowhere: not in the table, not in the journal.
+//! Each run is a separate process with its own seed, so a crash affects only that run. An
+//! interrupted run is recorded in neither the results nor the journal.
 //!
-//! What it does not do: it knows nothing of Raft. A run passed when its process said so.
+//! This module has no knowledge of Raft. It judges a run by its exit status and output.
 
 mod board;
 mod build;
@@ -50,7 +50,7 @@ use self::{
 };
 use crate::Failure;
 
-/// What is run, how often, and what is kept.
+/// The arguments of `raft-lab soak`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 raft-lab soak suites                      every test of the suites, seeds 0 to 99
@@ -60,61 +60,63 @@ raft-lab soak sim --seeds 0..100000       the simulator
 raft-lab soak -n 200 --test 3A --test 3B -- go test -race -run {test}
 raft-lab soak -- ./mine --seed {seed} --out {out}")]
 pub(crate) struct Args {
-    /// `suites`, `real` or `sim`, and names of tests; or nothing, and a command after `--`.
+    /// `suites`, `real` or `sim`, optionally followed by test names. Omit this to run a custom
+    /// command.
     what: Vec<String>,
-    /// A command; `{seed}`, `{test}` and `{out}` (a directory that is kept if it fails) are
-    /// replaced. It also finds them in RAFT_LAB_SEED, RAFT_LAB_TEST and RAFT_LAB_OUT.
+    /// A custom command. `{seed}`, `{test}` and `{out}` (a directory that is kept on failure) are
+    /// substituted, and are also passed as RAFT_LAB_SEED, RAFT_LAB_TEST and RAFT_LAB_OUT.
     #[arg(last = true)]
     command: Vec<String>,
-    /// Tests of a command, for `{test}`.
+    /// A test name to substitute for `{test}`; may be repeated.
     #[arg(long = "test", value_name = "NAME", requires = "command")]
     tests: Vec<String>,
-    /// Runs of each test: seeds 0 to N-1.
+    /// The number of runs per test, with seeds 0 to N-1.
     #[arg(short = 'n', long, default_value_t = 100)]
     runs: u64,
-    /// The seeds of each test, B not included, instead of --runs.
+    /// Run each test with seeds A to B-1, instead of --runs.
     #[arg(long, value_name = "A..B", value_parser = seeds, conflicts_with = "runs")]
     seeds: Option<Range<u64>>,
-    /// Runs at a time; as many as there are cores otherwise.
+    /// The number of parallel runs [default: the number of cores]
     #[arg(short, long)]
     jobs: Option<NonZero<usize>>,
-    /// Begin nothing more once a run has failed.
+    /// Start no new runs after the first failure.
     #[arg(long)]
     until_fail: bool,
-    /// Begin nothing more after this: 90s, 10m, 2h.
+    /// Start no new runs after this time, such as 90s, 10m or 2h.
     #[arg(long, value_parser = duration)]
     max_time: Option<Duration>,
-    /// A run that takes longer is killed, and has failed.
+    /// Kill a run after this time and count it as failed.
     #[arg(long, value_parser = duration, default_value = "10m")]
     timeout: Duration,
-    /// Where the journal and what failures leave go.
+    /// The directory for the journal and the artifacts of failed runs.
     #[arg(short, long, default_value = "soak")]
     out: PathBuf,
-    /// Go on with the soak that is in --out: its runs are not run again.
+    /// Resume the soak in --out, skipping completed runs.
     #[arg(long)]
     resume: bool,
-    /// The binary of the suites or of the simulator; otherwise cargo builds it, in the checkout of
-    /// hardlog around the current directory, or the one that this program was built in.
+    /// A prebuilt test suite or simulator binary. By default, cargo builds it in the hardlog
+    /// checkout that contains the current directory, or else in the one that raft-lab was built
+    /// from.
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// Write the result for tools that read JUnit.
+    /// Write the results as JUnit XML.
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
-    /// Write the result as JSON.
+    /// Write the results as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
-/// Why a soak ended.
+/// The reason why a soak ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// Everything was run.
+    /// All runs completed.
     Done,
-    /// A run failed, and that was enough.
+    /// A run failed and `--until-fail` was set.
     Failed,
-    /// The time was up.
+    /// `--max-time` expired.
     Time,
-    /// Somebody pressed Ctrl-C.
+    /// The process received SIGINT or SIGTERM.
     Stopped,
 }
 
@@ -129,7 +131,7 @@ impl End {
     }
 }
 
-/// Runs everything that was asked for.
+/// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let target = Target::of(args)?;
     let seeds = args.seeds.clone().unwrap_or(0..args.runs);
@@ -143,7 +145,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     before.iter().for_each(|run| tally.add(run));
     let stop = Arc::<AtomicBool>::default();
     for signal in [SIGINT, SIGTERM] {
-        // A second one ends the program at once; the first asks it to.
+        // The first signal requests a graceful stop. A second one exits immediately.
         signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }

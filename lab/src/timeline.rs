@@ -1,6 +1,5 @@
-//! `raft-lab timeline`: a trace as a page for a browser.
-//!
-//! Above: the command line, `play`. Below: `raft-lab-timeline`, which writes pages.
+//! `raft-lab timeline`: renders a trace as an HTML page with `raft-lab-timeline`. The `w` command
+//! of `play` uses this module too.
 
 use std::{
     fs::File,
@@ -12,37 +11,37 @@ use raft_lab_timeline::{Ask, EVENTS_MAX};
 
 use crate::{Failure, clock::Moment, lines::Lines};
 
-/// What is shown, and where the page goes.
+/// The arguments of `raft-lab timeline`.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Args {
-    /// A trace, a log in the format of the 6.824 helpers, or the output of `go test -v`; `-` reads
+    /// A trace, a log from the MIT 6.824 debug helpers, or the output of `go test -v`; `-` reads
     /// standard input.
     file: PathBuf,
-    /// The page; `-` writes to standard output [default: FILE.html]
+    /// The output file; `-` writes to standard output [default: FILE.html]
     #[arg(short, long)]
     output: Option<PathBuf>,
-    /// Its heading; the trace's source and seed otherwise.
+    /// The page title [default: the trace's source, seed and file name]
     #[arg(long)]
     title: Option<String>,
-    /// Begin at this time: 1.5s, 200ms, 12:00:01.5, or as `columns` prints it.
+    /// Start at this time: 1.5s, 200ms, 12:00:01.5, or a time printed by `columns`.
     #[arg(long, value_parser = Moment::parse)]
     from: Option<Moment>,
-    /// End at this time.
+    /// Stop at this time.
     #[arg(long, value_parser = Moment::parse)]
     to: Option<Moment>,
-    /// Events on the page at most; a browser gets slow with more.
+    /// The maximum number of events on the page. More than the default slows browsers down.
     #[arg(long, default_value_t = EVENTS_MAX)]
     max: u64,
 }
 
 impl Args {
-    /// Everything in a trace that has this name.
+    /// Returns the arguments that render all of `file` to `output`.
     pub(crate) fn of(file: PathBuf, output: PathBuf) -> Self {
         Self { file, output: Some(output), title: None, from: None, to: None, max: EVENTS_MAX }
     }
 }
 
-/// Writes the page of a file.
+/// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     write(args, Lines::open(&args.file, false).map_err(|error| named(&args.file, error))?)
 }
@@ -51,7 +50,7 @@ fn named(path: &Path, error: io::Error) -> Failure {
     Failure::Wrong(format!("{}: {error}", path.display()))
 }
 
-/// Writes the page of these lines.
+/// Renders `lines` to the output file.
 pub(crate) fn write(args: &Args, lines: Lines) -> Result<(), Failure> {
     let output = args.output.clone().unwrap_or_else(|| beside(&args.file));
     let to: Box<dyn Write> = if output.as_os_str() == "-" {
@@ -72,7 +71,7 @@ pub(crate) fn write(args: &Args, lines: Lines) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `FILE.html`.
+/// Returns the default output path, `FILE.html`.
 fn beside(file: &Path) -> PathBuf {
     let mut name =
         if file.as_os_str() == "-" { "trace".into() } else { file.as_os_str().to_owned() };

@@ -1,20 +1,20 @@
-//! Whole directories: the bytes they take, and copies of them.
+//! Measures the disk usage of directory trees and copies them.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use hardlog_benches::device::SECTOR;
 
-/// Bytes that the files below `dir` take on the disk, holes left out.
+/// Returns the bytes allocated to all files under `dir`. Holes in sparse files do not count.
 ///
 /// # Errors
-/// What the file system says.
+/// Returns any I/O error.
 pub fn used(dir: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for found in fs::read_dir(dir)? {
         let found = found?;
         let about = match found.metadata() {
             Ok(about) => about,
-            // A library removes its files while we look.
+            // The store may delete files during the traversal.
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             Err(e) => return Err(e),
         };
@@ -23,10 +23,10 @@ pub fn used(dir: &Path) -> io::Result<u64> {
     Ok(sum)
 }
 
-/// A copy of the files below `from`, synced.
+/// Recursively copies `from` to `to` and syncs each file.
 ///
 /// # Errors
-/// What the file system says.
+/// Returns any I/O error.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     fs::set_permissions(to, fs::metadata(from)?.permissions())?;

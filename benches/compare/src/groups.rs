@@ -1,6 +1,4 @@
-//! Many Raft groups in one log.
-//!
-//! Above: the program `groups`. Below: the libraries, and the bare disk.
+//! Benchmarks of stores that hold the logs of many Raft groups. The `groups` binary runs them.
 
 mod hardlog;
 mod raft_engine;

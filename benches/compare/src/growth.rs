@@ -1,7 +1,7 @@
-//! How the cost of one log grows: with its size, with its entries, with its segments.
+//! Measures how the costs of a single log scale with log size, entry size and segment size.
 //!
-//! A point is made by child processes: one fills a log and is killed, another opens it and measures.
-//! What should not grow is drawn beside what may.
+//! Each data point uses two kinds of child process: one fills a log and is killed, and the other
+//! opens a copy and takes the measurements.
 
 use std::{
     fs,
@@ -21,38 +21,38 @@ use hardlog_benches::{
 
 use crate::store::Result;
 
-/// First argument of the child that fills a log.
+/// Internal flag for the child that fills a log.
 pub const FILL: &str = "--growth-fill";
-/// First argument of the child that opens one and measures.
+/// Internal flag for the child that opens a log and measures it.
 pub const LOOK: &str = "--growth-look";
 
-/// A log to be measured.
+/// The dimensions of a log to measure.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// Bytes of all payloads.
+    /// The total payload size in bytes, or the number of entries if `entry` is 0.
     pub size: u64,
-    /// Bytes of a payload.
+    /// The size of each payload in bytes.
     pub entry: u64,
-    /// Bytes of a segment.
+    /// The segment size in bytes.
     pub segment: u64,
 }
 
-/// What a log of some shape costs.
+/// The measurements for one [`Shape`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
-    /// Open after a kill, in milliseconds.
+    /// The time to open the log after a kill, in milliseconds.
     pub open_ms: f64,
-    /// The same without reading the last segment's file, as long as that takes.
+    /// `open_ms` minus the time needed to read the last segment file.
     pub beyond_ms: f64,
-    /// How far an open raised the peak of resident memory, in MiB.
+    /// The growth of peak resident memory during the open, in MiB.
     pub open_mib: f64,
-    /// Random read of any entry, checked, by position, in nanoseconds.
+    /// The latency of a verified, positioned read of a random entry, in nanoseconds.
     pub at_ns: f64,
-    /// Append of one entry and its sync, in microseconds.
+    /// The latency of appending and syncing one entry, in microseconds.
     pub append_us: f64,
-    /// The same bytes written and synced without the engine, into a file written before.
+    /// The latency of writing and syncing the same payload to a preallocated raw file.
     pub raw_us: f64,
-    /// Trim of half, without what is done in the background, in milliseconds.
+    /// The time to trim half of the log and sync, excluding background work, in milliseconds.
     pub trim_ms: f64,
 }
 
@@ -67,7 +67,7 @@ impl Shape {
         (self.size / self.entry.max(1)).max(1)
     }
 
-    /// Entries of a batch of at most 256 KiB.
+    /// Returns the entries per batch: as many as fit in 256 KiB, between 1 and 1,024.
     fn batch(self) -> u64 {
         ((256 << 10) / self.entry.max(256)).clamp(1, 1024)
     }
@@ -76,20 +76,20 @@ impl Shape {
         [self.size, self.entry, self.segment].map(|number| number.to_string())
     }
 
-    /// From the words of a child's command line.
+    /// Parses a shape from a child process's arguments.
     ///
     /// # Errors
-    /// Where they are no numbers.
+    /// Fails if an argument is not a number.
     pub fn parse(words: &[&str; 3]) -> Result<Self> {
         let [size, entry, segment] = words.map(str::parse::<u64>);
         Ok(Self { size: size?, entry: entry?, segment: segment? })
     }
 }
 
-/// The child's side: fills, says so, waits to be killed.
+/// Entry point of the [`FILL`] child: fills a log, reports completion and waits to be killed.
 ///
 /// # Errors
-/// What the engine says.
+/// Returns any error from the log.
 pub fn fill_child(shape: Shape, dir: &Path) -> Result<()> {
     let mut log = Log::create(dir, shape.options())?;
     let payload = Dice(1).bytes(usize::try_from(shape.entry)?);
@@ -112,10 +112,11 @@ fn batch(first: u64, count: u64, payload: &Bytes) -> Vec<Entry> {
     (first..first + count).map(|index| Entry::new(index, 1, payload.clone())).collect()
 }
 
-/// The child's side: opens, reads, appends, trims, says what each took.
+/// Entry point of the [`LOOK`] child: times open, reads, appends and a trim, and prints the
+/// results.
 ///
 /// # Errors
-/// What the engine or the disk says.
+/// Returns any log or I/O error.
 pub fn look_child(shape: Shape, dir: &Path) -> Result<()> {
     let last = last_segment(dir)?;
     let before = memory("VmRSS:");
@@ -139,7 +140,7 @@ fn last_segment(dir: &Path) -> Result<PathBuf> {
     found.pop().ok_or_else(|| "no segment".into())
 }
 
-/// Milliseconds that reading the file takes.
+/// Returns the milliseconds needed to read the entire file.
 fn read_whole(path: &Path) -> Result<f64> {
     let (file, mut buf, mut at) = (fs::File::open(path)?, vec![0; 256 << 10], 0);
     let started = Instant::now();
@@ -153,7 +154,7 @@ fn millis(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e3
 }
 
-/// The median turn of some random reads, per read.
+/// Returns the nanoseconds per random read, from the median of 100 samples.
 fn reads(log: &Log, shape: Shape) -> Result<f64> {
     let (mut dice, reader) = (Dice(3), log.reader());
     let each = if shape.entry > 64 << 10 { 5 } else { 50 };
@@ -165,12 +166,12 @@ fn reads(log: &Log, shape: Shape) -> Result<f64> {
     Ok(took.percentile(0.5) / f64::from(each))
 }
 
-/// Microseconds of an append with its sync, and of the same bytes without the engine, in turns.
+/// Returns the median microseconds of a synced append and of a raw write, measured alternately.
 fn appends(log: &mut Log, shape: Shape, dir: &Path) -> Result<(f64, f64)> {
     let payload = Dice(5).bytes(usize::try_from(shape.entry)?);
     let path = dir.with_extension("raw");
     let mut raw = RawFile::create(&path, 64 << 20)?;
-    // Nothing to write is nothing to sync: an empty entry is held against one byte.
+    // An empty write leaves nothing to sync, so the baseline for an empty entry writes one byte.
     let bytes = if payload.is_empty() { &b"\0"[..] } else { &payload };
     let (mut ours, mut bare) = (Samples::default(), Samples::default());
     let count = if shape.entry > 1 << 20 { 15 } else { 60 };
@@ -179,7 +180,7 @@ fn appends(log: &mut Log, shape: Shape, dir: &Path) -> Result<(f64, f64)> {
         ours.time(|| log.append(&entry).and_then(|_| log.sync()))?;
         bare.time(|| raw.append(bytes).and_then(|()| raw.sync()))?;
         if turn == 4 {
-            // The first few met a segment that was not prepared yet.
+            // Discard the first samples, which were taken before the segment was preallocated.
             (ours, bare) = (Samples::default(), Samples::default());
         }
     }
@@ -187,10 +188,10 @@ fn appends(log: &mut Log, shape: Shape, dir: &Path) -> Result<(f64, f64)> {
     Ok((ours.percentile(0.5) / 1e3, bare.percentile(0.5) / 1e3))
 }
 
-/// Medians over `rounds` of what a log of this shape costs, below `dir`.
+/// Measures a log of the given shape in a subdirectory of `dir`. Returns medians over `rounds`.
 ///
 /// # Errors
-/// What the engine or the disk says.
+/// Returns any log or I/O error.
 pub fn cost(dir: &Path, shape: Shape, rounds: usize) -> Result<Cost> {
     let scratch = tempfile::tempdir_in(dir)?;
     let (log, copy) = (scratch.path().join("log"), scratch.path().join("copy"));

@@ -1,7 +1,5 @@
-//! hardlog beside the other logs and stores that a Raft could keep its log in, in one run: see the
-//! README beside it.
-//!
-//! Above: the program. Below: the libraries that are compared, and the bare disk.
+//! Compares hardlog with other logs and stores that can hold a Raft log, and with raw disk I/O. See
+//! `docs/benchmarking.md`.
 
 pub mod disk;
 pub mod groups;

@@ -1,7 +1,5 @@
-//! `compare DIR`: hardlog beside other logs and stores that a Raft could keep its log in, and beside
-//! the bare disk, in one run: see the README beside it.
-//!
-//! Above: nothing. Below: the workloads, the stores, the tables.
+//! `compare DIR`: runs the same workloads on hardlog, on other stores that can hold a Raft log, and
+//! on raw files. See `docs/benchmarking.md`.
 
 use std::{
     io::{self, Write},
@@ -34,7 +32,7 @@ const SLED: &str = "\
 sled's flush is sync_file_range on Linux: it does not make the disk empty its cache, so its synced
 figures are of less than the others'.";
 
-/// A workload, by its name on the command line.
+/// A workload: its `--only` name and the function that runs it.
 type Work = (&'static str, fn(&Plan) -> Result<Vec<Sheet>>);
 
 const WORKS: [Work; 5] = [

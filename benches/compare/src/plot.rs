@@ -1,4 +1,4 @@
-//! Plots: lines over a doubling axis, as SVG.
+//! Draws SVG line plots with logarithmic axes.
 
 use std::path::Path;
 
@@ -9,20 +9,20 @@ use crate::store::Result;
 /// One line of a plot.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// Its name in the legend.
+    /// The name shown in the legend.
     pub name: &'static str,
-    /// Points; both coordinates above 0.
+    /// The data points. Both coordinates must be positive.
     pub points: Vec<(f64, f64)>,
 }
 
-/// What a plot says besides its lines.
+/// The title and axis labels of a plot.
 #[derive(Clone, Copy, Debug)]
 pub struct Labels {
-    /// Above it.
+    /// The title.
     pub title: &'static str,
-    /// Along the bottom; bytes.
+    /// The label of the x axis, whose values are bytes.
     pub below: &'static str,
-    /// Along the side.
+    /// The label of the y axis.
     pub beside: &'static str,
 }
 
@@ -32,7 +32,7 @@ const COLOURS: [RGBColor; 4] =
 /// Writes the plot; both axes are logarithmic.
 ///
 /// # Errors
-/// Where there is no point, or the file cannot be written.
+/// Fails if there are no points or the file cannot be written.
 pub fn write(path: &Path, labels: Labels, lines: &[Line]) -> Result<()> {
     let points = || lines.iter().flat_map(|line| &line.points).copied();
     let x = range(points().map(|p| p.0))?;
@@ -75,7 +75,8 @@ fn range(values: impl Iterator<Item = f64> + Clone) -> Result<(f64, f64)> {
     low.zip(high).filter(|(low, _)| *low > 0.0).ok_or_else(|| "no point to draw".into())
 }
 
-/// A range with room below its points, and above them for a legend of so many lines.
+/// Widens a y range to leave a margin below the points and space above for a legend of `lines`
+/// rows.
 fn roomy((low, high): (f64, f64), lines: usize) -> (f64, f64) {
     let (low, high) = (low / 1.3, high * 1.3);
     #[expect(clippy::cast_precision_loss, reason = "four lines at most")]
@@ -83,7 +84,7 @@ fn roomy((low, high): (f64, f64), lines: usize) -> (f64, f64) {
     (low, high * (high / low).powf(share / (1.0 - share)))
 }
 
-/// Bytes, for people.
+/// Formats a byte count with a binary unit.
 #[must_use]
 pub fn size(bytes: f64) -> String {
     const UNITS: [(&str, f64); 4] =

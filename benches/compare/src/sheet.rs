@@ -1,41 +1,41 @@
-//! Tables: one sheet for each workload, a row for each contender, and a summary of all ratios.
+//! Result tables: one [`Sheet`] per workload with a row per contender, and a summary of all sheets.
 
 use std::fmt::Write;
 
 use hardlog_benches::stats::median;
 
-/// What one contender did in one workload.
+/// The results of one contender in one workload.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// Whose row it is.
+    /// The contender's name.
     pub name: &'static str,
-    /// Cells under the sheet's own headings.
+    /// The formatted values for the columns in [`Sheet::heads`].
     pub cells: Vec<String>,
-    /// The figure that is compared, one of each round; none where the workload cannot be done.
+    /// The compared value for each round. Empty if the contender cannot run the workload.
     pub ratios: Vec<f64>,
 }
 
-/// All contenders in one workload.
+/// The result table of one workload.
 #[derive(Clone, Debug)]
 pub struct Sheet {
-    /// The workload.
+    /// The workload's name.
     pub name: String,
-    /// Headings of the cells.
+    /// The column headings for [`Row::cells`].
     pub heads: &'static [&'static str],
-    /// What the ratio is, and which way is better.
+    /// The column heading for [`Row::ratios`].
     pub ratio: &'static str,
-    /// One of each contender.
+    /// One row per contender.
     pub rows: Vec<Row>,
 }
 
-/// Median, smallest and largest over the rounds.
+/// Returns the median, minimum and maximum over the rounds.
 fn spread(ratios: &[f64]) -> Option<(f64, f64, f64)> {
     let smallest = ratios.iter().copied().reduce(f64::min)?;
     let largest = ratios.iter().copied().reduce(f64::max)?;
     Some((median(ratios.to_vec()), smallest, largest))
 }
 
-/// Two digits that say something.
+/// Formats a value with up to two decimal places, using fewer for larger values.
 fn figure(value: f64) -> String {
     match value.abs() {
         v if v >= 100.0 => format!("{value:.0}"),
@@ -45,7 +45,7 @@ fn figure(value: f64) -> String {
 }
 
 impl Sheet {
-    /// The sheet in Markdown.
+    /// Formats the sheet as Markdown.
     #[must_use]
     pub fn markdown(&self) -> String {
         let mut out = format!("### {}\n\n| |", self.name);
@@ -73,7 +73,7 @@ impl Sheet {
     }
 }
 
-/// One line for each workload, one column for each contender.
+/// Formats a summary table with one row per workload and one column per contender.
 #[must_use]
 pub fn summary(sheets: &[Sheet]) -> String {
     let mut names: Vec<&str> = Vec::new();

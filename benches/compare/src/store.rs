@@ -1,12 +1,11 @@
-//! What a Raft asks of the store under its log, and the stores that can be asked.
+//! The interface between the single-log workloads and the stores under test.
 //!
-//! Each is used the way its authors would use it as a Raft log: entries under their indexes, a batch
-//! in one write, one sync for it, the library's own group commit where it has one. Settings are the
-//! library's defaults but for those that each file names with a reason.
+//! Each adapter uses its library in the idiomatic way for a Raft log: entries keyed by index, one
+//! write and one sync per batch, and the library's own group commit if it has one. Settings are the
+//! library's defaults unless the adapter gives a reason to change them.
 //!
-//! Above: the workloads. Below: the libraries. INVARIANT: `append` with [`Sync::Yes`] and `commit`
-//! return after the library said that what was written is durable. One means less by it: sled, see
-//! there.
+//! INVARIANT: `append` with [`Sync::Yes`] and `commit` return only after the library has reported
+//! the write as durable. sled's guarantee is weaker than the others'; see its adapter.
 
 use std::{error::Error as StdError, path::Path};
 
@@ -23,41 +22,43 @@ mod rocks;
 mod sled;
 mod sqlite;
 
-/// Whatever a library says.
+/// An error from any of the libraries.
 pub type Error = Box<dyn StdError + Send + core::marker::Sync>;
-/// Result of a store.
+/// The result of a store operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Whether a write is durable when it returns.
+/// Whether a write must be durable before the call returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sync {
-    /// It is.
+    /// The write is durable on return.
     Yes,
-    /// The system has it, or the library's buffer; a crash may take it.
+    /// The write may remain in the page cache or a library buffer, where a crash can lose it.
     No,
 }
 
-/// A Raft log in some store. Indexes begin at 1 and have no holes.
+/// A Raft log in one of the stores. Indexes are contiguous and start at 1.
 pub trait Store: Send + core::marker::Sync {
-    /// Appends `payloads` at `first` and what follows, all in one write.
+    /// Appends `payloads` in one write, starting at index `first`.
     fn append(&self, first: u64, payloads: &[Bytes], sync: Sync) -> Result<()>;
 
-    /// Appends one entry behind the last, wherever that is by now; durable on return. Called by many
-    /// threads at once.
+    /// Appends one entry at the next free index and returns once it is durable. Many threads call
+    /// this concurrently.
     fn commit(&self, payload: &Bytes) -> Result<()>;
 
-    /// Bytes of the payload at `index`, read and checked as the library does.
+    /// Reads an entry, with the library's own integrity checks, and returns its payload length.
     fn read(&self, index: u64) -> Result<usize>;
 
-    /// Bytes of all payloads of `first..=last`, in order.
+    /// Reads the entries `first..=last` in order and returns their total payload length.
     fn scan(&self, first: u64, last: u64) -> Result<u64>;
 
-    /// Removes all entries below `to`. With [`Sync::Yes`] durably, and what space the library can give
-    /// back in the foreground is given back. With [`Sync::No`] it is durable with the next synced
-    /// append, as a Raft needs it, and what its authors leave to a thread is left to one.
+    /// Removes all entries with indexes below `to`.
+    ///
+    /// With [`Sync::Yes`], the trim is durable on return and the library has reclaimed whatever
+    /// space it can reclaim synchronously. With [`Sync::No`], the next synced append makes the trim
+    /// durable, which is sufficient for Raft, and reclamation may run in the background.
     fn trim_prefix(&self, to: u64, sync: Sync) -> Result<()>;
 
-    /// Removes all entries from `from` on. Durable with the next synced append.
+    /// Removes all entries from index `from` onwards. The next synced append makes this durable.
     fn trim_tail(&self, from: u64) -> Result<()>;
 
     /// Waits for what is done in the background so that reads are at their best.
@@ -65,22 +66,22 @@ pub trait Store: Send + core::marker::Sync {
         Ok(())
     }
 
-    /// Ends in peace.
+    /// Closes the store cleanly.
     fn close(self: Box<Self>) -> Result<()>;
 }
 
-/// A store that can be opened.
+/// A store implementation.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
-    /// As the tables call it.
+    /// The name shown in result tables.
     pub name: &'static str,
-    /// Whether a write can be left unsynced.
+    /// Whether the store supports writes without a sync.
     pub buffers: bool,
-    /// Opens what `dir` holds, or makes it there.
+    /// Opens or creates the store in a directory.
     pub open: fn(&Path) -> Result<Box<dyn Store>>,
 }
 
-/// All of them; ours first.
+/// All stores, with hardlog first.
 pub const ALL: &[Kind] = &[
     Kind { name: "hardlog", buffers: true, open: hardlog::open },
     Kind { name: "raft-engine", buffers: true, open: raft_engine::open },
@@ -94,13 +95,13 @@ pub const ALL: &[Kind] = &[
     Kind { name: "sqlite", buffers: false, open: sqlite::open },
 ];
 
-/// The store of that name.
+/// Looks up a store by name.
 #[must_use]
 pub fn named(name: &str) -> Option<Kind> {
     ALL.iter().find(|kind| kind.name == name).copied()
 }
 
-/// What a store that knows only keys and values keeps of an entry: term, then payload.
+/// Encodes an entry for a key-value store: the term, followed by the payload.
 fn value(payload: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(8 + payload.len());
     value.extend_from_slice(&1u64.to_be_bytes());
@@ -108,7 +109,7 @@ fn value(payload: &[u8]) -> Vec<u8> {
     value
 }
 
-/// Bytes of the payload in such a value, all of which were looked at.
+/// Returns the payload length of a value encoded by [`value`].
 fn payload_len(value: &[u8]) -> Result<usize> {
     let payload = value.get(8..).ok_or("a value without a term")?;
     std::hint::black_box(payload.last());

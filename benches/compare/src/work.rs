@@ -1,8 +1,9 @@
-//! The workloads, and what they share: the plan of a run, a store in a directory of its own, the raw
-//! limits.
+//! The single-log workloads and their shared code: run settings, an open store, and a growing raw
+//! file.
 //!
-//! Contenders take turns, so that all meet the same weather; a round's ratio is of that round's raw
-//! limit. Rounds are at least three; tables show the median and both ends.
+//! In the write workloads, every contender runs once per round so that all see similar machine
+//! conditions, and each ratio uses the raw baseline of the same round. There are at least three
+//! rounds. Tables show the median, minimum and maximum.
 
 use std::{
     fs::{File, OpenOptions},
@@ -22,103 +23,103 @@ pub mod sealed;
 pub mod threads;
 pub mod writes;
 
-/// What is run, and where.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// On the file system to be measured.
+    /// A directory on the file system to measure.
     pub dir: PathBuf,
-    /// How many rounds the medians are over.
+    /// The number of rounds. Results are medians over the rounds.
     pub rounds: usize,
-    /// Whether all sizes are small: a smoke test of the comparison, under a minute.
+    /// Whether to use small sizes, as a smoke test.
     pub quick: bool,
-    /// What one writer writes at a time.
+    /// The batch sizes for the single-writer workloads.
     pub shapes: Vec<Shape>,
-    /// Who takes part.
+    /// The stores to compare.
     pub kinds: Vec<Kind>,
 }
 
 impl Plan {
-    /// One size or the other.
+    /// Returns `quick` in a quick run and `full` otherwise.
     #[must_use]
     pub fn pick<T>(&self, quick: T, full: T) -> T {
         if self.quick { quick } else { full }
     }
 
-    /// How long each contender writes in a round.
+    /// Returns how long each contender writes per round.
     #[must_use]
     pub fn span(&self) -> Duration {
         self.pick(Duration::from_millis(100), Duration::from_secs(4))
     }
 
-    /// A directory that goes with the value.
+    /// Creates a temporary directory that is removed on drop.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Returns any I/O error.
     pub fn scratch(&self) -> io::Result<tempfile::TempDir> {
         tempfile::tempdir_in(&self.dir)
     }
 
-    /// Says what is being done; on a terminal a run takes many minutes.
+    /// Prints a progress message to standard error, because a run takes many minutes.
     pub fn note(&self, what: &str) {
         use io::Write;
         let _ = writeln!(io::stderr(), "… {what}");
     }
 }
 
-/// In which order so many contenders have their turns in a round. Were it always the same, one would
-/// always meet what the same other left to the disk.
+/// Returns a random order of the contenders for one round. With a fixed order, each contender would
+/// always inherit the pending disk work of the same predecessor.
 fn shuffled(contenders: usize, dice: &mut Dice) -> Vec<usize> {
     let mut order: Vec<usize> = (0..contenders).collect();
     order.sort_by_cached_key(|_| dice.roll());
     order
 }
 
-/// A store in its directory, and where its log ends.
+/// An open store and the end of its log.
 pub struct Contender {
-    /// As the tables call it.
+    /// The name shown in result tables.
     pub name: &'static str,
-    /// The next index.
+    /// The index of the next entry to append.
     pub next: u64,
     store: Box<dyn Store>,
 }
 
 impl Contender {
-    /// In a new directory below `dir`.
+    /// Opens or creates the store in a subdirectory of `dir` that is named after it.
     ///
     /// # Errors
-    /// What the library says.
+    /// Returns any error from the store.
     pub fn create(kind: &Kind, dir: &Path) -> Result<Self> {
         let dir = dir.join(kind.name);
         std::fs::create_dir_all(&dir)?;
         Ok(Self { name: kind.name, next: 1, store: (kind.open)(&dir)? })
     }
 
-    /// Appends at the end.
+    /// Appends `payloads` at the end of the log.
     ///
     /// # Errors
-    /// What the library says.
+    /// Returns any error from the store.
     pub fn append(&mut self, payloads: &[Bytes], sync: Sync) -> Result<()> {
         self.store.append(self.next, payloads, sync)?;
         self.next += payloads.len() as u64;
         Ok(())
     }
 
-    /// The store itself.
+    /// Returns the underlying store.
     #[must_use]
     pub fn store(&self) -> &dyn Store {
         &*self.store
     }
 
-    /// Ends in peace.
+    /// Closes the store cleanly.
     ///
     /// # Errors
-    /// What the library says.
+    /// Returns any error from the store.
     pub fn close(self) -> Result<()> {
         self.store.close()
     }
 }
 
-/// A file that grows with each write: the raw limit of those that prepare nothing.
+/// A raw file that grows with each write. It is the baseline for stores that do not preallocate.
 #[derive(Debug)]
 pub struct Growing {
     file: File,
@@ -126,29 +127,29 @@ pub struct Growing {
 }
 
 impl Growing {
-    /// An empty one.
+    /// Creates an empty file.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Returns any I/O error.
     pub fn create(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create_new(true).open(path)?;
         Ok(Self { file, offset: 0 })
     }
 
-    /// Writes behind the last byte.
+    /// Appends `bytes` to the file.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, self.offset)?;
         self.offset += bytes.len() as u64;
         Ok(())
     }
 
-    /// fdatasync.
+    /// Calls `fdatasync`.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns any I/O error.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }

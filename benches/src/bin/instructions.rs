@@ -1,4 +1,4 @@
-//! Instructions of the engine's operations, counted under callgrind and held against limits.
+//! Counts the instructions of each log operation under callgrind and checks them against limits.
 //!
 //! ```text
 //!   this program ──▶ valgrind --tool=callgrind this program --case "scan, an entry" 3 DIR   ─▶ total
@@ -6,16 +6,18 @@
 //!   (total of 6 − total of 3) ÷ 3 runs of the case ÷ operations of a run = instructions of one
 //! ```
 //!
-//! Times move with the machine, instructions do not: what a change of the code adds to each append
-//! or read shows here on any machine, however busy. Start-up, and what is prepared for a case, is the
-//! same in both runs and cancels out. Work of the kernel is not counted: the system calls are, in
-//! `tests/counted`.
+//! Unlike timings, instruction counts do not depend on machine load, so they reveal a regression in
+//! an append or a read even on a busy machine. Process startup and the setup of a case are
+//! identical in both runs and cancel out. Kernel instructions are not counted; `tests/counted`
+//! counts system calls instead.
 //!
-//! The limits stand in `instructions.txt` beside this package's manifest. More than [`MARGIN`] over
-//! one is a failure. `--update` writes what was counted into that file.
+//! The limits are stored in `instructions.txt` next to this package's manifest. The check fails if
+//! a count exceeds its limit by more than [`MARGIN`]. `--update` stores the current counts as the
+//! new limits.
 //!
-//! Not counted in one way everywhere: the C library copies memory as the processor allows, so it is
-//! told to use what each x86-64 has. Elsewhere, and without valgrind, nothing is counted, and said so.
+//! glibc selects its `memcpy` implementation by CPU features, which would make counts differ
+//! between machines, so the benchmark restricts glibc to baseline x86-64. On other platforms, or if
+//! valgrind is missing, the program reports that it skipped the check.
 
 use std::{
     env,
@@ -31,21 +33,21 @@ use bytes::Bytes;
 use hardlog::{Log, LogReader, Options, ReadMode};
 use hardlog_benches::data::{Dice, PAYLOAD, entries, link};
 
-/// How much more than its limit an operation may take.
+/// The fraction by which a count may exceed its limit.
 const MARGIN: f64 = 0.10;
-/// Entries of the log that is read.
+/// The number of entries in the log that the read cases use.
 const READ: u64 = 4096;
-/// Asks for one case, of so many runs, in a directory.
+/// Internal flag that runs a single case: `--case NAME RUNS DIR`.
 const CASE: &str = "--case";
 
-/// What is counted.
+/// An operation whose instructions are counted.
 struct Case {
     name: &'static str,
-    /// Operations in a run.
+    /// The number of operations per run.
     operations: u64,
-    /// Runs of the shorter count.
+    /// The number of runs in the shorter of the two measurements.
     runs: u64,
-    /// Prepares, then runs so often.
+    /// Sets up the case in the given directory, then runs it the given number of times.
     run: fn(&Path, u64),
 }
 
@@ -90,7 +92,7 @@ fn find(name: &str) -> Option<&'static Case> {
 
 // ---- counting
 
-/// Counts all cases. False where one is over its limit.
+/// Counts all cases. Returns `false` if the check fails.
 fn check(update: bool) -> io::Result<bool> {
     if let Some(why) = impossible() {
         eprintln!("instructions: SKIPPED, {why}");
@@ -125,7 +127,7 @@ fn check(update: bool) -> io::Result<bool> {
     Ok(update || over.is_empty())
 }
 
-/// Why nothing can be counted here.
+/// Returns the reason why this machine cannot run the check, if there is one.
 fn impossible() -> Option<&'static str> {
     if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
         return Some("the limits are those of x86-64 and Linux");
@@ -161,7 +163,7 @@ fn verdict(count: u64, limit: Option<u64>) -> Verdict {
     }
 }
 
-/// The lines `NAME: COUNT` of the file of limits.
+/// Parses the `NAME: COUNT` lines of `instructions.txt`.
 fn limits(text: &str) -> io::Result<Vec<(String, u64)>> {
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     lines
@@ -185,7 +187,8 @@ fn text(counts: &[u64]) -> String {
     text
 }
 
-/// Instructions of one operation of each case. Two runs at a time: each is one thread.
+/// Returns the instructions per operation for each case. The two measurements of a case run in
+/// parallel, because each uses only one core.
 fn count_all() -> io::Result<Vec<u64>> {
     CASES
         .iter()
@@ -199,7 +202,7 @@ fn count_all() -> io::Result<Vec<u64>> {
         .collect()
 }
 
-/// Instructions of a process that runs `case` so often.
+/// Returns the total instruction count of a process that runs `case` `runs` times.
 fn total(case: &Case, runs: u64) -> io::Result<u64> {
     let dir = tempfile::tempdir_in(env::temp_dir())?;
     let out = dir.path().join("out");
@@ -220,9 +223,9 @@ fn total(case: &Case, runs: u64) -> io::Result<u64> {
     total.and_then(|n| n.trim().parse().ok()).ok_or_else(|| wrong("callgrind gave no total"))
 }
 
-// ---- what is counted
+// ---- benchmark cases
 
-/// Nothing runs beside: what is counted is what the caller's thread does.
+/// Disables background threads, so that only the calling thread's instructions are counted.
 fn options() -> Options {
     Options::new().background(false)
 }
@@ -246,7 +249,7 @@ fn appends(log: &mut Log, count: usize, runs: u64, after: impl Fn(&Log)) {
     }
 }
 
-/// A log whose entries stand in one sealed segment.
+/// Creates and closes a log. After the next open, all its entries are in one sealed segment.
 fn sealed(dir: &Path) -> PathBuf {
     let path = dir.join("log");
     let mut log = Log::create(&path, options()).expect("an empty directory");
@@ -258,14 +261,14 @@ fn sealed(dir: &Path) -> PathBuf {
 fn at(dir: &Path, runs: u64, mapped: bool) {
     let path = sealed(dir);
     let mode = if mapped { ReadMode::Mapped } else { ReadMode::Positioned };
-    // Only its scrubber maps a segment. It has nothing to do afterwards.
+    // Only the background scrubber maps segments, so mapped reads need it. It is idle afterwards.
     let options = options().read_mode(mode).background(mapped).scrub_rate(u64::MAX);
     let (log, _) = Log::open(&path, options).expect("a log");
     if mapped {
         wait_until_mapped(&path);
     }
     let reader = log.reader();
-    // The first time over, each entry's place is looked up and noted.
+    // Warm up: the first read of an entry looks up and caches its location.
     let mut dice = Dice(2);
     (1..=READ).for_each(|index| read(&reader, index));
     for _ in 0..runs * READ {
@@ -285,7 +288,7 @@ fn wait_until_mapped(log: &Path) {
         maps.lines().any(|line| line.contains(&wanted) && line.contains(".wal"))
     };
     loop {
-        // Long enough that one look nearly always does: looking is counted too.
+        // Polling is counted too, so sleep long enough that one poll almost always suffices.
         std::thread::sleep(Duration::from_millis(500));
         if mapped() {
             return;
@@ -305,8 +308,8 @@ fn scan(dir: &Path, runs: u64) {
     }
 }
 
-/// Four sealed segments of 256 KiB with their index files, and a last one of the same length that
-/// nobody closed.
+/// Opens a log that was not closed cleanly. It has four sealed segments of 256 KiB with index
+/// files, and a tail segment of the same size.
 fn open(dir: &Path, runs: u64) {
     let options = options().segment_size(256 << 10);
     let mut log = Log::create(dir.join("log"), options.clone()).expect("an empty directory");

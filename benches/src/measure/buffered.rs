@@ -1,6 +1,8 @@
-//! A gibibyte without a sync of the caller but one at the end, beside a file that grows in the same way; and
-//! beside files as long as a segment with a sync for each write window, which is what the log promises: that
-//! no more is kept in memory.
+//! Bulk append: writes 1 GiB and syncs once at the end.
+//!
+//! There are two baselines. The first is a single growing file with one sync. The second uses
+//! segment-sized files and syncs once per write window. It does the same I/O as the log, which
+//! keeps unsynced data in memory and therefore syncs whenever the write window is full.
 
 use std::{fs::File, os::unix::fs::FileExt, time::Instant};
 
@@ -16,18 +18,18 @@ use crate::{
 };
 
 const EACH: Shape = Shape { count: 256, len: 256 };
-/// Bytes of a segment, and those that the log leaves without a sync at most.
+/// The default segment size, and below it the default write window (the limit on unsynced bytes).
 const SEGMENT: usize = 64 << 20;
 const WINDOW: usize = 32 << 20;
 
-/// Megabytes per second until all of it is durable.
+/// Measures throughput, including the final sync.
 #[must_use]
 pub fn buffered(plan: &Plan) -> Vec<Figure> {
     let mib: usize = plan.pick(128, 1024);
     let writes = (mib << 20) / EACH.bytes();
     let mut rounds = Vec::new();
     for round in 0..plan.rounds {
-        // Seconds of the engine, of one bare file, and of several; who begins changes.
+        // Seconds for the log, the single file and the segment-sized files. The order rotates.
         let mut took = [0.0; 3];
         for who in (0..3).map(|place| (round + place) % 3) {
             rest();
@@ -74,7 +76,7 @@ fn segments(plan: &Plan, writes: usize) -> Result<f64> {
     Ok(bare(plan, writes, (SEGMENT, WINDOW)))
 }
 
-/// Files of so many bytes, a sync for each so many.
+/// Writes files of `len` bytes and syncs after every `window` bytes. Returns the elapsed seconds.
 fn bare(plan: &Plan, writes: usize, (len, window): (usize, usize)) -> f64 {
     let dir = plan.scratch();
     let joined = EACH.payloads().concat();

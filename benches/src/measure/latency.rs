@@ -1,7 +1,7 @@
-//! The smallest write: engine and bare disk write and sync 128 bytes in turns of one.
+//! Latency of a synced 128-byte write, alternating between the log and a raw file on every write.
 //!
-//! Such a write costs what its sync costs. The log's own part is a few hundredths, less than the disk
-//! changes from second to second: so each write has its neighbour.
+//! The sync dominates such a write. The log adds a few percent, which is less than the disk's
+//! latency varies from one second to the next, so the two must be measured in adjacent writes.
 
 use std::{path::Path, time::Instant};
 
@@ -18,7 +18,7 @@ use crate::{
 
 const SMALL: Shape = Shape { count: 1, len: 128 };
 
-/// The p50 of a log just opened, and of a steady one.
+/// Measures the median latency of a growing log and of a steady log.
 #[must_use]
 pub fn latency(plan: &Plan) -> Vec<Figure> {
     let steady = |dir: &Path, options: &Options| steady(dir, options, SMALL).map(|(log, _)| log);
@@ -47,7 +47,7 @@ fn round(plan: &Plan, log: &mut Log, raw: &mut RawFile) -> (Samples, Samples) {
     let (mut ours, mut bare) = (Samples::default(), Samples::default());
     let started = Instant::now();
     while started.elapsed() < 2 * plan.span() {
-        // Who begins changes with each pair.
+        // Swap the order in every pair.
         for engine in [ours.len() % 2 == 0, ours.len() % 2 != 0] {
             if engine {
                 ours.time(|| append(log, &mut batch).and_then(|()| log.sync()))

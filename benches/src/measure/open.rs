@@ -1,5 +1,7 @@
-//! Open of a large log, after a kill and after a close: time beyond reading the last segment, and
-//! memory, both of a child process that does nothing else.
+//! Time and memory needed to open a large log, after a kill and after a clean close.
+//!
+//! Each open runs in a dedicated child process. The time is also reported net of the time needed to
+//! read the last segment file.
 
 use std::{
     fs, io,
@@ -20,40 +22,41 @@ use crate::{
     table::{Figure, Target, time},
 };
 
-/// What the child is asked for; the directory is its last argument.
+/// Internal flag: the child opens the log in the directory given as its last argument.
 pub const OPEN: &str = "--child-open";
-/// Fills the directory, says so, and waits to be killed.
+/// Internal flag: the child fills a log, reports completion and waits to be killed.
 pub const FILL: &str = "--child-fill";
-/// Fills the directory as [`restarted`] says, and waits to be killed.
+/// Internal flag: the child fills the log for [`restarted`] and waits to be killed.
 pub const REST: &str = "--child-rest";
 
-/// What a log holds that is opened after a kill: one and a half segments, so that the next one is prepared.
+/// The content of the log for [`restarted`]: one and a half segments, which is enough to trigger
+/// preallocation of the next segment.
 const HELD: (usize, Shape) = (96 << 20, Shape { count: 1, len: 4 << 10 });
 
-/// The child's side of [`FILL`].
+/// Entry point of the [`FILL`] child process.
 ///
 /// # Panics
-/// Where the log cannot be filled.
+/// Panics if the log cannot be filled.
 pub fn fill_child(bytes: u64, batch: usize, dir: &Path) {
     let log = data::fill(dir, Content { bytes, batch }).expect("an empty directory with room");
     say_and_wait("filled");
     drop(log);
 }
 
-/// The child's side of [`REST`].
+/// Entry point of the [`REST`] child process.
 ///
 /// # Panics
-/// Where the log cannot be filled.
+/// Panics if the log cannot be filled.
 pub fn rest_child(dir: &Path) {
     let log = filled(dir, &Options::new(), HELD).expect("an empty directory with room");
     say_and_wait("filled");
     drop(log);
 }
 
-/// The child's side of [`OPEN`]: opens, and says what that took.
+/// Entry point of the [`OPEN`] child process. Opens the log and prints the measurements.
 ///
 /// # Panics
-/// Where the log cannot be opened.
+/// Panics if the log cannot be opened.
 pub fn open_child(dir: &Path) {
     let last = segments(dir).ok().and_then(|mut found| found.pop()).expect("a log");
     let before = memory("VmRSS:");
@@ -69,7 +72,7 @@ pub fn open_child(dir: &Path) {
     drop(log);
 }
 
-/// How long this thread was ready to run and did not, since others did: no part of any figure.
+/// Returns the total time this thread has waited on a run queue. Measurements exclude that time.
 fn waited_for_a_processor() -> Duration {
     let stat = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = stat.split_whitespace().nth(1).and_then(|word| word.parse().ok());
@@ -87,8 +90,8 @@ fn read_whole(path: &Path) -> Duration {
     started.elapsed()
 }
 
-/// The syncs that an open cannot do without: of the directory, whose names it found; of the new
-/// segment, a mebibyte; of the directory again.
+/// Times the syncs that any open requires: of the directory as it was found, of a new 1 MiB segment
+/// file, and of the directory again after the rename.
 fn bare_syncs(dir: &Path) -> Duration {
     let root = fs::File::open(dir).expect("the log's directory");
     let (started, waited) = (Instant::now(), waited_for_a_processor());
@@ -101,16 +104,17 @@ fn bare_syncs(dir: &Path) -> Duration {
     took.saturating_sub(waited_for_a_processor().saturating_sub(waited))
 }
 
-/// What a child said of one open.
+/// The measurements that a child process reported for one open.
 struct Opening {
     nanos: f64,
     read: f64,
-    /// Not a number where the system does not say.
+    /// Growth of peak memory in KiB, or NaN if the platform does not report it.
     kib: f64,
     syncs: f64,
 }
 
-/// What waits in `tmp/` to be a segment. An open may write to it, so links would not do.
+/// Copies the preallocated and recycled segments in `tmp/`. Hard links are unsuitable, because an
+/// open may write to these files.
 fn copy_spares(log: &Path, copy: &Path) -> io::Result<()> {
     fs::create_dir_all(copy.join("tmp"))?;
     for spare in fs::read_dir(log.join("tmp"))? {
@@ -174,8 +178,8 @@ fn figures(what: &str, rounds: &[Opening], targets: (Target, Target)) -> Vec<Fig
     all
 }
 
-/// Open of `content` in `log`, which a killed process left, then again after a close. Leaves the log
-/// closed.
+/// Measures opening `log`, which a killed process filled with `content`. Then closes the log
+/// cleanly and measures again. The log is left closed.
 #[must_use]
 pub fn opened(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     let scratch = plan.scratch();
@@ -193,10 +197,11 @@ pub fn opened(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     all
 }
 
-/// Open of a small log whose process was killed a second after its last sync, as a server is restarted.
+/// Measures a typical server restart: opening a small log whose process was killed one second after
+/// its last sync.
 ///
 /// # Panics
-/// Where the log cannot be filled or opened.
+/// Panics if the log cannot be filled or opened.
 #[must_use]
 pub fn restarted(plan: &Plan) -> Vec<Figure> {
     let scratch = plan.scratch();
@@ -210,10 +215,10 @@ pub fn restarted(plan: &Plan) -> Vec<Figure> {
     figures(&name, &rounds.collect::<Vec<_>>(), (Target::Shown, Target::Shown))
 }
 
-/// Lets a child fill `dir` and kills it.
+/// Fills a log in `dir` from a child process, then kills the child.
 ///
 /// # Panics
-/// Where it cannot.
+/// Panics if the child cannot fill the log or cannot be killed.
 pub fn filled_and_killed(dir: &Path, content: Content) {
     let (bytes, batch) = (content.bytes.to_string(), content.batch.to_string());
     let (process, _) = child(&[FILL, &bytes, &batch], dir).expect("the child fills the log");

@@ -1,5 +1,7 @@
-//! Where the time of a write goes: the append alone, the sync alone, and what a change of segments adds.
-//! And what the bare disk takes for blocks that nobody wrote before, as a growing log needs them.
+//! Breaks the latency of a write down into append, sync and segment rotation.
+//!
+//! Also measures raw writes to a growing file, which must allocate new blocks as a growing log
+//! does.
 
 use std::{io, time::Instant};
 
@@ -15,17 +17,17 @@ use crate::{
     turn::rest,
 };
 
-/// The writes of one turn, in their parts.
+/// The timings of each phase of the writes in one turn.
 #[derive(Default)]
 struct Parts {
     append: Samples,
     sync: Samples,
-    /// Appends that went on in another segment.
+    /// Appends that rotated to a new segment.
     moved: Samples,
 }
 
 impl Parts {
-    /// What `part` took, as a share of each write.
+    /// Returns the total time of `part` divided by the number of writes, in nanoseconds.
     #[expect(clippy::cast_precision_loss, reason = "some million writes")]
     fn each(&self, part: &Samples) -> f64 {
         part.sum() / self.sync.len() as f64
@@ -36,7 +38,7 @@ impl Parts {
     }
 }
 
-/// The parts of each shape, of a steady log and of the bare disk in turns.
+/// Measures the breakdown for each batch shape, alternating between a steady log and raw files.
 #[must_use]
 pub fn parts(plan: &Plan) -> Vec<Figure> {
     plan.shapes.iter().flat_map(|&shape| of(plan, shape)).collect()
@@ -97,7 +99,7 @@ fn told(shape: Shape, ours: &[Parts], bare: &[Parts], fresh: &[Parts]) -> Vec<Fi
         let (ours, bare) = (middle(ours), middle(bare));
         figure(what, time(ours), time(bare), (ours - bare) / 1e3, "µs")
     };
-    // Without any, the sum is -0.
+    // The sum of zero samples is -0.0, hence the `abs`.
     let changes = median(ours.iter().map(|turn| turn.each(&turn.moved)).collect()).abs();
     let rate =
         |turns: &[Parts]| format!("{:.0}/s", median(turns.iter().map(Parts::rate).collect()));

@@ -1,5 +1,7 @@
-//! The bare disk again: how long a write and its sync take, by the size of the pieces in which the file was
-//! first written. The system caches it in those pieces (folios), and each sync walks over them.
+//! Measures how the chunk size used to zero-fill a raw file affects later synced writes to it.
+//!
+//! Linux caches a file in folios whose size follows the writes that first filled it, and each sync
+//! walks the dirty folios. The output calls these chunks "pieces".
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,17 +19,18 @@ use crate::{
 };
 
 const PIECES: [usize; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20];
-/// The size of the log's own pieces, to which the others are compared.
+/// The index in [`PIECES`] of the chunk size that the log uses. The others are compared with it.
 const OURS: usize = 2;
-/// Bytes of each file.
+/// The size of each file in bytes.
 const LEN: u64 = 32 << 20;
-/// What the log writes with each batch: its head, and zeros to the end of the page. So writes begin anywhere.
+/// Overhead added to each write to imitate the log's batch header, so that writes start at
+/// unaligned offsets. Like the log, the benchmark also pads each write to the end of its page.
 const HEAD: usize = 96;
 const PAGE: u64 = 4096;
-/// Writes of one file before it is the next one's turn.
+/// The number of consecutive writes to one file before switching to the next.
 const STRETCH: usize = 4;
 
-/// Each shape, in files of each size of pieces.
+/// Measures every batch shape against every chunk size.
 #[must_use]
 pub fn pieces(plan: &Plan) -> Vec<Figure> {
     let dir = plan.scratch();
@@ -75,7 +78,7 @@ fn of(plan: &Plan, shape: Shape, files: &[File]) -> Vec<Figure> {
     PIECES.iter().zip(&took).map(figure).collect()
 }
 
-/// Writes behind what was written last, up to the end of a page, as the log does in a used file.
+/// Writes at `at`, pads to a page boundary as the log does in a recycled segment, and syncs.
 fn write(file: &File, at: &mut u64, shape: Shape, bytes: &[u8]) -> io::Result<()> {
     let mut end = *at + (shape.bytes() + HEAD) as u64;
     if end.next_multiple_of(PAGE) > LEN {

@@ -1,4 +1,4 @@
-//! Reads of sealed segments: random `at`, mapped and by position, and a scan.
+//! Random reads and scans of sealed segments, with memory-mapped and positioned reads.
 
 use std::{
     fs,
@@ -16,18 +16,19 @@ use crate::{
     table::{Figure, Target, time},
 };
 
-/// Reads between two looks at the clock.
+/// The number of reads per timing sample.
 const TURN: usize = 200;
 
-/// What is read, in this order.
+/// The read workloads, in the order of their results.
 const READS: [&str; 3] =
     ["random at 256 B of a sealed segment", "random at 256 B of the whole log", "scan"];
 
-/// Random `at` and scan of a closed log in both modes, and what the safe one costs. Leaves it closed.
+/// Measures random reads and scans in both read modes, and the cost of positioned reads relative to
+/// mapped reads. The log must be closed, and is closed again on return.
 #[must_use]
 pub fn reads(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     let (mut all, mut took) = (Vec::new(), Vec::new());
-    // Only Linux tells when the files are mapped: elsewhere there is no figure of the other mode.
+    // Detecting that the segments are mapped requires `/proc`, so mapped reads are Linux-only.
     let modes = [ReadMode::Mapped, ReadMode::Positioned];
     for mode in modes.into_iter().skip(usize::from(!cfg!(target_os = "linux"))) {
         let rate = if mode == ReadMode::Mapped { u64::MAX } else { 0 };
@@ -58,7 +59,7 @@ pub fn reads(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     all
 }
 
-/// The scrubber maps a segment once it was read whole; all but the active one will be.
+/// Waits until all sealed segments are mapped. The scrubber maps each one after verifying it.
 fn wait_until_mapped(log: &Path) {
     let sealed = segments(log).expect("a log").len() - 1;
     let (started, wanted) = (Instant::now(), format!("{}", log.display()));
@@ -73,7 +74,8 @@ fn wait_until_mapped(log: &Path) {
     }
 }
 
-/// Random indexes: of one sealed segment, and of the whole log. With the nanoseconds of each read.
+/// Measures random reads within one sealed segment and across the entire log. Returns each table
+/// row with its time per read in nanoseconds.
 fn at(
     plan: &Plan,
     reader: &LogReader,
@@ -82,7 +84,8 @@ fn at(
     mode: ReadMode,
 ) -> Vec<(Figure, f64)> {
     let segment = segments(log).expect("a log")[0].clone();
-    // What fits a segment of 64 MiB besides its reserve and the heads, a little less: the first one.
+    // A conservative count of the entries in the first 64 MiB segment, allowing for its reserved
+    // space and for batch headers.
     let one = (60 << 20) / (PAYLOAD as u64 + 16 + 96 / content.batch as u64);
     let mut bare = Bare::new(&segment, mode);
     let label = if mode == ReadMode::Mapped { "mapped" } else { "positioned" };
@@ -115,7 +118,7 @@ fn at(
     figures
 }
 
-/// What there is without an engine: a pread, or the checksum of as many bytes in memory.
+/// The read baseline: a `pread` of one payload, or a checksum of one payload in memory.
 enum Bare {
     File(fs::File, Box<[u8; PAYLOAD]>, u64),
     Memory(Vec<u8>),
@@ -148,8 +151,8 @@ impl Bare {
     }
 }
 
-/// Nanoseconds per read of the engine, and per bare read of as many bytes, in turns: the median turn,
-/// since a turn in which something else got the processor says nothing about a read.
+/// Returns the nanoseconds per read for the log and for the baseline, measured alternately. Uses
+/// the median sample, to discard samples during which the thread was preempted.
 #[expect(clippy::cast_precision_loss, reason = "some hundred reads")]
 fn at_round(
     reader: &LogReader,
@@ -176,8 +179,8 @@ fn at_round(
     (took.0.percentile(0.5) / TURN as f64, took.1.percentile(0.5) / TURN as f64)
 }
 
-/// Every entry, in order, payloads verified. The median of stretches of some thousand entries, for
-/// the same reason. With the nanoseconds of an entry.
+/// Scans all entries with checksum verification. Returns the table row and the nanoseconds per
+/// entry. Uses the median over runs of 2,048 entries, to discard runs that were preempted.
 #[expect(clippy::cast_precision_loss, reason = "some million entries")]
 fn scan(
     plan: &Plan,

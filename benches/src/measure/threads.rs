@@ -1,4 +1,4 @@
-//! Many threads, each of which waits until its own 256 bytes are durable.
+//! Group commit: many threads each append 256 bytes and wait until they are durable.
 
 use super::{Plan, in_turns};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 
 const EACH: Shape = Shape { count: 1, len: PAYLOAD };
 
-/// Commits per second of 8 and 64 threads on a steady log, against the best queue before a bare file.
+/// Measures commits per second with 8 and 64 threads on a steady log. The baseline is [`Queue`].
 #[must_use]
 pub fn threads(plan: &Plan) -> Vec<Figure> {
     let (dir, payload) = (plan.scratch(), Dice(3).bytes(PAYLOAD));

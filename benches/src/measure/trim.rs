@@ -1,4 +1,4 @@
-//! trim_prefix of half a log: beyond the syncs and unlinks that it cannot do without.
+//! Measures the cost of trimming half of a log, net of the unavoidable syncs and unlinks.
 
 use std::{fs, path::Path, time::Instant};
 
@@ -12,7 +12,7 @@ use crate::{
     table::{Figure, Target, time},
 };
 
-/// Trims half of copies of a closed log, and makes the files go.
+/// Trims the first half of several copies of a closed log and reclaims their segment files.
 #[must_use]
 pub fn half(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     let mut rounds = Vec::new();
@@ -47,12 +47,13 @@ pub fn half(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     ]
 }
 
-/// Nanoseconds of the call, of call and reclaim, and of the same syncs and unlinks without an engine.
+/// Returns three times in nanoseconds: `trim_prefix` alone, `trim_prefix` plus `reclaim`, and the
+/// same syncs and unlinks without the log.
 fn once(plan: &Plan, log: &Path, content: Content) -> [f64; 3] {
     let scratch = plan.scratch();
     let (ours, bare) = (scratch.path().join("ours"), scratch.path().join("bare"));
     link(log, &ours).expect("links in one file system");
-    // Without threads: everything happens in the calls that are timed.
+    // Disable background threads so that the timed calls do all the work.
     let options = Options::new().background(false).scrub_rate(0);
     let (mut engine, _) = Log::open(&ours, options).expect("a log that can be opened");
     engine.sync().expect("a healthy disk");
@@ -69,7 +70,7 @@ fn once(plan: &Plan, log: &Path, content: Content) -> [f64; 3] {
     let mut raw = RawFile::create(&bare.join("raw"), 1 << 20).expect("room");
     let found = segments(&bare).expect("a log");
     let started = Instant::now();
-    // The trim, and the marker that states it durable.
+    // Two synced writes: the trim record, and the marker that records it as durable.
     for _ in 0..2 {
         raw.append(&[1; 128]).and_then(|()| raw.sync()).expect("a healthy disk");
     }

@@ -1,5 +1,5 @@
-//! One writer and a sync for each write: how many a second, how long they take, and what the device does
-//! for them. A log that was just opened and grows, and one that is trimmed all the time.
+//! A single writer that syncs every write. Measures throughput, latency and device I/O, for growing
+//! and for steady logs.
 
 use hardlog::{Entry, Log, Result};
 
@@ -12,7 +12,8 @@ use crate::{
     turn::{Turn, middle, quotient},
 };
 
-/// What a shape must reach: writes of a growing log, writes of a steady one, its p99, its device bytes.
+/// Returns the targets for `shape`: growing throughput, steady throughput, steady p99 latency and
+/// steady write amplification.
 fn aims(shape: Shape) -> [Target; 4] {
     use Target::{AtLeast, AtMost, Shown};
     match shape.to_string().as_str() {
@@ -25,7 +26,7 @@ fn aims(shape: Shape) -> [Target; 4] {
     }
 }
 
-/// Another log in each round, since a growing one would fill the disk.
+/// Measures growing logs. Each round uses a new log, because one log would fill the disk.
 #[must_use]
 pub fn growing_log(plan: &Plan) -> Vec<Figure> {
     let mut figures = Vec::new();
@@ -41,7 +42,7 @@ pub fn growing_log(plan: &Plan) -> Vec<Figure> {
     figures
 }
 
-/// A log of its own for each shape.
+/// Measures steady logs, with one log per batch shape.
 #[must_use]
 pub fn steady_log(plan: &Plan) -> Vec<Figure> {
     let mut figures = Vec::new();
@@ -64,7 +65,7 @@ fn write(log: &mut Log, batch: &mut [Entry], trimmer: Option<&mut Trimmer>) -> R
     log.sync()
 }
 
-/// Turns of the engine, and of the bare disk with the same payloads.
+/// Alternates between the log and a raw file with the same payloads. Returns the turns of each.
 fn beside_raw(
     plan: &Plan,
     shape: Shape,
@@ -133,6 +134,6 @@ fn told(
             target: Target::Shown,
         },
     ];
-    // Not every system has a device that counts.
+    // Device counters are unavailable on some systems; omit those rows.
     all.into_iter().filter(|figure| figure.value.is_finite()).collect()
 }

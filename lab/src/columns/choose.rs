@@ -1,7 +1,7 @@
-//! Chooses the rows to show: by filters, or by a search for an entry or a failure with the rows
-//! around it.
+//! Selects the rows to show, by filters or by searching for an entry or a failure with context
+//! rows.
 //!
-//! Memory: the rows of one context.
+//! Only the context rows before a potential match are buffered.
 
 use std::collections::VecDeque;
 
@@ -12,33 +12,33 @@ use crate::{
     row::{Place, Row},
 };
 
-/// Rows around an entry, and around a violation.
+/// The default number of context rows for `--around`, and below it for `--first-violation`.
 const AROUND: usize = 2;
 const BEFORE: usize = 20;
-/// Rows of context that are kept at most.
+/// The maximum number of context rows.
 const CONTEXT_MAX: usize = 10_000;
 
-/// A row to print: whether something is left out before it, the row, its colour.
+/// A row to print: whether rows were skipped before it, the row, and its colour.
 type Shown = (bool, Row, Option<Rgb>);
 
-/// What is to be printed after a row was taken.
+/// The result of passing one row to the filter.
 #[derive(Debug, Default)]
 pub(super) struct Chosen {
     pub(super) rows: Vec<Shown>,
-    /// Whether more rows are wanted.
+    /// Whether the caller should continue reading.
     pub(super) more: bool,
 }
 
-/// What is looked for.
+/// The search mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Search {
-    /// Everything.
+    /// No search: show every row that passes the filters.
     All,
     Entry(u64),
     Violation,
 }
 
-/// The filters of one run.
+/// The filter settings and the search state.
 #[derive(Debug)]
 pub(super) struct Choice {
     only: Vec<String>,
@@ -48,15 +48,15 @@ pub(super) struct Choice {
     to: Option<Moment>,
     search: Search,
     context: usize,
-    /// Whether `from` was reached.
+    /// Whether the `from` time has been reached.
     begun: bool,
-    /// Rows that may turn out to stand before a hit.
+    /// Recent rows, buffered as context for a later match.
     before: VecDeque<(Row, Option<Rgb>)>,
-    /// Rows still to be shown behind the last hit.
+    /// The number of context rows still to show after the last match.
     after: usize,
-    /// A violation was found.
+    /// Whether the search has matched a row.
     found: bool,
-    /// Rows were left out since the last that was shown.
+    /// Whether rows were skipped since the last row shown.
     gap: bool,
 }
 
@@ -84,18 +84,18 @@ impl Choice {
         }
     }
 
-    /// Whether anything is left out: then finding nothing is a failure.
+    /// Returns whether any filter or search is active. If so, empty output is an error.
     pub(super) fn chooses(&self) -> bool {
         let names = self.only.len() + self.skip.len() + self.nodes.len();
         self.searches() || names > 0 || self.from.is_some() || self.to.is_some()
     }
 
-    /// Whether one thing is looked for.
+    /// Returns whether `--around` or `--first-violation` is active.
     pub(super) fn searches(&self) -> bool {
         self.search != Search::All
     }
 
-    /// Takes the next row.
+    /// Processes the next row and returns the rows to print.
     pub(super) fn take(&mut self, row: Row, colour: Option<Rgb>) -> Chosen {
         let reached = |moment: &Moment| moment.reached(row.micros, &row.clock);
         if !self.begun {
@@ -110,7 +110,7 @@ impl Choice {
         self.searched(row, colour)
     }
 
-    /// Whether the row stands exactly at the end, which belongs to what is shown.
+    /// Returns whether the row's time equals `--to`, which is inclusive.
     fn is_last_moment(&self, row: &Row) -> bool {
         match &self.to {
             Some(Moment::Since(to)) => row.micros == Some(*to),

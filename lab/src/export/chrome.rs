@@ -1,6 +1,8 @@
-//! The trace event format: a process for each node, and in it a thread for its role, its messages
-//! and its disk; arrows between sends and arrivals, lines for commit and applied, clients and faults
-//! in a process of their own.
+//! Exports the Chrome trace event format.
+//!
+//! Each node becomes a process with threads for its role, messages, log and disk. Flow arrows link
+//! sends to receives, and counters show the commit and applied indexes. Clients and faults appear
+//! in a separate process.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,17 +14,17 @@ use serde_json::{Value, json};
 use super::{Export, MESSAGES_MAX, number};
 use crate::row::{Place, Role, Row};
 
-/// The process of what surrounds the nodes.
+/// The process ID for events that belong to no node.
 const WORLD: u64 = 0;
-/// Threads within a process.
+/// Thread IDs within each process.
 const ROLE: u64 = 1;
 const MESSAGES: u64 = 2;
 const LOG: u64 = 3;
 const DISK: u64 = 4;
 const THREADS: [(u64, &str); 4] =
     [(ROLE, "role"), (MESSAGES, "messages"), (LOG, "log"), (DISK, "disk")];
-/// How long an event is drawn that takes no time, in microseconds: an arrow needs something to
-/// begin at.
+/// The duration, in microseconds, given to instantaneous events, because a flow arrow must attach
+/// to a slice.
 const MOMENT: u64 = 1;
 
 #[derive(Debug, Default)]
@@ -34,7 +36,7 @@ pub(super) struct Chrome {
     last: u64,
 }
 
-/// A role that has not ended.
+/// A node's current role, whose span is written when the role ends.
 #[derive(Debug)]
 struct Open {
     since: u64,
@@ -87,7 +89,7 @@ impl Chrome {
         write!(to, "{front}{event}")
     }
 
-    /// Names a process when it is first met.
+    /// Writes the metadata events for a process on its first appearance.
     fn process(&mut self, node: u64, to: &mut dyn Write) -> io::Result<()> {
         if !self.processes.insert(node) {
             return Ok(());
@@ -125,7 +127,7 @@ impl Chrome {
         self.event(&event, to)
     }
 
-    /// A message: something to point at, and the arrow's beginning or end.
+    /// Writes a slice for a send or receive, and the start or end of its flow arrow.
     fn message(&mut self, node: u64, row: &Row, to: &mut dyn Write) -> io::Result<()> {
         self.span((node, MESSAGES), row, (self.last, MOMENT), to)?;
         let Some(m) = number(row, "m") else { return Ok(()) };
@@ -138,7 +140,7 @@ impl Chrome {
         if !draws {
             return Ok(());
         }
-        // Ids of numbers above 2^53 would not survive a script: text does.
+        // Use string IDs, because JavaScript loses precision for integers above 2^53.
         let mut event = json!({
             "ph": if sends { "s" } else { "f" }, "cat": "message", "name": "message",
             "id": m.to_string(), "pid": node, "tid": MESSAGES, "ts": self.last,

@@ -1,8 +1,7 @@
-//! A log for ShiViz: for each event a line with its host and vector clock, and a line of words.
+//! Exports a ShiViz log: for each event, a line with its host and vector clock, and a description.
 //!
-//! Its standard parser reads it: `(?<host>\S*) (?<clock>{.*})\n(?<event>.*)`. A host's own count
-//! rises by one with each of its events; a message that arrives brings all that its sender knew
-//! when it left.
+//! The output matches ShiViz's default parser, `(?<host>\S*) (?<clock>{.*})\n(?<event>.*)`. Each
+//! event increments its host's counter. A receive also merges the sender's clock as of the send.
 
 use std::{
     collections::BTreeMap,
@@ -14,15 +13,15 @@ use serde_json::{Map, Value};
 use super::{Export, MESSAGES_MAX, number};
 use crate::row::{Place, Row, visible};
 
-/// Events known, by host.
+/// A vector clock: the number of known events per host.
 type Clock = BTreeMap<Host, u64>;
-/// A node; 0 is what surrounds them.
+/// A node ID, or 0 for events that belong to no node.
 type Host = u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Shiviz {
     clocks: BTreeMap<Host, Clock>,
-    /// What the sender of a message knew.
+    /// The sender's clock at the time of each send, by message ID.
     sent: BTreeMap<u64, Clock>,
 }
 
@@ -39,7 +38,7 @@ impl Export for Shiviz {
             ("send", Some(m)) if self.sent.len() < MESSAGES_MAX => {
                 self.sent.insert(m, clock.clone());
             }
-            // It may come twice, so what was known is kept.
+            // Keep the sender's clock, because the network may deliver a message twice.
             ("recv", Some(m)) => {
                 for (other, count) in self.sent.get(&m).into_iter().flatten() {
                     let known = clock.entry(*other).or_default();

@@ -1,4 +1,4 @@
-//! What other viewers demand, held against a trace with everything in it.
+//! Checks the exports of a varied trace against the requirements of the target viewers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,7 @@ fn exported(mut export: impl Export) -> String {
     String::from_utf8(written).unwrap()
 }
 
-/// What the description of the trace event format asks of each kind of event.
+/// Checks the fields that the trace event format requires for each event type.
 #[test]
 fn the_trace_event_format_is_kept() {
     let whole: Value = serde_json::from_str(&exported(Chrome::default())).unwrap();
@@ -93,8 +93,8 @@ fn a_trace_without_events_is_still_json() {
     assert_eq!(whole["traceEvents"], serde_json::json!([]));
 }
 
-/// `(?<host>\S*) (?<clock>{.*})\n(?<event>.*)`, and clocks as vector clocks are: a host counts its
-/// own events, and knows of others only what a message can have brought.
+/// The output must match `(?<host>\S*) (?<clock>{.*})\n(?<event>.*)` and contain valid vector
+/// clocks: a host counts its own events, and learns other hosts' counts only from messages.
 #[test]
 fn shiviz_reads_it_and_its_clocks_are_consistent() {
     let text = exported(Shiviz::default());

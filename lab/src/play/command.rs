@@ -1,22 +1,20 @@
-//! One line of play: a word or a number, and what belongs to it.
+//! Parses one line of `play` input into a [`Command`], which `game` executes.
 //!
-//! Above: whoever reads lines. Below: nothing; what a word means is in `game`.
-//!
-//! Every line is either a command or an error that says what was expected. The numbers 1 to 12 are
-//! those of raft-consensus.
+//! An invalid line produces an error that describes the expected input. The numbers 1 to 12 are
+//! aliases for the commands that have those numbers in the raft-consensus project's menu.
 
 use std::{num::IntErrorKind, str::FromStr};
 
 use super::world::{Birth, Deed};
 
-/// Nodes of a cluster at most.
+/// The maximum number of nodes in a cluster.
 pub(super) const NODES_MAX: usize = 9;
-/// Microseconds that pass at most at one command.
+/// The maximum duration argument, in microseconds.
 const WAIT_MAX: u64 = 600_000_000;
-/// Bytes of a line at most.
+/// The maximum line length in bytes.
 pub(super) const LINE_MAX: usize = 64 << 10;
 
-/// What was asked for. Nodes are as they were written: numbers, `leader`, or names that were given.
+/// A parsed command. Node arguments are still unresolved: a number, `leader` or an assigned name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Command {
     Create(Birth),
@@ -29,7 +27,7 @@ pub(super) enum Command {
         key: String,
         node: Option<String>,
     },
-    /// Something that is done to nodes, one after the other.
+    /// An action to apply to each of the nodes in order.
     Each(Deed, Vec<String>),
     Add(Vec<String>),
     Rot {
@@ -57,7 +55,7 @@ pub(super) enum Command {
     Nothing,
 }
 
-/// What should be so; a script that finds otherwise fails.
+/// An assertion made with `expect`. The command fails if the assertion does not hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Expect {
     /// `leader NODE`, or `leader none`.
@@ -68,7 +66,7 @@ pub(super) enum Expect {
     Of { node: String, what: String, value: String },
 }
 
-/// Every word, the number that raft-consensus gave it, what belongs to it, and what it does.
+/// The command table: name, raft-consensus number, argument syntax and help text.
 pub(super) const WORDS: [(&str, Option<u8>, &str, &str); 35] = [
     ("create", Some(1), "N [classic] [seed S] [snapshot BYTES]", "a cluster of N nodes"),
     ("set", Some(2), "KEY VALUE [NODE]", "a write, by the leader unless a node is named"),
@@ -107,7 +105,7 @@ pub(super) const WORDS: [(&str, Option<u8>, &str, &str); 35] = [
     ("help", None, "", "this"),
 ];
 
-/// Reads a line.
+/// Parses one line.
 pub(super) fn parse(line: &str) -> Result<Command, String> {
     if line.len() > LINE_MAX {
         return Err(format!("a line has at most {LINE_MAX} bytes"));
@@ -135,7 +133,7 @@ pub(super) fn parse(line: &str) -> Result<Command, String> {
     })
 }
 
-/// The command; an error without words is one of usage.
+/// Parses the arguments of command `word`. `Err(None)` tells the caller to print the usage.
 fn command(word: &str, words: &[&str]) -> Result<Command, Option<String>> {
     let own = |word: &&str| (*word).to_owned();
     let command = match (word, words) {
@@ -222,7 +220,7 @@ fn create(size: &str, mut rest: &[&str]) -> Result<Command, Option<String>> {
     }
 }
 
-/// A whole number, or what is wrong with it.
+/// Parses an integer argument.
 pub(super) fn number<N: FromStr<Err = std::num::ParseIntError>>(
     word: &str,
 ) -> Result<N, Option<String>> {
@@ -234,7 +232,7 @@ pub(super) fn number<N: FromStr<Err = std::num::ParseIntError>>(
     })
 }
 
-/// A time: `250ms`, `2s`, `1.5s`, `0`.
+/// Parses a duration such as `250ms`, `2s`, `1.5s` or `0` into microseconds.
 fn micros(word: &str) -> Result<u64, Option<String>> {
     let wrong = || Some(format!("{word:?} is no time: 250ms or 2s, at most 600s"));
     let (digits, unit) = match word.strip_suffix("ms") {

@@ -1,6 +1,4 @@
-//! Lines from a terminal, with completion and history.
-//!
-//! Above: `play`. Below: a line editor.
+//! The interactive prompt of `play`, with completion and history.
 
 use std::{
     io::{self, Write},
@@ -16,10 +14,10 @@ use rustyline::{
 use super::{Table, command};
 use crate::Failure;
 
-/// Lines of a history at most.
+/// The maximum number of history entries.
 const HISTORY_MAX: usize = 1000;
 
-/// Words that may stand at a place: commands first, then nodes.
+/// Completes command names in the first position and node names after it.
 struct Words {
     nodes: Vec<String>,
 }
@@ -44,7 +42,7 @@ impl Hinter for Words {
 impl Highlighter for Words {}
 impl Validator for Words {}
 
-/// Where the last word begins, and what it may become.
+/// Returns the offset of the last word in `line` and its possible completions.
 pub(super) fn complete(line: &str, nodes: &[String]) -> (usize, Vec<String>) {
     let start = line.rfind(char::is_whitespace).map_or(0, |at| at + 1);
     let (before, begun) = line.split_at(start);
@@ -59,13 +57,13 @@ pub(super) fn complete(line: &str, nodes: &[String]) -> (usize, Vec<String>) {
     (start, more)
 }
 
-/// Everything that names a node.
+/// Returns all valid ways to refer to a node: numbers, assigned names and `leader`.
 pub(super) fn nodes(table: &Table) -> Vec<String> {
     let numbers = (1..=table.game.size()).map(|node| node.to_string());
     numbers.chain(table.game.names().cloned()).chain(["leader".to_owned()]).collect()
 }
 
-/// Plays until somebody has enough.
+/// Runs the prompt until `stop`, Ctrl-C or Ctrl-D.
 pub(super) fn play(table: &mut Table, history: Option<&Path>) -> Result<(), Failure> {
     let config = Config::builder()
         .completion_type(CompletionType::List)
@@ -74,7 +72,7 @@ pub(super) fn play(table: &mut Table, history: Option<&Path>) -> Result<(), Fail
     let config = config.map_err(failed)?.auto_add_history(true).build();
     let mut editor = Editor::<Words, FileHistory>::with_config(config).map_err(failed)?;
     if let Some(path) = history {
-        // The first time there is none.
+        // The history file does not exist on first use.
         let _none_yet = editor.load_history(path);
     }
     let mut out = io::stdout();

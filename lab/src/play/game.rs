@@ -1,8 +1,6 @@
-//! The game: carries out each command on a cluster.
+//! Executes parsed commands on a cluster, which is either simulated or made of real processes.
 //!
-//! Above: readers of lines. Below: a world, either simulated or made of processes.
-//!
-//! What cannot be done is an error that says why.
+//! A command that cannot be executed returns an error message with the reason.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -14,30 +12,30 @@ use super::{
     world::{Birth, View, World},
 };
 
-/// Time that passes after a command that takes none itself, in microseconds.
+/// How long the simulated cluster runs after a fault or node command by default, in microseconds.
 const SIMULATED_PACE: u64 = 1_000_000;
-/// The same where somebody waits for it.
+/// The same delay for real processes. It is shorter, because the user has to wait for it.
 const REAL_PACE: u64 = 300_000;
 
-/// What a command led to.
+/// The result of a successful command.
 pub(super) enum Outcome {
-    /// Words, perhaps none.
+    /// The text to print, which may be empty.
     Done(String),
-    /// The timeline is to be written there.
+    /// The caller must write the timeline or trace, to this path or to the default one.
     Write(Option<String>),
-    /// No more lines are read.
+    /// The caller must stop reading commands.
     Stop,
 }
 
-/// Where a cluster lives.
+/// Selects how clusters are run.
 pub(super) enum Ground {
-    /// In virtual time; runs are drawn from this number.
+    /// In the simulator, with this seed.
     Simulator(u64),
-    /// On this machine.
+    /// As processes on this machine.
     Processes(real::Place),
 }
 
-/// What somebody plays with.
+/// The state of a `play` session: the current cluster, the pace and the assigned node names.
 pub(super) struct Game {
     ground: Ground,
     world: Option<Box<dyn World>>,
@@ -54,47 +52,47 @@ impl Game {
         Self { ground, world: None, pace, names: BTreeMap::new() }
     }
 
-    /// The trace so far.
+    /// Returns the trace recorded so far.
     pub(super) fn trace(&self) -> Result<Vec<u8>, String> {
         self.world.as_ref().map_or(Ok(Vec::new()), |world| world.trace())
     }
 
-    /// Lines of the trace that were not asked for before.
+    /// Returns the trace lines recorded since the previous call.
     pub(super) fn news(&mut self) -> Vec<u8> {
         self.world.as_mut().map(|world| world.news()).unwrap_or_default()
     }
 
-    /// Names of nodes, for completion.
+    /// Returns the names assigned with `name`, for completion.
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
         self.names.keys()
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes, or 0 if there is no cluster.
     pub(super) fn size(&self) -> usize {
         self.world.as_ref().map_or(0, |world| world.size())
     }
 
-    /// Every node as it is now, with its last entries.
+    /// Returns the current state of every node, including its last entries.
     pub(super) fn views(&mut self) -> Vec<View> {
         self.world.as_mut().map(|world| world.views(true)).unwrap_or_default()
     }
 
-    /// Microseconds since the cluster was made.
+    /// Returns the microseconds since the cluster was created.
     pub(super) fn micros(&self) -> u64 {
         self.world.as_ref().map_or(0, |world| world.micros())
     }
 
-    /// Whether time passes by itself.
+    /// Returns whether the nodes are real processes, which run in wall-clock time.
     pub(super) fn is_real(&self) -> bool {
         matches!(self.ground, Ground::Processes(_))
     }
 
-    /// Time passes.
+    /// Lets the cluster run for `micros` microseconds.
     pub(super) fn pass(&mut self, micros: u64) -> Result<(), String> {
         self.world()?.pass(micros)
     }
 
-    /// The cluster ends, if there is one.
+    /// Shuts down the cluster, if there is one.
     pub(super) fn end(&mut self) -> Result<(), String> {
         self.names.clear();
         self.world.take().map_or(Ok(()), |world| world.end())
@@ -145,7 +143,7 @@ impl Game {
         Ok(Outcome::Done(text))
     }
 
-    /// Whatever shows every node behind it.
+    /// Executes a command whose output ends with the node table.
     fn play(&mut self, command: Command) -> Result<String, String> {
         let pace = self.pace;
         let all = command == Command::State;
@@ -252,7 +250,7 @@ impl Game {
         words.iter().map(|word| self.node(word)).collect()
     }
 
-    /// The node of a number or a name, counted from 0.
+    /// Resolves a node number or name to a zero-based node index.
     fn node(&mut self, word: &str) -> Result<usize, String> {
         let named = self.names.get(word).copied();
         let world = self.world()?;

@@ -1,7 +1,7 @@
-//! `raft-lab lesson`: scripts that tell and show, a sentence for each step.
+//! `raft-lab lesson`: runs a built-in `play` script whose comments explain each step.
 //!
-//! Above: the command line. Below: the same game that people play; a lesson is a file of lines as
-//! anybody may pipe in, and its expectations are checked whenever it runs.
+//! Lessons use only ordinary `play` commands, and their `expect` assertions are checked on every
+//! run.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -11,31 +11,31 @@ use std::{
 use super::{Table, game::Ground};
 use crate::Failure;
 
-/// What is taught.
+/// The available lessons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Lesson {
-    /// How a leader is found, and lost.
+    /// Leader election and failover.
     Election,
-    /// How a leader brings a follower's log in line with its own.
+    /// How a leader repairs a follower's divergent log.
     LogBackup,
-    /// Why an entry of an older term is not committed by counting.
+    /// Why a leader cannot commit an entry from an earlier term by counting replicas.
     Figure8,
-    /// What is left of a write that the power cut in two.
+    /// Recovery from a write torn by a power failure.
     TornTail,
-    /// What becomes of a bit that rots on a disk.
+    /// Detection and repair of a flipped bit on disk.
     Corruption,
-    /// How a log is kept short, and a node caught up that missed too much.
+    /// Log compaction, and catching up a lagging node with a snapshot.
     Snapshot,
 }
 
-/// Which lesson, and how.
+/// The arguments of `raft-lab lesson`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     lesson: Lesson,
-    /// Waits for Enter before each step.
+    /// Wait for Enter before each step.
     #[arg(long)]
     step: bool,
-    /// Writes the timeline of the lesson there.
+    /// Write the lesson's HTML timeline to this file.
     #[arg(short, long)]
     output: Option<PathBuf>,
 }
@@ -53,7 +53,7 @@ impl Lesson {
     }
 }
 
-/// Gives the lesson.
+/// Runs the lesson.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let output = args.output.clone().unwrap_or_else(|| "lesson.html".into());
     let mut table = Table::new(Ground::Simulator(1), output);
@@ -70,7 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                 }
             }
             writeln!(out, "\n{}", said.trim())?;
-            // Also into the trace, but said once.
+            // Record the comment in the trace too, without printing it a second time.
             table.line(Ok(line), &mut io::sink())?;
             continue;
         }

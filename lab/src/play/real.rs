@@ -1,18 +1,18 @@
-//! The world of processes: each node is a real server on this machine, over a directory of its own.
+//! A cluster of real hardlog-kv processes on this machine, each with its own data directory.
 //!
 //! ```text
 //!   Real ─┬─▶ processes: start, SIGKILL, SIGSTOP
-//!         ├─▶ proxy: what one node hears of another
-//!         ├─▶ ask: what a node says of itself
-//!         ├─▶ disk: its files, whole and damaged
-//!         └─▶ traces: what all of them told, as one
+//!         ├─▶ proxy: blocks links between nodes
+//!         ├─▶ query: fetches a node's state
+//!         ├─▶ disk: inspects and corrupts log files
+//!         └─▶ traces: merges the nodes' traces
 //! ```
-//! Above: `game`. Below: the server's own library for clusters on one machine.
+//! Process management and the proxy come from `hardlog_kv::local`.
 //!
-//! - Ports are chosen by the system, and everything is on loopback.
-//! - No node outlives this program: see `guard`.
-//! - A machine that loses power and a disk that is full cannot be had of processes: those are
-//!   errors that name the simulator.
+//! - All nodes listen on loopback, on ports chosen by the operating system.
+//! - No node outlives this program; see `guard`.
+//! - Power failures and full disks cannot be injected into real processes. Those commands return an
+//!   error that points to the simulator.
 
 mod ask;
 mod disk;
@@ -44,61 +44,61 @@ pub(super) use self::guard::Guard;
 use self::traces::News;
 use super::world::{Birth, View};
 
-/// Name of the server's program.
+/// The name of the server executable.
 const PROGRAM: &str = "hardlog-kv";
-/// How long an answer is waited for at first.
+/// The default timeout for a request.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How often it is looked for.
+/// The polling interval while waiting for a condition.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long a cluster gets to find a leader.
+/// How long to wait for a new cluster to elect a leader.
 const ELECTION: Duration = Duration::from_secs(10);
-/// Milliseconds of a tick: a leader that is silent for 15 to 30 of them is replaced.
+/// The Raft tick in milliseconds. The election timeout is 15 to 30 ticks.
 const TICK: u64 = 20;
-/// MiB of a file of a log: small, so that there are several.
+/// The segment size in MiB. It is small so that a log soon has several segments.
 const SEGMENT: u64 = 4;
 
-/// Where processes live.
+/// The settings for a cluster of real processes.
 #[derive(Debug)]
 pub(super) struct Place {
-    /// The directory of a cluster that stays; a temporary one otherwise.
+    /// A persistent data directory. If `None`, a temporary directory is used.
     pub(super) dir: Option<PathBuf>,
-    /// The server; beside this program or on the path otherwise.
+    /// The server executable. If `None`, it is searched for next to this program and on `PATH`.
     pub(super) binary: Option<PathBuf>,
     pub(super) guard: Guard,
 }
 
 /// A running cluster.
 pub(super) struct Real {
-    /// Dropped first, and with it every process.
+    /// Declared first so that dropping it kills the processes before their directory is removed.
     cluster: LocalCluster,
     proxy: Proxy,
     home: Home,
-    /// Where the nodes of this cluster write their traces.
+    /// The directory to which the nodes write their traces.
     traces: PathBuf,
     tracer: Tracer,
     recording: Recording,
     news: News,
-    /// Bytes of the recording that were handed out as news.
+    /// The number of bytes of `recording` that `new_events` has already returned.
     told: usize,
     begun: Instant,
-    /// The same in microseconds since 1970.
+    /// The start time, in microseconds since the Unix epoch.
     origin: u64,
     patience: Duration,
-    /// Processes that stand still.
+    /// The nodes that are suspended with SIGSTOP.
     still: BTreeSet<u64>,
     unplugged: BTreeSet<u64>,
-    /// Who hears nothing of whom.
+    /// The `(from, to)` links that the current partition blocks.
     cuts: BTreeSet<(u64, u64)>,
-    /// What nodes said that would not start.
+    /// The error message of each node that refused to start.
     refused: BTreeMap<u64, String>,
-    /// What nodes said that ended by themselves.
+    /// The exit status and last output of each node that exited unexpectedly.
     ended: BTreeMap<u64, String>,
-    /// What nodes that stand still said last.
+    /// The last state that each node reported. It is shown while the node does not respond.
     last_views: BTreeMap<u64, View>,
     guard: Guard,
 }
 
-/// The directory of a cluster.
+/// The cluster's root directory. A temporary one is removed on drop.
 struct Home {
     path: PathBuf,
     temporary: bool,
@@ -106,7 +106,7 @@ struct Home {
 }
 
 impl Drop for Home {
-    /// No process runs any more, since they are dropped before.
+    /// All processes have exited by now, because `Real::cluster` is dropped first.
     fn drop(&mut self) {
         self.guard.processes(Vec::new());
         if self.temporary {
@@ -138,7 +138,7 @@ impl Home {
         Err(io::ErrorKind::AlreadyExists.into())
     }
 
-    /// A directory for the traces of a cluster that begins now.
+    /// Creates a new `traces-N` directory for this run of the cluster.
     fn traces(&self) -> io::Result<PathBuf> {
         for number in 1.. {
             let path = self.path.join(format!("traces-{number}"));
@@ -153,7 +153,7 @@ impl Home {
 }
 
 impl Real {
-    /// Starts a cluster, or one that is there already, and waits for its leader.
+    /// Starts a cluster, reusing any existing data, and waits for it to elect a leader.
     pub(super) fn create(birth: Birth, place: &Place) -> Result<Self, String> {
         let asked = [
             birth.classic.then_some("classic"),
@@ -209,7 +209,7 @@ impl Real {
         Ok(real)
     }
 
-    /// Tells the guard which processes there are.
+    /// Registers the current node processes with the signal handler.
     fn watch(&self) {
         let ids = self.cluster.members().iter();
         let processes = ids.filter_map(|(id, _)| self.cluster.process_id(id)).collect();
@@ -228,14 +228,14 @@ impl Real {
         self.cluster.process_id(id).is_some()
     }
 
-    /// Nodes that can be asked.
+    /// Returns the ID and client address of each node that is running and not suspended.
     fn awake(&self) -> impl Iterator<Item = (u64, SocketAddr)> {
         let ids = self.ids().into_iter();
         let ids = ids.filter(move |id| self.runs(*id) && !self.still.contains(id));
         ids.filter_map(move |id| Some((id, self.address(id).ok()?)))
     }
 
-    /// Lets time pass until there is an answer, at most as long as somebody would wait.
+    /// Polls `answer` until it returns a value or the timeout expires.
     fn until<T>(
         &mut self,
         patience: Duration,
@@ -260,11 +260,11 @@ impl Real {
             let same = |said: &Option<ask::Said>| said.as_ref().is_some_and(|s| s.leader == leader);
             (leader != 0 && said.iter().all(same)).then_some(())
         };
-        // Who it is and whether there is one is seen in what is shown.
+        // A timeout is not an error: the node table shows whether there is a leader.
         let _ = self.until(ELECTION, known);
     }
 
-    /// Who leads the newest term, of those that are heard if that matters.
+    /// Returns the leader with the highest term. If `connected_only`, ignores disconnected nodes.
     fn leads(&self, heard: bool) -> Option<u64> {
         let said = self.awake().filter_map(|(id, address)| Some((ask::info(address)?, id)));
         let said = said.filter(|(said, id)| {
@@ -273,14 +273,14 @@ impl Real {
         said.max_by_key(|(said, _)| said.term).map(|(_, id)| id)
     }
 
-    /// Waits for a leader that is heard.
+    /// Waits for a connected leader and returns its ID.
     fn served_by(&mut self) -> Result<u64, String> {
         let patience = self.patience;
         let leader = self.until(patience, |real| real.leads(true));
         leader.ok_or_else(|| "nobody leads".to_owned())
     }
 
-    /// Sends a command to a node, or to whoever leads.
+    /// Sends a command to `node`, or to the leader if `node` is `None`.
     fn call(&mut self, words: &[&str], node: Option<usize>) -> Result<Reply, String> {
         let Some(node) = node else {
             let leader = self.served_by()?;
@@ -310,8 +310,8 @@ impl Real {
         })
     }
 
-    /// Gives an order to whoever leads. Refused while another one is under way: asked until it is
-    /// taken.
+    /// Sends an administrative command to the leader. The leader rejects it while another change is
+    /// in progress, so this retries until the timeout expires.
     fn order(&mut self, words: &[&str]) -> Result<(), String> {
         let end = Instant::now() + self.patience;
         loop {
@@ -331,7 +331,7 @@ impl Real {
         self.tracer.note(0, || What::Fault { what: what.into(), nodes: vec![node], detail });
     }
 
-    /// The process is killed, if it runs.
+    /// Kills the node's process, if it is running.
     fn kill(&mut self, id: u64) -> Result<(), String> {
         if !self.runs(id) {
             return Ok(());
@@ -353,7 +353,7 @@ impl Real {
         kill_process(process, signal).map_err(|error| format!("node {id}: {error}"))
     }
 
-    /// What stands between the nodes does what it should by now.
+    /// Updates the proxy's rules to match the current disconnections and partition.
     fn rewire(&self) {
         let ids = self.ids();
         for from in &ids {
@@ -371,12 +371,12 @@ impl Real {
     }
 }
 
-/// Why only the simulator does something.
+/// Formats the error for a feature that only the simulator supports.
 fn simulator(word: &str, why: &str) -> String {
     format!("{why}: `{word}` needs the simulator, which is `play` without --real")
 }
 
-/// The server's program.
+/// Locates the server executable.
 fn program(given: Option<&Path>) -> Result<PathBuf, String> {
     if let Some(given) = given {
         let found = given.is_file().then(|| given.to_owned());

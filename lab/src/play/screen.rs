@@ -1,14 +1,13 @@
-//! `raft-lab play --tui`: the nodes, their logs and the files of their logs on one screen, while
-//! time passes.
+//! `raft-lab play --tui`: a live, full-screen view of the nodes, their logs and their segment
+//! files.
 //!
 //! ```text
-//!   keys ─▶ Screen ─▶ game           draw: what Screen knows ─▶ cells
+//!   keys ─▶ Screen ─▶ game           draw: Screen state ─▶ terminal cells
 //! ```
-//! Above: `play`. Below: `game`, for what is shown and done, and a library for terminals.
 //!
-//! Virtual time follows the clock on the wall, faster or slower, unless it is stopped; so what a
-//! command does is seen as it unfolds. Time of processes passes by itself. Drawing and keys know no
-//! terminal, and tests drive them.
+//! In the simulator, virtual time advances at an adjustable multiple of wall-clock time and can be
+//! paused, so the user can watch the effects of a command. Real processes always run in wall-clock
+//! time. Drawing and key handling do not depend on a real terminal, so tests can drive them.
 
 mod draw;
 
@@ -29,28 +28,29 @@ use crate::{
     row::{Place, Row},
 };
 
-/// Time between two pictures.
+/// The interval between frames.
 const FRAME: Duration = Duration::from_millis(50);
-/// How often the nodes are looked at: in the simulator, and where each has to be asked.
+/// The interval between node state refreshes in the simulator, and below it for real processes,
+/// which must be queried over the network.
 const LOOK: Duration = Duration::from_millis(100);
 const REAL_LOOK: Duration = Duration::from_millis(400);
-/// Lines of answers that are kept.
+/// The maximum number of output lines retained.
 const SAID_MAX: usize = 500;
-/// Events that are kept.
+/// The maximum number of events retained.
 const EVENTS_MAX: usize = 200;
-/// Lines that were typed and are kept.
+/// The maximum number of history entries retained.
 const TYPED_MAX: usize = 200;
-/// How fast time passes, in percent.
+/// The selectable simulation speeds, in percent of real time.
 const SPEEDS: [u64; 7] = [1, 5, 10, 25, 50, 100, 500];
-/// Kinds of events that come too often to be read as they pass.
+/// Event kinds that are hidden because they are too frequent to read.
 const NOISE: [&str; 9] =
     ["send", "recv", "lost", "write", "sync", "apply", "ask-vote", "heartbeat", "timer"];
 
-/// What is on the screen.
+/// The state of the user interface.
 pub(super) struct Screen {
     input: String,
     typed: Vec<String>,
-    /// Which of them is looked at; their number when none is.
+    /// The selected history entry, or `history.len()` if none is selected.
     at: usize,
     said: VecDeque<String>,
     speed: usize,
@@ -59,13 +59,13 @@ pub(super) struct Screen {
     views: Vec<View>,
     micros: u64,
     looked: Option<Instant>,
-    /// What happened, and whose it is.
+    /// The most recent events.
     events: VecDeque<Happened>,
     reading: Reading,
     depth: Depth,
 }
 
-/// An event as it is shown.
+/// An event in the events pane.
 struct Happened {
     clock: String,
     place: Place,
@@ -73,11 +73,11 @@ struct Happened {
     alarm: bool,
 }
 
-/// Plays on the screen until somebody has enough.
+/// Runs the interface until `stop`, Ctrl-C or Ctrl-D.
 pub(super) fn play(table: &mut Table) -> Result<(), Failure> {
     let depth = Depth::of(When::Auto, io::stdout().is_terminal());
     let mut screen = Screen::new(table.game.is_real(), depth);
-    // From here on a panic gives the terminal back too.
+    // This also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init()?;
     let ended = (|| {
         let mut before = Instant::now();
@@ -118,7 +118,7 @@ impl Screen {
         }
     }
 
-    /// Time passed on the wall.
+    /// Advances the simulation for `wall` elapsed time, and refreshes the node state if it is due.
     pub(super) fn pass(&mut self, wall: Duration, table: &mut Table) {
         if self.runs && !self.real && table.game.size() > 0 {
             let wall = u64::try_from(wall.min(10 * FRAME).as_micros()).unwrap_or(0);
@@ -137,7 +137,7 @@ impl Screen {
         SPEEDS.get(self.speed).copied().unwrap_or(100)
     }
 
-    /// Takes in what the nodes are now and what happened.
+    /// Fetches the current node state and new events.
     pub(super) fn look(&mut self, table: &mut Table) {
         self.views = table.game.views();
         self.micros = table.game.micros();
@@ -167,7 +167,7 @@ impl Screen {
         self.said.drain(..extra);
     }
 
-    /// A key was pressed. False if it was the last.
+    /// Handles a key press. Returns `false` if the program should exit.
     pub(super) fn key(&mut self, key: KeyEvent, table: &mut Table) -> Result<bool, Failure> {
         let control = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
@@ -199,7 +199,8 @@ impl Screen {
         self.input = self.typed.get(self.at).cloned().unwrap_or_default();
     }
 
-    /// Adds what all words that fit have in common; with nothing to add it lists them.
+    /// Extends the input to the common prefix of all completions, or lists them if there is nothing
+    /// to add.
     fn complete(&mut self, table: &Table) {
         let (start, words) = editor::complete(&self.input, &editor::nodes(table));
         let Some(first) = words.first() else { return };
@@ -227,8 +228,8 @@ impl Screen {
         let mut said = Vec::new();
         let goes_on = table.line(Ok(&line), &mut said)?;
         let said = String::from_utf8_lossy(&said).into_owned();
-        // The table of nodes stands on the screen already; of other lines only `log` and `help`
-        // begin with so many spaces, and these are wanted.
+        // Drop the node table, which the nodes pane already shows. Its lines start with four
+        // spaces. The only other such lines come from `log` and `help`, and must be kept.
         let wanted = ["log", "help"].contains(&line.trim());
         let words = said.lines().filter(|line| wanted || !line.starts_with("    "));
         let words: Vec<&str> = words.collect();

@@ -1,6 +1,4 @@
-//! Every node as a line of a table, and its last entries as another.
-//!
-//! Above: `game`. Below: what a world sees of a node.
+//! Formats the node table and the output of the `log` command.
 
 use std::fmt::Write;
 
@@ -8,10 +6,10 @@ use hardlog_raft::trace::Part;
 
 use super::world::View;
 
-/// Characters of what a recovery said, in a table.
+/// The maximum number of characters of a recovery report in the table.
 const DETAIL_MAX: usize = 48;
 
-/// First and last index.
+/// Formats the first and last index of a node's log.
 pub(super) fn window(view: &View) -> String {
     match view.window {
         (first, last) if last < first => "empty".to_owned(),
@@ -19,8 +17,8 @@ pub(super) fn window(view: &View) -> String {
     }
 }
 
-/// The table. `micros` since the beginning.
-/// Long remarks are cut short unless `all` is asked for.
+/// Formats the node table at `micros` microseconds after the cluster was created. Long recovery
+/// reports are truncated unless `all` is set.
 pub(super) fn table(micros: u64, views: &[View], all: bool) -> String {
     let mut text = format!(
         "{:>9.3}s  {:<13} {:>4}  {:<9} {:>6} {:>7}  {:>8}  {}\n",
@@ -64,7 +62,7 @@ pub(super) fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
-/// The verdict of the last recovery, and what is wrong now.
+/// Formats the verdict of the last recovery, the snapshot index and any current faults.
 pub(super) fn remarks(view: &View, detail_max: usize) -> String {
     let (verdict, detail) = &view.verdict;
     let mut text = verdict.clone();
@@ -82,7 +80,7 @@ pub(super) fn remarks(view: &View, detail_max: usize) -> String {
     text
 }
 
-/// The last entries: index and term, and where what is committed ends.
+/// Formats the index and term of each node's last entries, with `|` after the commit index.
 pub(super) fn logs(views: &[View]) -> String {
     let mut text = String::new();
     for (server, view) in views.iter().enumerate() {

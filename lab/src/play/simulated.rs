@@ -1,10 +1,11 @@
-//! The world in virtual time: real nodes, a simulated network and simulated disks in one process.
+//! A simulated cluster: the real Raft and log code in one process, with simulated time, network and
+//! disks.
 //!
-//! Above: `game`. Below: the simulator. Time passes only while a command runs (or a screen lets it),
-//! and the same commands with the same seed give the same run.
+//! Virtual time advances only while a command runs or the full-screen interface advances it. The
+//! same commands with the same seed reproduce the same run.
 //!
-//! A rule of Raft that gets broken ends the run: that takes a disk that lies, and is worth looking
-//! at in the timeline.
+//! A violation of a Raft safety rule ends the run. Causing one requires a disk that loses synced
+//! writes; the timeline shows how it happened.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,27 +20,27 @@ use super::{
     world::{Birth, Deed, View, World},
 };
 
-/// How long an answer is waited for at first, in microseconds.
+/// The default timeout for a request, in microseconds.
 const PATIENCE: u64 = 3_000_000;
-/// How often it is looked for.
+/// The polling interval while waiting for a condition, in microseconds.
 const LOOK: u64 = 10_000;
-/// How often an election is tried that somebody asked for, and how long each gets.
+/// The number of attempts that `elect` makes, and below it the microseconds allowed for each.
 const ELECTION_TRIES: u32 = 3;
 const ELECTION_TIME: u64 = 50_000;
-/// How long a cluster gets to find a leader.
+/// How long to wait for a new cluster to elect a leader, in microseconds.
 const ELECTION: u64 = 10_000_000;
-/// Bytes of a snapshot threshold that is never reached.
+/// A snapshot threshold, in bytes, that is never reached.
 const NEVER: u64 = u64::MAX / 2;
 
-/// A cluster and its trace.
+/// A simulated cluster and its trace.
 pub(super) struct Simulated {
     lab: Lab,
     states: States,
     recording: Recording,
-    /// Bytes of it that were handed out as news.
+    /// The number of bytes of `recording` that `new_events` has already returned.
     told: usize,
     serial: u64,
-    /// How long an answer is waited for.
+    /// The timeout for a request, in microseconds.
     patience: u64,
 }
 
@@ -60,7 +61,7 @@ impl World for Simulated {
         self.lab.leader()
     }
 
-    /// Time passes, unless a rule was broken.
+    /// Advances virtual time. Fails if a safety rule is violated.
     fn pass(&mut self, micros: u64) -> Result<(), String> {
         match self.lab.pass(micros) {
             None => Ok(()),
@@ -172,7 +173,7 @@ impl World for Simulated {
 }
 
 impl Simulated {
-    /// A cluster that has found its leader, if it could.
+    /// Creates a cluster and waits for it to elect a leader.
     pub(super) fn create(birth: Birth, seed: u64) -> Result<Self, String> {
         let config = if birth.classic { Config::classic() } else { Config::production() };
         let compaction =
@@ -196,7 +197,7 @@ impl Simulated {
         (0..self.lab.size()).filter_map(|server| self.lab.sight(server)).collect()
     }
 
-    /// Lets time pass until there is an answer, at most as long as somebody would wait.
+    /// Advances virtual time until `answer` returns a value or the timeout expires.
     fn until<T>(
         &mut self,
         patience: u64,
@@ -220,11 +221,11 @@ impl Simulated {
             let all = cluster.sights().iter().all(|sight| sight.leader == leader);
             leader.filter(|_| all)
         };
-        // Who it is and whether there is one is seen in what is shown.
+        // A timeout is not an error: the node table shows whether there is a leader.
         self.until(ELECTION, known).map(drop)
     }
 
-    /// Who is asked unless somebody is named.
+    /// Returns `node` if it is given, and otherwise waits for a connected leader.
     fn served_by(&mut self, node: Option<usize>) -> Result<usize, String> {
         if let Some(node) = node {
             return Ok(node);
@@ -236,7 +237,7 @@ impl Simulated {
         self.until(self.patience, leads)?.ok_or_else(|| "nobody leads".to_owned())
     }
 
-    /// Asks as a client does: the call and its return stand in the trace.
+    /// Submits a client request, waits for the reply, and records both in the trace.
     fn ask<T: Clone>(
         &mut self,
         op: String,
@@ -274,7 +275,8 @@ impl Simulated {
         Ok(said)
     }
 
-    /// An election in an old term only tells the node which term it is: it tries again then.
+    /// Makes a node campaign. A node with a stale term only learns the current term from its first
+    /// attempt, so this retries.
     fn elect(&mut self, node: usize) -> Result<String, String> {
         let leads = |cluster: &mut Self| (cluster.lab.leader() == Some(node)).then_some(());
         for _ in 0..ELECTION_TRIES {
@@ -300,7 +302,7 @@ impl Simulated {
 
     fn remove(&mut self, node: usize) -> Result<String, String> {
         self.served_by(None)?;
-        // Refused while another change is under way, as after an `add`: asked until it is taken.
+        // The leader rejects this while another membership change is in progress, so retry.
         let gone = |cluster: &mut Self| {
             let leader = cluster.lab.leader()?;
             let votes = cluster.lab.voters(leader).contains(&node);
@@ -343,7 +345,7 @@ impl From<Sight> for View {
 
 type Slot<T> = Arc<Mutex<Option<Result<T, String>>>>;
 
-/// Where an answer will lie, twice.
+/// Creates two handles to an empty reply slot: one for the caller and one for the callback.
 fn slot<T>() -> (Slot<T>, Slot<T>) {
     let slot = Slot::default();
     (Arc::clone(&slot), slot)

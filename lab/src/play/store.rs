@@ -1,6 +1,4 @@
-//! The service of the game: keys and values.
-//!
-//! Above: `game`. Below: the trait that every service implements.
+//! The key-value state machine of the simulated cluster.
 
 use std::{
     collections::BTreeMap,
@@ -11,23 +9,23 @@ use std::{
 use bytes::Bytes;
 use hardlog_raft::{Command, FrozenSnapshot, StateMachine};
 
-/// The state of one node.
+/// The key-value data of one node.
 pub(super) type State = BTreeMap<String, String>;
-/// The states of all nodes, by id.
+/// The data of all nodes, by node ID.
 pub(super) type States = Arc<Mutex<BTreeMap<u64, State>>>;
 
-/// The service on one node. Its state lies where a reader gets at it.
+/// The state machine of one node. Its data is in a shared map so that `get` can read it.
 pub(super) struct Store {
     pub(super) node: u64,
     pub(super) states: States,
 }
 
-/// Takes the states; there is one thread, so nobody left them half changed.
+/// Locks the map. The simulation is single-threaded, so poisoning can be ignored.
 pub(super) fn lock(states: &States) -> MutexGuard<'_, BTreeMap<u64, State>> {
     states.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A write as the log holds it. Neither contains white space.
+/// Encodes a write as a log entry payload. The key and the value must not contain whitespace.
 pub(super) fn encode(key: &str, value: &str) -> Bytes {
     Bytes::from(format!("{key}\t{value}"))
 }

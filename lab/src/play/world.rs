@@ -1,17 +1,17 @@
-//! What a cluster is to whoever plays with it, in virtual time or as processes.
+//! The [`World`] trait: the interface to a cluster, whether simulated or made of real processes.
 //!
 //! ```text
 //!   game ─▶ World ─┬─▶ simulated: real nodes in one process, simulated time, network and disks
-//!                  └─▶ real: one process a node, on this machine
+//!                  └─▶ real: one process per node, on this machine
 //! ```
-//! Above: `game`, which knows the commands, and `show` and `screen`, which print nodes. Below: two
-//! worlds. Nodes are counted from 0 here and from 1 wherever somebody reads it.
+//! `game` calls this interface, and `show` and `screen` display the returned [`View`]s. Node
+//! indexes start at 0 here, but at 1 in all user input and output.
 //!
-//! INVARIANT: what a world cannot do is an error that says where it can be done.
+//! INVARIANT: if an implementation does not support an operation, its error names one that does.
 
 use hardlog_raft::trace::Part;
 
-/// What is done to a node.
+/// An operation on a single node. Each variant corresponds to the command of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deed {
     Disconnect,
@@ -28,35 +28,35 @@ pub(super) enum Deed {
     Transfer,
 }
 
-/// One node as it is seen from outside.
+/// The observable state of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct View {
-    /// The part that it plays.
+    /// The Raft role.
     pub(super) part: Part,
-    /// Its term.
+    /// The current term.
     pub(super) term: u64,
-    /// First and last index of its log; the last is below the first if it is empty.
+    /// The first and last index of the log. If the log is empty, the last is less than the first.
     pub(super) window: (u64, u64),
-    /// Its commit index.
+    /// The commit index.
     pub(super) commit: u64,
-    /// The index up to which it applied.
+    /// The last applied index.
     pub(super) applied: u64,
-    /// The index up to which its log is durable, if that is known.
+    /// The last durable index, if known.
     pub(super) durable: Option<u64>,
-    /// Index of its newest snapshot, 0 without one.
+    /// The index of the newest snapshot, or 0 if there is none.
     pub(super) snapshot: u64,
-    /// The last entries: index and term.
+    /// The index and term of the last entries.
     pub(super) entries: Vec<(u64, u64)>,
-    /// Files of its log: number and bytes in use, as far as they are known.
+    /// The number of each segment file, and its size in bytes if known.
     pub(super) files: Vec<(u64, Option<u64>)>,
-    /// What its last start found: a verdict, and what else there is to say.
+    /// The recovery verdict of the last start, and optional details.
     pub(super) verdict: (String, Option<String>),
-    /// What is wrong with it now.
+    /// Descriptions of the faults that currently affect the node.
     pub(super) remarks: Vec<String>,
 }
 
 impl View {
-    /// A node that does not run.
+    /// Returns the view of a node that is not running.
     pub(super) fn down(verdict: (String, Option<String>)) -> Self {
         Self {
             part: Part::Down,
@@ -74,51 +74,51 @@ impl View {
     }
 }
 
-/// How a cluster begins.
+/// The arguments of the `create` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Birth {
     pub(super) size: usize,
     pub(super) seed: Option<u64>,
     pub(super) classic: bool,
-    /// Bytes of log after which a snapshot is taken.
+    /// The number of log bytes between snapshots.
     pub(super) snapshot: Option<u64>,
 }
 
-/// A cluster. An error says why something was not done.
+/// A cluster that `play` controls. Errors are messages for the user.
 pub(super) trait World {
-    /// How many nodes.
+    /// Returns the number of nodes.
     fn size(&self) -> usize;
-    /// Microseconds since the cluster was made.
+    /// Returns the microseconds since the cluster was created.
     fn micros(&self) -> u64;
-    /// Every node as it is now. The last entries are asked for only where they are shown: a world
-    /// may have to read them from disks.
+    /// Returns the current state of every node. [`View::entries`] may be empty unless `entries` is
+    /// set, because filling it can require disk reads.
     fn views(&mut self, entries: bool) -> Vec<View>;
-    /// Who leads the newest term.
+    /// Returns the leader with the highest term.
     fn leader(&mut self) -> Option<usize>;
-    /// Time passes.
+    /// Lets the cluster run for `micros` microseconds.
     fn pass(&mut self, micros: u64) -> Result<(), String>;
-    /// How long an answer is waited for, in microseconds.
+    /// Sets the timeout for requests, in microseconds.
     fn set_patience(&mut self, micros: u64);
-    /// A write, by the leader unless a node is named; what came of it, in words.
+    /// Writes a key through `node`, or through the leader by default. Returns the text to print.
     fn set(&mut self, key: &str, value: &str, node: Option<usize>) -> Result<String, String>;
-    /// A read that sees every write before it.
+    /// Performs a linearizable read through `node`, or through the leader by default.
     fn get(&mut self, key: &str, node: Option<usize>) -> Result<Option<String>, String>;
-    /// Something is done to a node.
+    /// Applies an action to a node. Returns the text to print.
     fn deed(&mut self, deed: Deed, node: usize) -> Result<String, String>;
-    /// One bit of an entry changes on a node's disk.
+    /// Flips one bit of an entry on a node's disk.
     fn rot(&mut self, node: usize, index: u64) -> Result<String, String>;
-    /// The next node starts and joins.
+    /// Starts a node with the next ID and adds it to the cluster.
     fn add(&mut self) -> Result<String, String>;
-    /// Only nodes of one group hear each other; one in no group hears nobody.
+    /// Partitions the network into `groups`. A node that is in no group is isolated.
     fn partition(&mut self, groups: &[Vec<usize>]) -> Result<(), String>;
-    /// All groups hear each other again.
+    /// Removes the partition.
     fn heal(&mut self) -> Result<(), String>;
-    /// Words for people, in the trace.
+    /// Records a comment in the trace.
     fn note(&self, words: &str);
-    /// The trace so far.
+    /// Returns the trace recorded so far.
     fn trace(&self) -> Result<Vec<u8>, String>;
-    /// Lines of the trace that were not handed out by this before, as far as that costs little.
+    /// Returns the trace lines recorded since the previous call, on a best-effort basis.
     fn news(&mut self) -> Vec<u8>;
-    /// The cluster ends in an orderly way.
+    /// Shuts the cluster down.
     fn end(self: Box<Self>) -> Result<(), String>;
 }

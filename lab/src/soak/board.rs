@@ -1,5 +1,5 @@
-//! The table of results on standard error. On a terminal it is updated in place; elsewhere a line
-//! appears now and then. Failures are reported at once, above the table.
+//! Shows progress on standard error. On a terminal, a result table is redrawn in place; otherwise a
+//! progress line is printed periodically. Failures are printed immediately, above the table.
 
 use std::{
     env,
@@ -17,18 +17,18 @@ use super::{
 };
 use crate::row::visible;
 
-/// Between two pictures on a terminal.
+/// The interval between redraws on a terminal.
 const PICTURE: Duration = Duration::from_millis(250);
-/// Between two lines elsewhere.
+/// The interval between progress lines if standard error is not a terminal.
 const LINE: Duration = Duration::from_secs(10);
 
-/// What is on the screen.
+/// The state of the progress display.
 pub(super) struct Board {
     terminal: bool,
     colour: bool,
     began: Instant,
     shown: Option<Instant>,
-    /// Lines of the last picture.
+    /// The number of lines in the last table drawn.
     lines: usize,
 }
 
@@ -39,7 +39,7 @@ impl Board {
         Self { terminal, colour, began: Instant::now(), shown: None, lines: 0 }
     }
 
-    /// Shows how far it is, if it is time to; `all` runs are to be made.
+    /// Updates the display if an update is due. `all` is the total number of runs planned.
     pub(super) fn show(&mut self, tally: &Tally, all: u64) {
         let pause = if self.terminal { PICTURE } else { LINE };
         if self.shown.unwrap_or(self.began).elapsed() < pause {
@@ -59,7 +59,7 @@ impl Board {
         say(&text);
     }
 
-    /// Words that stay.
+    /// Prints a message that later redraws do not erase.
     pub(super) fn tell(&mut self, words: &str) {
         let words: Vec<_> = words.lines().map(visible).collect();
         let text = format!("{}{}\n", self.wiped(), words.join("\n"));
@@ -67,14 +67,14 @@ impl Board {
         say(&text);
     }
 
-    /// Takes the picture away.
+    /// Erases the table.
     pub(super) fn clear(&mut self) {
         let text = self.wiped();
         self.lines = 0;
         say(&text);
     }
 
-    /// What goes back to where the picture began, and wipes it out.
+    /// Returns the escape sequence that moves the cursor to the top of the table and erases it.
     fn wiped(&self) -> String {
         match self.lines {
             0 => String::new(),
@@ -84,11 +84,11 @@ impl Board {
 }
 
 fn say(text: &str) {
-    // Nobody may be there to read it; what counts goes to standard output and to files.
+    // Ignore errors: progress is optional, and results go to standard output and to files.
     let _unread = io::stderr().lock().write_all(text.as_bytes());
 }
 
-/// Columns and rows of the terminal.
+/// Returns the terminal's size as columns and rows.
 fn size() -> (usize, usize) {
     let size = tcgetwinsize(io::stderr()).ok();
     let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
@@ -102,8 +102,8 @@ fn progress(tally: &Tally, all: u64, elapsed: Duration) -> String {
     format!("{total} of {all} runs, {failed} failed, {running} under way, {elapsed}")
 }
 
-/// The table, at most so many rows and columns: what failed comes first, then what runs, then what
-/// took part most.
+/// Formats the result table for at most `rows` tests and a width of `columns`. If not all tests
+/// fit, failed tests come first, followed by running tests.
 pub(super) fn table(tally: &Tally, rows: usize, columns: usize, colour: bool) -> String {
     let mut scores: Vec<&Score> = tally.scores.iter().collect();
     if scores.len() > rows {
@@ -130,7 +130,7 @@ pub(super) fn table(tally: &Tally, rows: usize, columns: usize, colour: bool) ->
 
 fn row(score: &Score, width: usize) -> String {
     let name = visible(&score.name);
-    // The end of a name tells more than its front.
+    // Truncate from the front, because the end of a test name is the distinctive part.
     let skip = name.chars().count().saturating_sub(width);
     let name: String = match skip {
         0 => name.into_owned(),

@@ -1,7 +1,7 @@
-//! The binaries of the suites and of the simulator: cargo builds them in a checkout of hardlog.
+//! Builds the test suite and simulator binaries with cargo.
 //!
-//! Above: `target`. The checkout is the one around the current directory, or else the one that this
-//! program was built in, if it is still there.
+//! The build uses the hardlog checkout that contains the current directory, or else the checkout
+//! that this program was built from, if it still exists.
 
 use std::{
     env, fs,
@@ -13,22 +13,22 @@ use serde_json::Value;
 
 use crate::Failure;
 
-/// The package that has both.
+/// The package that contains both binaries.
 const PACKAGE: &str = "hardlog-raft";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Tests of the suites in virtual time.
+    /// The Raft test suites in virtual time.
     Suites,
-    /// The suites in real time.
+    /// The Raft test suites in real time.
     Real,
     /// The simulator.
     Sim,
-    /// Anything.
+    /// A custom command.
     Command,
 }
 
-/// The directory of the package in the checkout around `from`.
+/// Returns the package directory of the checkout that contains `from`.
 fn around(from: &Path) -> Option<PathBuf> {
     from.ancestors().map(|dir| dir.join("raft")).find(|dir| is_package(dir))
 }
@@ -38,13 +38,13 @@ fn is_package(dir: &Path) -> bool {
     manifest.lines().any(|line| line.trim() == format!("name = \"{PACKAGE}\""))
 }
 
-/// The directory of the package, where there is one.
+/// Returns the package directory, or `None` if no checkout is found.
 pub(super) fn package() -> Option<PathBuf> {
     let here = env::current_dir().ok().and_then(|dir| around(&dir));
     here.or_else(|| around(Path::new(env!("CARGO_MANIFEST_DIR"))))
 }
 
-/// What cargo is asked for, and the name of what it builds.
+/// Returns the cargo arguments for `kind` and the name of the target that they build.
 fn words(kind: Kind) -> (&'static [&'static str], &'static str) {
     match kind {
         Kind::Sim => (&["build", "-p", PACKAGE, "--release", "--bin", "sim"], "sim"),
@@ -54,7 +54,7 @@ fn words(kind: Kind) -> (&'static [&'static str], &'static str) {
     }
 }
 
-/// What somebody does who is not in a checkout.
+/// Returns the error message for a missing checkout.
 pub(super) fn advice(kind: Kind) -> String {
     let (words, _) = words(kind);
     let words = words.join(" ");
@@ -65,7 +65,7 @@ pub(super) fn advice(kind: Kind) -> String {
     )
 }
 
-/// Has cargo build the binary, and asks it where that is.
+/// Builds the binary and returns the path that cargo reports for it.
 pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failure> {
     let package = package.ok_or_else(|| Failure::Wrong(advice(kind)))?;
     let (words, name) = words(kind);

@@ -1,10 +1,10 @@
-//! A process that outlives a soak which is killed, and ends what was under way then.
+//! A watchdog process that kills the remaining test runs if the soak process is killed.
 //!
 //! ```text
-//!   soak ──▶ its standard input: `+ GROUP` when a run begins, `- GROUP` when it is over
-//!                └─▶ at its end, which is the soak's: the groups that are left are killed
+//!   soak ──▶ watchdog's stdin: `+ GROUP` when a run starts, `- GROUP` when it ends
+//!                └─▶ at end of file (the soak has exited): kill the remaining process groups
 //! ```
-//! Whatever becomes of the guard, the soak goes on: it is needed only if the soak does not.
+//! The soak continues if the watchdog dies, because the watchdog is needed only for cleanup.
 
 use std::{
     collections::BTreeSet,
@@ -19,14 +19,14 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::Failure;
 
-/// The soak's side.
+/// The soak's handle to the watchdog.
 pub(super) struct Guard(Mutex<Child>);
 
 impl Guard {
-    /// Starts it, in a group of its own: what a terminal sends to the soak is not for it.
+    /// Starts the watchdog in a separate process group, so that Ctrl-C does not reach it.
     ///
     /// # Errors
-    /// If this program cannot be started again.
+    /// Fails if the current executable cannot be spawned.
     pub(super) fn start() -> io::Result<Self> {
         let mut command = Command::new(env::current_exe()?);
         command.arg("soak-guard").process_group(0).stdin(Stdio::piped());
@@ -45,8 +45,8 @@ impl Guard {
     fn say(&self, what: char, group: u32) {
         let mut child = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(to) = &mut child.stdin {
-            // A guard that has gone guards nothing; the runs go on all the same.
-            // In one piece, so that no line is ever cut.
+            // Use a single write, so that the watchdog never reads a partial line. Ignore errors,
+            // because runs can continue without a watchdog.
             let _gone = to.write_all(format!("{what} {group}\n").as_bytes());
         }
     }
@@ -54,32 +54,32 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        // Closes its standard input first, which is its end.
+        // `wait` first closes the watchdog's standard input, which makes it exit.
         let _reaped = self.0.get_mut().unwrap_or_else(PoisonError::into_inner).wait();
     }
 }
 
-/// The guard's side: listens until the soak is gone, then kills what is left.
+/// Entry point of the watchdog: reads until the soak exits, then kills the remaining groups.
 pub(crate) fn run() -> Result<(), Failure> {
     left(io::stdin().lock())?.into_iter().for_each(kill);
     Ok(())
 }
 
-/// Ends a group of processes.
+/// Sends SIGKILL to a process group.
 pub(super) fn kill(group: u32) {
     if let Some(group) = i32::try_from(group).ok().and_then(Pid::from_raw) {
-        // Whoever has ended by itself is none to kill.
+        // The group may have exited already.
         let _gone = kill_process_group(group, Signal::KILL);
     }
 }
 
-/// The groups that were begun and are not over.
+/// Reads the input to its end and returns the process groups that started but did not finish.
 fn left(said: impl BufRead) -> io::Result<BTreeSet<u32>> {
     let mut groups = BTreeSet::new();
     for line in said.lines() {
         let line = line?;
         let Some((what, group)) = line.split_once(' ') else { continue };
-        // 0 and 1 are not groups that a run has.
+        // A run never has group ID 0 or 1, and `kill` gives those values special meanings.
         let Some(group) = group.parse().ok().filter(|group| *group > 1) else { continue };
         match what {
             "+" => groups.insert(group),

@@ -1,7 +1,7 @@
-//! One run: a process in a group of its own, so that it can be killed with all that it started.
+//! Executes one test run in its own process group, so that it can be killed with its descendants.
 //!
-//! Above: `pool`. Its output goes to a file, whose length is bounded; nothing of it is kept in
-//! memory but the end.
+//! The run's output goes to a file with a size limit. Only the end of that file is read into
+//! memory.
 
 use std::{
     fs::{self, File},
@@ -19,22 +19,22 @@ use super::{
     target::Process,
 };
 
-/// Bytes that a run may say.
+/// The maximum output of a run, in bytes.
 const OUTPUT_MAX: u64 = 64 << 20;
-/// Bytes of its end in which a reason is looked for.
+/// The number of bytes at the end of the output that are searched for a failure reason.
 const TAIL: u64 = 64 << 10;
-/// Characters of a reason.
+/// The maximum length of a failure reason, in characters.
 const WHY_MAX: usize = 300;
 
-/// How a run ended.
+/// The result of a completed run.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Ended {
     pub(super) seconds: f64,
-    /// Why it failed, if it did.
+    /// The failure reason, or `None` if the run passed.
     pub(super) failed: Option<String>,
 }
 
-/// What ended a process.
+/// The reason why waiting for a process ended.
 enum By {
     Itself(ExitStatus),
     Timeout,
@@ -42,17 +42,17 @@ enum By {
     Stop,
 }
 
-/// What ends a run that does not end by itself.
+/// The mechanisms that terminate a run that does not exit by itself.
 #[derive(Clone, Copy)]
 pub(super) struct Bounds<'a> {
     pub(super) timeout: Duration,
-    /// Somebody pressed Ctrl-C.
+    /// Set when the soak receives SIGINT or SIGTERM.
     pub(super) stop: &'a AtomicBool,
-    /// For when the soak is killed.
+    /// Kills the run if the soak process is killed.
     pub(super) guard: &'a Guard,
 }
 
-/// Kills a group of processes, and takes note of its end.
+/// A running process group. Dropping it kills the group and unregisters it from the watchdog.
 struct Group<'a>(Child, &'a Guard);
 
 impl<'a> Group<'a> {
@@ -70,10 +70,10 @@ impl Drop for Group<'_> {
     }
 }
 
-/// Runs it. None if it was stopped before it ended.
+/// Runs `process` in `dir`. Returns `None` if a signal interrupted the run.
 ///
 /// # Errors
-/// If it cannot be started, or its output cannot be written.
+/// Fails if the process cannot be started or its output file cannot be accessed.
 pub(super) fn run(
     process: &Process,
     dir: &Path,
@@ -95,7 +95,7 @@ pub(super) fn run(
     let mut group = Group::new(child, guard);
     let by = wait(&mut group.0, output, began + timeout, stop)?;
     let seconds = began.elapsed().as_secs_f64();
-    // Also what it left behind: a run that is over holds no core.
+    // Kill any leftover descendants too, so that a finished run does not occupy a core.
     drop(group);
     let failed = match by {
         By::Stop => return Ok(None),
@@ -126,7 +126,7 @@ fn wait(child: &mut Child, output: &Path, until: Instant, stop: &AtomicBool) -> 
     }
 }
 
-/// The end of what it said.
+/// Reads the last [`TAIL`] bytes of the output.
 pub(super) fn tail(output: &Path) -> io::Result<String> {
     let mut file = File::open(output)?;
     let from = file.metadata()?.len().saturating_sub(TAIL);
@@ -136,7 +136,8 @@ pub(super) fn tail(output: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Why it failed, if it did: a panic's words, or the last that it said.
+/// Returns `None` if the run passed. Otherwise extracts a reason from the output: the panic
+/// message, a simulator violation, a Go test failure or the last line, in that order.
 fn why(status: ExitStatus, process: &Process, said: &str) -> Option<String> {
     let silent = process.says.is_some_and(|says| !said.contains(says));
     if status.success() && !silent {

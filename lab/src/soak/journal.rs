@@ -1,13 +1,13 @@
-//! A line for each run that is over, so that a soak can go on where it stopped.
+//! The journal records one line per completed run, so that a soak can be resumed.
 //!
 //! ```text
 //!   {"soak":"raft-lab.soak/1","target":{"kind":"suites","command":[],"tests":["suites::…"]}}
 //!   {"test":0,"seed":17,"seconds":0.031}
 //!   {"test":1,"seed":17,"seconds":0.042,"failed":"no agreement within 10 s"}
 //! ```
-//! One soak at a time holds it by a lock, which ends with its process.
-//! Each line goes to the file as one write when its run is over. What was under way when the soak
-//! was killed is not there and is run again; a last line without its end is no line.
+//! A file lock, released when the process exits, prevents concurrent soaks in one directory. Each
+//! line is appended with a single write when its run completes. Runs that were in progress when the
+//! soak was killed are absent and are repeated on resume. An incomplete last line is discarded.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -22,20 +22,21 @@ use crate::Failure;
 
 const NAME: &str = "journal.ndjson";
 const FORMAT: &str = "raft-lab.soak/1";
-/// A journal that is longer is none of ours: ten million runs are shorter.
+/// The maximum journal size in bytes, which is enough for ten million runs.
 const LEN_MAX: u64 = 1 << 30;
 
-/// The journal of a soak.
+/// An open, locked journal.
 pub(super) struct Journal {
     file: File,
 }
 
 impl Journal {
-    /// Begins one in a directory, or goes on with the one that is there: then the runs that it
-    /// names, too.
+    /// Creates a journal in `dir`, or opens the existing one if `resume` is set. Also returns the
+    /// runs already recorded.
     ///
     /// # Errors
-    /// If there is one that nobody asked to go on with, or it is of something else.
+    /// Fails if a journal exists and `resume` is not set, or if the journal to resume is missing,
+    /// locked, malformed or belongs to a different target.
     pub(super) fn open(
         dir: &Path,
         target: &Target,
@@ -65,7 +66,7 @@ impl Journal {
             return Err(wrong("too long for a journal"));
         }
         file.read_to_string(&mut text)?;
-        // A line that was torn off is written over.
+        // Truncate an incomplete last line.
         let whole = text.rfind('\n').map_or(0, |at| at + 1);
         file.set_len(whole as u64)?;
         io::Seek::seek(&mut file, io::SeekFrom::Start(whole as u64))?;
@@ -81,13 +82,13 @@ impl Journal {
         Ok((Self { file }, runs))
     }
 
-    /// A run is over.
+    /// Records a completed run.
     pub(super) fn add(&mut self, run: &Run) -> io::Result<()> {
         let mut line = json!({ "test": run.test, "seed": run.seed, "seconds": run.seconds });
         if let Some(why) = &run.failed {
             line["failed"] = json!(why);
         }
-        // DURABILITY: no sync. A run that a power cut forgets is run again.
+        // DURABILITY: no sync. If a power failure loses this line, a resume repeats the run.
         self.file.write_all(format!("{line}\n").as_bytes())
     }
 }

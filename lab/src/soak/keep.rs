@@ -1,8 +1,7 @@
-//! Keeps the remains of a failed run: its output and its directory. Suites and simulator leave the
-//! trace, its timeline and each node's files there. If a run leaves only a trace, its timeline is
-//! added.
+//! Preserves the output and artifacts of a failed run.
 //!
-//! Above: `pool`. Below: the writer of pages.
+//! The test suites and the simulator write a trace, its timeline and each node's files to the
+//! artifact directory. If a run writes a trace without a timeline, this module renders one.
 
 use std::{
     fs, io,
@@ -11,19 +10,19 @@ use std::{
 
 use raft_lab_timeline::{BESIDE, beside};
 
-/// Directories below the one of a run in which a trace is looked for.
+/// The maximum directory depth searched for a trace.
 const DEPTH: u32 = 3;
 
-/// Where the runs of one worker write while they run.
+/// The scratch paths that one worker's runs write to.
 pub(super) struct Desk {
-    /// What a run says.
+    /// The file that captures the run's standard output and standard error.
     pub(super) output: PathBuf,
-    /// What it leaves.
+    /// The directory for the run's artifacts.
     pub(super) dir: PathBuf,
 }
 
 impl Desk {
-    /// An empty one.
+    /// Creates an empty scratch directory for `worker`.
     pub(super) fn new(out: &Path, worker: usize) -> io::Result<Self> {
         let at = out.join("running").join(worker.to_string());
         let desk = Self { output: at.join("output.txt"), dir: at.join("left") };
@@ -34,7 +33,7 @@ impl Desk {
         Ok(desk)
     }
 
-    /// The run passed: what it left is of no use.
+    /// Deletes the artifacts of the previous run.
     pub(super) fn clear(&self) -> io::Result<()> {
         if fs::read_dir(&self.dir)?.next().is_some() {
             fs::remove_dir_all(&self.dir)?;
@@ -43,13 +42,13 @@ impl Desk {
         Ok(())
     }
 
-    /// The run failed: everything goes to a directory of its own. A page is made of its trace
-    /// unless it made one.
+    /// Moves a failed run's output and artifacts to `failures/NAME` and returns that path. Renders
+    /// a timeline if there is a trace without one.
     pub(super) fn keep(&self, out: &Path, name: &str, replay: &str) -> io::Result<PathBuf> {
         let to = place(out, name);
         fs::create_dir_all(to.parent().unwrap_or(out))?;
         if to.exists() {
-            // Of a soak that was killed before its journal had the run.
+            // Left by a soak that was killed before it recorded this run in the journal.
             fs::remove_dir_all(&to)?;
         }
         fs::rename(&self.dir, &to)?;
@@ -59,7 +58,7 @@ impl Desk {
         if let Some(trace) = trace(&to, DEPTH)
             && !trace.with_file_name(BESIDE).exists()
         {
-            // It may be cut off in the middle of nothing: the trace itself is still there.
+            // Rendering is best effort. If it fails, the trace itself is still available.
             let _none = beside(&trace);
         }
         Ok(to)
@@ -67,12 +66,12 @@ impl Desk {
 }
 
 impl Desk {
-    /// The output, with the paths in it where they are now.
+    /// Moves the output file to `to` and updates the artifact paths that it mentions.
     fn keep_output(&self, to: &Path) -> io::Result<()> {
         let output = to.join("output.txt");
         fs::rename(&self.output, &output)?;
         let (before, now) = (self.dir.to_string_lossy(), to.to_string_lossy());
-        // Its length is bounded; what is no text stays as it is.
+        // The output size is limited, so it can be read whole. Non-UTF-8 output is left unchanged.
         match fs::read_to_string(&output) {
             Ok(said) if said.contains(&*before) => fs::write(&output, said.replace(&*before, &now)),
             _ => Ok(()),
@@ -80,12 +79,12 @@ impl Desk {
     }
 }
 
-/// Where the failed run of that name is kept.
+/// Returns the directory for the failed run called `name`.
 pub(super) fn place(out: &Path, name: &str) -> PathBuf {
     out.join("failures").join(name)
 }
 
-/// The first trace in a directory.
+/// Finds the first `.ndjson` file in `dir`, searching up to `depth` levels of subdirectories.
 fn trace(dir: &Path, depth: u32) -> Option<PathBuf> {
     let mut entries: Vec<PathBuf> =
         fs::read_dir(dir).ok()?.filter_map(|entry| Some(entry.ok()?.path())).collect();

@@ -1,8 +1,8 @@
-//! As many workers as runs at a time; each takes the next run that is not done.
+//! A pool of worker threads, each of which repeatedly executes the next pending run.
 //!
-//! Seeds come before tests: every test has had its first seed before any gets its second.
-//! The first reason to stop is the one that is told. A run that is under way when Ctrl-C comes is
-//! killed and counts nowhere; when a run failed, or the time is up, those under way may end.
+//! Runs are ordered by seed and then by test, so every test runs once before any test runs twice.
+//! The first reason to stop is reported, except that a signal overrides any other. A signal kills
+//! the runs in progress and discards them. After a failure or the time limit, they may finish.
 
 use std::{
     collections::BTreeSet,
@@ -29,33 +29,33 @@ use super::{
 };
 use crate::Failure;
 
-/// How much is run at a time, and how long.
+/// The limits on parallelism and time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) jobs: usize,
-    /// Of one run.
+    /// The timeout for one run.
     pub(super) timeout: Duration,
-    /// When nothing more is begun.
+    /// The deadline after which no new run starts.
     pub(super) until: Option<Instant>,
     pub(super) until_fail: bool,
 }
 
-/// Everything that is to be run.
+/// The configuration of a soak.
 pub(super) struct Pool<'a> {
     pub(super) target: &'a Target,
-    /// Where everything goes.
+    /// The output directory.
     pub(super) out: &'a Path,
     pub(super) limits: Limits,
     pub(super) seeds: Range<u64>,
-    /// Runs of before, by test and seed.
+    /// The `(test, seed)` pairs that were completed before a resume.
     pub(super) done: BTreeSet<(usize, u64)>,
-    /// Somebody pressed Ctrl-C.
+    /// Set when the process receives SIGINT or SIGTERM.
     pub(super) stop: &'a AtomicBool,
-    /// For when this process is killed.
+    /// Kills the runs in progress if this process is killed.
     pub(super) guard: &'a Guard,
 }
 
-/// What workers share.
+/// The state shared by the workers.
 struct Shared {
     next: Option<(u64, usize)>,
     tally: Tally,
@@ -70,10 +70,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Pool<'_> {
-    /// Runs it all, or until there is a reason not to.
+    /// Executes runs until all are complete or a stop condition is met.
     ///
     /// # Errors
-    /// If a process cannot be started, or the journal or what a failure leaves cannot be written.
+    /// Fails if a process cannot be started, or the journal or failure artifacts cannot be written.
     pub(super) fn run(
         &self,
         journal: Journal,
@@ -106,7 +106,7 @@ impl Pool<'_> {
         }
     }
 
-    /// Shows how far it is, until it is over.
+    /// Updates the progress display until `over` is set.
     fn watch(&self, shared: &Mutex<Shared>, over: &AtomicBool) {
         while !over.load(Ordering::Relaxed) {
             {
@@ -118,7 +118,7 @@ impl Pool<'_> {
         lock(shared).board.clear();
     }
 
-    /// Runs of all tests and seeds, those of before too.
+    /// Returns the total number of runs, including those completed before a resume.
     fn all(&self) -> u64 {
         let seeds = self.seeds.end.saturating_sub(self.seeds.start);
         seeds.saturating_mul(self.target.names().len() as u64)
@@ -127,7 +127,7 @@ impl Pool<'_> {
     fn work(&self, worker: usize, shared: &Mutex<Shared>) {
         let worked = Desk::new(self.out, worker).and_then(|desk| {
             loop {
-                // A name of its own, or the lock would be held while the run goes on.
+                // Bind the result separately, so that the lock is released before the run starts.
                 let next = self.next(&mut lock(shared));
                 let Some(next) = next else { return Ok(()) };
                 self.one(&desk, next, shared)?;
@@ -138,11 +138,11 @@ impl Pool<'_> {
         }
     }
 
-    /// The next run, unless there is a reason to stop.
+    /// Returns the next `(seed, test)` to run, or `None` if the worker should stop.
     fn next(&self, shared: &mut Shared) -> Option<(u64, usize)> {
         let late = self.limits.until.is_some_and(|until| Instant::now() >= until);
         if self.stop.load(Ordering::Relaxed) {
-            // Whoever pressed it means it, whatever was the reason before.
+            // A signal overrides any earlier reason to stop.
             shared.end = Some(End::Stopped);
         } else if self.limits.until_fail && shared.tally.failed() > 0 {
             shared.end.get_or_insert(End::Failed);

@@ -1,4 +1,4 @@
-//! The final report: for people, and for tools as JUnit and JSON.
+//! Formats the final report as text, JSON or JUnit XML.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -12,20 +12,20 @@ use super::{
     words::seconds,
 };
 
-/// Seeds of one test that are named in the summary.
+/// The maximum number of failed seeds listed per test in the text summary.
 const SEEDS_MAX: usize = 10;
 
-/// What came of a soak.
+/// The results of a soak.
 pub(super) struct Result<'a> {
     pub(super) target: &'a Target,
     pub(super) tally: &'a Tally,
     pub(super) end: End,
-    /// How long it took.
+    /// The elapsed time.
     pub(super) seconds: Duration,
 }
 
 impl Result<'_> {
-    /// For people.
+    /// Formats the text summary.
     pub(super) fn summary(&self) -> String {
         let mut text = table(self.tally, usize::MAX, 200, false);
         for (test, score) in self.tally.scores.iter().enumerate() {
@@ -45,7 +45,7 @@ impl Result<'_> {
         text
     }
 
-    /// For tools that read JSON; the README names the fields.
+    /// Formats the JSON report. `docs/lab.md` lists its fields.
     pub(super) fn json(&self) -> String {
         let test = |(test, score): (usize, &Score)| {
             let failure = |(seed, why): (&u64, &String)| {
@@ -82,8 +82,8 @@ impl Result<'_> {
         format!("{whole:#}\n")
     }
 
-    /// For tools that read JUnit: a case for each test that passed all its runs, a case for each
-    /// seed that did not, and one for those that did beside it.
+    /// Formats the JUnit report. Each test has one case for all its passing runs, if there are any,
+    /// and one case per failed seed.
     pub(super) fn junit(&self) -> String {
         let (mut cases, mut count) = (String::new(), 0_u64);
         for (test, score) in self.tally.scores.iter().enumerate() {
@@ -122,7 +122,7 @@ fn case(name: &str, time: f64) -> String {
     format!("<testcase classname=\"soak\" name=\"{name}\" time=\"{time}\"")
 }
 
-/// Text as it may stand in XML, which has no place for most control characters.
+/// Escapes text for XML. Replaces control characters, most of which XML does not allow.
 pub(super) fn escaped(text: &str) -> String {
     let mut to = String::with_capacity(text.len());
     for c in text.chars() {

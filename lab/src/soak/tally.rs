@@ -2,27 +2,27 @@
 
 use std::collections::BTreeMap;
 
-/// A run that is over.
+/// A completed run.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Run {
-    /// Number of the test in its target.
+    /// The index of the test within its target.
     pub(super) test: usize,
     pub(super) seed: u64,
     pub(super) seconds: f64,
-    /// Why it failed, if it did.
+    /// The failure reason, or `None` if the run passed.
     pub(super) failed: Option<String>,
 }
 
-/// One test.
+/// The results of one test.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Score {
     pub(super) name: String,
     pub(super) passed: u64,
-    /// Seeds that failed, and why.
+    /// The failure reason for each failed seed.
     pub(super) failed: BTreeMap<u64, String>,
     pub(super) running: u64,
-    /// Sum of times, for the whole; mean and squared distances from it, for the deviation
-    /// (Welford).
+    /// The total run time. `mean` and `squares` (the sum of squared deviations) are the state of
+    /// Welford's online variance algorithm.
     pub(super) seconds: f64,
     mean: f64,
     squares: f64,
@@ -33,12 +33,12 @@ impl Score {
         self.passed + self.failed.len() as u64
     }
 
-    /// Mean time of a run, in seconds.
+    /// Returns the mean run time in seconds.
     pub(super) fn mean(&self) -> f64 {
         self.mean
     }
 
-    /// Standard deviation of a run's time, in seconds; 0 before the second.
+    /// Returns the standard deviation of the run time in seconds, or 0 with fewer than two runs.
     pub(super) fn deviation(&self) -> f64 {
         match self.total() {
             0 | 1 => 0.0,
@@ -58,7 +58,7 @@ impl Score {
     }
 }
 
-/// All tests of a soak.
+/// The results of all tests.
 #[derive(Clone, Debug)]
 pub(super) struct Tally {
     pub(super) scores: Vec<Score>,
@@ -76,7 +76,7 @@ impl Tally {
         }
     }
 
-    /// A run that was begun is over, or was broken off.
+    /// Records that a run is no longer in progress, whether it completed or was interrupted.
     pub(super) fn end(&mut self, test: usize) {
         if let Some(score) = self.scores.get_mut(test) {
             score.running = score.running.saturating_sub(1);

@@ -1,7 +1,6 @@
-//! What is run: one process for a test and a seed, and the command that repeats it by hand.
+//! Defines the tests of a soak, and builds the process and the replay command for each run.
 //!
-//! Above: `pool`. Below: `build`, which has the suites and the simulator, and the binary of the
-//! suites, which lists its tests.
+//! The `build` module provides the suite and simulator binaries. The suite binary lists its tests.
 
 use std::{
     env, fs,
@@ -18,33 +17,33 @@ use super::{
 };
 use crate::Failure;
 
-/// What is run, again and again.
+/// The program that a soak runs, and its tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     kind: Kind,
-    /// Where the processes start.
+    /// The working directory of each run.
     dir: PathBuf,
-    /// The binary, and what stands before the arguments of a command.
+    /// The binary, or a custom command with its arguments before substitution.
     program: Vec<String>,
     tests: Vec<String>,
 }
 
-/// The test in which all suites run in real time.
+/// The test that runs all suites in real time.
 const REAL: &str = "suites::real::the_suites_pass_in_real_time";
-/// The name for all of it.
+/// The test name that stands for all real-time suites.
 const ALL: &str = "all";
 
-/// One process.
+/// The specification of one run's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) words: Vec<String>,
     pub(super) vars: Vec<(&'static str, String)>,
-    /// What it must have said to have passed.
+    /// Text that the output must contain for the run to pass.
     pub(super) says: Option<&'static str>,
 }
 
 impl Target {
-    /// What the arguments ask for; built, if it is not there.
+    /// Resolves the target from the arguments, building its binary if necessary.
     pub(super) fn of(args: &Args) -> Result<Self, Failure> {
         if !args.command.is_empty() {
             if let Some(word) = args.what.first() {
@@ -101,7 +100,7 @@ impl Target {
             output.map_err(|error| Failure::Wrong(format!("{}: {error}", target.program[0])))?;
         let listed = String::from_utf8_lossy(&output.stdout).into_owned();
         let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
-        // Their tests of themselves have no such name.
+        // Only suite cases are named `test_*`. This excludes the tests of the harness itself.
         let tests = tests.filter(|test| test.starts_with("suites::") && test.contains("::test_"));
         let tests = tests.filter(|test| !test.starts_with("suites::real::"));
         let asked = |test: &&str| {
@@ -115,27 +114,27 @@ impl Target {
         Ok(target)
     }
 
-    /// The tests, by name.
+    /// Returns the test names.
     pub(super) fn names(&self) -> Vec<String> {
         self.tests.clone()
     }
 
-    /// The name of a test.
+    /// Returns the name of the test with the given index.
     pub(super) fn name(&self, test: usize) -> &str {
         self.tests.get(test).map_or("?", String::as_str)
     }
 
-    /// A directory's name for a run.
+    /// Returns the name of the directory for a run's artifacts.
     pub(super) fn file_name(&self, test: usize, seed: u64) -> String {
         format!("{}-seed-{seed}", file_name(self.name(test)))
     }
 
-    /// Where its processes start.
+    /// Returns the working directory of each run.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// What a journal says of it: two targets that say the same run the same.
+    /// Describes the target for the journal. A soak can be resumed only with an equal description.
     pub(super) fn said(&self) -> Value {
         let kind = match self.kind {
             Kind::Suites => "suites",
@@ -147,7 +146,7 @@ impl Target {
         json!({ "kind": kind, "command": command, "tests": self.tests })
     }
 
-    /// The process of a run; `out` is a directory for what it leaves.
+    /// Returns the process for one run. `out` is the directory for its artifacts.
     pub(super) fn process(&self, test: usize, seed: u64, out: &Path) -> Process {
         let (name, out) = (self.name(test), out.to_string_lossy().into_owned());
         let next = seed.saturating_add(1);
@@ -189,7 +188,7 @@ impl Target {
         word.replace("{test}", self.name(test)).replace("{out}", out)
     }
 
-    /// The command that runs a seed again, by hand.
+    /// Returns a shell command that reproduces a run.
     pub(super) fn replay(&self, test: usize, seed: u64) -> String {
         let (name, next) = (self.name(test), seed.saturating_add(1));
         match self.kind {
@@ -221,7 +220,7 @@ impl Target {
     }
 }
 
-/// Without case and underscores: `figure_8_unreliable_2c` is `Figure8Unreliable`.
+/// Removes underscores and case, so that `Figure8Unreliable` matches `figure_8_unreliable_2c`.
 fn plain(name: &str) -> String {
     name.chars().filter(|c| *c != '_').flat_map(char::to_lowercase).collect()
 }

@@ -1,4 +1,4 @@
-//! What can be said without starting a process.
+//! Unit tests of `soak` that start no processes.
 
 use std::{collections::BTreeMap, fs, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
     args::{Arguments, Command},
 };
 
-/// The target of a command line.
+/// Parses a command line and returns its target.
 fn target(words: &[&str]) -> Result<Target, Failure> {
     use clap::Parser;
     let words = ["raft-lab", "soak"].iter().chain(words);

@@ -1,8 +1,8 @@
-//! Parses and prints seeds, durations and commands.
+//! Parses and formats seeds, durations, shell arguments and file names.
 
 use std::{ops::Range, time::Duration};
 
-/// `A..B`, or one number.
+/// Parses a half-open range `A..B` or a single seed.
 pub(super) fn seeds(text: &str) -> Result<Range<u64>, String> {
     let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is no seed"));
     match text.split_once("..") {
@@ -14,7 +14,7 @@ pub(super) fn seeds(text: &str) -> Result<Range<u64>, String> {
     }
 }
 
-/// `90`, `90s`, `10m`, `2h`, `500ms`.
+/// Parses a duration such as `90`, `90s`, `10m`, `2h` or `500ms`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0)];
     let found = units.iter().find_map(|(unit, each)| Some((text.strip_suffix(unit)?, *each)));
@@ -24,7 +24,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| format!("{text:?} is no time like 90s, 10m or 2h"))
 }
 
-/// A time as it stands in tables.
+/// Formats a duration for a table.
 pub(super) fn seconds(seconds: f64) -> String {
     match seconds {
         s if s < 0.0995 => format!("{:.0} ms", s * 1000.0),
@@ -37,7 +37,7 @@ pub(super) fn seconds(seconds: f64) -> String {
     }
 }
 
-/// A word as a shell takes it.
+/// Quotes an argument for a POSIX shell, if necessary.
 pub(super) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,+@%".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
@@ -46,7 +46,7 @@ pub(super) fn quoted(word: &str) -> String {
     }
 }
 
-/// A name as a part of a path.
+/// Converts a test name to a safe path component.
 pub(super) fn file_name(name: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '-' };
     let name: String = name.replace("::", "-").chars().map(plain).take(120).collect();

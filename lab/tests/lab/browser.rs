@@ -1,8 +1,8 @@
-//! Chromium without a window, driven over the pipe of its developer tools: no port, no driver, no
-//! crate. A message is JSON and ends with a zero byte.
+//! Drives headless Chromium over its DevTools pipe, which needs no port, driver or extra crate.
+//! Each message is JSON terminated by a zero byte.
 //!
-//! Where there is no Chromium the tests say that they are skipped; with `HARDLOG_REQUIRE_PROGRAMS`
-//! set they fail instead.
+//! If Chromium is not installed, the tests print that they are skipped. They fail instead if
+//! `HARDLOG_REQUIRE_PROGRAMS` is set.
 
 use std::{
     fs::{File, OpenOptions},
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const PROGRAMS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
-/// How long an answer may take on a machine that is busy with other things.
+/// The timeout for a reply. It is generous to allow for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A browser with one page.
@@ -28,14 +28,14 @@ pub(crate) struct Browser {
     from: Receiver<Value>,
     session: String,
     id: u64,
-    /// Errors of scripts, and what was said on the console as one.
+    /// Script exceptions and errors logged to the console.
     pub(crate) errors: Vec<String>,
     _home: TempDir,
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // It may have gone already; nothing is left to do then.
+        // Ignore errors, because the browser may have exited already.
         let _ = self.send("Browser.close", json!({}), false);
         for _ in 0..50 {
             if self.child.try_wait().is_ok_and(|ended| ended.is_some()) {
@@ -49,7 +49,7 @@ impl Drop for Browser {
 }
 
 impl Browser {
-    /// Starts one; `None`, and a word of it, where there is none.
+    /// Starts a browser. Prints a notice and returns `None` if none is installed.
     pub(crate) fn start() -> Option<Self> {
         let runs = |program: &&&str| {
             let quiet = Command::new(program).arg("--version").stdout(Stdio::null()).status();
@@ -66,7 +66,7 @@ impl Browser {
         for pipe in ["in", "out"] {
             assert!(Command::new("mkfifo").arg(path(pipe)).status().unwrap().success());
         }
-        // Opened for both, a pipe waits for nobody.
+        // Opening a FIFO for both reading and writing does not block waiting for a peer.
         let open = |name| OpenOptions::new().read(true).write(true).open(path(name)).unwrap();
         let (to, out) = (open("in"), open("out"));
         let child = Command::new("sh")
@@ -113,7 +113,7 @@ impl Browser {
         self.to.write_all(&[0])
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a DevTools command and waits for its result.
     pub(crate) fn call(&mut self, method: &str, params: Value) -> Value {
         self.send(method, params, !self.session.is_empty()).unwrap();
         let (id, until) = (self.id, Instant::now() + PATIENCE);
@@ -126,7 +126,7 @@ impl Browser {
         }
     }
 
-    /// The next message; what is an error of a script is kept.
+    /// Receives the next message and records it if it reports an error.
     fn next(&mut self, until: Instant, waiting: &str) -> Value {
         let left = until.saturating_duration_since(Instant::now());
         let message = self.from.recv_timeout(left);
@@ -145,9 +145,9 @@ impl Browser {
         message
     }
 
-    /// Opens a page, with a link's end, and waits until it is drawn.
+    /// Opens `page` with the URL fragment `link` and waits until it is drawn.
     pub(crate) fn open(&mut self, page: &Path, link: &str) {
-        // Another address of the same page would only change its link.
+        // Leave the page first, because changing only the fragment would not reload it.
         self.call("Page.navigate", json!({ "url": "about:blank" }));
         let url = format!("file://{}{link}", page.display());
         self.call("Page.navigate", json!({ "url": url }));
@@ -166,7 +166,7 @@ impl Browser {
         );
     }
 
-    /// The value of an expression in the page.
+    /// Evaluates a JavaScript expression in the page.
     pub(crate) fn eval(&mut self, expression: &str) -> Value {
         let params =
             json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
@@ -175,7 +175,7 @@ impl Browser {
         answer["result"]["value"].clone()
     }
 
-    /// A text of the page.
+    /// Evaluates a JavaScript expression that must return a string.
     pub(crate) fn text(&mut self, expression: &str) -> String {
         self.eval(expression)
             .as_str()
@@ -183,7 +183,7 @@ impl Browser {
             .to_owned()
     }
 
-    /// A key goes down and up.
+    /// Presses and releases a key.
     pub(crate) fn key(&mut self, key: &str) {
         let text = if key.chars().count() == 1 { key } else { "" };
         let key = json!({ "type": "keyDown", "key": key, "text": text });
@@ -194,7 +194,7 @@ impl Browser {
         self.frame();
     }
 
-    /// The mouse moves, and clicks if asked.
+    /// Moves the mouse, and clicks if `click` is set.
     pub(crate) fn mouse(&mut self, x: f64, y: f64, click: bool) {
         let kinds: &[&str] =
             if click { &["mouseMoved", "mousePressed", "mouseReleased"] } else { &["mouseMoved"] };
@@ -206,20 +206,20 @@ impl Browser {
         self.frame();
     }
 
-    /// What the system asks for: `dark` or `light`.
+    /// Emulates the system's preferred colour scheme: `dark` or `light`.
     pub(crate) fn prefers(&mut self, scheme: &str) {
         let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
         self.call("Emulation.setEmulatedMedia", json!({ "features": features }));
     }
 
-    /// Nothing went wrong so far.
+    /// Asserts that the page has reported no errors.
     pub(crate) fn no_errors(&self) {
         assert!(self.errors.is_empty(), "{:#?}", self.errors);
     }
 }
 
 impl Browser {
-    /// What the page looks like, as PNG.
+    /// Saves a screenshot as PNG.
     pub(crate) fn picture(&mut self, to: &Path) {
         self.frame();
         let answer = self.call("Page.captureScreenshot", json!({ "format": "png" }));
@@ -227,7 +227,7 @@ impl Browser {
         std::fs::write(to, base64(text)).unwrap();
     }
 
-    /// The size of the window.
+    /// Sets the viewport size.
     pub(crate) fn size(&mut self, width: u32, height: u32) {
         let metrics =
             json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
@@ -235,7 +235,7 @@ impl Browser {
     }
 }
 
-/// The bytes of a text in base64.
+/// Decodes base64.
 fn base64(text: &str) -> Vec<u8> {
     let digit = |c: u8| match c {
         b'A'..=b'Z' => u32::from(c - b'A'),

@@ -1,9 +1,9 @@
-//! A trace of any length, made up: five nodes, a leader that changes, messages that get lost, a
-//! crash now and then.
+//! Generates synthetic traces of any length, with five nodes, leader changes, lost messages and
+//! crashes.
 
 use std::fmt::Write;
 
-/// Events as lines, behind their header.
+/// Builds the text of a synthetic trace.
 pub(crate) struct Made {
     text: String,
     at: u64,
@@ -13,7 +13,7 @@ pub(crate) struct Made {
 }
 
 impl Made {
-    /// At least so many events.
+    /// Returns a trace with at least `events` events.
     pub(crate) fn trace(events: u64) -> String {
         let header = r#"{"trace":"hardlog.trace/1","source":"sim","seed":1,"nodes":[1,2,3,4,5],"clock":"virtual"}"#;
         let mut made = Self { text: format!("{header}\n"), at: 0, events: 0, messages: 0, seed: 7 };
@@ -34,7 +34,7 @@ impl Made {
         made.text
     }
 
-    /// A number that looks like chance.
+    /// Returns a pseudorandom number less than `below`.
     fn chance(&mut self, below: u64) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.seed >> 33) % below
@@ -47,7 +47,7 @@ impl Made {
         writeln!(self.text, r#"{{"t":{at},"n":{node},"q":{number},{what}}}"#).unwrap();
     }
 
-    /// A message and its end; whether it came.
+    /// Emits a send, followed by its receive or its loss. Returns whether it was delivered.
     fn message(&mut self, from: u64, to: u64, kind: &str, rest: &str) -> bool {
         self.messages += 1;
         let m = self.messages;

@@ -1,4 +1,5 @@
-//! `raft-lab columns` over the three foreign formats and a trace, chosen and hostile lines.
+//! Tests `raft-lab columns` with a trace and the three third-party formats, including filters and
+//! malformed input.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -7,7 +8,7 @@ use std::{
 
 use crate::{lab, said, sample};
 
-/// A trace of two nodes in which a rule is broken.
+/// A two-node trace with a safety violation.
 const TRACE: &str = concat!(
     r#"{"trace":"hardlog.trace/1","source":"sim","seed":7,"nodes":[1,2],"clock":"virtual"}"#,
     "\n",
@@ -125,7 +126,7 @@ fn colour_is_asked_for_or_not_there() {
     let topic = said(&["columns", &sample, "--color", "always", "--only", "LEAD"]);
     let term = said(&["columns", &sample, "--color", "always", "--only", "LEAD", "--by", "term"]);
     assert!(topic.contains('\x1b') && term.contains('\x1b') && topic != term);
-    // `go test` by role, unless something else is asked for.
+    // `go test` logs are coloured by role by default.
     let eliben = self::sample("eliben.log");
     let by = |more: &[&str]| said(&[&["columns", &eliben, "--color", "always"], more].concat());
     assert!(by(&[]) == by(&["--by", "role"]) && by(&[]) != by(&["--by", "topic"]));
@@ -167,7 +168,7 @@ fn standard_input_is_read_and_new_nodes_get_a_new_heading() {
     assert_eq!(text.matches("time ").count(), 2, "{text}");
 }
 
-/// As in `go test -v | raft-lab columns -`: what is said before any node is named has no column.
+/// Covers `go test -v | raft-lab columns -`, where rows arrive before any node has a column.
 #[test]
 fn the_logs_are_read_from_standard_input_too() {
     for (name, first, last) in [
@@ -219,7 +220,7 @@ fn lines_of_no_known_format_are_shown_and_the_exit_code_says_so() {
     assert!(lab(&["columns", path(&file(""))]).status.success(), "an empty file has no line");
 }
 
-/// As PowerShell saves what is redirected with `>`.
+/// PowerShell writes UTF-16 when output is redirected with `>`.
 #[test]
 fn a_log_in_utf_16_is_laid_out_as_in_utf_8() {
     let students = std::fs::read_to_string(sample("students.log")).unwrap();

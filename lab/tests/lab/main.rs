@@ -1,4 +1,4 @@
-//! The program from outside: what is printed, and how it ends.
+//! End-to-end tests that run the `raft-lab` binary and check its output and exit code.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the message")]
 
@@ -16,13 +16,13 @@ use std::{
     process::{Command, Output},
 };
 
-/// A file of the samples.
+/// Returns the path of a sample log.
 fn sample(name: &str) -> String {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
     dir.join(name).to_str().unwrap().to_owned()
 }
 
-/// Runs the program without colour or pager, 100 columns wide.
+/// Runs the program without colour or a pager, with a width of 100 columns.
 fn lab(words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-lab"));
     for name in ["NO_COLOR", "CLICOLOR_FORCE", "COLORTERM", "PAGER"] {
@@ -31,7 +31,7 @@ fn lab(words: &[&str]) -> Output {
     command.env("COLUMNS", "100").args(words).output().unwrap()
 }
 
-/// What it prints when it ends well.
+/// Runs the program, asserts that it succeeds, and returns its standard output.
 fn said(words: &[&str]) -> String {
     let output = lab(words);
     let error = String::from_utf8_lossy(&output.stderr);

@@ -1,5 +1,5 @@
-//! `raft-lab play` and `raft-lab lesson`: scripts from outside, the numbers of raft-consensus, lines
-//! that make no sense, and every lesson with its expectations.
+//! Tests `raft-lab play` and `raft-lab lesson`: piped scripts, the raft-consensus command numbers,
+//! invalid input, and the assertions of every lesson.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use crate::{lab, said};
 const LESSONS: [&str; 6] =
     ["election", "log-backup", "figure8", "torn-tail", "corruption", "snapshot"];
 
-/// Plays these lines.
+/// Runs `play` with `lines` on standard input.
 fn play(words: &[&str], lines: &[u8]) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_raft-lab"))
         .arg("play")
@@ -28,7 +28,7 @@ fn play(words: &[&str], lines: &[u8]) -> Output {
     child.wait_with_output().unwrap()
 }
 
-/// What is printed when every line could be done.
+/// Runs a script, asserts that every command succeeds, and returns the output.
 fn played(lines: &str) -> String {
     let output = play(&[], lines.as_bytes());
     let said = String::from_utf8(output.stdout).unwrap();
@@ -72,7 +72,7 @@ fn the_numbers_of_raft_consensus_work() {
     assert!(!text.contains("bogus"), "what stands behind `stop` is not read");
 }
 
-/// Each line is an error message, and the game goes on.
+/// Each invalid line produces one error message, and the session continues.
 #[test]
 fn bad_input_is_an_error_message_and_nothing_else() {
     let lines: [&[u8]; 24] = [
@@ -112,7 +112,7 @@ fn bad_input_is_an_error_message_and_nothing_else() {
     assert!(String::from_utf8(output.stderr).unwrap().contains("25 lines could not be done"));
 }
 
-/// Each of the faults of a disk leads where it should, and the log is what recovery says it is.
+/// Each disk fault has the expected effect, and recovery reports the expected verdict.
 #[test]
 fn disks_fill_hang_tear_rot_and_are_mended() {
     let text = played(

@@ -1,5 +1,5 @@
-//! `raft-lab play --real`: processes that are killed, stopped, cut off and whose files are damaged,
-//! by scripts that are piped in; and that none of them is left, however the program ends.
+//! Tests `raft-lab play --real` with piped scripts that kill, suspend and disconnect nodes and
+//! corrupt their files. Also checks that no node process survives, however the program exits.
 
 use std::{
     fs,
@@ -14,11 +14,11 @@ use tempfile::TempDir;
 
 use crate::said;
 
-/// How long anything may take that happens by itself.
+/// The timeout for asynchronous conditions.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The server, which is there if the whole workspace was built. Says so where it is not, and fails
-/// where it must be there.
+/// Returns the path of hardlog-kv, which exists if the entire workspace was built. If it is
+/// missing, prints a notice and returns `None`, or panics if `HARDLOG_REQUIRE_PROGRAMS` is set.
 fn server() -> Option<PathBuf> {
     let own = Path::new(env!("CARGO_BIN_EXE_raft-lab"));
     let server = own.parent().unwrap().join("hardlog-kv");
@@ -30,7 +30,7 @@ fn server() -> Option<PathBuf> {
     None
 }
 
-/// Begins to play, with all of it in `dir`: temporary directories too.
+/// Starts `play --real` with `dir` as both its working and its temporary directory.
 fn begin(server: &Path, dir: &Path, words: &[&str]) -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-lab"));
     command.args(["play", "--real", "--binary"]).arg(server).args(words);
@@ -39,7 +39,7 @@ fn begin(server: &Path, dir: &Path, words: &[&str]) -> Child {
     command.spawn().unwrap()
 }
 
-/// Processes whose arguments name `dir`.
+/// Returns the command lines of the server processes that mention `dir`.
 fn processes(dir: &Path) -> Vec<String> {
     let name = dir.to_str().unwrap();
     let listed = Command::new("ps").args(["axww", "-o", "args="]).output().unwrap();
@@ -56,7 +56,7 @@ fn until(what: &str, mut look: impl FnMut() -> bool) {
     }
 }
 
-/// Says a line, and reads what is printed up to the words wanted.
+/// Sends a command and reads the output until it contains `wanted`.
 fn ask(child: &mut Child, from: &mut BufReader<ChildStdout>, line: &str, wanted: &str) {
     writeln!(child.stdin.as_mut().unwrap(), "{line}").unwrap();
     let mut read = String::new();
@@ -105,7 +105,7 @@ fn processes_are_killed_torn_cut_off_and_removed_and_come_back() {
         assert!(text.contains(words), "{words:?} in {text}{error}");
     }
     assert_eq!(processes(dir.path()), Vec::<String>::new());
-    // The pages hold what all processes told, in one order of time.
+    // The timeline and the trace contain the merged events of all processes.
     assert!(fs::read_to_string(dir.path().join("run.html")).unwrap().contains("unproven-tail"));
     let trace = dir.path().join("run.ndjson");
     let written = fs::read_to_string(&trace).unwrap();
@@ -130,7 +130,7 @@ fn a_cluster_that_was_left_in_a_directory_goes_on() {
     }
 }
 
-/// One stands still when Ctrl-C comes: it could not end by itself.
+/// One node is suspended when Ctrl-C arrives, so it cannot exit by itself.
 #[test]
 fn ctrl_c_ends_all_processes_and_removes_what_nobody_keeps() {
     let Some(server) = server() else { return };
@@ -141,7 +141,7 @@ fn ctrl_c_ends_all_processes_and_removes_what_nobody_keeps() {
     ask(&mut child, &mut from, "hang 2", "stands still");
     assert_eq!(processes(dir.path()).len(), 2);
     let number = child.id().to_string();
-    // Kept open: the end of its input is another way to end.
+    // Keep standard input open, because end of input would also end the program.
     let _input = child.stdin.take();
     assert!(Command::new("kill").args(["-INT", &number]).status().unwrap().success());
     assert_eq!(child.wait().unwrap().code(), Some(130));

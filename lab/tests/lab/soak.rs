@@ -1,4 +1,4 @@
-//! `raft-lab soak` from outside: what runs, what it leaves, and how it ends.
+//! End-to-end tests of `raft-lab soak`: scheduling, failure artifacts and termination.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// A directory to soak in.
+/// A temporary working directory for a soak.
 struct Scene(TempDir);
 
 impl Scene {
@@ -35,7 +35,8 @@ impl Scene {
         self.command(words).output().unwrap()
     }
 
-    /// Begins a soak that says nothing, with a run that writes who it is to `pid` and hangs.
+    /// Starts a soak with its output discarded. Waits until a run has written its process ID to the
+    /// file `pid`, after which the run must hang.
     fn hang(&self, words: &[&str]) -> Child {
         let mut command = self.command(words);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -43,12 +44,12 @@ impl Scene {
         child
     }
 
-    /// What the run that hangs wrote. The file is there before its line is.
+    /// Reads the `pid` file. It can exist while still empty, so callers check for the newline.
     fn pid(&self) -> String {
         fs::read_to_string(self.path("pid")).unwrap_or_default()
     }
 
-    /// A script that is run as a program.
+    /// Writes an executable shell script and returns its path.
     fn script(&self, name: &str, text: &str) -> String {
         let path = self.path(name);
         fs::write(&path, format!("#!/bin/sh\n{text}")).unwrap();
@@ -60,7 +61,7 @@ impl Scene {
         serde_json::from_str(&fs::read_to_string(self.path(name)).unwrap()).unwrap()
     }
 
-    /// Runs that the journal has.
+    /// Returns the number of runs in the journal.
     fn runs(&self) -> usize {
         fs::read_to_string(self.path("soak/journal.ndjson")).unwrap().lines().count() - 1
     }
@@ -98,7 +99,7 @@ fn a_seed_that_fails_is_told_with_its_replay_and_everything_it_left() {
     assert!(out.contains("6 runs, 1 failed, "), "{out}");
     let kept = scene.path("soak/failures/test.sh-seed-3");
     let read = |name: &str| fs::read_to_string(kept.join(name)).unwrap();
-    // What it said of its own directory holds where that is now.
+    // Paths in the output are updated to the final artifact directory.
     let said = format!("this is seed 3\ntrace: {}/deep\n", kept.canonicalize().unwrap().display());
     assert!(read("output.txt").starts_with(&said), "{}", read("output.txt"));
     assert_eq!(read("replay.txt"), format!("{replay}\n"));
@@ -113,7 +114,7 @@ fn a_seed_that_fails_is_told_with_its_replay_and_everything_it_left() {
     assert_eq!(json["tests"][0]["failures"][0]["kept"], "failures/test.sh-seed-3");
     let junit = fs::read_to_string(scene.path("r.xml")).unwrap();
     assert!(junit.contains("<testcase classname=\"soak\" name=\"test.sh (seed 3)\""), "{junit}");
-    // And the replay does what it says.
+    // The replay command reproduces the failure.
     let again = Command::new("sh").args(["-c", &replay]).current_dir(scene.0.path()).output();
     assert_eq!(again.unwrap().status.code(), Some(101));
 }
@@ -168,7 +169,7 @@ fn the_time_that_is_up_begins_nothing_more() {
     assert!(began.elapsed() < Duration::from_secs(30) && scene.runs() < 100, "{}", scene.runs());
 }
 
-/// Whether a process of that id runs.
+/// Returns whether the process is alive and not a zombie.
 fn runs(pid: &str) -> bool {
     let listed = Command::new("ps").args(["-o", "stat=", "-p", pid.trim()]).output().unwrap();
     let state = String::from_utf8_lossy(&listed.stdout).trim().to_owned();
@@ -195,7 +196,7 @@ fn a_run_that_takes_too_long_is_killed_with_everything_it_started() {
     wait_until("its child lives", || !runs(&pid));
 }
 
-/// Ctrl-C.
+/// Sends SIGINT, as Ctrl-C does.
 fn interrupt(child: &Child) {
     let id = child.id().to_string();
     assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
@@ -252,7 +253,7 @@ fn a_soak_that_is_killed_goes_on_where_it_was_and_nobody_else_writes_beside_it()
     let beside = scene.soak(&[&["--resume"], &words[..]].concat());
     assert_eq!(beside.status.code(), Some(2));
     assert!(text(&beside.stderr).contains("under way"), "{}", text(&beside.stderr));
-    // SIGKILL, perhaps in the middle of a line.
+    // Simulate a SIGKILL in the middle of writing a journal line.
     child.kill().unwrap();
     child.wait().unwrap();
     wait_until("its run outlives it", || !runs(&scene.pid()));

@@ -1,5 +1,5 @@
-//! `raft-lab timeline`: the page in a real browser, with keys, mouse, links, a hostile trace and a
-//! hundred thousand events.
+//! Tests the `raft-lab timeline` page in a real browser: keyboard, mouse, links, a malicious trace,
+//! and 100,000 events.
 
 use std::{
     fs,
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::{browser::Browser, cluster::Made, said, sample};
 
-/// The page of a trace, in a directory of its own.
+/// Writes `trace` to `dir`, renders it, and returns the path of the page.
 fn page(dir: &TempDir, name: &str, trace: &str) -> PathBuf {
     let (from, to) = (dir.path().join(name), dir.path().join(format!("{name}.html")));
     fs::write(&from, trace).unwrap();
@@ -43,7 +43,7 @@ fn the_page_works_with_keys_mouse_and_links() {
     browser.no_errors();
 }
 
-/// Arrow keys go from event to event, and the live region says each.
+/// The arrow keys step through the events, and the ARIA live region announces each one.
 fn steps(browser: &mut Browser) {
     browser.key("ArrowRight");
     let first = browser.text("document.getElementById('live').textContent");
@@ -86,7 +86,7 @@ fn searches(browser: &mut Browser) {
     assert_eq!(browser.eval("lab.model.rows[lab.cursor.event].e"), "send", "its other end");
 }
 
-/// The table has the same events, as rows that a screen reader can count.
+/// The table view shows the same events, with a row count for screen readers.
 fn tables(browser: &mut Browser) {
     browser.key("t");
     assert_eq!(browser.eval("document.getElementById('table').hidden"), false);
@@ -135,7 +135,7 @@ fn themes(browser: &mut Browser, page: &Path) {
     browser.key("d");
 }
 
-/// A link brings back time, node, zoom and tab; and the page writes such links.
+/// The page stores the time, node, zoom and tab in the URL, and restores them from it.
 fn links(browser: &mut Browser, page: &Path) {
     browser.open(page, "");
     browser.eval("lab.select(700)");
@@ -157,7 +157,7 @@ fn links(browser: &mut Browser, page: &Path) {
     assert_eq!(browser.eval("lab.tab"), "timeline", "what makes no sense is ignored");
 }
 
-/// What stands on the canvas, by its pixels: a trace of two nodes in which each thing happens once.
+/// A two-node trace with an example of each drawn element, for pixel checks of the canvas.
 const SMALL: &str = r#"{"trace":"hardlog.trace/1","source":"sim","seed":1,"nodes":[1,2],"clock":"virtual"}
 {"t":0,"n":1,"q":1,"e":"role","term":1,"role":"follower"}
 {"t":0,"n":2,"q":2,"e":"role","term":1,"role":"follower"}
@@ -177,7 +177,8 @@ const SMALL: &str = r#"{"trace":"hardlog.trace/1","source":"sim","seed":1,"nodes
 {"t":100000,"n":1,"q":16,"e":"role","term":2,"role":"down"}
 "#;
 
-/// `x(t)` and `y(lane)` of the painter, and how many pixels of a rectangle have a colour.
+/// Installs helpers in the page: `x(t)` and `y(lane)` for coordinates, and functions that count the
+/// pixels of a colour in a rectangle.
 const PROBE: &str = "(() => {
     const p = lab.painter, one = document.createElement('canvas').getContext('2d');
     window.x = t => p.x(t); window.y = lane => p.y(lane); window.colors = p.colors;
@@ -257,7 +258,7 @@ fn a_hundred_thousand_events_stay_smooth() {
     assert!(browser.text(&format!("{cells}.at(-1).textContent")).len() > 5, "large indexes");
     let cut = format!("{cells}.filter(cell => cell.scrollWidth > cell.clientWidth).length");
     assert_eq!(browser.eval(&cut), 0, "an index is cut off");
-    // All topics, moved and zoomed through from everything down to milliseconds.
+    // Show all topics, then pan and zoom from the entire trace down to milliseconds.
     let frames = "new Promise(done => {
         lab.hidden.clear();
         const times = [], begin = lab.model.begin, span = lab.model.end - begin;
@@ -274,7 +275,7 @@ fn a_hundred_thousand_events_stay_smooth() {
         requestAnimationFrame(frame);
     })";
     let mut medians = Vec::new();
-    // On a machine that does other things too, the best of three.
+    // Take the best of three attempts, because the machine may be busy.
     for _ in 0..3 {
         let times = browser.eval(frames);
         let median = times[times.as_array().unwrap().len() / 2].as_f64().unwrap();
@@ -319,7 +320,7 @@ fn a_hostile_trace_runs_nothing() {
     assert_eq!(browser.eval("typeof window.owned"), "undefined");
     assert_eq!(browser.eval("document.querySelectorAll('img').length"), 0);
     assert_eq!(browser.eval("document.scripts.length"), 3);
-    // Even a script that got in would not run: the page allows its own by its hash.
+    // Even an injected script cannot run, because the page's policy allows only one script hash.
     browser.eval("(() => { const s = document.createElement('script'); s.textContent = 'window.owned = 1'; document.body.append(s); })()");
     assert_eq!(browser.eval("typeof window.owned"), "undefined");
     let blocked: Vec<_> = browser.errors.drain(..).collect();
@@ -350,7 +351,7 @@ fn foreign_logs_become_tables_with_their_tests() {
     browser.no_errors();
 }
 
-/// Pictures of any trace: for the README, and to look at.
+/// Takes screenshots of any trace, for `docs/lab.md` or for visual inspection:
 /// `LAB_TRACE=FILE LAB_PICTURES=DIR cargo test -p raft-lab pictures -- --ignored`
 #[test]
 #[ignore = "makes pictures, on request"]

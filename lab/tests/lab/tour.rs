@@ -1,11 +1,11 @@
-//! The tour of the README, step by step, as somebody would type it: in an empty directory beside
-//! the repository's `lab`, with the program on the path.
+//! Runs the tour in `docs/lab.md` as a reader would: step by step, with `raft-lab` on `PATH`, in a
+//! directory that contains only a link to the repository's `lab`.
 
 use std::{env, fs, os::unix::fs::symlink, path::Path, process::Command};
 
 use tempfile::TempDir;
 
-/// A block of the README: what stands behind its fence, and its text.
+/// A fenced code block: its info string and its content.
 type Block<'a> = (&'a str, String);
 
 fn blocks(text: &str) -> Vec<Block<'_>> {
@@ -40,7 +40,8 @@ fn every_step_of_the_tour_works_and_prints_what_it_says() {
                 assert!(output.status.success(), "{text}{said}{error}");
                 (steps, printed) = (steps + 1, Some(said));
             }
-            // What follows a step; a table of nodes, whose times may change, is an example.
+            // Only the first text block after a step is compared with its output. A second one,
+            // such as a node table whose times may change, is an illustration.
             "text" => {
                 let Some(said) = printed.take() else { continue };
                 let mut rest = said.as_str();

@@ -1,10 +1,10 @@
-//! Times: how they are read from a command line and from logs, and how they are printed.
+//! Parses times from the command line and from logs, and formats them.
 
 /// Microseconds in a second.
 pub const SECOND: u64 = 1_000_000;
 const DAY: u64 = 24 * 3600 * SECOND;
 
-/// Microseconds since midnight of `12:34:56` or `12:34:56.789012`.
+/// Parses `12:34:56` or `12:34:56.789012` into microseconds since midnight.
 pub fn time_of_day(text: &str) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let mut parts = whole.split(':');
@@ -21,34 +21,35 @@ pub fn time_of_day(text: &str) -> Option<u64> {
     Some(seconds * SECOND + fraction_of(fraction)?)
 }
 
-/// Times of day as time since the first of them: a step back by half a day or more is midnight.
+/// Converts times of day to elapsed time. A backward jump of more than half a day is treated as
+/// passing midnight.
 #[derive(Debug, Default)]
 pub(crate) struct Days {
     first: Option<u64>,
-    /// The last time, with the midnights before it.
+    /// The latest time seen, in microseconds since midnight of the first day.
     last: u64,
 }
 
 impl Days {
-    /// Microseconds since the first time that was given.
+    /// Returns the microseconds from the first time seen to `time`.
     pub(crate) fn since_start(&mut self, time: u64) -> u64 {
         let first = *self.first.get_or_insert(time);
         let mut now = self.last - self.last % DAY + time;
         if now + DAY / 2 < self.last {
             now += DAY;
         }
-        // Threads print a little out of order: a step back stands still.
+        // Threads log slightly out of order, so clamp small backward jumps to the latest time.
         self.last = now.max(self.last).max(first);
         self.last - first
     }
 
-    /// That of the last time.
+    /// Returns the elapsed microseconds at the latest time seen.
     pub(crate) fn last(&self) -> Option<u64> {
         self.first.map(|first| self.last - first)
     }
 }
 
-/// Microseconds of the digits behind a point.
+/// Converts the digits after a decimal point to microseconds.
 fn fraction_of(digits: &str) -> Option<u64> {
     if !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
@@ -61,23 +62,23 @@ fn fraction_of(digits: &str) -> Option<u64> {
     Some(micros)
 }
 
-/// Microseconds as seconds with six places: `12.345678`.
+/// Formats microseconds as seconds with six decimal places, such as `12.345678`.
 pub fn seconds(micros: u64) -> String {
     format!("{}.{:06}", micros / SECOND, micros % SECOND)
 }
 
-/// A moment as it is asked for.
+/// A point in a trace, as given to `--from` or `--to`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
-    /// Microseconds since the file's first moment.
+    /// Microseconds since the start of the trace.
     Since(u64),
-    /// A time as the time column prints it, compared with it digit by digit.
+    /// A time of day or an MIT 6.824 timestamp, which is compared with the time column.
     Printed(String),
 }
 
 impl Moment {
-    /// Reads `1.5s`, `200ms`, `50us`, seconds as `1.5`, a time of day, or a time as the 6.824
-    /// helpers print it (`000123`).
+    /// Parses `1.5s`, `200ms`, `50us`, plain seconds (`1.5`), a time of day, or a timestamp of the
+    /// MIT 6.824 helpers (`000123`).
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is no time: say 1.5s, 200ms, 50us, 12:00:01.5 or 000123");
         if time_of_day(text).is_some() {
@@ -104,8 +105,8 @@ impl Moment {
         whole.checked_add(fraction).map(Self::Since).ok_or_else(wrong)
     }
 
-    /// Whether a row at `micros`, printed as `clock`, lies at this moment or after it; `None`
-    /// where the two cannot be compared.
+    /// Returns whether a row with elapsed time `micros` and printed time `clock` is at or after
+    /// this moment. Returns `None` if the two are not comparable.
     pub fn reached(&self, micros: Option<u64>, clock: &str) -> Option<bool> {
         match self {
             Self::Since(from) => micros.map(|at| at >= *from),

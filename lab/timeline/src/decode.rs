@@ -1,31 +1,31 @@
-//! Bytes of a text file as UTF-8, whatever Unicode form it was saved in.
+//! Transcodes UTF-16 input to UTF-8 for `lines`.
 //!
-//! Above: `lines`. Below: a reader of bytes. A mark in front of the text says its form, and is not
-//! part of it; UTF-16 without a mark is known by the zero byte in each of the first two letters.
-//! What is neither stays as it is, and `lines` says where it is no text.
+//! A byte order mark selects the encoding and is stripped. UTF-16 without a mark is detected from
+//! the zero byte in each of the first two characters. All other input passes through unchanged, and
+//! `lines` reports any invalid UTF-8.
 
 use std::io::{self, BufRead, Read};
 
-/// How the file was saved.
+/// The encoding of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
-    /// UTF-8, or no text at all: handed on as it is.
+    /// UTF-8 or binary data, which is passed through.
     Plain,
-    /// Units of two bytes, the lower or the higher byte first.
+    /// UTF-16. `high_first` means big-endian.
     Utf16 { high_first: bool },
 }
 
-/// Reads text, and knows how many bytes of the source it has taken.
+/// A reader that yields UTF-8 and counts the source bytes consumed.
 pub(crate) struct Decoded<R> {
     from: R,
     form: Option<Form>,
-    /// Text that was made and not taken yet.
+    /// Decoded bytes. Those from `decoded_at` onwards have not been consumed yet.
     made: Vec<u8>,
     made_at: usize,
-    /// The first byte of a unit whose second is still to come, and the first half of a pair.
+    /// The first byte of an incomplete code unit, and below it a pending high surrogate.
     half_unit: Option<u8>,
     half_pair: Option<u16>,
-    /// Bytes of the source that were taken.
+    /// The number of source bytes consumed.
     taken: u64,
 }
 
@@ -42,7 +42,7 @@ impl<R: BufRead> Decoded<R> {
         }
     }
 
-    /// Goes on with another reader, which stands where this one ended.
+    /// Replaces the source with a reader that is positioned where the previous one ended.
     pub(crate) fn go_on_with(&mut self, from: R) {
         self.from = from;
     }
@@ -51,7 +51,7 @@ impl<R: BufRead> Decoded<R> {
         self.taken
     }
 
-    /// Looks at the first bytes. A source of fewer is as it is.
+    /// Detects the encoding from the first four bytes, or from fewer if the input is shorter.
     fn look(&mut self) -> io::Result<()> {
         let mut front = [0; 4];
         let mut len = 0;
@@ -86,7 +86,7 @@ impl<R: BufRead> Decoded<R> {
         Ok(())
     }
 
-    /// Makes text of the next units.
+    /// Decodes UTF-16 `bytes` into the output buffer.
     fn make(&mut self, bytes: &[u8], high_first: bool) {
         for &byte in bytes {
             let Some(first) = self.half_unit.take() else {
@@ -118,7 +118,8 @@ impl<R: BufRead> BufRead for Decoded<R> {
             self.made_at = 0;
             match self.form {
                 Some(Form::Plain) => return self.from.fill_buf(),
-                // Half a unit makes no text yet, and no text would mean the end.
+                // A partial code unit yields no output, and an empty buffer would signal end of
+                // file.
                 Some(Form::Utf16 { high_first }) => {
                     while self.made.is_empty() {
                         let bytes = self.from.fill_buf()?.to_vec();
@@ -163,7 +164,7 @@ mod tests {
 
     fn text(bytes: &[u8]) -> Vec<u8> {
         let mut text = Vec::new();
-        // Buffers of one byte: a unit may come in two pieces.
+        // A one-byte buffer splits every code unit across two reads.
         Decoded::new(BufReader::with_capacity(1, bytes)).read_to_end(&mut text).unwrap();
         text
     }
@@ -184,7 +185,7 @@ mod tests {
         for bytes in [&b""[..], b"a", b"\0\x01\x02\x03\x04", b"ab\xff\xfecd", b"\xef\xbb"] {
             assert_eq!(text(bytes), bytes);
         }
-        // Half a pair, and half a unit at the end.
+        // An unpaired surrogate, and an incomplete code unit at the end.
         assert_eq!(text(b"\xff\xfea\0\0\xd8b\0c"), "a\u{fffd}b".as_bytes());
     }
 }

@@ -1,18 +1,18 @@
-//! Which format a line has, and the row that it makes.
+//! Detects the format of a log and converts its lines to rows.
 //!
-//! Three are known, and told apart by content, at the first line that has one:
+//! The first line that matches one of these formats determines the format of the file:
 //!
-//! - `hardlog.trace/1`: our own, a JSON object a line (`trace`);
-//! - the lines of the 6.824 helpers, `000123 VOTE S0 …` (`students`);
-//! - the test logs of eliben/raft and raft-consensus, `12:00:00.000000 [0] …` (`gotest`).
+//! - `hardlog.trace/1`, with one JSON object per line (module `trace`);
+//! - the output of the MIT 6.824 debug helpers, `000123 VOTE S0 …` (module `students`);
+//! - the test logs of eliben/raft and raft-consensus, `12:00:00.000000 [0] …` (module `gotest`).
 //!
-//! What `go test -v` and `go test -json` put around the lines, and colours in them, change nothing.
+//! The framing that `go test -v` and `go test -json` add is accepted, and colour codes are removed.
 //!
-//! What stands before that line, and what does not follow the format (the words of a test, a
-//! panic), becomes a row across all columns. No line is an error: one that cannot be understood is
-//! a row that says so. Only a trace of a newer version is refused.
+//! Lines before the first match, and lines outside the format (such as test output or a panic),
+//! become full-width rows. A line that cannot be parsed becomes a row that describes the problem.
+//! The only error is a trace with an unsupported version.
 //!
-//! Memory: a few numbers for each node.
+//! The parser keeps only a small, bounded amount of state between lines.
 
 mod gotest;
 mod students;
@@ -28,33 +28,33 @@ use crate::{
     row::{Place, Row},
 };
 
-/// Nodes that get a column; a hostile file may name any number of them.
+/// The maximum number of node columns. An untrusted file can name any number of nodes.
 pub const NODES_MAX: usize = 64;
 
-/// The formats that are known.
+/// A supported log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// Our own, `hardlog.trace/1`.
+    /// hardlog's own format, `hardlog.trace/1`.
     Trace,
-    /// Lines of the 6.824 helpers.
+    /// The output of the MIT 6.824 debug helpers.
     Students,
-    /// `go test -v` over eliben/raft or raft-consensus.
+    /// The `go test -v` output of eliben/raft or raft-consensus.
     GoTest,
 }
 
-/// What the first line of a trace says of all others.
+/// The metadata in the first line of a trace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Header {
-    /// What wrote it: `sim`, `kv`, `suite`; empty if it does not say.
+    /// The producer, such as `sim`, `kv` or `suite`. Empty if the header omits it.
     pub source: String,
     /// The seed of a run in virtual time.
     pub seed: Option<u64>,
-    /// `virtual` or `unix`; empty if it does not say.
+    /// `virtual` or `unix`. Empty if the header omits it.
     pub clock: String,
 }
 
 impl Header {
-    /// In a few words: `sim, seed 7, virtual time`.
+    /// Returns a short description, such as `sim, seed 7, virtual time`.
     pub fn words(&self) -> String {
         let seed = self.seed.map(|seed| format!("seed {seed}"));
         let clock = (!self.clock.is_empty()).then(|| format!("{} time", self.clock));
@@ -63,22 +63,22 @@ impl Header {
     }
 }
 
-/// Why a file is not read at all.
+/// The error for a trace with an unsupported version. It contains the error message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refused(pub String);
 
-/// Reads lines of one file, one after another.
+/// A parser for one file. Pass it the file's lines in order.
 #[derive(Debug, Default)]
 pub struct Reading {
     format: Option<Format>,
     header: Header,
-    /// Nodes named so far, at most `NODES_MAX`.
+    /// The nodes seen so far, limited to `NODES_MAX`.
     nodes: BTreeSet<u64>,
-    /// Whether something was said by what surrounds them.
+    /// Whether any row so far had the place [`Place::World`].
     world: bool,
-    /// Whether `go test` said that a test begins or has ended.
+    /// Whether a `go test` start or result line appeared before the format was detected.
     tests: bool,
-    /// Letters of the longest time so far.
+    /// The length of the longest printed time so far.
     clock_len: usize,
     trace: trace::State,
     gotest: gotest::State,
@@ -86,42 +86,44 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// The format, once a line showed it. Where nothing but `go test` spoke so far, it is that.
+    /// Returns the detected format. Returns [`Format::GoTest`] if only `go test` start and result
+    /// lines have been recognised so far.
     pub fn format(&self) -> Option<Format> {
         self.format.or(self.tests.then_some(Format::GoTest))
     }
 
-    /// Letters of the longest time so far.
+    /// Returns the length of the longest printed time so far.
     #[must_use]
     pub fn clock_len(&self) -> usize {
         self.clock_len
     }
 
-    /// How the tests of a Go log ended so far.
+    /// Returns the counts of Go test results so far.
     pub fn tally(&self) -> Tally {
         self.gotest.tally
     }
 
-    /// What the first line of a trace said; empty in other formats.
+    /// Returns the trace header. It is empty for other formats.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// The nodes that were named so far, in order.
+    /// Returns the nodes seen so far.
     pub fn nodes(&self) -> &BTreeSet<u64> {
         &self.nodes
     }
 
-    /// Whether what surrounds the nodes said something so far.
+    /// Returns whether any row so far had the place [`Place::World`].
     pub fn world(&self) -> bool {
         self.world
     }
 
-    /// The row of a line; `None` for a line with nothing to show.
+    /// Parses a line. Returns `None` if there is nothing to display, as for a blank line or a
+    /// header.
     ///
     /// # Errors
     ///
-    /// [`Refused`] when the file is a trace of a version that this program does not know.
+    /// Returns [`Refused`] if the line is the header of a trace with an unsupported version.
     pub fn row(&mut self, line: &Line) -> Result<Option<Row>, Refused> {
         let text = match line.text() {
             Ok(text) => text,
@@ -148,7 +150,8 @@ impl Reading {
         Ok(row.map(|row| self.placed(row)))
     }
 
-    /// What a test printed, out of the objects of `go test -json`; `None` for the others of them.
+    /// Extracts the `Output` of a `go test -json` event, or returns `None` if the event has none.
+    /// Any other line is returned unchanged.
     fn unwrapped<'a>(&self, text: &'a str) -> Option<Cow<'a, str>> {
         let wrapped = self.format != Some(Format::Trace)
             && text.starts_with('{')
@@ -170,7 +173,7 @@ impl Reading {
         }
     }
 
-    /// A line before the format is known.
+    /// Parses a line while the format is still unknown, and tries to detect the format from it.
     fn first_row(&mut self, number: u64, text: &str) -> Row {
         if students::is_line(text) {
             self.format = Some(Format::Students);
@@ -185,7 +188,7 @@ impl Reading {
             return self.gotest.about_tests(number, text);
         }
         match trace::is_event(text) {
-            // A trace whose front was cut away, as by `tail -f`.
+            // A trace without its header, for example from `tail -f`.
             true => {
                 self.format = Some(Format::Trace);
                 self.trace.row(number, text)
@@ -194,7 +197,7 @@ impl Reading {
         }
     }
 
-    /// Remembers the row's node; one too many has no column of its own.
+    /// Records the row's node. Beyond `NODES_MAX` nodes, the row becomes a full-width row.
     fn placed(&mut self, mut row: Row) -> Row {
         self.world |= row.place == Place::World;
         self.clock_len = self.clock_len.max(row.clock.len());
@@ -211,8 +214,8 @@ impl Reading {
     }
 }
 
-/// The number right behind the first `word` that stands alone in `text`, with `=`, `:` or a space
-/// between: `term=3`, `T:3`, `term 3`, and `T3` too where `tight`.
+/// Finds the first number that follows `word`, ignoring case, as in `term=3`, `T:3` or `term 3`. If
+/// `tight` is set, the separator is optional, as in `T3`.
 fn number_after(text: &str, word: &str, tight: bool) -> Option<u64> {
     let lower = text.to_ascii_lowercase();
     for (at, _) in lower.match_indices(&word.to_ascii_lowercase()) {
@@ -233,14 +236,14 @@ fn number_after(text: &str, word: &str, tight: bool) -> Option<u64> {
     None
 }
 
-/// `text` without the sequences that colour it in a terminal.
+/// Removes ANSI colour sequences from `text`.
 fn without_colours(text: &str) -> Cow<'_, str> {
     let mut pieces = text.split("\x1b[");
     let front = pieces.next().unwrap_or_default();
     let mut plain = Cow::Borrowed(front);
     for piece in pieces {
         let end = piece.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':');
-        // `m` is a colour, `K` clears the rest of the line, as grep does. The others stay visible.
+        // Remove `m` (colour) and `K` (erase line, emitted by grep). Keep all other sequences.
         let coloured = end.filter(|&end| piece[end..].starts_with(['m', 'K']));
         let plain = plain.to_mut();
         match coloured {
@@ -251,7 +254,7 @@ fn without_colours(text: &str) -> Cow<'_, str> {
     plain
 }
 
-/// Whether a line tells of a test or a program that failed.
+/// Returns whether a line reports a failed test, a panic, a fatal error or a data race.
 fn is_alarm(text: &str) -> bool {
     let text = text.trim_start();
     ["--- FAIL", "panic:", "FAIL", "fatal error:", "WARNING: DATA RACE"]

@@ -1,18 +1,20 @@
-//! A trace, or the log of a teaching project, as rows; and rows as one page for a browser.
+//! Parses Raft traces and the logs of teaching projects into rows, and renders rows as a
+//! self-contained HTML timeline.
 //!
 //! ```text
 //!   lines (bytes ─▶ a line) ─▶ format (a line of any format ─▶ a row) ─▶ page (rows ─▶ HTML)
-//!                                        └─▶ whoever wants rows: the views of raft-lab
+//!                                        └─▶ other consumers, such as raft-lab's viewers
 //! ```
-//! A package of its own, since two have to write pages: `raft-lab`, and whatever runs clusters and
-//! leaves the timeline of a failed run beside its trace (the simulator and the suites of
-//! `hardlog-raft`, on which `raft-lab` rests). It needs nothing but a JSON parser.
+//! This is a separate crate because both `raft-lab` and `hardlog-raft` render timelines, and
+//! `raft-lab` depends on `hardlog-raft`. The simulator and the test suites of `hardlog-raft` write
+//! a timeline next to the trace of each failed run. The only dependency is a JSON parser.
 //!
-//! Rows go from the file to the page one by one; what is known only at the end (the nodes) is
-//! written behind them. The page holds everything, so how much it gets has a limit.
+//! Rows are streamed from the input to the page. Metadata that is known only at the end, such as
+//! the set of nodes, is written after them. The page embeds every event, so their number is
+//! limited.
 //!
-//! It does not judge a trace: it shows what the file says, and marks lines that it cannot
-//! understand.
+//! The crate does not check a trace for correctness. It displays the events and flags lines that
+//! cannot be parsed.
 
 pub mod clock;
 mod decode;
@@ -39,46 +41,46 @@ use self::{
     row::Row,
 };
 
-/// Events on a page unless more are asked for: with more a browser gets slow.
+/// The default limit on the number of events per page. Browsers become slow with more.
 pub const EVENTS_MAX: u64 = 400_000;
-/// The name of the page that stands beside a trace.
+/// The file name of the page that [`beside`] writes.
 pub const BESIDE: &str = "timeline.html";
 
-/// What of a trace goes on the page, and what the page is called.
+/// Rendering options: the page's title and the part of the trace to include.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ask {
-    /// The name of the trace, as a file's.
+    /// The name of the trace, usually its file name.
     pub name: String,
-    /// The heading; the trace's source and seed otherwise.
+    /// The page title. The default is built from the trace's source, its seed and `name`.
     pub title: Option<String>,
-    /// Nothing before this.
+    /// Omit events before this time.
     pub from: Option<Moment>,
-    /// Nothing from this on.
+    /// Omit events at or after this time.
     pub to: Option<Moment>,
-    /// Events at most.
+    /// The maximum number of events to include.
     pub max: u64,
 }
 
 impl Ask {
-    /// Everything in a trace of that name.
+    /// Returns the default options for a trace called `name`, with no time limits.
     #[must_use]
     pub fn all(name: impl Into<String>) -> Self {
         Self { name: name.into(), title: None, from: None, to: None, max: EVENTS_MAX }
     }
 
-    /// Everything in this file.
+    /// Returns the default options for a trace named after `file`.
     #[must_use]
     pub fn of(file: &Path) -> Self {
         Self::all(file.file_name().unwrap_or(OsStr::new("trace")).to_string_lossy())
     }
 }
 
-/// Why there is no page.
+/// An error while rendering a page.
 #[derive(Debug)]
 pub enum Error {
-    /// The trace cannot be read, or the page not be written.
+    /// Reading the trace or writing the page failed.
     Io(io::Error),
-    /// The trace is of a version that is not known.
+    /// The trace has an unsupported version.
     Refused(Refused),
 }
 
@@ -105,44 +107,45 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Writes the page of `FILE` as `timeline.html` beside it, in place of one that is there; says
-/// where it is.
+/// Renders the file `trace` to `timeline.html` in the same directory, replacing any existing page.
+/// Returns the path of the page.
 ///
 /// # Errors
-/// If the trace cannot be read or the page cannot be written; then none is left.
+/// Fails if the trace cannot be read, its version is unsupported, or the page cannot be written. A
+/// partially written page is removed.
 pub fn beside(trace: &Path) -> Result<PathBuf, Error> {
     let page = trace.with_file_name(BESIDE);
     let lines = Lines::open(trace, false)?;
     if let Err(error) = write(lines, &Ask::of(trace), File::create(&page)?) {
-        // Half a page shows nothing: the trace itself is still there.
+        // A partial page cannot be displayed, so remove it. The trace is still available.
         let _none = std::fs::remove_file(&page);
         return Err(error);
     }
     Ok(page)
 }
 
-/// Writes the page of these lines. How many events were too many for it.
+/// Renders `lines` to `to`. Returns the number of events omitted because of [`Ask::max`].
 ///
 /// # Errors
-/// If a line cannot be read, the page cannot be written, or the trace is refused.
+/// Fails if reading or writing fails, or if the trace has an unsupported version.
 pub fn write(lines: Lines, ask: &Ask, to: impl Write) -> Result<u64, Error> {
     write_page(lines, ask, to).map(|written| written.left_out)
 }
 
-/// What came of a page.
+/// A summary of a rendered page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written {
-    /// Events that were too many for it.
+    /// The number of events omitted because of [`Ask::max`].
     pub left_out: u64,
-    /// There are lines on it, and none is of a format that is known.
+    /// Whether the page has rows although no line had a known format.
     pub unknown: bool,
 }
 
-/// As [`write()`], and says what came of the page.
+/// Like [`write()`], but returns a [`Written`] summary.
 ///
 /// # Errors
-/// As [`write()`].
+/// Fails in the same cases as [`write()`].
 pub fn write_page(mut lines: Lines, ask: &Ask, to: impl Write) -> Result<Written, Error> {
     let title = ask.title.as_deref().unwrap_or(&ask.name);
     let mut page = Page::begin(BufWriter::new(to), &format!("{title} · raft-lab"))?;
@@ -166,7 +169,7 @@ pub fn write_page(mut lines: Lines, ask: &Ask, to: impl Write) -> Result<Written
     Ok(Written { left_out, unknown: shown > 0 && reading.format().is_none() })
 }
 
-/// Hands the rows on; how many are on the page, and how many were too many.
+/// Writes the selected rows to the page. Returns the numbers of rows written and omitted.
 fn rows<W: Write>(
     ask: &Ask,
     lines: &mut Lines,

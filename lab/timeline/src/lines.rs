@@ -1,10 +1,11 @@
-//! Lines of a file, of standard input, or of a file that still grows, whatever is in them.
+//! Reads lines of arbitrary bytes from a file, from standard input, or from a growing file.
 //!
-//! Above: the formats. Below: `decode`, which reads any Unicode form. Memory is bounded: of a line longer than
-//! `LINE_MAX` only the front is kept, with its true length.
+//! UTF-16 input is transcoded to UTF-8. Memory use is bounded: for a line longer than `LINE_MAX`,
+//! only its first `LINE_MAX` bytes and its full length are kept.
 //!
-//! A file that grows is asked again at its end, and from its front once it got shorter (somebody
-//! began it anew). A line without its end is handed out only when nothing will follow.
+//! A followed file is polled at its end. If it has become shorter, it was truncated or replaced,
+//! and reading restarts from the beginning. An unterminated last line is returned only if the file
+//! is not being followed.
 
 use std::{
     fs::File,
@@ -16,24 +17,24 @@ use std::{
 
 use crate::decode::Decoded;
 
-/// Bytes of a line that are kept.
+/// The maximum number of bytes kept per line.
 pub const LINE_MAX: usize = 256 << 10;
-/// How often a growing file is asked.
+/// The polling interval for a followed file.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One line, without its end.
+/// One line, without its terminator.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub number: u64,
-    /// The first `LINE_MAX` bytes at most.
+    /// The line's content, truncated to `LINE_MAX` bytes.
     pub bytes: Vec<u8>,
-    /// Bytes of the whole line.
+    /// The line's full length in bytes.
     pub len: u64,
 }
 
 impl Line {
-    /// The text, or why it is none.
+    /// Returns the line as text, or a message if it is too long, is not UTF-8 or contains NUL.
     pub fn text(&self) -> Result<&str, String> {
         if self.len > self.bytes.len() as u64 {
             return Err(format!("a line of {} bytes is not shown", self.len));
@@ -48,13 +49,14 @@ impl Line {
 /// A source of lines.
 pub struct Lines {
     from: Decoded<Box<dyn BufRead>>,
-    /// The file to ask again, where that is wanted.
+    /// The path to poll for more data, if the file is being followed.
     follow: Option<PathBuf>,
     line: Line,
 }
 
 impl Lines {
-    /// Opens `path`, or standard input for `-`.
+    /// Opens `path`, or standard input for `-`. If `follow` is set, reads wait for the file to
+    /// grow.
     pub fn open(path: &Path, follow: bool) -> io::Result<Self> {
         let stdin = path.as_os_str() == "-";
         let from: Box<dyn BufRead> = if stdin {
@@ -66,14 +68,14 @@ impl Lines {
         Ok(Self { from: Decoded::new(from), follow, line: Line::default() })
     }
 
-    /// Lines of bytes at hand.
+    /// Reads lines from a buffer in memory.
     pub fn of(bytes: impl AsRef<[u8]> + 'static) -> Self {
         let from: Box<dyn BufRead> = Box::new(Cursor::new(bytes));
         Self { from: Decoded::new(from), follow: None, line: Line::default() }
     }
 
-    /// The next line; `None` at the end, which a followed file has not. `idle` runs before each
-    /// wait for more.
+    /// Returns the next line, or `None` at the end of input. A followed file has no end: the method
+    /// waits for more data, and calls `idle` before each wait.
     pub fn next(&mut self, mut idle: impl FnMut() -> io::Result<()>) -> io::Result<Option<Line>> {
         loop {
             if self.fill()? {
@@ -95,7 +97,7 @@ impl Lines {
         }
     }
 
-    /// Reads on in the line; whether its end was found.
+    /// Reads more of the current line. Returns whether it reached the line terminator.
     fn fill(&mut self) -> io::Result<bool> {
         loop {
             let buffer = match self.from.fill_buf() {
@@ -123,10 +125,11 @@ impl Lines {
         }
     }
 
-    /// Begins anew where the file got shorter than what was taken of it.
+    /// Reopens the followed file. Restarts from the beginning if the file is now shorter than the
+    /// number of bytes already read.
     fn look_again(&mut self) -> io::Result<()> {
         let Some(path) = &self.follow else { return Ok(()) };
-        // Between its removal and its return a file has no length; the next look decides.
+        // The file may be missing while it is being replaced. Retry on the next poll.
         let Ok(meta) = std::fs::metadata(path) else { return Ok(()) };
         let mut file = File::open(path)?;
         let anew = meta.len() < self.from.taken();

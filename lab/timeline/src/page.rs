@@ -1,11 +1,10 @@
-//! The page of a timeline: one file that loads nothing, with the trace inside.
+//! Assembles the timeline from the assets in `page/`, as one HTML file with the trace embedded.
 //!
-//! Above: `write`, which hands rows in. Below: the files of `page/`, put together here.
-//!
-//! A trace is not trusted. Two walls stand between it and the browser: rows are JSON inside an
-//! element that is not run, with every character escaped that could end it; and the page's policy
-//! lets only the script with this very hash run, and nothing be loaded. The two hashes are constants
-//! that a test holds against the files, so that whoever writes pages needs no hash function.
+//! Traces are untrusted, and two mechanisms prevent script injection. First, rows are embedded as
+//! JSON in a non-executable element, with all characters escaped that could close it. Second, the
+//! content security policy allows only the script with the expected hash and forbids network loads.
+//! The script and style hashes are constants checked by a test, so that the crate needs no hash
+//! function at run time.
 
 use std::io::{self, Write};
 
@@ -21,30 +20,30 @@ const ARROWS: &str = include_str!("page/arrows.js");
 const TABLE: &str = include_str!("page/table.js");
 const APP: &str = include_str!("page/app.js");
 const INPUT: &str = include_str!("page/input.js");
-/// SHA-256 of the script and of the style, in base64, as a policy names them. A test says what they
-/// have to be when `page/` was changed.
+/// The base64 SHA-256 hashes of the script and the style, for the content security policy. After a
+/// change in `page/`, the failing test prints the new values.
 const SCRIPT_HASH: &str = "CTyLbE20uaAM88++RR1gJM2EV1d2uMO8fMBCY3hFhv0=";
 const STYLE_HASH: &str = "Z2mS0aJbFFvE+QkkpIj02nAj7PMHXcN81f9GaSmku/w=";
-/// Characters of a row's words that the page gets.
+/// The maximum number of characters of a row's text to include.
 const WORDS_MAX: usize = 4000;
 
-/// A page that is being written.
+/// A streaming writer for one page.
 pub(crate) struct Page<W: Write> {
     to: W,
     rows: u64,
-    /// What stands behind the rows.
+    /// The part of the template that follows the rows.
     rest: String,
 }
 
 impl<W: Write> Page<W> {
-    /// Writes everything that stands in front of the rows.
+    /// Writes the part of the page that precedes the rows.
     pub(crate) fn begin(mut to: W, title: &str) -> io::Result<Self> {
         let script = script();
         let policy = format!(
             "default-src 'none'; script-src 'sha256-{SCRIPT_HASH}'; style-src 'sha256-{STYLE_HASH}'; img-src data:; \
              base-uri 'none'; form-action 'none'"
         );
-        // Text that came from outside is filled in last: what it says is looked at no more.
+        // Insert untrusted text last, so that it is never searched for placeholders.
         let page = PAGE.replace("@POLICY@", &policy).replace("@STYLE@", STYLE);
         let page = page.replace("@SCRIPT@", &script);
         let (front, rest) = page.split_once("@ROWS@").unwrap_or((&page, ""));
@@ -53,7 +52,7 @@ impl<W: Write> Page<W> {
         Ok(Self { to, rows: 0, rest: rest.to_owned() })
     }
 
-    /// Adds a row.
+    /// Appends a row.
     pub(crate) fn row(&mut self, row: &Row) -> io::Result<()> {
         let comma = if self.rows > 0 { ",\n" } else { "\n" };
         self.rows += 1;
@@ -61,7 +60,7 @@ impl<W: Write> Page<W> {
         write!(self.to, "{comma}{}", script_escaped(&object))
     }
 
-    /// Writes what is known only now, and the rest.
+    /// Writes the metadata `head` and the remainder of the page.
     pub(crate) fn end(mut self, head: &Value) -> io::Result<()> {
         let (before, after) = self.rest.split_once("@HEAD@").unwrap_or((&self.rest, ""));
         write!(self.to, "]{before}{}{after}", script_escaped(&head.to_string()))?;
@@ -69,13 +68,14 @@ impl<W: Write> Page<W> {
     }
 }
 
-/// All parts of the script; nothing of them is visible outside.
+/// Concatenates the scripts inside a function, so that they define no globals by accident.
 fn script() -> String {
     let parts = [MODEL, DRAW, ARROWS, TABLE, APP, INPUT].join("\n");
     format!("(() => {{\n'use strict';\n{parts}\n}})();")
 }
 
-/// The row as the page reads it: the event's own fields, and behind them those of every format.
+/// Converts a row to the JSON that the page's script reads: the event's fields, plus the short keys
+/// that are common to all formats.
 fn object(row: &Row) -> Map<String, Value> {
     let mut object = row.fields.clone();
     for key in ["t", "n", "q", "e", "c", "x", "k", "r", "a"] {
@@ -108,8 +108,8 @@ fn object(row: &Row) -> Map<String, Value> {
     object
 }
 
-/// JSON as it may stand inside `<script>`: the characters that mean something to HTML, and the two
-/// that once ended a line of a script, as escapes that JSON reads back.
+/// Escapes JSON for use inside `<script>`. Replaces HTML metacharacters, and the two characters
+/// that older JavaScript treats as line terminators, with JSON escapes.
 fn script_escaped(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
@@ -125,7 +125,7 @@ fn script_escaped(json: &str) -> String {
     escaped
 }
 
-/// Text as it may stand between tags.
+/// Escapes text for use in HTML element content.
 fn text_escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
@@ -134,7 +134,7 @@ fn text_escaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// SHA-256 in base64, as a policy names a script.
+    /// Returns the SHA-256 hash in base64, as a content security policy requires.
     fn hash(text: &str) -> String {
         use sha2::{Digest, Sha256};
         const DIGITS: &[u8; 64] =
@@ -178,7 +178,7 @@ mod tests {
         assert!(!text.contains("<script>alert") && text.contains("&lt;script&gt;alert"));
         let (_, rows) = text.split_once("id=\"rows\">").unwrap();
         let (rows, _) = rows.split_once("</script>").unwrap();
-        // `</script ` ends the element too, so each of them has to go.
+        // `</script ` also closes the element, so every such character must be escaped.
         assert!(!rows.contains(['<', '>', '&', '\u{2028}']), "{rows}");
         let rows: Value = serde_json::from_str(rows).unwrap();
         assert_eq!(rows[0]["x"], hostile);

@@ -1,41 +1,40 @@
-//! A row: the common form of a line of any format, with time, place, topic and words.
-//!
-//! Above: the views, which know no format. Below: `format`, which makes rows.
+//! [`Row`] is the format-independent representation of a log line: time, column, topic and text.
+//! The `format` module produces rows, and the viewers consume them.
 
 use std::{borrow::Cow, ops::RangeInclusive};
 
 use serde_json::{Map, Value};
 
-/// Whose column a row stands in.
+/// The column in which a row is displayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
-    /// What surrounds the nodes: tests, clients, the net.
+    /// The column for events that belong to no node: tests, clients and the network.
     World,
-    /// The node of this number.
+    /// The column of the node with this ID.
     Node(u64),
-    /// Across all columns.
+    /// The row spans all columns.
     Wide,
 }
 
-/// What a node is to the others.
+/// The Raft role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It follows a leader, or waits for one.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// It asks whether it would be elected.
+    /// Runs a pre-vote to find out whether it could win an election.
     PreCandidate,
-    /// It asks to be elected.
+    /// Requests votes.
     Candidate,
-    /// It leads.
+    /// Leads the current term.
     Leader,
-    /// It gets entries and has no vote.
+    /// Receives entries but does not vote.
     Learner,
-    /// It does not run.
+    /// Is not running.
     Down,
 }
 
 impl Role {
-    /// Reads the word of any of the formats.
+    /// Parses a role name as used by any supported format, ignoring case.
     pub fn named(word: &str) -> Option<Self> {
         Some(match word.to_ascii_lowercase().as_str() {
             "follower" => Self::Follower,
@@ -48,7 +47,7 @@ impl Role {
         })
     }
 
-    /// As a trace spells it.
+    /// Returns the name used in `hardlog.trace/1`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -62,39 +61,39 @@ impl Role {
     }
 }
 
-/// One line, understood.
+/// A parsed log line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
-    /// The line's number in its file, from 1.
+    /// The line number in the input, starting at 1.
     pub number: u64,
-    /// Microseconds since the file's first moment.
+    /// Microseconds since the start of the trace.
     pub micros: Option<u64>,
-    /// The time as it is printed.
+    /// The time as displayed in the time column.
     pub clock: String,
-    /// Whose column it stands in.
+    /// The column in which the row is displayed.
     pub place: Place,
-    /// What it is about: one of a few words, for filters and colours.
+    /// A short category name, used for filtering and colouring.
     pub topic: Cow<'static, str>,
-    /// The kind of event, where the format knows one.
+    /// The event kind, or an empty string if the format has none.
     pub kind: Cow<'static, str>,
-    /// What it says, in words, as it stands in the file: not safe for a terminal, see [`visible`].
+    /// The description. It is untrusted; pass it through [`visible`] before printing to a terminal.
     pub text: String,
-    /// The term that it names.
+    /// The term that the line mentions.
     pub term: Option<u64>,
-    /// The entries that it concerns; `None` where only the words could tell.
+    /// The log indexes that the event affects, if the format provides them.
     pub indexes: Option<RangeInclusive<u64>>,
-    /// The node has this role from here on.
+    /// The role that the node has from this row onwards.
     pub role: Option<Role>,
-    /// A rule was broken, a test failed, a program panicked.
+    /// Whether the row reports a safety violation, a failed test or a panic.
     pub alarm: bool,
-    /// The line could not be understood.
+    /// Whether the line could not be parsed.
     pub broken: bool,
-    /// Everything that the event says, for the page; empty for formats of plain text.
+    /// All fields of the JSON event. Empty for plain-text formats.
     pub fields: Map<String, Value>,
 }
 
 impl Row {
-    /// A row across all columns.
+    /// Creates a row that spans all columns.
     pub fn wide(number: u64, topic: &'static str, text: String) -> Self {
         Self {
             number,
@@ -113,18 +112,18 @@ impl Row {
         }
     }
 
-    /// A row that says that the line was not understood.
+    /// Creates a row that reports why line `number` could not be parsed.
     pub fn broken(number: u64, why: &str) -> Self {
         Self { broken: true, ..Self::wide(number, "broken", format!("line {number}: {why}")) }
     }
 
-    /// Whether `name` is its topic or kind.
+    /// Returns whether `name` equals the row's topic or kind, ignoring case.
     pub fn is(&self, name: &str) -> bool {
         self.topic.eq_ignore_ascii_case(name) || self.kind.eq_ignore_ascii_case(name)
     }
 
-    /// Whether it concerns the entry at `index`. Where the format does not say, the number as a
-    /// word of its own does, unless the word before it says that it is a term.
+    /// Returns whether the row refers to the entry at `index`. In plain-text formats, this searches
+    /// the text for the number as a separate word, unless the preceding word marks it as a term.
     pub fn concerns(&self, index: u64) -> bool {
         if let Some(indexes) = &self.indexes {
             return indexes.contains(&index);
@@ -141,7 +140,7 @@ impl Row {
     }
 }
 
-/// `text` with every character that a terminal would obey made visible.
+/// Escapes control and formatting characters, so that `text` is safe to print to a terminal.
 pub fn visible(text: &str) -> Cow<'_, str> {
     let harmless = |c: char| !c.is_control() && !is_format(c);
     if text.chars().all(harmless) {
@@ -158,7 +157,7 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(clean)
 }
 
-/// Characters that change how others are laid out: writing direction and its kin.
+/// Returns whether `c` is an invisible character that affects layout, such as a bidirectional mark.
 fn is_format(c: char) -> bool {
     matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }

@@ -1,7 +1,5 @@
-//! `groups DIR`: stores that hold the Raft logs of 1,000 and 10,000 groups, beside each other and beside the
-//! bare disk.
-//!
-//! Above: nothing. Below: `groups::work`.
+//! `groups DIR`: compares stores that hold the Raft logs of 1,000 and 10,000 groups with each other
+//! and with raw disk I/O. The workloads are in `groups::work`.
 
 use std::{
     io::{self, Write},
@@ -32,7 +30,7 @@ prints tables in Markdown. Needs 8 GiB and half an hour.
 
 type Work = fn(&Plan<'_>) -> Result<Vec<Sheet>>;
 
-/// In the order in which they are run.
+/// The workloads, in the order in which they run.
 const WORKS: [(&str, Work); 4] =
     [("commits", commits), ("opens", opens), ("space", space), ("rotations", rotations)];
 
@@ -66,7 +64,8 @@ fn usage() -> ExitCode {
     ExitCode::from(2)
 }
 
-/// What the arguments ask for; None if they make no sense.
+/// Parses the arguments into a plan, group counts and workloads. Returns `None` if they are
+/// invalid.
 fn asked<'a>(dir: &'a Path, mut words: &[&str]) -> Option<(Plan<'a>, Vec<u64>, Vec<Work>)> {
     let span = Duration::from_secs(10);
     let mut plan = Plan { dir, groups: 0, threads: None, rounds: 3, span, quick: false };

@@ -1,5 +1,5 @@
-//! `growth DIR`: how the cost of hardlog grows with the log, its entries and its segments: see the
-//! README beside it.
+//! `growth DIR`: measures how hardlog scales with log size, entry size and segment size. See
+//! `docs/benchmarking.md`.
 
 use std::{
     fs,
@@ -29,7 +29,7 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// What is run.
+/// The settings of a run.
 struct Plan {
     dir: PathBuf,
     plots: Option<PathBuf>,
@@ -37,9 +37,9 @@ struct Plan {
     quick: bool,
 }
 
-/// What is varied in one series.
+/// A series of measurements in which one parameter varies.
 struct Series {
-    /// As a file is called and a table is headed.
+    /// The prefix of the plot file names.
     name: &'static str,
     below: &'static str,
     shapes: Vec<Shape>,
@@ -87,7 +87,7 @@ fn parse(words: &[&str]) -> Option<Plan> {
     Some(plan)
 }
 
-/// The three questions. Only one thing is varied in each.
+/// Returns the three series: by log size, by entry size and by segment size.
 fn series(quick: bool) -> [Series; 3] {
     let log = |size| Shape { size, entry: 4 * KIB, segment: 64 * MIB };
     let sizes =
@@ -95,7 +95,7 @@ fn series(quick: bool) -> [Series; 3] {
     let entries: &[u64] = &[0, 16, 256, 4 * KIB, 64 * KIB, MIB, 16 * MIB];
     let total = if quick { 32 * MIB } else { 256 * MIB };
     let entry = |entry: u64| {
-        // Empty entries are counted, not weighed: no more of them than of 256 bytes.
+        // Cap the entry count at that of the 256-byte case. For empty entries, `size` is a count.
         let size = if entry == 0 { total / 256 } else { total.min(entry * (total / 256)) };
         Shape { size, entry, segment: 64 * MIB }
     };
@@ -172,12 +172,12 @@ fn table(series: &Series, found: &[(u64, Cost)]) -> Result<()> {
     Ok(writeln!(out)?)
 }
 
-/// Three plots of a series: open, memory; random read; append beside the raw limit.
+/// Writes three plots for a series: open time and memory, random reads, and synced appends.
 fn plots(series: &Series, found: &[(u64, Cost)], out: &Path) -> Result<()> {
     #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
     let line = |name, pick: fn(&Cost) -> f64| Line {
         name,
-        // A logarithm of nothing is nowhere: an entry of no bytes stands at 1.
+        // The axes are logarithmic and cannot show zero, so empty entries are plotted at 1 byte.
         points: found
             .iter()
             .map(|(at, cost)| ((*at).max(1) as f64, pick(cost).max(0.01)))

@@ -1,7 +1,8 @@
-//! `uring DIR`: what io_uring would bring a log with one sync lane: a write and its fdatasync as two
-//! linked requests in one system call, beside pwrite and fdatasync; and a read of 256 bytes.
+//! `uring DIR`: measures whether io_uring would help a log that has one sync in flight at a time.
+//! Compares a linked write and `fdatasync`, submitted in one system call, with plain `pwrite` and
+//! `fdatasync`. Also compares 256-byte reads.
 //!
-//! No part of the engine. It decides whether a second back end is worth having.
+//! The log does not use io_uring. This benchmark shows whether a second I/O backend is worthwhile.
 
 use std::{
     fs::File,
@@ -20,9 +21,9 @@ use hardlog_benches::{
 };
 use io_uring::{IoUring, opcode, squeue, types};
 
-/// Rounds that the medians are over.
+/// The number of measured rounds. Results are medians over the rounds.
 const ROUNDS: usize = 5;
-/// Bytes of the file.
+/// The size of the test file in bytes.
 const LEN: u64 = 64 << 20;
 
 fn main() -> ExitCode {
@@ -72,7 +73,8 @@ fn run(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Both ways in turns; medians of the p50s, and of their quotients.
+/// Alternates between plain system calls and io_uring. Returns table cells with the median p50 of
+/// each and the median of their ratio.
 fn turns(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::Result<String> {
     let mut all: [Vec<Samples>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=ROUNDS {
@@ -82,7 +84,7 @@ fn turns(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::R
                 both[usize::from(by_ring)].time(|| work(turn, by_ring))?;
             }
         }
-        // The first round is for warming up.
+        // The first round is a warm-up.
         if round > 0 {
             all.iter_mut().zip(both).for_each(|(all, samples)| all.push(samples));
         }
@@ -95,7 +97,7 @@ fn turns(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::R
 struct Ring(IoUring);
 
 impl Ring {
-    /// Both requests in one system call; the sync begins when the write is done.
+    /// Submits a write and a linked sync in one system call. The sync starts after the write ends.
     fn write_and_sync(&mut self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
         let (fd, len) = (types::Fd(file.as_raw_fd()), u32::try_from(bytes.len()));
         let len = len.map_err(io::Error::other)?;
@@ -111,7 +113,8 @@ impl Ring {
         self.submit(&[read.user_data(u64::from(len))])
     }
 
-    /// Waits for all of them; each must have done as many bytes as its user data says.
+    /// Submits `entries` and waits for all of them. The `user_data` of each request holds the byte
+    /// count that it must return.
     #[expect(unsafe_code, reason = "the buffers are borrowed until all requests are done")]
     fn submit(&mut self, entries: &[squeue::Entry]) -> io::Result<()> {
         // SAFETY: the caller's borrow of the buffers lasts until `submit_and_wait` and the loop

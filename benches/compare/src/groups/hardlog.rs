@@ -1,4 +1,4 @@
-//! hardlog, with a log for each group of one directory.
+//! Multi-group adapter for hardlog: one directory, with one `Log` per group.
 
 use std::{
     path::Path,
@@ -30,10 +30,11 @@ pub(super) fn open(dir: &Path, groups: u64) -> Result<Box<dyn Store>> {
     Ok(Box::new(Hardlog { groups: store, logs: logs.into_iter().map(Mutex::new).collect() }))
 }
 
-/// How long everybody waits while a new file is begun, in which each group has its row.
+/// Measures segment rotation, which blocks all groups while it writes each group's metadata to the
+/// new segment.
 ///
 /// # Errors
-/// What the library says.
+/// Returns any error from the store.
 pub(super) fn rotations(dir: &Path, groups: u64, count: usize) -> Result<Samples> {
     let store = Groups::create(dir, Options::new())?;
     let mut logs = store.add_all(0..groups)?;
@@ -77,7 +78,7 @@ impl Store for Hardlog {
         Ok(())
     }
 
-    /// It does so by itself.
+    /// hardlog reclaims space automatically.
     fn purge(&self) -> Result<()> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! raft-engine, with a region for each group.
+//! Multi-group adapter for raft-engine, with one region per group.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ pub(super) fn open(dir: &Path, _groups: u64) -> Result<Box<dyn Store>> {
     Ok(Box::new(RaftEngine(open_engine(dir)?)))
 }
 
-/// 0 is no region.
+/// Maps a group to a region ID. Region 0 is not valid.
 const fn region(group: u64) -> u64 {
     group + 1
 }
@@ -36,7 +36,7 @@ impl Store for RaftEngine {
         Ok(())
     }
 
-    /// It names groups that should compact. A group that lags cannot.
+    /// Ignores the returned list of regions to compact, because a lagging group cannot compact.
     fn purge(&self) -> Result<()> {
         self.0.purge_expired_files()?;
         Ok(())

@@ -1,6 +1,4 @@
-//! What a process with many Raft groups asks of the store under their logs, and the stores that can be asked.
-//!
-//! Above: the workloads. Below: the libraries.
+//! The interface between the multi-group workloads and the stores under test.
 
 use std::path::Path;
 
@@ -9,44 +7,45 @@ use bytes::Bytes;
 use super::{hardlog, raft_engine};
 use crate::store::{Result, Sync};
 
-/// The Raft logs of many groups. Groups count from 0, the indexes of each from 1 and without holes.
+/// The Raft logs of many groups. Groups are numbered from 0. The indexes of each group are
+/// contiguous and start at 1.
 pub trait Store: Send + std::marker::Sync {
-    /// Appends `payloads` to a group's log, at `first` and what follows, all in one write. Many threads do
-    /// so at once, each in another group. With [`Sync::Yes`] it is durable on return.
+    /// Appends `payloads` to a group in one write, starting at index `first`. Threads call this
+    /// concurrently for different groups. With [`Sync::Yes`], the entries are durable on return.
     fn append(&self, group: u64, first: u64, payloads: &[Bytes], sync: Sync) -> Result<()>;
 
-    /// Removes all entries of a group below `to`. Durable with a later append.
+    /// Removes a group's entries with indexes below `to`. A later synced append makes this durable.
     fn trim(&self, group: u64, to: u64) -> Result<()>;
 
-    /// Gives back what space it can, where that is left to its user.
+    /// Reclaims disk space, if the library leaves that to the application.
     fn purge(&self) -> Result<()>;
 
-    /// Bytes of a payload, read and checked as the library does.
+    /// Reads an entry, with the library's own integrity checks, and returns its payload length.
     fn read(&self, group: u64, index: u64) -> Result<usize>;
 
-    /// Ends in peace.
+    /// Closes the store cleanly.
     fn close(self: Box<Self>) -> Result<()>;
 }
 
-/// A store that can be opened.
+/// A store implementation.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
-    /// As the tables call it.
+    /// The name shown in result tables.
     pub name: &'static str,
-    /// Opens what a directory holds, or makes it there, with so many groups.
+    /// Opens or creates the store in a directory, with the given number of groups.
     pub open: fn(&Path, u64) -> Result<Box<dyn Store>>,
 }
 
-/// All of them.
+/// All multi-group stores.
 pub const ALL: &[Kind] = &[
     Kind { name: "hardlog", open: hardlog::open },
     Kind { name: "raft-engine", open: raft_engine::open },
 ];
 
-/// The store of that name.
+/// Looks up a store by name.
 ///
 /// # Errors
-/// Where there is none.
+/// Fails if no store has that name.
 pub fn named(name: &str) -> Result<Kind> {
     let found = ALL.iter().find(|kind| kind.name == name);
     Ok(*found.ok_or("no such store")?)

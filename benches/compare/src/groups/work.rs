@@ -1,6 +1,8 @@
-//! The workloads of a store with many groups: commits, open after a kill, space that laggards cost.
+//! Multi-group workloads: commits, open after a kill, disk usage with lagging groups, and segment
+//! rotation.
 //!
-//! Stores take turns with the bare disk in each round, and a ratio is of its own round.
+//! In the commit workload, the stores and the raw baseline each run once per round, and each ratio
+//! uses the baseline of the same round.
 
 use std::{
     fs,
@@ -33,48 +35,48 @@ use crate::{
     store::{Result, Sync},
 };
 
-/// First argument of the child that fills a store: then name, groups, mebibytes, directory.
+/// Internal flag for the child that fills a store. Arguments: store, groups, MiB, directory.
 pub const FILL: &str = "--groups-fill";
-/// First argument of the child that opens one: the same follow.
+/// Internal flag for the child that opens a store. It takes the same arguments as [`FILL`].
 pub const OPEN: &str = "--groups-open";
 
-/// Bytes of most payloads.
+/// The default payload size in bytes.
 const LEN: usize = 256;
-/// Entries that are appended at once where nobody waits for them.
+/// The number of entries per append while filling a store.
 const BATCH: usize = 16;
-/// Payload bytes of all entries that are not trimmed.
+/// The total payload bytes that all groups retain after trimming.
 const KEPT: u64 = 64 << 20;
 
-/// What is run.
+/// The settings of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
-    /// On the file system to be measured.
+    /// A directory on the file system to measure.
     pub dir: &'a Path,
-    /// Groups.
+    /// The number of groups.
     pub groups: u64,
-    /// How many commit at once; all that are usual where it is not said.
+    /// The number of committing threads. `None` runs the standard set of thread counts.
     pub threads: Option<usize>,
-    /// Rounds that the medians are over.
+    /// The number of rounds. Results are medians over the rounds.
     pub rounds: usize,
-    /// How long each contender commits in a round. In the middle it may give space back: TiKV does so every
-    /// ten seconds.
+    /// How long each contender commits per round. Each store is purged once, halfway through. The
+    /// default of ten seconds matches TiKV's purge interval.
     pub span: Duration,
-    /// Small sizes.
+    /// Whether to use small sizes, as a smoke test.
     pub quick: bool,
 }
 
-/// A store, and what the log of each group holds.
+/// A store and the index range of each of its groups.
 struct Logs {
     store: Box<dyn Store>,
     windows: Vec<Mutex<Window>>,
-    /// Entries that each group keeps at least. It is trimmed once it has twice as many.
+    /// The number of entries that a trim retains. A group is trimmed when it has twice as many.
     keep: u64,
-    /// Groups that are never trimmed: so many of the first.
+    /// Groups with IDs below this number are never trimmed.
     laggards: u64,
     turns: AtomicU64,
 }
 
-/// The first index, and one past the last.
+/// The half-open index range of a group's log.
 struct Window {
     first: u64,
     next: u64,
@@ -93,7 +95,7 @@ impl Logs {
         })
     }
 
-    /// Appends to a random group to which nobody else appends at the moment.
+    /// Appends to a random group that no other thread is currently appending to.
     fn append(&self, payloads: &[Bytes], sync: Sync) -> Result<()> {
         loop {
             let turn = self.turns.fetch_add(1, Ordering::Relaxed);
@@ -116,7 +118,7 @@ impl Logs {
     fn fill(&self, bytes: u64, payloads: &[Bytes]) -> Result<()> {
         let writes = bytes / (payloads.len() * LEN) as u64;
         for write in 1..=writes {
-            // A sync after each mebibyte, as a busy process has many.
+            // Sync after each MiB, to imitate a busy process that syncs frequently.
             let sync =
                 if write % ((1 << 20) / (BATCH * LEN) as u64) == 0 { Sync::Yes } else { Sync::No };
             self.append(payloads, sync)?;
@@ -124,7 +126,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Runs `work`, and gives space back after `pause` of it.
+    /// Runs `work` while another thread purges the store once, after `pause`.
     fn purged<T>(&self, pause: Duration, work: impl FnOnce() -> T) -> Result<T> {
         thread::scope(|scope| {
             let purger = scope.spawn(move || {
@@ -136,7 +138,7 @@ impl Logs {
         })
     }
 
-    /// Payload bytes of all entries that are not trimmed.
+    /// Returns the total payload bytes of all untrimmed entries.
     fn live(&self) -> Result<u64> {
         let mut entries = 0;
         for window in &self.windows {
@@ -147,10 +149,10 @@ impl Logs {
     }
 }
 
-/// Commits per second of 1, 8 and 64 threads, and those of 4 KiB of one.
+/// Measures commits per second: 256 B from 1, 8 and 64 threads, and 4 KiB from one thread.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn commits(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
     let scratch = tempfile::tempdir_in(plan.dir)?;
     let queue = Queue::new(RawFile::prepared(scratch.path()));
@@ -169,7 +171,7 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
         let mut turns: Vec<Vec<Turn>> = vec![Vec::new(); all.len() + 1];
         for round in 0..plan.rounds {
             for turn in 0..turns.len() {
-                // Another one begins in each round.
+                // Rotate which contender runs first.
                 let who = (turn + round) % turns.len();
                 rest();
                 let run = |write: &(dyn Fn() + std::marker::Sync)| {
@@ -224,10 +226,10 @@ fn sheet(groups: u64, (threads, len): (usize, usize), turns: &[Vec<Turn>]) -> Sh
     }
 }
 
-/// The child's side: fills, says so, waits to be killed.
+/// Entry point of the [`FILL`] child: fills a store, reports completion and waits to be killed.
 ///
 /// # Errors
-/// What the library says.
+/// Returns any error from the store.
 pub fn fill_child(name: &str, groups: u64, mib: u64, dir: &Path) -> Result<()> {
     let logs = Logs::create(&named(name)?, dir, groups, mib << 20)?;
     logs.fill(mib << 20, &Dice(1).payloads(BATCH, LEN))?;
@@ -235,11 +237,11 @@ pub fn fill_child(name: &str, groups: u64, mib: u64, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The child's side: opens, says how long that took and how much memory is resident after it, waits to be
-/// killed.
+/// Entry point of the [`OPEN`] child: opens a store, prints the elapsed time and the resident
+/// memory, and waits to be killed.
 ///
 /// # Errors
-/// What the library says.
+/// Returns any error from the store.
 pub fn open_child(name: &str, groups: u64, dir: &Path) -> Result<()> {
     let started = Instant::now();
     let store = (named(name)?.open)(dir, groups)?;
@@ -250,10 +252,10 @@ pub fn open_child(name: &str, groups: u64, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Open after a kill, and memory.
+/// Measures the time and memory needed to open a store after a kill.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn opens(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
     let mib: u64 = if plan.quick { 16 } else { 1024 };
     let words = [plan.groups.to_string(), mib.to_string()];
@@ -283,10 +285,10 @@ pub fn opens(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
     Ok(vec![Sheet { name, heads: &["resident"], ratio: "ms", rows }])
 }
 
-/// What the files take if one group in a hundred is never trimmed.
+/// Measures disk usage when 1% of the groups are never trimmed.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn space(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
     let (kept, step) = if plan.quick { (4 << 20, 1 << 20) } else { (512 << 20, 256 << 20) };
     let payloads = Dice(3).payloads(BATCH, LEN);
@@ -302,7 +304,7 @@ pub fn space(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
             let live = logs.live()? as f64;
             ratios.push(disk::used(scratch.path())? as f64 / live);
         }
-        // The store has as much as it keeps after the first half.
+        // Discard the first half of the samples, taken before the store reached steady state.
         let ratios = ratios.split_off(8);
         let live = format!("{} MiB", logs.live()? >> 20);
         rows.push(Row { name: kind.name, cells: vec![live], ratios });
@@ -312,10 +314,10 @@ pub fn space(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
     Ok(vec![Sheet { name, heads: &["live at the end"], ratio: "disk ÷ live", rows }])
 }
 
-/// How long all groups wait when hardlog begins a new file, beside a file of a single group.
+/// Measures how long a hardlog segment rotation blocks writers, with one group and with all groups.
 ///
 /// # Errors
-/// What the library or the disk says.
+/// Returns any store or I/O error.
 pub fn rotations(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
     let count = if plan.quick { 3 } else { 50 };
     let mut rows = Vec::new();

@@ -1,4 +1,5 @@
-//! fjall: a keyspace under big-endian indexes, a batch for each append, then `persist`.
+//! Adapter for fjall: one keyspace with big-endian indexes as keys. Each append is one batch,
+//! followed by `persist` if it must be durable.
 
 use std::{
     path::Path,
@@ -66,7 +67,7 @@ impl Store for Fjall {
         Ok(sum)
     }
 
-    /// It deletes no ranges: a tombstone for each entry.
+    /// fjall has no range deletion, so this writes one tombstone per entry.
     fn trim_prefix(&self, to: u64, sync: Sync) -> Result<()> {
         let first = self.log.first_key_value().map(fjall::Guard::key).transpose()?;
         let first =

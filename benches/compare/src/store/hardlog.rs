@@ -1,4 +1,4 @@
-//! hardlog, with its defaults.
+//! Adapter for hardlog with default options.
 
 use std::{
     fs,

@@ -1,8 +1,8 @@
-//! okaywal: a chunk for each entry, a WAL entry for each append; where each lies is kept in memory.
+//! Adapter for okaywal: one chunk per Raft entry and one WAL entry per append.
 //!
-//! It syncs each commit and finds nothing by index, so a Raft on it keeps the positions of all live
-//! entries and reads them all at its start. A file is checkpointed, and so reused, once the log was
-//! trimmed beyond it: until then the checkpoint waits.
+//! okaywal syncs every commit and has no lookup by index, so the adapter keeps the positions of all
+//! live entries in memory and rebuilds them by reading the log on open. A checkpoint lets okaywal
+//! recycle a file, so the adapter blocks each checkpoint until all entries in the file are trimmed.
 
 use std::{
     io::{self, Read},
@@ -19,18 +19,18 @@ use okaywal::{
 
 use super::{Result, Store, Sync};
 
-/// Bytes of a file: as many as a segment of ours.
+/// The file size in bytes. It equals hardlog's default segment size.
 const FILE: u32 = 64 << 20;
 
-/// What is known of the log besides its bytes.
+/// The in-memory index of the log, and the checkpoint state.
 #[derive(Debug, Default)]
 struct Table {
-    /// Index of the first position; 0 before there is one.
+    /// The Raft index of `positions[0]`, or 0 before the first append.
     first: u64,
     positions: std::collections::VecDeque<LogPosition>,
-    /// The last WAL entry, and the last Raft index it holds, of each append that is still there.
+    /// For each append not yet checkpointed: its WAL entry ID and its last Raft index.
     ends: std::collections::VecDeque<(EntryId, u64)>,
-    /// Checkpoints that were waited for and done.
+    /// The number of completed checkpoints.
     checkpointed: u64,
     waiting: bool,
     is_closing: bool,
@@ -112,7 +112,7 @@ impl Table {
         if self.first == 0 {
             self.first = index;
         }
-        // An index that was there before replaces the tail.
+        // Writing an existing index replaces that entry and all later ones.
         self.truncate(index);
         self.positions.push_back(position);
     }
@@ -148,8 +148,8 @@ pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
 }
 
 impl OkayWal {
-    /// One WAL entry. The writer holds the file until it is queued for its sync, so indexes given
-    /// while it is held are in order.
+    /// Writes one WAL entry. The entry writer holds the file exclusively until it commits, so
+    /// indexes assigned in between are in file order.
     fn write(&self, first: Option<u64>, payloads: &[Bytes]) -> Result<()> {
         let mut entry = self.wal.begin_entry()?;
         let first = first.unwrap_or_else(|| self.shared.table().next());
@@ -193,8 +193,9 @@ impl Store for OkayWal {
         (first..=last).try_fold(0, |sum, index| Ok(sum + self.read(index)? as u64))
     }
 
-    /// Durable without a write: what is trimmed is checkpointed, and a file that is not can be read
-    /// again. Waits until no file is left that could be given back.
+    /// Writes nothing: trimmed files are checkpointed, and recovery may harmlessly read trimmed
+    /// entries from the other files. With [`Sync::Yes`], waits up to 200 ms for the checkpoints
+    /// that this trim unblocks.
     fn trim_prefix(&self, to: u64, sync: Sync) -> Result<()> {
         let mut table = self.shared.table();
         while table.first < to && table.positions.pop_front().is_some() {
@@ -220,7 +221,7 @@ impl Store for OkayWal {
     fn close(self: Box<Self>) -> Result<()> {
         self.shared.table().is_closing = true;
         self.shared.changed.notify_all();
-        // A checkpoint that still waited ends with the error it was given.
+        // A checkpoint that was still blocked fails with `Interrupted`, which is expected here.
         let _ = self.wal.shutdown();
         Ok(())
     }

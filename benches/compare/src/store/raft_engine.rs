@@ -1,8 +1,8 @@
-//! raft-engine, TiKV's: entries of raft-rs in protobuf, one region.
+//! Adapter for TiKV's raft-engine: protobuf-encoded raft-rs entries in one region.
 //!
-//! Threads that commit at once write to a region each, since entries of one region must come in
-//! order and the engine's group commit orders threads as they come; a process of TiKV does the same
-//! with its many regions. That favours it.
+//! Concurrent committers each write to a separate region, as TiKV does, because a region's entries
+//! must be written in index order while group commit orders threads by arrival. This favours
+//! raft-engine, since its threads do not have to agree on indexes.
 
 use std::{
     path::Path,
@@ -21,10 +21,10 @@ use raft_proto::eraftpb::Entry;
 
 use super::{Result, Store, Sync};
 
-/// The region of everything but `commit`.
+/// The region used by all operations except `commit`.
 const REGION: u64 = 1;
 
-/// Entries of raft-rs.
+/// Tells raft-engine how to read the index of a raft-rs entry.
 #[derive(Clone)]
 pub(crate) struct Entries;
 
@@ -40,18 +40,18 @@ struct RaftEngine {
     engine: Arc<Engine>,
     purger: OnceLock<Purger>,
     batch: Mutex<LogBatch>,
-    /// Of each region of a committing thread, by the order in which they come.
+    /// The next region ID to assign to a committing thread.
     threads: AtomicU64,
 }
 
-/// A thread that gives files back, as a process of TiKV has one.
+/// A thread that periodically purges obsolete files, as in TiKV.
 struct Purger {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Purger {
-    /// How often, in TiKV.
+    /// TiKV's purge interval.
     const EACH: Duration = Duration::from_secs(10);
 
     fn start(engine: Arc<Engine>) -> Self {
@@ -74,7 +74,7 @@ impl Drop for Purger {
 }
 
 thread_local! {
-    /// Region and next index of this thread, with the store they belong to.
+    /// The address of the store that this thread last committed to, its region and its next index.
     static OURS: std::cell::Cell<(usize, u64, u64)> = const { std::cell::Cell::new((0, 0, 0)) };
 }
 
@@ -88,7 +88,7 @@ pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
 pub(crate) fn open_engine(dir: &Path) -> Result<Engine> {
     let config = Config {
         dir: dir.to_str().ok_or("a path in UTF-8")?.to_owned(),
-        // By default it gives nothing back before 10 GiB.
+        // The default threshold of 10 GiB would never be reached in a benchmark.
         purge_threshold: ReadableSize::mb(256),
         ..Config::default()
     };
@@ -112,7 +112,7 @@ impl Store for RaftEngine {
         let store = std::ptr::from_ref(self) as usize;
         let (owner, mut region, mut next) = OURS.get();
         if owner != store {
-            // A thread of the measurement lives as long as one turn.
+            // Benchmark threads live for one turn only, so each new thread gets a new region.
             region = self.threads.fetch_add(1, Ordering::Relaxed);
             next = 1;
         }
@@ -151,7 +151,7 @@ impl Store for RaftEngine {
         Ok(())
     }
 
-    /// It has no such call: what is appended over the tail replaces it.
+    /// raft-engine has no explicit truncation. An append at an existing index replaces the tail.
     fn trim_tail(&self, _from: u64) -> Result<()> {
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! raft-log, Databend's: made for openraft; appends are written by a thread of its own, which also
-//! shares syncs.
+//! Adapter for Databend's raft-log, which was designed for openraft. Its worker thread performs the
+//! writes and combines syncs.
 
 use std::{
     io,
@@ -38,7 +38,7 @@ struct DatabendLog(Mutex<RaftLog<Types>>);
 
 pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
     let config = Config {
-        // By default a file is a gibibyte, and nothing is given back before.
+        // The default file size is 1 GiB, and space is reclaimed only in whole files.
         chunk_max_size: Some(64 << 20),
         ..Config::new(dir.to_str().ok_or("a path in UTF-8")?)
     };
@@ -50,7 +50,7 @@ impl DatabendLog {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends the flush, lets the next writer in, and waits.
+    /// Requests a flush, releases the lock so that other writers can proceed, and waits for it.
     fn flush(mut log: MutexGuard<'_, RaftLog<Types>>) -> Result<()> {
         let (done, wait) = sync_channel(1);
         log.flush(Some(done))?;

@@ -1,4 +1,4 @@
-//! redb: a table from index to value, one transaction for each append.
+//! Adapter for redb: a table keyed by index, with one transaction per append.
 
 use std::{
     ops::RangeBounds,
@@ -15,7 +15,7 @@ const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 
 struct Redb {
     db: Database,
-    /// It takes one writer at a time.
+    /// The next index. The mutex adds no contention, because redb allows only one writer at a time.
     next: Mutex<u64>,
 }
 
@@ -41,8 +41,8 @@ impl Redb {
     }
 }
 
-/// One after the other: `retain_in` keeps each page that it makes until its transaction ends, which
-/// for half of a gibibyte are 34 GiB on disk and a minute and a half.
+/// Removes the entries one by one. `retain_in` keeps every page that it allocates until the
+/// transaction ends, which takes 34 GiB of disk and 90 seconds for half of a 1 GiB log.
 fn remove(
     log: &mut redb::Table<'_, u64, &'static [u8]>,
     range: impl RangeBounds<u64>,
@@ -99,7 +99,7 @@ impl Store for Redb {
     }
 
     fn close(self: Box<Self>) -> Result<()> {
-        // What was written without durability becomes durable with the next commit that has it.
+        // A durable commit also makes all earlier non-durable commits durable.
         self.write(Sync::Yes, |_| Ok(()))
     }
 }

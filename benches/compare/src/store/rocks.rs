@@ -1,5 +1,6 @@
-//! RocksDB: entries under big-endian indexes, a write batch for each append, its write-ahead log
-//! synced in the same call; ranges are deleted as such, and their files dropped.
+//! Adapter for RocksDB, with big-endian indexes as keys. Each append is one write batch, and syncs
+//! the WAL in the same call. A prefix trim deletes the covered SST files and writes a range
+//! tombstone.
 
 use std::{
     path::Path,

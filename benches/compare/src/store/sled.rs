@@ -1,7 +1,8 @@
-//! sled 0.34: a tree under big-endian indexes, a batch for each append, then `flush`.
+//! Adapter for sled 0.34, with big-endian indexes as keys. Each append is one batch, followed by
+//! `flush` if it must be durable.
 //!
-//! On Linux its `flush` is sync_file_range: the bytes were handed to the disk, which may still hold
-//! them in a cache that a power cut empties. Its synced figures are not of the same thing.
+//! On Linux, `flush` calls `sync_file_range`, which does not flush the disk's write cache, so a
+//! power failure can lose the data. sled's synced results are therefore not directly comparable.
 
 use std::{
     path::Path,
@@ -19,7 +20,7 @@ struct Sled {
 }
 
 pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
-    // No flush in the background but those that are asked for.
+    // Disable background flushes, so that only explicit flushes occur.
     let db = sled::Config::new().path(dir).flush_every_ms(None).open()?;
     let last = db.last()?.map_or(0, |(key, _)| index_of(&key));
     Ok(Box::new(Sled { db, next: AtomicU64::new(last + 1) }))

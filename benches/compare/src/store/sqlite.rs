@@ -1,4 +1,5 @@
-//! SQLite: a table by index, write-ahead log, synchronous=FULL: each commit is a sync.
+//! Adapter for SQLite: a table keyed by index, in WAL mode with `synchronous=FULL`, so that every
+//! commit syncs.
 
 use std::{
     path::Path,

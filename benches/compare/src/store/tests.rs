@@ -1,5 +1,4 @@
-//! Each store keeps what a Raft log must: a comparison with one that does not would be worth
-//! nothing.
+//! Checks that every adapter behaves as a Raft log. Otherwise the comparison would be meaningless.
 
 use bytes::Bytes;
 
@@ -13,7 +12,7 @@ fn payloads(first: u64, last: u64) -> Vec<Bytes> {
     (first..=last).map(payload).collect()
 }
 
-/// Every entry of the window, by itself and in a scan.
+/// Checks the payload lengths of entries `first..=last`, with point reads and with a scan.
 fn check(kind: &Kind, store: &dyn Store, first: u64, last: u64) {
     let mut sum = 0;
     for index in first..=last {

@@ -1,5 +1,5 @@
-//! A gibibyte and one sync at its end: batches of 256 × 256 B into an empty store. Stores that cannot
-//! leave a write unsynced have no figure.
+//! Bulk append: writes 1 GiB to an empty store in batches of 256 × 256 B and syncs once at the end.
+//! Stores that sync every write are skipped.
 
 use std::time::Instant;
 
@@ -12,13 +12,13 @@ use crate::{
     store::{Kind, Result, Sync},
 };
 
-/// Entries in a batch.
+/// The number of entries per batch.
 const BATCH: usize = 256;
 
-/// One sheet.
+/// Runs the workload and returns its result table.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
     let batches = plan.pick(16, 1024) * (1 << 20) / (BATCH * 256);
     let name = format!("{} MiB, one sync", plan.pick(16, 1024));
@@ -26,7 +26,7 @@ pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
     let payloads = Dice(7).payloads(BATCH, 256);
     let kinds: Vec<&Kind> = plan.kinds.iter().filter(|kind| kind.buffers).collect();
     let names = ["raw, growing", "raw"].into_iter().chain(kinds.iter().map(|kind| kind.name));
-    // Seconds until all of it is durable.
+    // For each contender and round: the seconds until all data is durable.
     let mut took: Vec<Vec<f64>> = vec![Vec::new(); kinds.len() + 2];
     let mut dice = Dice(11);
     for _ in 0..plan.rounds {
@@ -74,7 +74,7 @@ fn store(plan: &Plan, kind: &Kind, payloads: &[Bytes], batches: usize) -> Result
     for _ in 0..batches {
         store.append(payloads, Sync::No)?;
     }
-    // The least that makes all of it durable: one more entry, synced.
+    // One more synced entry is the cheapest way to make all earlier entries durable.
     store.append(&payloads[..1], Sync::Yes)?;
     let took = started.elapsed().as_secs_f64();
     store.close()?;

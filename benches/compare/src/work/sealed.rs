@@ -1,8 +1,8 @@
-//! A log that was written before: open after an abort and after a close, with memory; random reads,
-//! scan; trim of half, and of the tail with an append.
+//! Workloads on an existing log: open after a kill and after a clean close (time and memory),
+//! random reads, a scan, trimming the first half, and truncating the tail followed by an append.
 //!
-//! A child process fills the log and is killed; each open is another child's, of a copy. Random
-//! reads are of the oldest tenth, over and over, and judged against a pread of as many bytes.
+//! A child process fills the log and is killed. Each open runs in another child process, on a copy.
+//! Random reads cover the oldest tenth of the log and are compared with a `pread` of the same size.
 
 use std::{
     fs,
@@ -27,21 +27,21 @@ use crate::{
     store::{Kind, Result, Sync, named},
 };
 
-/// First argument of the child that fills a log: then name, mebibytes, directory.
+/// Internal flag for the child that fills a log. Arguments: store, MiB, directory.
 pub const FILL: &str = "--child-fill";
-/// First argument of the child that opens one: then name, directory.
+/// Internal flag for the child that opens a log. It takes the same arguments as [`FILL`].
 pub const OPEN: &str = "--child-open";
 
-/// Bytes of a payload.
+/// The payload size in bytes.
 const LEN: usize = 256;
-/// Entries in a batch.
+/// The number of entries per batch.
 const BATCH: usize = 64;
-/// Entries of a mebibyte.
+/// The number of entries per MiB of payload.
 const PER_MIB: u64 = (1 << 20) / LEN as u64;
-/// Reads between two looks at the clock.
+/// The number of reads per timing sample.
 const READS: usize = 100;
 
-/// What was measured of one store, one value of each round.
+/// The measurements of one store. Each vector has one value per round.
 #[derive(Default)]
 struct Figures {
     abort: Vec<f64>,
@@ -57,10 +57,10 @@ struct Figures {
     mib: f64,
 }
 
-/// The child's side: fills, says so, waits to be killed.
+/// Entry point of the [`FILL`] child: fills a log, reports completion and waits to be killed.
 ///
 /// # Errors
-/// What the library says.
+/// Returns any error from the store.
 pub fn fill_child(name: &str, mib: u64, dir: &Path) -> Result<()> {
     let mut store = Contender::create(&kind(name)?, dir)?;
     let payloads = Dice(1).payloads(BATCH, LEN);
@@ -73,10 +73,11 @@ pub fn fill_child(name: &str, mib: u64, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The child's side: opens, says how long that took and how far its memory grew, waits to be killed.
+/// Entry point of the [`OPEN`] child: opens a log, prints the elapsed time and the growth of peak
+/// memory, and waits to be killed.
 ///
 /// # Errors
-/// What the library says.
+/// Returns any error from the store.
 pub fn open_child(name: &str, mib: u64, dir: &Path) -> Result<()> {
     let before = memory("VmRSS:");
     let started = Instant::now();
@@ -92,10 +93,10 @@ fn kind(name: &str) -> Result<Kind> {
     named(name).ok_or_else(|| "no such store".into())
 }
 
-/// Sheets of everything above.
+/// Runs all workloads of this module and returns their result tables.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
     let mib = plan.pick(8, 1024);
     let mut all = Vec::new();
@@ -134,7 +135,7 @@ fn one(plan: &Plan, kind: &Kind, mib: u64) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Nanoseconds and kibibytes of an open of a copy, in a process of its own.
+/// Opens a copy of `dir` in a child process. Returns the nanoseconds and the memory growth in KiB.
 fn opened(kind: &Kind, mib: u64, dir: &Path, copy: &Path) -> Result<(f64, f64)> {
     disk::copy(dir, copy)?;
     let (process, line) = child(&[OPEN, kind.name, &mib.to_string()], copy)?;
@@ -175,11 +176,11 @@ fn reads(plan: &Plan, kind: &Kind, mib: u64, dir: &Path, figures: &mut Figures) 
     store.close()
 }
 
-/// A file in the page cache, and reads of a payload's length from it.
+/// The read baseline: payload-sized `pread` calls on a file in the page cache.
 struct Bare(fs::File);
 
 impl Bare {
-    /// Bytes of the file.
+    /// The file size in bytes.
     const SIZE: u64 = 64 << 20;
 
     fn create(path: &PathBuf) -> Result<Self> {
@@ -213,7 +214,7 @@ fn trims(kind: &Kind, mib: u64, dir: &Path, copy: &Path, figures: &mut Figures) 
     figures.prefix.push(nanos(started));
     #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
     figures.prefix_freed.push(1.0 - disk::used(copy)? as f64 / before as f64);
-    // The first entry that is left, and the new last one.
+    // Check that the new first and last entries are readable.
     store.read(last / 2)?;
     store.read(from + 15)?;
     store.close()?;
@@ -224,11 +225,11 @@ fn nanos(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e9
 }
 
-/// Cells and figures of one store in one sheet.
+/// Selects one store's cells and per-round values for a sheet.
 type Pick<'a> = &'a dyn Fn(&Figures) -> (Vec<String>, Vec<f64>);
 
-/// Each sheet's figure is absolute but for the reads': of an open or a trim there is no raw limit
-/// that would be the same for all.
+/// Builds the result tables. Only random reads are reported as a ratio, because the other
+/// operations have no raw baseline that applies to all stores.
 fn sheets(mib: u64, all: &[(&'static str, Figures)]) -> Vec<Sheet> {
     let middle = |values: &[f64]| median(values.to_vec());
     let sheet = |name: String, heads, ratio, row: Pick<'_>| {

@@ -1,4 +1,4 @@
-//! Many threads, each of which waits until its own 256 bytes are durable.
+//! Group commit: many threads each append 256 bytes and wait until they are durable.
 
 use hardlog_benches::{
     data::Dice,
@@ -14,10 +14,10 @@ use crate::{
     store::Result,
 };
 
-/// One sheet of each number of threads.
+/// Runs the workload with 8 and 64 threads, and returns a result table for each.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
     [8, 64].map(|threads| one(plan, threads)).into_iter().collect()
 }

@@ -1,5 +1,5 @@
-//! One writer and a sync for each write: into logs that were just opened and grow, and into logs that are
-//! trimmed by as much as they take.
+//! A single writer that syncs every write, on *growing* logs (just reopened and never trimmed) and
+//! on *steady* logs (trimmed as fast as they are written).
 
 use std::{path::Path, thread, time::Duration};
 
@@ -22,22 +22,22 @@ use crate::{
     store::{Kind, Result, Sync},
 };
 
-/// Bytes of payload that a log keeps in its steady state, and by which it is trimmed: a file of most
-/// stores.
+/// The payload bytes between trims of a steady log, and the amount that a trim retains. This is the
+/// file size of most of the stores.
 const KEPT: usize = 64 << 20;
-/// What a store takes before it is opened again.
+/// The payload bytes written to a growing log before it is reopened.
 const BEFORE: usize = 32 << 20;
-/// How stores are filled, with a sync for each.
+/// The batch used to fill stores. Each one is synced.
 const FILLING: Shape = Shape { count: 1, len: 64 << 10 };
 
-/// Turns of one contender, and the bytes it had on disk after each.
+/// A contender's name and its turns, each with the disk usage in bytes after the turn.
 type Turns = (&'static str, Vec<(Turn, u64)>);
 
-/// Logs that were just opened, others in each round. One sheet of rates and one of device bytes for each
-/// shape.
+/// Measures growing logs, with a new log in each round. Returns a throughput table and a write
+/// amplification table for each batch shape.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn growing(plan: &Plan) -> Result<Vec<Sheet>> {
     let mut sheets = Vec::new();
     for &shape in &plan.shapes {
@@ -67,10 +67,10 @@ pub fn growing(plan: &Plan) -> Result<Vec<Sheet>> {
     Ok(sheets)
 }
 
-/// Logs that took 256 MiB before and are trimmed, the same ones for all shapes.
+/// Measures steady logs. Each store is first filled with 256 MiB and is then used for all shapes.
 ///
 /// # Errors
-/// What a library or the disk says.
+/// Returns any store or I/O error.
 pub fn steady(plan: &Plan) -> Result<Vec<Sheet>> {
     let scratch = plan.scratch()?;
     let mut file = RawFile::prepared(scratch.path());
@@ -100,7 +100,7 @@ pub fn steady(plan: &Plan) -> Result<Vec<Sheet>> {
     Ok(sheets)
 }
 
-/// Everybody has a turn in each round.
+/// Runs every contender once per round, in random order.
 fn in_turns(
     plan: &Plan,
     what: &str,
@@ -123,7 +123,7 @@ fn raw(plan: &Plan, file: &mut RawFile, dir: &Path, bytes: &[u8]) -> Result<Turn
     Ok(Turn::run(dir, plan.span(), || file.append(bytes).and_then(|()| file.sync()))?)
 }
 
-/// Calls `append` until `bytes` are written, then leaves the store alone for a moment.
+/// Calls `append` until `bytes` are written, then waits a second for background work to finish.
 fn fill(bytes: usize, mut append: impl FnMut(&[Bytes]) -> Result<()>) -> Result<()> {
     let payloads = FILLING.payloads();
     for _ in 0..bytes / FILLING.bytes() {
@@ -133,7 +133,7 @@ fn fill(bytes: usize, mut append: impl FnMut(&[Bytes]) -> Result<()>) -> Result<
     Ok(())
 }
 
-/// A store that was closed after a while and opened again.
+/// Creates a store, fills it, closes it and reopens it.
 fn just_opened(kind: &Kind, dir: &Path) -> Result<Contender> {
     let mut store = Contender::create(kind, dir)?;
     fill(BEFORE, |payloads| store.append(payloads, Sync::Yes))?;
@@ -142,10 +142,10 @@ fn just_opened(kind: &Kind, dir: &Path) -> Result<Contender> {
     Ok(Contender { next, ..Contender::create(kind, dir)? })
 }
 
-/// A store that keeps its newest 64 to 128 MiB of payload.
+/// A store that is trimmed to retain its newest 64 to 128 MiB of payload.
 struct Trimmed {
     store: Contender,
-    /// Where the bytes begin that were written since the last trim, and how many they are.
+    /// The first index appended since the last trim. `written` counts the payload bytes since then.
     begin: u64,
     written: usize,
 }
@@ -155,7 +155,8 @@ impl Trimmed {
         Self { begin: store.next, store, written: 0 }
     }
 
-    /// A trim is part of the write before which it happens, and durable with it.
+    /// Trims if necessary, then appends. The append's sync makes the trim durable, and the trim
+    /// counts towards the append's latency.
     fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
         if self.written >= KEPT {
             let to = std::mem::replace(&mut self.begin, self.store.next);

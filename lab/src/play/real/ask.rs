@@ -1,17 +1,16 @@
-//! Asks running nodes for their state, as any client does.
+//! Queries running nodes for their state over the client protocol.
 //!
-//! Above: `real`. Below: the client of the server. It waits only a moment for each node: one that
-//! does not answer is an expected sight here.
+//! The timeout is short, because unresponsive nodes are normal during fault injection.
 
 use std::{net::SocketAddr, time::Duration};
 
 use hardlog_kv::{client::Connection, resp::Reply};
 use hardlog_raft::trace::Part;
 
-/// How long a node may take to say how it is.
+/// The timeout for a status query.
 const MOMENT: Duration = Duration::from_millis(700);
 
-/// What a node says of itself.
+/// The state that a node reports in `RAFT INFO`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Said {
     pub(super) part: Part,
@@ -23,20 +22,20 @@ pub(super) struct Said {
     pub(super) snapshot: u64,
 }
 
-/// One member, as the leader knows it.
+/// A cluster member as reported by `RAFT PEERS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) id: u64,
     pub(super) votes: bool,
 }
 
-/// Asks a node how it is.
+/// Queries a node's state. Returns `None` if there is no valid reply in time.
 pub(super) fn info(address: SocketAddr) -> Option<Said> {
     let Ok(Reply::Bulk(text)) = connect(address)?.call(&["RAFT", "INFO"]) else { return None };
     said(&String::from_utf8_lossy(&text))
 }
 
-/// Asks a node who belongs to the cluster.
+/// Queries the cluster membership from a node.
 pub(super) fn members(address: SocketAddr) -> Option<Vec<Member>> {
     match connect(address)?.call(&["RAFT", "PEERS"]) {
         Ok(Reply::Array(peers)) => peers.iter().map(member).collect(),
@@ -44,7 +43,7 @@ pub(super) fn members(address: SocketAddr) -> Option<Vec<Member>> {
     }
 }
 
-/// A reply as words for people.
+/// Formats a reply for an error message.
 pub(super) fn words(reply: &Reply) -> String {
     match reply {
         Reply::Error(text) | Reply::Simple(text) | Reply::Bulk(text) => {
@@ -82,7 +81,7 @@ fn said(text: &str) -> Option<Said> {
     })
 }
 
-/// One of the peers: names and values in turn.
+/// Parses one element of `RAFT PEERS`: a flat array of alternating field names and values.
 fn member(peer: &Reply) -> Option<Member> {
     let Reply::Array(words) = peer else { return None };
     let of = |name: &str| {

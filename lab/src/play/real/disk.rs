@@ -1,8 +1,7 @@
-//! Reads and damages the files of a log.
+//! Inspects a node's log files and injects corruption into them.
 //!
-//! Above: `real`. Below: the engine's own look at a log, and plain files. What is damaged here is
-//! the log of a node that was killed: of a running one it is only read, and what is read is of
-//! yesterday as soon as it is there.
+//! Callers kill a node before corrupting its log. The log of a running node is only read, and the
+//! result may be out of date immediately.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,31 +16,31 @@ use hardlog::{
 };
 use hardlog_raft::sim::lab::aim;
 
-/// How many entries are shown.
+/// The maximum number of entries to display.
 const SHOWN: u64 = 24;
-/// Bytes that are written at a time.
+/// The size of each write when zeroing a file.
 const PIECE: u64 = 64 << 10;
 
-/// What was torn.
+/// The result of tearing the last write.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Torn {
-    /// Bytes of the batch that are gone.
+    /// The number of bytes of the batch that were zeroed.
     pub(super) bytes: u64,
-    /// The file, and where the rest of the batch ends.
+    /// The segment file. `offset` is where the zeroed range starts.
     pub(super) file: PathBuf,
     pub(super) offset: u64,
-    /// What the engine says of the log now.
+    /// The verification report for the log after the damage.
     pub(super) verdict: String,
 }
 
-/// Files of a log: number and length in bytes.
+/// Returns the number and byte length of each segment file.
 pub(super) fn files(dir: &Path) -> Vec<(u64, Option<u64>)> {
     let found = inspect::look(&DiskFs::new(dir));
     let found = found.map_or_else(|_| Vec::new(), |found| found.segments.into_iter().collect());
     found.into_iter().map(|(file, len)| (file, Some(len))).collect()
 }
 
-/// The last entries of a log: index and term.
+/// Returns the index and term of the log's last entries.
 pub(super) fn entries(dir: &Path) -> Vec<(u64, u64)> {
     let fs = DiskFs::new(dir);
     let mut entries = Vec::new();
@@ -54,12 +53,12 @@ pub(super) fn entries(dir: &Path) -> Vec<(u64, u64)> {
         }
         ControlFlow::Continue(())
     };
-    // What could be read before an error is what is shown.
+    // After a read error, show the entries that were read before it.
     let _ = window.entries(&fs, shown, &mut each);
     entries
 }
 
-/// The second half of the last write, and all behind it, is no more.
+/// Simulates a torn write by zeroing the segment from the middle of the last batch to its end.
 pub(super) fn tear(dir: &Path) -> Result<Torn, String> {
     let fs = DiskFs::new(dir);
     let last = aim::last_batch(&fs).map_err(|error| error.to_string())?;
@@ -69,7 +68,7 @@ pub(super) fn tear(dir: &Path) -> Result<Torn, String> {
     Ok(Torn { bytes: len - len / 2, file, offset, verdict: verdict(dir) })
 }
 
-/// One bit of an entry's payload changes; where.
+/// Flips one bit in an entry's payload. Returns the file and the offset of the changed byte.
 pub(super) fn rot(dir: &Path, index: u64) -> Result<(PathBuf, u64), String> {
     let (segment, batch, payload) = payload(dir, index)?;
     let file = file_of(&DiskFs::new(dir), segment)?;
@@ -79,7 +78,7 @@ pub(super) fn rot(dir: &Path, index: u64) -> Result<(PathBuf, u64), String> {
     Ok((file, at))
 }
 
-/// An entry's segment, the offset of its batch, and its bytes.
+/// Locates an entry. Returns its segment number, the offset of its batch, and its payload.
 pub(super) fn payload(dir: &Path, index: u64) -> Result<(u64, u64, Vec<u8>), String> {
     let found = aim::payload(&DiskFs::new(dir), index).map_err(|error| error.to_string())?;
     found.ok_or_else(|| none(index))
@@ -89,7 +88,7 @@ fn none(index: u64) -> String {
     format!("its log has no entry {index} with bytes to rot")
 }
 
-/// What the engine says of a log, in words.
+/// Verifies the log and returns the report, or the error, as text.
 pub(super) fn verdict(dir: &Path) -> String {
     match inspect::verify(&DiskFs::new(dir), VerifyOptions::new(), &mut |_| {}) {
         Ok(report) => report.to_string(),
@@ -102,7 +101,7 @@ fn file_of(fs: &DiskFs, segment: u64) -> Result<PathBuf, String> {
     found.ok_or_else(|| "its file is gone".to_owned())
 }
 
-/// Zeros from an offset to the end of a file, which keeps its length.
+/// Overwrites a file with zeros from offset `from` to its end, without changing its length.
 fn zero(file: &Path, from: u64) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(file)?;
     let mut left = file.metadata()?.len().saturating_sub(from);
@@ -113,16 +112,16 @@ fn zero(file: &Path, from: u64) -> io::Result<()> {
         file.write_all(zeros.get(..now).unwrap_or_default())?;
         left -= now as u64;
     }
-    // DURABILITY: no sync: this is damage, and nobody relies on it.
+    // DURABILITY: no sync. This is injected damage, which need not survive a power failure.
     Ok(())
 }
 
-/// Finds the payload behind the begin of its batch and changes a bit of it.
+/// Searches for `payload` from the batch's offset onwards, and flips one bit of its first byte.
 fn flip(file: &Path, batch: u64, payload: &[u8]) -> io::Result<Option<u64>> {
     let mut from = File::open(file)?;
     from.seek(SeekFrom::Start(batch))?;
     let mut bytes = Vec::new();
-    // A batch is no longer than its file, which has a limit.
+    // The segment size bounds this read.
     from.read_to_end(&mut bytes)?;
     let at = bytes.windows(payload.len().max(1)).position(|window| window == payload);
     let Some(at) = at.map(|at| batch + at as u64) else { return Ok(None) };
@@ -130,7 +129,7 @@ fn flip(file: &Path, batch: u64, payload: &[u8]) -> io::Result<Option<u64>> {
     file.seek(SeekFrom::Start(at))?;
     let bit = payload.first().map_or(0, |byte| byte ^ (1 << 3));
     file.write_all(&[bit])?;
-    // DURABILITY: no sync: this is damage, and nobody relies on it.
+    // DURABILITY: no sync. This is injected damage, which need not survive a power failure.
     Ok(Some(at))
 }
 
@@ -145,7 +144,7 @@ mod tests {
         Options::new().background(false)
     }
 
-    /// Twenty entries in batches of two.
+    /// Creates a log with twenty entries in batches of two.
     fn log() -> TempDir {
         let dir = TempDir::new().unwrap();
         let mut log = Log::create(dir.path().join("log"), options()).unwrap();

@@ -1,8 +1,8 @@
-//! Ends all nodes and removes temporary directories when the program ends, also after Ctrl-C.
+//! Cleans up node processes and the temporary directory if the program receives a signal.
 //!
-//! Above: `real`. Below: signals. A node ends by itself when this process does, unless it was
-//! stopped (SIGSTOP): so on a signal each is killed, and directories that nobody wanted to keep are
-//! removed, before the program ends with code 130.
+//! A node normally exits when this process does, but a node suspended with SIGSTOP cannot. On
+//! SIGINT, SIGTERM or SIGHUP, a thread therefore kills all nodes, removes the temporary directory
+//! and exits with code 130.
 
 use std::{
     fs, io,
@@ -18,12 +18,12 @@ use std::{
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-/// How often it is looked whether a signal came.
+/// The polling interval for signals, and the delay between attempts to remove a directory.
 const LOOK: Duration = Duration::from_millis(50);
-/// How often a directory is removed that a node still writes to.
+/// The number of attempts to remove a directory. Removal can fail while a node still writes to it.
 const REMOVALS: u32 = 20;
 
-/// Everything that goes.
+/// A shared handle to the resources to clean up on a signal.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Guard(Arc<Mutex<Charge>>);
 
@@ -31,12 +31,13 @@ pub(crate) struct Guard(Arc<Mutex<Charge>>);
 struct Charge {
     processes: Vec<u32>,
     directory: Option<PathBuf>,
-    /// What to do before the program ends, such as giving the terminal back.
+    /// A hook to run before exiting, for example to restore the terminal.
     last: Option<fn()>,
 }
 
 impl Guard {
-    /// Watches from now on, for as long as the program runs.
+    /// Installs the signal handlers and starts the cleanup thread, which runs until the program
+    /// exits.
     pub(crate) fn set() -> io::Result<Self> {
         let guard = Self::default();
         let came = Arc::<AtomicBool>::default();
@@ -56,21 +57,22 @@ impl Guard {
     }
 
     fn charge(&self) -> MutexGuard<'_, Charge> {
-        // Each change of it is one step.
+        // Each update is a single assignment, so the state is consistent even if the lock is
+        // poisoned.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// These processes run now, and no others.
+    /// Replaces the list of processes to kill.
     pub(super) fn processes(&self, processes: Vec<u32>) {
         self.charge().processes = processes;
     }
 
-    /// This directory is to be removed at the end.
+    /// Sets the directory to remove.
     pub(super) fn directory(&self, directory: Option<PathBuf>) {
         self.charge().directory = directory;
     }
 
-    /// This is done before the program ends by a signal.
+    /// Sets a hook to run before the program exits on a signal.
     pub(crate) fn at_last(&self, last: fn()) {
         self.charge().last = Some(last);
     }
@@ -79,11 +81,11 @@ impl Guard {
         let mut charge = self.charge();
         let pids: Vec<Pid> = charge.processes.drain(..).filter_map(process).collect();
         for pid in &pids {
-            // Gone already is as good.
+            // The process may have exited already.
             let _ = kill_process(*pid, Signal::KILL);
         }
         for pid in pids {
-            // Somebody else may have waited for it.
+            // Another thread may have reaped the process already.
             let _ = waitpid(Some(pid), WaitOptions::empty());
         }
         if let Some(directory) = charge.directory.take() {
@@ -95,12 +97,12 @@ impl Guard {
     }
 }
 
-/// A process by its number.
+/// Converts a process ID to a `Pid`.
 pub(super) fn process(number: u32) -> Option<Pid> {
     Pid::from_raw(i32::try_from(number).ok()?)
 }
 
-/// Removes a directory; what cannot be removed stays where temporary files are.
+/// Removes a directory, with retries. If all attempts fail, the directory is left in place.
 pub(super) fn remove(directory: &Path) {
     for _ in 0..REMOVALS {
         if fs::remove_dir_all(directory).is_ok() || !directory.exists() {

@@ -1,6 +1,4 @@
-//! What each command does to a cluster of processes, and how its nodes look.
-//!
-//! Above: `game`. Below: `real`, which knows how each of it is done.
+//! Implements [`World`] for a cluster of real processes: the commands and the node state.
 
 use std::{
     fs, io,
@@ -112,7 +110,7 @@ impl World for Real {
     fn rot(&mut self, node: usize, index: u64) -> Result<String, String> {
         let id = node as u64 + 1;
         let dir = self.cluster.node_dir(id);
-        // Looked for first: what cannot be done kills nobody.
+        // Locate the entry first, so that an invalid index does not kill the node.
         disk::payload(&dir, index)?;
         self.kill(id)?;
         let (file, offset) = disk::rot(&dir, index)?;
@@ -136,13 +134,13 @@ impl World for Real {
             self.order(&["RAFT", "ADD", &id.to_string(), &place])
         });
         if let Err(why) = joined {
-            // It belongs to nobody, and its number is free again.
+            // The node never joined. Discard it so that its ID can be reused.
             self.cluster.send_away(id).map_err(|error| format!("{why}; {error}"))?;
             self.watch();
             return Err(why);
         }
         self.cluster.keep(id).map_err(|error| error.to_string())?;
-        // It learns first, and is given a vote once it has caught up.
+        // The node joins as a learner and is promoted to voter once it has caught up.
         let votes = |real: &mut Self| {
             let leader = real.leads(true).and_then(|leader| real.address(leader).ok())?;
             let members = ask::members(leader)?;
@@ -208,7 +206,7 @@ impl World for Real {
         for id in std::mem::take(&mut self.still) {
             self.signal(id, Signal::CONT)?;
         }
-        // Nobody sees a temporary directory again: its nodes are killed when this is dropped.
+        // A temporary directory is never reused, so its nodes are simply killed on drop.
         if !self.home.temporary {
             self.cluster.stop_all().map_err(|error| error.to_string())?;
             self.watch();
@@ -218,7 +216,7 @@ impl World for Real {
 }
 
 impl Real {
-    /// Starts one more node, which belongs to no cluster.
+    /// Starts an additional node that has not joined the cluster yet.
     fn invite(&mut self) -> io::Result<Member> {
         let id = self.cluster.invite()?;
         let member = self.cluster.members().get(id).ok_or(io::ErrorKind::NotFound)?;
@@ -228,7 +226,7 @@ impl Real {
         Ok(member)
     }
 
-    /// Takes note of nodes that ended by themselves.
+    /// Records the nodes that have exited unexpectedly.
     fn bury(&mut self) {
         for (id, status) in self.cluster.take_ended().unwrap_or_default() {
             let words = last_line(&self.cluster.node_output(id)).unwrap_or_default();
@@ -288,8 +286,8 @@ impl Real {
         self.watch();
         match started {
             Ok(()) => Ok(String::new()),
-            // It runs and does not listen, which is an error; or it would not run, which is a
-            // verdict.
+            // A node that runs but does not listen is an error. A node that exited has refused to
+            // start, which is a legitimate result of recovery and is shown in the node table.
             Err(error) if self.runs(id) => Err(error.to_string()),
             Err(error) => {
                 let words = last_line(&self.cluster.node_output(id));
@@ -342,7 +340,7 @@ impl Real {
     }
 }
 
-/// The last line that a node printed.
+/// Returns the last non-empty line of a node's output.
 fn last_line(output: &Path) -> Option<String> {
     let text = fs::read(output).ok()?;
     let text = String::from_utf8_lossy(&text).into_owned();

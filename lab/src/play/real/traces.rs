@@ -1,8 +1,8 @@
-//! The traces of all nodes as one: each process writes a file of its own, with a clock of its own.
+//! Merges the trace files of all node processes into one trace.
 //!
-//! Above: `real`. Below: the reader of traces. Files of one machine have one clock, so that they
-//! are put in order by when each began and how long after that something happened. A line that is
-//! not written to its end yet is not there yet.
+//! Each process writes its own file, with timestamps relative to its start. All processes share the
+//! machine's clock, so events are ordered by the file's start time plus the event's timestamp. An
+//! incomplete last line is ignored.
 
 use std::{
     collections::BTreeMap,
@@ -13,16 +13,16 @@ use std::{
 
 use hardlog_raft::trace::{Event, Header, Reader, What};
 
-/// Bytes of all files together that are put in order; a page holds less than that.
+/// The maximum total size of the files to merge. It exceeds what a timeline page can hold.
 const BYTES_MAX: u64 = 256 << 20;
 
-/// The calls of one start of a node are counted below this.
+/// The range of client request serial numbers reserved for each start of a node.
 const CALLS: u64 = 1_000_000;
 
-/// An event with the time that all files share.
+/// An event and its time in microseconds since the Unix epoch.
 type Timed = (u64, Event);
 
-/// One trace of all files in `dir` and of what was told here.
+/// Merges all trace files in `dir` with `own`, the events that raft-lab itself recorded.
 pub(super) fn merged(dir: &Path, own: Vec<u8>, nodes: Vec<u64>) -> Result<Vec<u8>, String> {
     let mut events = Vec::new();
     let mut all = own.len() as u64;
@@ -33,7 +33,7 @@ pub(super) fn merged(dir: &Path, own: Vec<u8>, nodes: Vec<u64>) -> Result<Vec<u8
         }
         let named = |why: String| format!("{}: {why}", path.display());
         let file = File::open(&path).map_err(|error| named(error.to_string()))?;
-        // A node that was killed at its very start may not have told what it is.
+        // A node that was killed immediately after starting may not have written a header.
         let Ok(reader) = Reader::new(BufReader::new(file)) else { continue };
         read(reader, start_of(&path), &mut events).map_err(named)?;
     }
@@ -43,7 +43,7 @@ pub(super) fn merged(dir: &Path, own: Vec<u8>, nodes: Vec<u64>) -> Result<Vec<u8
     written(events, nodes).map_err(|error| error.to_string())
 }
 
-/// The verdict of a node's last start, as it told it: its newest file begins with it.
+/// Returns the recovery verdict of a node's last start, from its newest trace file.
 pub(super) fn verdict(dir: &Path, node: u64) -> Option<(String, Option<String>)> {
     let newest = (1..).map(|start| file(dir, node, start)).take_while(|path| path.exists()).last();
     let mut reader = Reader::new(BufReader::new(File::open(newest?).ok()?)).ok()?;
@@ -55,20 +55,21 @@ pub(super) fn verdict(dir: &Path, node: u64) -> Option<(String, Option<String>)>
     })
 }
 
-/// What the files got since they were asked last.
+/// Reads the events appended to the trace files since the previous poll.
 #[derive(Default)]
 pub(super) struct News {
     readers: BTreeMap<PathBuf, Reader<BufReader<File>>>,
 }
 
 impl News {
-    /// The new events as lines, in order, with times since `origin`, in microseconds since 1970.
+    /// Returns the new events as ordered JSON lines. Their times are relative to `origin`, which is
+    /// in microseconds since the Unix epoch.
     pub(super) fn lines(&mut self, dir: &Path, origin: u64) -> Vec<u8> {
         let mut events = Vec::new();
         for path in files(dir).unwrap_or_default() {
             if !self.readers.contains_key(&path) {
                 let reader = File::open(&path).ok().map(BufReader::new);
-                // One without a header yet is tried again the next time.
+                // If the header is not written yet, retry on the next poll.
                 let Some(Ok(reader)) = reader.map(Reader::new) else { continue };
                 self.readers.insert(path.clone(), reader);
             }
@@ -89,7 +90,7 @@ impl News {
     }
 }
 
-/// Lines of events by their time, with which each begins; a header comes first.
+/// Sorts JSON lines by their leading `t` field. A header has none and sorts first.
 pub(super) fn in_order(lines: &[u8]) -> Vec<u8> {
     let time = |line: &[u8]| {
         let text = str::from_utf8(line).ok()?.strip_prefix("{\"t\":")?;
@@ -100,7 +101,7 @@ pub(super) fn in_order(lines: &[u8]) -> Vec<u8> {
     lines.concat()
 }
 
-/// The file of a node's start, counted from 1.
+/// Returns the path of the trace file for a node's `start`-th start, counting from 1.
 fn file(dir: &Path, node: u64, start: u64) -> PathBuf {
     match start {
         1 => dir.join(format!("node-{node}.ndjson")),
@@ -120,7 +121,7 @@ fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Which start of its node a file is of.
+/// Returns the start number encoded in a trace file's name.
 fn start_of(path: &Path) -> u64 {
     let number = path.extension().and_then(|number| number.to_str()?.parse().ok());
     number.filter(|start| *start > 0).unwrap_or(1)
@@ -130,7 +131,7 @@ fn read<R: BufRead>(reader: Reader<R>, start: u64, to: &mut Vec<Timed>) -> Resul
     let begin = reader.header().start_unix_us.ok_or("its clock is not the machine's")?;
     for event in reader {
         let mut event = event.map_err(|why| why.to_string())?;
-        // Each start counts its clients' calls from 1; in one trace they must differ.
+        // Serial numbers restart at 1 with each process, but must be unique in the merged trace.
         if let What::Call { serial, .. } | What::Return { serial, .. } = &mut event.what {
             *serial = serial.saturating_add((start - 1).saturating_mul(CALLS));
         }
@@ -139,7 +140,7 @@ fn read<R: BufRead>(reader: Reader<R>, start: u64, to: &mut Vec<Timed>) -> Resul
     Ok(())
 }
 
-/// Events in order as one trace.
+/// Serializes sorted events as one trace with a header.
 fn written(events: Vec<Timed>, nodes: Vec<u64>) -> io::Result<Vec<u8>> {
     let begin = events.first().map_or(0, |(at, _)| *at);
     let mut header = Header::of_process("play", nodes);

@@ -1,14 +1,14 @@
-//! Draws the state of the game into a terminal of any size.
+//! Draws the full-screen interface at any terminal size.
 //!
 //! ```text
-//!   where and when                       one line
-//!   nodes: state, log, files             one to three lines each, as there is room
-//!   said            │ happened           what is left; `said` alone where it is narrow
+//!   status: time and speed               one line
+//!   nodes: state, log, files             one to three lines each, depending on the height
+//!   output          │ events             the remaining lines; only output if narrow
 //!   > input
 //! ```
-//! Above: `screen`. Below: a library for terminals. Nothing is asked here, and nothing changes.
+//! Drawing only reads the [`Screen`] state. It does not query or change the cluster.
 //!
-//! INVARIANT: colour carries nothing that words or marks do not: see `paint`.
+//! INVARIANT: colour is never the only carrier of information; see `paint`.
 
 use hardlog_raft::trace::Part;
 use ratatui::{
@@ -26,15 +26,15 @@ use crate::{
     row::Place,
 };
 
-/// Columns from which on events stand beside what was said.
+/// The minimum terminal width for showing the events pane next to the output pane.
 const WIDE: u16 = 64;
-/// Lines below the nodes that are kept for what was said.
+/// The number of lines reserved for the output pane.
 const SAID_LINES: u16 = 5;
-/// Characters of what a recovery said.
+/// The maximum number of characters of a recovery report to show.
 const DETAIL_MAX: usize = 60;
 
 impl Screen {
-    /// Draws everything, however small the terminal.
+    /// Draws one frame.
     pub(in crate::play) fn draw(&self, frame: &mut Frame<'_>) {
         let area = frame.area();
         let count = u16::try_from(self.views.len()).unwrap_or(u16::MAX).max(1);
@@ -94,7 +94,7 @@ impl Screen {
         boxed(frame, area, title.to_owned(), lines);
     }
 
-    /// Its part, term, log, commit and applied index, and what its last start found.
+    /// Formats a node's role, term, index range, commit and applied indexes, and recovery verdict.
     fn state(&self, node: usize, view: &View, each: u16) -> Line<'static> {
         let role = self.role(view.part);
         let mark = match view.part {
@@ -124,7 +124,8 @@ impl Screen {
         Line::from(spans)
     }
 
-    /// The last entries, and the borders in them; the oldest give way where there is no room.
+    /// Formats a node's last entries, with marks at the applied, commit and durable indexes. Omits
+    /// the oldest entries if the line is too narrow.
     fn log(&self, view: &View, width: usize) -> Line<'static> {
         let mut cells: Vec<(String, Style)> = Vec::new();
         for (index, term) in &view.entries {
@@ -199,7 +200,7 @@ impl Screen {
         } else {
             " space: stop, go · + −: speed · Tab: complete · ↑ ↓: lines · Ctrl-C: leave "
         };
-        // The end of a long line is what is being typed.
+        // If the input is too long, show its end, where the cursor is.
         let room = usize::from(area.width).saturating_sub(6);
         let skip = self.input.chars().count().saturating_sub(room);
         let input: String = self.input.chars().skip(skip).collect();
@@ -226,7 +227,7 @@ impl Screen {
     }
 }
 
-/// The files of its log; the last is the one that it writes to.
+/// Formats a node's segment files. The last one is the active segment.
 fn files(view: &View) -> Line<'static> {
     let mut spans = vec![Span::raw("     ")];
     for (at, (file, len)) in view.files.iter().enumerate() {
@@ -241,7 +242,7 @@ fn files(view: &View) -> Line<'static> {
     Line::from(spans)
 }
 
-/// The last lines that fit a box.
+/// Returns the last of `count` lines that fit inside a bordered `area`.
 fn last(count: usize, area: Rect, line: impl Fn(usize) -> Line<'static>) -> Vec<Line<'static>> {
     let room = usize::from(area.height.saturating_sub(2));
     (count.saturating_sub(room)..count).map(line).collect()

@@ -17,7 +17,7 @@ fn typed(screen: &mut Screen, table: &mut Table, line: &str) -> bool {
     screen.key(KeyEvent::from(KeyCode::Enter), table).unwrap()
 }
 
-/// The picture, a line of it for each of the terminal.
+/// Renders the screen at the given size and returns it as text.
 fn seen(screen: &Screen, (width, height): (u16, u16)) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| screen.draw(frame)).unwrap();

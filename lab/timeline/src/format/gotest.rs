@@ -1,4 +1,4 @@
-//! The logs of `go test -v` over eliben/raft and raft-consensus:
+//! Parses the `go test -v` logs of eliben/raft and raft-consensus:
 //!
 //! ```text
 //! === RUN   TestElectionBasic
@@ -6,10 +6,10 @@
 //! --- PASS: TestElectionBasic (0.46s)
 //! ```
 //!
-//! The name in brackets is a server's number, `kv N` (the service on server N: shown in its
-//! column), or something else (`TEST`, `client…`), which goes to the column of what is not a
-//! server. Time is a time of day; a step back by half a day or more is midnight. A test that runs
-//! again gets its turn behind its name: `TestElectionBasic_2`.
+//! The name in brackets selects the column. A server number or `kv N` (the service on server N)
+//! selects that server's column. Any other name, such as `TEST` or `client…`, selects the column
+//! for non-server events. Timestamps are times of day, and may pass midnight. A repeated test gets
+//! its run number as a suffix: `TestElectionBasic_2`.
 
 use std::collections::HashMap;
 
@@ -19,47 +19,47 @@ use crate::{
     row::{Place, Role, Row},
 };
 
-/// Names of tests that are remembered to number them.
+/// The maximum number of test names tracked for numbering repeated runs.
 const NAMES_MAX: usize = 10_000;
 const RESULTS: [&str; 3] = ["--- PASS: ", "--- FAIL: ", "--- SKIP: "];
 
-/// What is remembered from line to line.
+/// The parser state kept between lines.
 #[derive(Debug, Default)]
 pub(super) struct State {
     days: Days,
-    /// How often each test was run so far.
+    /// The number of times each test has started.
     turns: HashMap<String, u32>,
-    /// The tests that ended so far.
+    /// The results of the tests that have finished.
     pub(super) tally: Tally,
 }
 
-/// How tests ended.
+/// Counts of Go test results.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
-    /// With `--- PASS`.
+    /// The number of `--- PASS` lines.
     pub passed: u64,
-    /// With `--- FAIL`.
+    /// The number of `--- FAIL` lines.
     pub failed: u64,
-    /// With `--- SKIP`.
+    /// The number of `--- SKIP` lines.
     pub skipped: u64,
 }
 
-/// Whether a server, a service or a client speaks.
+/// Returns whether the line is a log message of a server, service or client.
 pub(super) fn is_line(text: &str) -> bool {
     parts(text).is_some()
 }
 
-/// Whether `go test -v` says that a test begins or has ended. That stands around logs of any format.
+/// Returns whether the line is a `go test -v` start or result line, which can occur in any Go log.
 pub(super) fn is_about_tests(text: &str) -> bool {
     let text = text.trim_start();
     text.starts_with("=== RUN ") || RESULTS.iter().any(|front| text.starts_with(front))
 }
 
-/// Time, the name in brackets, the words.
+/// Splits a line into its time, the name in brackets and the message.
 fn parts(text: &str) -> Option<(&str, &str, &str)> {
     let (mut time, mut rest) = text.trim_start().split_once(' ')?;
     if time.len() == 10 && time.bytes().all(|b| b.is_ascii_digit() || b == b'/') {
-        // The date, where the logger was left as it is.
+        // Skip the date that Go's logger prints by default.
         (time, rest) = rest.split_once(' ')?;
     }
     time_of_day(time)?;
@@ -80,7 +80,7 @@ impl State {
         row
     }
 
-    /// `=== RUN`, `--- PASS`, and whatever a test prints.
+    /// Converts a line without a timestamp: `=== RUN`, a test result, or other test output.
     pub(super) fn about_tests(&mut self, number: u64, text: &str) -> Row {
         let text = text.trim();
         let (kind, said) = if let Some(name) = text.strip_prefix("=== RUN ") {
@@ -104,7 +104,7 @@ impl State {
         row
     }
 
-    /// The test's name, with its turn from the second on.
+    /// Counts a run of the test and returns its name, numbered from the second run onwards.
     fn turn(&mut self, name: &str) -> String {
         if self.turns.len() >= NAMES_MAX && !self.turns.contains_key(name) {
             return name.to_owned();
@@ -115,7 +115,8 @@ impl State {
     }
 }
 
-/// The column, and the words with what the brackets said where the column does not say it.
+/// Returns the column and the message. The message keeps the bracketed name as a prefix if the
+/// column does not imply it.
 fn speaker(name: &str, words: &str) -> (Place, String) {
     let name = name.trim();
     if let Ok(server) = name.parse::<u64>() {
@@ -155,7 +156,7 @@ fn topic(name: &str, words: &str) -> &'static str {
     }
 }
 
-/// The role in "becomes Follower", "became Leader".
+/// Extracts the role from phrases such as "becomes Follower" and "became Leader".
 fn role(words: &str) -> Option<Role> {
     let (_, after) = words.split_once("becomes ").or_else(|| words.split_once("became "))?;
     Role::named(after.split(|c: char| !c.is_ascii_alphanumeric()).next()?)

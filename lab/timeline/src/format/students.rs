@@ -1,9 +1,9 @@
-//! The lines that the helpers of MIT 6.824 and 6.5840 print: `000123 VOTE S0 asks S1 for …`.
+//! Parses the output of the MIT 6.824 and 6.5840 debug helpers: `000123 VOTE S0 asks S1 for …`.
 //!
-//! A time in tenths of a millisecond, a topic, and words that begin with the server that speaks.
-//! Many students change the helper a little, so a time of day, a column with the term (`T0002`),
-//! `Server 0` or `[S0 | state=Leader]` for the server, and what a logger puts in front are read too.
-//! Lines about the test itself (topic TEST, the testers' own words, panics) belong to no server.
+//! A line has a timestamp in units of 0.1 ms, a topic, and a message that starts with the server.
+//! Students often modify the helper, so the parser also accepts a time of day, a term column
+//! (`T0002`), `Server 0` or `[S0 | state=Leader]` as the server, and logger prefixes. Lines about
+//! the test itself (topic TEST, tester output and panics) belong to no server.
 
 use super::{is_alarm, number_after};
 use crate::{
@@ -11,35 +11,36 @@ use crate::{
     row::{Place, Role, Row},
 };
 
-/// Microseconds in a unit of its clock.
+/// Microseconds per timestamp unit.
 const UNIT: u64 = 100;
-/// Words that may stand between a verb and the role: "turns into a leader".
+/// Filler words allowed between a verb and a role, as in "turns into a leader".
 const BETWEEN: [&str; 9] = ["to", "into", "as", "a", "an", "the", "new", "state", "role"];
 
-/// What is remembered from line to line.
+/// The parser state kept between lines.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The time of the last line that had one.
+    /// The time of the last line that had a timestamp.
     last: Option<u64>,
     days: Days,
 }
 
-/// A line, taken apart.
+/// The fields of a line.
 struct Parts<'a> {
     clock: &'a str,
-    /// The column with the term.
+    /// The value of the optional term column.
     term: Option<u64>,
     topic: &'a str,
     words: &'a str,
 }
 
-/// Whether the line shows the format. A time of day with a word behind it might be any program's.
+/// Returns whether the line identifies this format. A time of day followed by a word is common in
+/// other logs, so such a line must also name a server.
 pub(super) fn is_line(text: &str) -> bool {
     parts(text).is_some_and(|parts| is_ticks(parts.clock) || server(parts.words).is_some())
 }
 
-/// Takes a line apart, behind what a logger (`2026/01/31 12:00:00`) or `t.Log` (`raft_test.go:12:`)
-/// puts in front.
+/// Splits a line into fields, skipping any prefix from a logger (`2026/01/31 12:00:00`) or from
+/// `t.Log` (`raft_test.go:12:`).
 fn parts(text: &str) -> Option<Parts<'_>> {
     let mut rest = text.trim_start();
     for _ in 0..3 {
@@ -78,7 +79,7 @@ fn is_ticks(clock: &str) -> bool {
     (5..=16).contains(&clock.len()) && clock.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// The first word, and what stands behind it.
+/// Splits off the first word.
 fn word(text: &str) -> Option<(&str, &str)> {
     let (word, rest) = text.trim_start().split_once(' ')?;
     Some((word, rest.trim_start()))
@@ -109,7 +110,7 @@ impl State {
     }
 }
 
-/// The server that speaks: `S2`, `Server 2`, `[S2 | …]`, `[2]`.
+/// Parses the server number at the start of a message: `S2`, `Server 2`, `[S2 | …]` or `[2]`.
 fn server(words: &str) -> Option<u64> {
     let bare = words.trim_start_matches(['[', '(', '<', '{']);
     let long = ["server", "node", "peer", "raft"].iter().find_map(|name| {
@@ -124,12 +125,12 @@ fn server(words: &str) -> Option<u64> {
     digits.get(..end)?.parse().ok().filter(|_| alone)
 }
 
-/// The speaker's role from here on, in the words that students use for it.
+/// Infers the logging server's new role from common phrasings.
 fn role(text: &str) -> Option<Role> {
     let lower = text.to_ascii_lowercase();
     let words: Vec<&str> =
         lower.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
-    // "follower -> Candidate"; "S0 -> S1" is a message.
+    // An arrow is a transition only between roles ("follower -> Candidate"), unlike "S0 -> S1".
     let arrow = lower.split_once("->").and_then(|(before, after)| {
         let last = before.split(|c: char| !c.is_ascii_alphanumeric()).rfind(|w| !w.is_empty())?;
         let next = after.split(|c: char| !c.is_ascii_alphanumeric()).find(|w| !w.is_empty())?;
@@ -138,7 +139,7 @@ fn role(text: &str) -> Option<Role> {
     arrow.or_else(|| (0..words.len()).find_map(|at| role_at(&words, at)))
 }
 
-/// The role that a verb or a name at `at` gives to the speaker.
+/// Returns the role that the verb or field name at `words[at]` assigns to the logging server.
 fn role_at(words: &[&str], at: usize) -> Option<Role> {
     let word = *words.get(at)?;
     if word.starts_with("step") && words.get(at + 1) == Some(&"down") {

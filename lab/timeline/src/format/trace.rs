@@ -1,7 +1,7 @@
-//! Our own trace, `hardlog.trace/1`: a JSON object a line, the first of them the header.
+//! Parses `hardlog.trace/1`: one JSON object per line, starting with a header.
 //!
-//! Here an event gets its topic, its words, and the entries that it concerns. Kinds and fields
-//! that are not known are shown as they stand, since a later writer of version 1 may add some.
+//! This module derives each event's topic, description and index range. Events of unknown kinds are
+//! shown with their raw fields, because later writers of version 1 may add kinds.
 
 use std::{collections::BTreeMap, fmt::Write, ops::RangeInclusive};
 
@@ -13,25 +13,25 @@ use crate::{
     row::{Place, Role, Row},
 };
 
-/// What the header says it is, up to the version.
+/// The header's format name, without the version number.
 const NAME: &str = "hardlog.trace/";
 const VERSION: &str = "1";
 
 type Fields = Map<String, Value>;
 
-/// What is remembered from event to event.
+/// The parser state kept between events.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The commit index of each node, to know which entries a commit is about.
+    /// The last commit index of each node, used to compute which entries a commit event covers.
     commits: BTreeMap<u64, u64>,
 }
 
-/// Whether a line looks like a header, of any version.
+/// Returns whether a line is a trace header of any version.
 pub(super) fn is_header(text: &str) -> bool {
     header(text).is_some()
 }
 
-/// Whether a line looks like an event.
+/// Returns whether a line looks like a trace event.
 pub(super) fn is_event(text: &str) -> bool {
     object(text).is_ok_and(|fields| fields.contains_key("t") && fields.contains_key("e"))
 }
@@ -44,7 +44,8 @@ fn object(text: &str) -> Result<Fields, String> {
     }
 }
 
-/// The header and its nodes; `None` if the line is none.
+/// Parses a header and its node list. Returns `None` if the line is not a header, and an error if
+/// the version is unsupported.
 pub(super) fn header(text: &str) -> Option<Result<(Header, Vec<u64>), String>> {
     if !text.trim_start().starts_with('{') || !text.contains(NAME) {
         return None;
@@ -84,7 +85,7 @@ impl State {
         row
     }
 
-    /// The entries that an event concerns.
+    /// Returns the range of log indexes that an event affects.
     fn indexes(&mut self, kind: &str, place: Place, f: &Fields) -> Option<RangeInclusive<u64>> {
         let index = number(f, "index");
         match kind {
@@ -153,7 +154,7 @@ fn word<'a>(fields: &'a Fields, key: &str) -> &'a str {
     fields.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A value as words: a string without its quotes.
+/// Formats a JSON value for display: strings without quotes, and arrays separated by spaces.
 fn said(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -162,7 +163,7 @@ fn said(value: &Value) -> String {
     }
 }
 
-/// Builds a sentence of the fields that are there.
+/// Builds an event description from the fields that are present.
 struct Words<'a> {
     fields: &'a Fields,
     text: String,
@@ -173,7 +174,7 @@ impl<'a> Words<'a> {
         Self { fields, text: front.into() }
     }
 
-    /// ` front VALUE`, if the field is there.
+    /// Appends `front` and the value of field `key`, if the field is present.
     fn with(mut self, front: &str, key: &str) -> Self {
         if let Some(value) = self.fields.get(key) {
             // Writing to a String cannot fail.
@@ -182,7 +183,7 @@ impl<'a> Words<'a> {
         self
     }
 
-    /// The range `first..last`, or the one index.
+    /// Appends `front` and the range `first..last`, or a single index.
     fn range(mut self, front: &str) -> Self {
         let (first, last) = (number(self.fields, "first"), number(self.fields, "last"));
         let _ = match (first, last) {
@@ -196,7 +197,7 @@ impl<'a> Words<'a> {
         self
     }
 
-    /// `text`, if the field is true.
+    /// Appends `text` if field `key` is true.
     fn when(mut self, key: &str, text: &str) -> Self {
         if self.fields.get(key) == Some(&Value::Bool(true)) {
             self.text.push_str(text);
@@ -205,7 +206,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// The event as a sentence whose subject is the node.
+/// Describes an event as a phrase whose implied subject is the node.
 fn words(kind: &str, f: &Fields) -> String {
     let new = |front: &str| Words::new(f, front);
     let words = match kind {
@@ -245,7 +246,7 @@ fn words(kind: &str, f: &Fields) -> String {
     words.text
 }
 
-/// `→ 2 append 5..7 after 4, …`
+/// Describes a send, for example `→ 2 append 5..7 after 4, …`.
 fn message(f: &Fields) -> Words<'_> {
     let first = number(f, "first");
     let last = number(f, "last");
@@ -261,7 +262,7 @@ fn message(f: &Fields) -> Words<'_> {
         .with(" of term ", "conflict_term")
 }
 
-/// Disk, faults, clients, tests, and what is not known.
+/// Describes disk, fault, client and test events, and events of unknown kinds.
 fn rest(kind: &str, f: &Fields) -> String {
     let new = |front: &str| Words::new(f, front);
     let words = match kind {
