@@ -61,11 +61,6 @@ pub trait Store: Send + core::marker::Sync {
     /// Removes all entries from index `from` onwards. The next synced append makes this durable.
     fn trim_tail(&self, from: u64) -> Result<()>;
 
-    /// Waits for what is done in the background so that reads are at their best.
-    fn settle(&self) -> Result<()> {
-        Ok(())
-    }
-
     /// Closes the store cleanly.
     fn close(self: Box<Self>) -> Result<()>;
 }
@@ -111,7 +106,7 @@ fn value(payload: &[u8]) -> Vec<u8> {
 
 /// Returns the payload length of a value encoded by [`value`].
 fn payload_len(value: &[u8]) -> Result<usize> {
-    let payload = value.get(8..).ok_or("a value without a term")?;
+    let payload = value.get(8..).ok_or("the stored value is too short to hold a term")?;
     std::hint::black_box(payload.last());
     Ok(payload.len())
 }

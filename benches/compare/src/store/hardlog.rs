@@ -2,9 +2,8 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -13,7 +12,6 @@ use hardlog::{Appender, Entry, Log, LogReader, Options, Syncer};
 use super::{Result, Store, Sync};
 
 struct Hardlog {
-    dir: PathBuf,
     log: Mutex<Log>,
     reader: LogReader,
     syncer: Syncer,
@@ -28,7 +26,7 @@ pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
         Log::create(dir, options)?
     };
     let (reader, syncer, appender) = (log.reader(), log.syncer(), log.appender());
-    Ok(Box::new(Hardlog { dir: dir.to_owned(), log: Mutex::new(log), reader, syncer, appender }))
+    Ok(Box::new(Hardlog { log: Mutex::new(log), reader, syncer, appender }))
 }
 
 fn segments(dir: &Path) -> usize {
@@ -85,23 +83,8 @@ impl Store for Hardlog {
         self.with(|log| log.trim_tail(from)).map(drop)
     }
 
-    /// A sealed segment is mapped once the scrubber has read it whole.
-    fn settle(&self) -> Result<()> {
-        let (started, wanted) = (Instant::now(), self.dir.display().to_string());
-        let sealed = segments(&self.dir).saturating_sub(1);
-        while started.elapsed() < Duration::from_secs(120) {
-            let maps = fs::read_to_string("/proc/self/maps")?;
-            let ours = |line: &&str| line.contains(&wanted) && line.contains(".wal");
-            if maps.lines().filter(ours).count() >= sealed {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
-    }
-
     fn close(self: Box<Self>) -> Result<()> {
-        let Self { log, reader, syncer, appender, .. } = *self;
+        let Self { log, reader, syncer, appender } = *self;
         drop((reader, syncer, appender));
         Ok(log.into_inner().unwrap_or_else(PoisonError::into_inner).close()?)
     }

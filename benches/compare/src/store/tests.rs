@@ -35,7 +35,6 @@ fn what_was_appended_is_there_after_a_close_and_an_open() {
         let store = (kind.open)(dir.path()).unwrap();
         check(kind, &*store, 1, 60);
         store.append(61, &payloads(61, 61), Sync::Yes).unwrap();
-        store.settle().unwrap();
         check(kind, &*store, 1, 61);
         store.close().unwrap();
     }

@@ -125,7 +125,7 @@ fn one(plan: &Plan, kind: &Kind, mib: u64) -> Result<Figures> {
         figures.close.push(nanos);
         figures.close_mib.push(kib / 1024.0);
     }
-    #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     let used = disk::used(&dir)? as f64;
     figures.mib = used / f64::from(1 << 20);
     reads(plan, kind, mib, &dir, &mut figures)?;
@@ -144,13 +144,12 @@ fn opened(kind: &Kind, mib: u64, dir: &Path, copy: &Path) -> Result<(f64, f64)> 
     let mut words = line.split_whitespace().map(str::parse);
     match (words.next(), words.next()) {
         (Some(Ok(nanos)), Some(Ok(kib))) => Ok((nanos, kib)),
-        _ => Err(format!("a child said {line:?}").into()),
+        _ => Err(format!("unexpected output from the child process: {line:?}").into()),
     }
 }
 
 fn reads(plan: &Plan, kind: &Kind, mib: u64, dir: &Path, figures: &mut Figures) -> Result<()> {
     let store = (kind.open)(dir)?;
-    store.settle()?;
     let bare = Bare::create(&dir.with_extension("bare"))?;
     let (range, last) = ((mib * PER_MIB / 10).max(1), mib * PER_MIB);
     let mut dice = Dice(5);
@@ -161,16 +160,16 @@ fn reads(plan: &Plan, kind: &Kind, mib: u64, dir: &Path, figures: &mut Figures) 
             took.0.time(|| places.iter().try_for_each(|p| store.read(1 + p % range).map(drop)))?;
             took.1.time(|| places.iter().try_for_each(|p| bare.read(*p)))?;
         }
-        #[expect(clippy::cast_precision_loss, reason = "a hundred")]
+        #[expect(clippy::cast_precision_loss, reason = "a small constant")]
         let each = READS as f64;
         figures.read.push(took.0.percentile(0.5) / each);
         figures.pread.push(took.1.percentile(0.5) / each);
         let started = Instant::now();
         let sum = store.scan(1, last)?;
         if sum != last * LEN as u64 {
-            return Err(format!("a scan of {} gave {sum} bytes", kind.name).into());
+            return Err(format!("incomplete scan: {} returned {sum} bytes", kind.name).into());
         }
-        #[expect(clippy::cast_precision_loss, reason = "some million entries")]
+        #[expect(clippy::cast_precision_loss, reason = "entry counts are far below 2^53")]
         figures.scan.push(last as f64 / started.elapsed().as_secs_f64());
     }
     store.close()
@@ -212,7 +211,7 @@ fn trims(kind: &Kind, mib: u64, dir: &Path, copy: &Path, figures: &mut Figures) 
     let started = Instant::now();
     store.trim_prefix(last / 2, Sync::Yes)?;
     figures.prefix.push(nanos(started));
-    #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     figures.prefix_freed.push(1.0 - disk::used(copy)? as f64 / before as f64);
     // Check that the new first and last entries are readable.
     store.read(last / 2)?;
