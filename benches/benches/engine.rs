@@ -21,7 +21,7 @@ fn scratch() -> TempDir {
 }
 
 fn new_log(dir: &Path) -> Log {
-    Log::create(dir.join("log"), Options::new()).expect("an empty directory")
+    Log::create(dir.join("log"), Options::new()).expect("the scratch directory should be writable")
 }
 
 fn append_and_sync(c: &mut Criterion) {
@@ -34,13 +34,16 @@ fn append_and_sync(c: &mut Criterion) {
         group.bench_function(format!("{count} x {len} B"), |b| {
             b.iter(|| {
                 let batch = entries(log.next_log_index(), count, &payload);
-                log.append(&batch).and_then(|_| log.sync()).expect("a healthy disk");
+                log.append(&batch).and_then(|_| log.sync()).expect("benchmark I/O should succeed");
             });
         });
-        let mut raw = RawFile::create(&dir.path().join("raw"), 64 << 20).expect("room");
+        let mut raw = RawFile::create(&dir.path().join("raw"), 64 << 20)
+            .expect("the disk should have free space");
         let joined = payload.repeat(count);
         group.bench_function(format!("{count} x {len} B, raw"), |b| {
-            b.iter(|| raw.append(&joined).and_then(|()| raw.sync()).expect("a healthy disk"));
+            b.iter(|| {
+                raw.append(&joined).and_then(|()| raw.sync()).expect("benchmark I/O should succeed")
+            });
         });
     }
 }
@@ -56,7 +59,7 @@ fn buffered(c: &mut Criterion) {
             || (),
             |()| {
                 let batch = entries(log.next_log_index(), 256, &payload);
-                log.append(&batch).expect("a healthy disk")
+                log.append(&batch).expect("benchmark I/O should succeed")
             },
             BatchSize::SmallInput,
         );
@@ -74,7 +77,7 @@ fn group_commit(c: &mut Criterion) {
         group.bench_function(format!("{threads} threads"), |b| {
             b.iter_custom(|iterations| {
                 let span = Duration::from_millis(50);
-                let commit = || log.commit().expect("a healthy disk");
+                let commit = || log.commit().expect("benchmark I/O should succeed");
                 let turn = Turn::run_threads(dir.path(), span, threads, &commit);
                 Duration::from_secs_f64(1.0 / turn.rate()).mul_f64(iterations as f64)
             });
@@ -85,8 +88,8 @@ fn group_commit(c: &mut Criterion) {
 /// Creates a closed log with 128 MiB of payload.
 fn filled() -> (TempDir, Content) {
     let (dir, content) = (scratch(), Content { bytes: 128 << 20, batch: 64 });
-    let log = fill(&dir.path().join("log"), content).expect("room");
-    log.close().expect("a healthy disk");
+    let log = fill(&dir.path().join("log"), content).expect("the disk should have free space");
+    log.close().expect("benchmark I/O should succeed");
     (dir, content)
 }
 
@@ -96,14 +99,14 @@ fn open_and_trim(c: &mut Criterion) {
     // Opening a log does not modify existing segment files, so hard links serve as a fresh copy.
     let fresh = || {
         let _ = std::fs::remove_dir_all(&copy);
-        link(&log, &copy).expect("links in one file system");
+        link(&log, &copy).expect("hard-linking the log should succeed");
     };
     let options = || Options::new().background(false).scrub_rate(0);
     let mut group = c.benchmark_group("128 MiB");
     group.bench_function("open", |b| {
         b.iter_batched(
             fresh,
-            |()| Log::open(&copy, options()).expect("a log"),
+            |()| Log::open(&copy, options()).expect("the log should be readable"),
             BatchSize::PerIteration,
         );
     });
@@ -111,11 +114,11 @@ fn open_and_trim(c: &mut Criterion) {
         b.iter_batched(
             || {
                 fresh();
-                Log::open(&copy, options()).expect("a log").0
+                Log::open(&copy, options()).expect("the log should be readable").0
             },
             |mut log| {
-                log.trim_prefix(content.entries() / 2).expect("a healthy disk");
-                log.reclaim().expect("a healthy disk");
+                log.trim_prefix(content.entries() / 2).expect("benchmark I/O should succeed");
+                log.reclaim().expect("benchmark I/O should succeed");
                 log
             },
             BatchSize::PerIteration,
@@ -127,11 +130,13 @@ fn reads(c: &mut Criterion) {
     let (dir, content) = filled();
     let mut group = c.benchmark_group("read");
     let options = Options::new().read_mode(ReadMode::Positioned).scrub_rate(0);
-    let (log, _) = Log::open(dir.path().join("log"), options).expect("a log");
+    let (log, _) = Log::open(dir.path().join("log"), options).expect("the log should be readable");
     let (reader, mut dice) = (log.reader(), Dice(5));
     group.throughput(Throughput::Elements(1));
     group.bench_function("random at 256 B, by position", |b| {
-        b.iter(|| reader.at(1 + dice.roll() % content.entries()).expect("a healthy log"));
+        b.iter(|| {
+            reader.at(1 + dice.roll() % content.entries()).expect("the entry should be readable")
+        });
     });
     group.throughput(Throughput::Elements(content.entries()));
     group.sample_size(10);

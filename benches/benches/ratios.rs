@@ -76,7 +76,7 @@ fn usage() -> ExitCode {
     let sizes = SHAPES.map(|shape| shape.word()).join(", ");
     eprintln!(
         "usage: ratios [--quick] [--rounds N] [--only GROUP]... [--size SIZE]... [--reuse-files N] [DIR]\n\
-         groups: {}\nsizes, of growing, steady, parts and pieces: {sizes}",
+         groups: {}\nsizes (for growing, steady, parts and pieces): {sizes}",
         GROUPS.map(|(name, _)| name).join(", ")
     );
     ExitCode::from(2)

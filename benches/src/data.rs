@@ -101,7 +101,7 @@ pub fn child(args: &[&str], dir: &Path) -> io::Result<(Child, String)> {
     }
     if line.is_empty() {
         let status = child.wait()?;
-        return Err(io::Error::other(format!("a child ended with {status}")));
+        return Err(io::Error::other(format!("the child process exited without output: {status}")));
     }
     Ok((child, line))
 }

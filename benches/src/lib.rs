@@ -11,7 +11,7 @@
 //! The storage engine does not depend on this crate.
 
 #[cfg(not(unix))]
-compile_error!("the benchmarks need Unix: they measure the disk through its calls");
+compile_error!("the benchmarks require Unix, because the raw baseline uses Unix system calls");
 
 pub mod data;
 pub mod device;

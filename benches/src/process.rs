@@ -14,7 +14,7 @@ pub fn memory(line: &str) -> Option<u64> {
 
 /// Returns how many KiB the peak resident memory exceeds `before`, or NaN if either is unknown.
 #[must_use]
-#[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+#[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
 pub fn grown_since(before: Option<u64>) -> f64 {
     let peak = memory("VmHWM:").zip(before);
     peak.map_or(f64::NAN, |(peak, before)| peak.saturating_sub(before) as f64)

@@ -74,7 +74,7 @@ impl Queue {
         // Wake all waiters: `notify_one` could pick a thread whose group already has a leader, and
         // that thread would not start the next write.
         self.free.notify_all();
-        write.set(written.map_err(|e| e.kind())).expect("nobody else wrote it");
+        write.set(written.map_err(|e| e.kind())).expect("each write group has one leader");
     }
 }
 

@@ -28,7 +28,7 @@ impl RawFile {
     /// Panics if the file cannot be created.
     #[must_use]
     pub fn prepared(dir: &Path) -> Self {
-        Self::create(&dir.join("raw"), LEN).expect("room for the raw file")
+        Self::create(&dir.join("raw"), LEN).expect("creating the baseline file should succeed")
     }
 
     /// Creates a file, fills it with zeros to `len` bytes (rounded up to whole MiB) and syncs it.

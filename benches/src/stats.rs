@@ -54,7 +54,7 @@ impl Samples {
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         clippy::cast_precision_loss,
-        reason = "a rank among at most some million samples"
+        reason = "the rank is non-negative and far below 2^53"
     )]
     pub fn percentile(&self, part: f64) -> f64 {
         let mut sorted = self.nanos.clone();

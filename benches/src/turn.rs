@@ -85,7 +85,7 @@ impl Turn {
 
     /// Returns the number of writes per second.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "some million writes")]
+    #[expect(clippy::cast_precision_loss, reason = "write counts are far below 2^53")]
     pub fn rate(&self) -> f64 {
         self.samples.len() as f64 / self.seconds
     }
@@ -93,7 +93,7 @@ impl Turn {
     /// Returns the device counter selected by `pick`, divided by the number of writes. Returns NaN
     /// if device counters are unavailable.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     pub fn device_per_write(&self, pick: fn(&Counters) -> u64) -> f64 {
         let counted = self.device.as_ref().map_or(f64::NAN, |device| pick(device) as f64);
         counted / self.samples.len() as f64

@@ -103,7 +103,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     ended?;
     closed?;
     if view.shown == 0 && view.choice.chooses() {
-        return Err(Failure::Nothing(format!("{}: nothing like that", args.file.display())));
+        return Err(Failure::Nothing(format!("{}: no rows match", args.file.display())));
     }
     if view.shown > 0 && reading.format().is_none() {
         return Err(crate::unknown(&args.file));
@@ -249,7 +249,7 @@ fn named(format: Option<Format>, place: Place) -> String {
         (Some(Format::Students), Place::Node(node)) => format!("S{node}"),
         (Some(Format::GoTest), Place::Node(node)) => format!("[{node}]"),
         (_, Place::Node(node)) => format!("node {node}"),
-        (Some(Format::Trace), _) => "around them".to_owned(),
+        (Some(Format::Trace), _) => "environment".to_owned(),
         (_, Place::World | Place::Wide) => "TEST".to_owned(),
     }
 }

@@ -13,7 +13,7 @@
 //! invalid arguments or an I/O error; 130 after Ctrl-C.
 
 #[cfg(not(unix))]
-compile_error!("raft-lab needs Unix: it stops and kills real nodes with signals");
+compile_error!("raft-lab requires Unix, because it controls node processes with signals");
 
 mod args;
 mod columns;
@@ -51,8 +51,8 @@ impl Failure {
     fn words(self) -> String {
         match self {
             Self::Nothing(why) | Self::Wrong(why) => why,
-            Self::Stopped => "it was stopped".to_owned(),
-            Self::Gone => "whoever read it has gone".to_owned(),
+            Self::Stopped => "interrupted".to_owned(),
+            Self::Gone => "the output pipe was closed".to_owned(),
         }
     }
 }
@@ -84,8 +84,8 @@ impl From<raft_lab_timeline::Error> for Failure {
 /// Returns the error for a file in which no line has a known format.
 fn unknown(file: &Path) -> Failure {
     Failure::Nothing(format!(
-        "{}: no line has a format that is known, so they are shown as they are; \
-         lab/README.md lists the formats",
+        "{}: unknown log format, so the lines are shown unparsed; \
+         docs/lab.md lists the supported formats",
         file.display()
     ))
 }

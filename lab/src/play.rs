@@ -61,7 +61,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     // Check this first, so that nothing has to be cleaned up on failure.
     if args.tui && (!io::stdin().is_terminal() || !io::stdout().is_terminal()) {
-        return Err(Failure::Wrong("a screen needs a terminal".to_owned()));
+        return Err(Failure::Wrong("--tui requires a terminal".to_owned()));
     }
     let mut table = Table::new(ground(args)?, args.output.clone());
     if args.tui {
@@ -134,7 +134,7 @@ impl Table {
         };
         let said = match (said, fails) {
             (Err(why), true) => Ok(format!("✓ fails: {}\n", visible(&why))),
-            (Ok(said), true) => Err(format!("✗ it should fail: {}", said.trim())),
+            (Ok(said), true) => Err(format!("✗ the command should have failed: {}", said.trim())),
             (said, false) => said,
         };
         match said {
@@ -165,8 +165,8 @@ impl Table {
         self.game.end().map_err(Failure::Wrong)?;
         match self.errors {
             0 => Ok(()),
-            1 => Err(Failure::Nothing("one line could not be done".to_owned())),
-            n => Err(Failure::Nothing(format!("{n} lines could not be done"))),
+            1 => Err(Failure::Nothing("1 command failed".to_owned())),
+            n => Err(Failure::Nothing(format!("{n} commands failed"))),
         }
     }
 }

@@ -53,9 +53,9 @@ use crate::Failure;
 /// The arguments of `raft-lab soak`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-raft-lab soak suites                      every test of the suites, seeds 0 to 99
-raft-lab soak suites Figure8 -n 1000      those whose name contains it, as MIT spells it or not
-raft-lab soak real Backup Figure8 -n 20   in real time: processes, sockets, files
+raft-lab soak suites                      all suite tests, with seeds 0 to 99
+raft-lab soak suites Figure8 -n 1000      tests matching Figure8, ignoring case and underscores
+raft-lab soak real Backup Figure8 -n 20   in real time, with processes, sockets and files
 raft-lab soak sim --seeds 0..100000       the simulator
 raft-lab soak -n 200 --test 3A --test 3B -- go test -race -run {test}
 raft-lab soak -- ./mine --seed {seed} --out {out}")]
@@ -125,7 +125,7 @@ impl End {
         match self {
             Self::Done => "all runs are done",
             Self::Failed => "stopped at a failure",
-            Self::Time => "the time is up",
+            Self::Time => "reached the time limit",
             Self::Stopped => "stopped by a signal",
         }
     }
@@ -136,7 +136,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let target = Target::of(args)?;
     let seeds = args.seeds.clone().unwrap_or(0..args.runs);
     if seeds.is_empty() {
-        return Err(Failure::Wrong("no seeds".to_owned()));
+        return Err(Failure::Wrong("the seed range is empty".to_owned()));
     }
     fs::create_dir_all(&args.out)?;
     let out = fs::canonicalize(&args.out)?;

@@ -63,7 +63,7 @@ pub(crate) fn write(args: &Args, lines: Lines) -> Result<(), Failure> {
     let written = raft_lab_timeline::write_page(lines, &ask, to)?;
     if written.left_out > 0 {
         let left_out = written.left_out;
-        eprintln!("raft-lab: {left_out} events are not on the page: see --from, --to and --max");
+        eprintln!("raft-lab: {left_out} events were omitted; see --from, --to and --max");
     }
     if written.unknown {
         return Err(crate::unknown(&args.file));

@@ -206,7 +206,7 @@ pub fn cost(dir: &Path, shape: Shape, rounds: usize) -> Result<Cost> {
         let words = line.split_whitespace().map(str::parse::<f64>);
         let found = words.collect::<Result<Vec<f64>, _>>()?;
         if found.len() != all.len() {
-            return Err(format!("a child said {line:?}").into());
+            return Err(format!("unexpected output from the child process: {line:?}").into());
         }
         all.iter_mut().zip(found).for_each(|(values, value)| values.push(value));
     }

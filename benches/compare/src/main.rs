@@ -17,20 +17,20 @@ use hardlog_benches::shape::SHAPES;
 const USAGE: &str = "\
 usage: compare DIR [--quick] [--rounds N] [--only WORKLOAD]... [--size SIZE]... [--stores A,B,...]
 
-Runs the same workloads on all stores, in turns, in directories below DIR, which must exist, and
-removes them. Prints tables in Markdown.
+Runs the same workloads on all stores and prints Markdown tables. DIR must exist; the stores are
+created in temporary directories inside it.
 
-  --quick           small sizes and short turns: shows that it works, not how fast
-  --rounds N        medians are over N rounds, 3 or more (default: 3)
+  --quick           run a short smoke test; the results are not meaningful
+  --rounds N        report medians over N rounds, at least 3 (default: 3)
   --only WORKLOAD   growing, steady, threads, buffered or sealed; may be repeated
   --size SIZE       128B, 4KiB, 16KiB, 64KiB, 1MiB or 64x256B, in growing and steady; may be repeated
-  --stores A,B      only these: hardlog, raft-engine, rocksdb, redb, fjall, sled, okaywal, raft-log,
-                    sqlite
+  --stores A,B      run only these stores: hardlog, raft-engine, rocksdb, redb, fjall, sled,
+                    okaywal, raft-log, sqlite
 ";
 
 const SLED: &str = "\
-sled's flush is sync_file_range on Linux: it does not make the disk empty its cache, so its synced
-figures are of less than the others'.";
+On Linux, sled's flush uses sync_file_range, which does not flush the disk's write cache. Its
+synced results therefore reflect a weaker guarantee than those of the other stores.";
 
 /// A workload: its `--only` name and the function that runs it.
 type Work = (&'static str, fn(&Plan) -> Result<Vec<Sheet>>);

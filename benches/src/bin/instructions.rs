@@ -118,7 +118,7 @@ fn check(update: bool) -> io::Result<bool> {
     } else if !over.is_empty() {
         writeln!(
             out,
-            "\nMore than {:.0} % over the limit: {}.\nIf that is worth it, say why and run\n    \
+            "\nMore than {:.0} % over the limit: {}.\nIf this is intended, explain why and run\n    \
              cargo run --release -p hardlog-benches --bin instructions -- --update",
             MARGIN * 100.0,
             over.join("; ")
@@ -130,7 +130,7 @@ fn check(update: bool) -> io::Result<bool> {
 /// Returns the reason why this machine cannot run the check, if there is one.
 fn impossible() -> Option<&'static str> {
     if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
-        return Some("the limits are those of x86-64 and Linux");
+        return Some("the limits apply only to x86-64 Linux");
     }
     let found = Command::new("valgrind").arg("--version").output().is_ok();
     (!found).then_some("valgrind is not installed")
@@ -147,13 +147,13 @@ impl Verdict {
     const fn text(self) -> &'static str {
         match self {
             Self::Fine => "",
-            Self::Less => "less by now: --update keeps it so",
+            Self::Less => "improved: run with --update to lower the limit",
             Self::Over => "OVER",
         }
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "some thousand instructions")]
+#[expect(clippy::cast_precision_loss, reason = "instruction counts are far below 2^53")]
 fn verdict(count: u64, limit: Option<u64>) -> Verdict {
     match limit {
         Some(limit) if count as f64 > limit as f64 * (1.0 + MARGIN) => Verdict::Over,
@@ -171,7 +171,7 @@ fn limits(text: &str) -> io::Result<Vec<(String, u64)>> {
             let limit = line
                 .rsplit_once(": ")
                 .and_then(|(name, count)| Some((name.to_owned(), count.trim().parse().ok()?)));
-            limit.ok_or_else(|| io::Error::other(format!("no limit: {line:?}")))
+            limit.ok_or_else(|| io::Error::other(format!("invalid limit line: {line:?}")))
         })
         .collect()
 }
@@ -220,7 +220,7 @@ fn total(case: &Case, runs: u64) -> io::Result<u64> {
     }
     let counted = fs::read_to_string(&out)?;
     let total = counted.lines().find_map(|line| line.strip_prefix("totals: "));
-    total.and_then(|n| n.trim().parse().ok()).ok_or_else(|| wrong("callgrind gave no total"))
+    total.and_then(|n| n.trim().parse().ok()).ok_or_else(|| wrong("no total in callgrind's output"))
 }
 
 // ---- benchmark cases
@@ -231,20 +231,22 @@ fn options() -> Options {
 }
 
 fn append(dir: &Path, count: usize, runs: u64) {
-    let log = &mut Log::create(dir.join("log"), options()).expect("an empty directory");
+    let log = &mut Log::create(dir.join("log"), options())
+        .expect("the scratch directory should be writable");
     appends(log, count, runs, |_| ());
 }
 
 fn append_and_sync(dir: &Path, runs: u64) {
-    let log = &mut Log::create(dir.join("log"), options()).expect("an empty directory");
-    appends(log, 1, runs, |log| log.sync().expect("a healthy disk"));
+    let log = &mut Log::create(dir.join("log"), options())
+        .expect("the scratch directory should be writable");
+    appends(log, 1, runs, |log| log.sync().expect("benchmark I/O should succeed"));
 }
 
 fn appends(log: &mut Log, count: usize, runs: u64, after: impl Fn(&Log)) {
     let payload = Dice(1).bytes(PAYLOAD);
     for _ in 0..runs {
         let batch = entries(log.next_log_index(), count, &payload);
-        log.append(&batch).expect("a healthy disk");
+        log.append(&batch).expect("benchmark I/O should succeed");
         after(log);
     }
 }
@@ -252,9 +254,9 @@ fn appends(log: &mut Log, count: usize, runs: u64, after: impl Fn(&Log)) {
 /// Creates and closes a log. After the next open, all its entries are in one sealed segment.
 fn sealed(dir: &Path) -> PathBuf {
     let path = dir.join("log");
-    let mut log = Log::create(&path, options()).expect("an empty directory");
+    let mut log = Log::create(&path, options()).expect("the scratch directory should be writable");
     appends(&mut log, 64, READ / 64, |_| ());
-    log.close().expect("a healthy disk");
+    log.close().expect("benchmark I/O should succeed");
     path
 }
 
@@ -263,7 +265,7 @@ fn at(dir: &Path, runs: u64, mapped: bool) {
     let mode = if mapped { ReadMode::Mapped } else { ReadMode::Positioned };
     // Only the background scrubber maps segments, so mapped reads need it. It is idle afterwards.
     let options = options().read_mode(mode).background(mapped).scrub_rate(u64::MAX);
-    let (log, _) = Log::open(&path, options).expect("a log");
+    let (log, _) = Log::open(&path, options).expect("the log should be readable");
     if mapped {
         wait_until_mapped(&path);
     }
@@ -277,7 +279,7 @@ fn at(dir: &Path, runs: u64, mapped: bool) {
 }
 
 fn read(reader: &LogReader, index: u64) {
-    let payload: Bytes = reader.at(index).expect("a healthy log").payload;
+    let payload: Bytes = reader.at(index).expect("the entry should be readable").payload;
     assert_eq!(hint::black_box(payload).len(), PAYLOAD);
 }
 
@@ -293,15 +295,18 @@ fn wait_until_mapped(log: &Path) {
         if mapped() {
             return;
         }
-        assert!(started.elapsed() < Duration::from_secs(60), "nothing is mapped");
+        assert!(started.elapsed() < Duration::from_secs(60), "no segment was mapped in time");
     }
 }
 
 fn scan(dir: &Path, runs: u64) {
-    let (log, _) = Log::open(sealed(dir), options()).expect("a log");
+    let (log, _) = Log::open(sealed(dir), options()).expect("the log should be readable");
     for _ in 0..runs {
         let count = log.entries(1..u64::MAX, u64::MAX).fold(0, |count, entry| {
-            assert_eq!(hint::black_box(entry.expect("a healthy log").payload).len(), PAYLOAD);
+            assert_eq!(
+                hint::black_box(entry.expect("the entry should be readable").payload).len(),
+                PAYLOAD
+            );
             count + 1
         });
         assert_eq!(count, READ);
@@ -312,14 +317,15 @@ fn scan(dir: &Path, runs: u64) {
 /// files, and a tail segment of the same size.
 fn open(dir: &Path, runs: u64) {
     let options = options().segment_size(256 << 10);
-    let mut log = Log::create(dir.join("log"), options.clone()).expect("an empty directory");
+    let mut log = Log::create(dir.join("log"), options.clone())
+        .expect("the scratch directory should be writable");
     appends(&mut log, 4, 800, |_| ());
-    log.sync().expect("a healthy disk");
+    log.sync().expect("benchmark I/O should succeed");
     drop(log);
     for run in 0..runs {
         let again = dir.join(format!("again-{run}"));
-        link(&dir.join("log"), &again).expect("links in one file system");
-        let (log, report) = Log::open(&again, options.clone()).expect("a log");
+        link(&dir.join("log"), &again).expect("hard-linking the log should succeed");
+        let (log, report) = Log::open(&again, options.clone()).expect("the log should be readable");
         assert!(report.scanned.is_empty() && report.window.1 == 3201, "{report:?}");
         drop(log);
     }

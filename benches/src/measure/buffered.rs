@@ -33,11 +33,12 @@ pub fn buffered(plan: &Plan) -> Vec<Figure> {
         let mut took = [0.0; 3];
         for who in (0..3).map(|place| (round + place) % 3) {
             rest();
-            took[who] = [engine, one_file, segments][who](plan, writes).expect("a healthy disk");
+            took[who] = [engine, one_file, segments][who](plan, writes)
+                .expect("benchmark I/O should succeed");
         }
         rounds.push(took);
     }
-    #[expect(clippy::cast_precision_loss, reason = "a gibibyte")]
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     let megabytes = (writes * EACH.bytes()) as f64 / 1e6;
     let rate = |who: usize| {
         format!("{:.0} MB/s", megabytes / median(rounds.iter().map(|took| took[who]).collect()))
@@ -85,14 +86,14 @@ fn bare(plan: &Plan, writes: usize, (len, window): (usize, usize)) -> f64 {
     for at in (0..writes).map(|n| n * joined.len()) {
         if at % len == 0 {
             let new = File::create_new(dir.path().join(at.to_string()));
-            file = Some(new.expect("an empty directory"));
+            file = Some(new.expect("the scratch directory should be writable"));
         }
-        let file = file.as_ref().expect("made with the first write");
-        file.write_all_at(&joined, (at % len) as u64).expect("room");
+        let file = file.as_ref().expect("the first iteration creates the file");
+        file.write_all_at(&joined, (at % len) as u64).expect("the disk should have free space");
         if (at + joined.len()) % window == 0 {
-            file.sync_data().expect("a healthy disk");
+            file.sync_data().expect("benchmark I/O should succeed");
         }
     }
-    file.map_or(Ok(()), |file| file.sync_data()).expect("a healthy disk");
+    file.map_or(Ok(()), |file| file.sync_data()).expect("benchmark I/O should succeed");
     started.elapsed().as_secs_f64()
 }

@@ -27,7 +27,8 @@ pub fn latency(plan: &Plan) -> Vec<Figure> {
 
 fn figure(plan: &Plan, life: &str, make: impl Fn(&Path, &Options) -> Result<Log>) -> Figure {
     let dir = plan.scratch();
-    let mut log = make(&dir.path().join("log"), &plan.options).expect("a healthy disk");
+    let mut log =
+        make(&dir.path().join("log"), &plan.options).expect("benchmark I/O should succeed");
     let mut raw = RawFile::prepared(dir.path());
     let rounds = (0..plan.rounds).map(|_| round(plan, &mut log, &mut raw));
     let (ours, bare): (Vec<_>, Vec<_>) = rounds.unzip();
@@ -51,9 +52,10 @@ fn round(plan: &Plan, log: &mut Log, raw: &mut RawFile) -> (Samples, Samples) {
         for engine in [ours.len() % 2 == 0, ours.len() % 2 != 0] {
             if engine {
                 ours.time(|| append(log, &mut batch).and_then(|()| log.sync()))
-                    .expect("a healthy disk");
+                    .expect("benchmark I/O should succeed");
             } else {
-                bare.time(|| raw.append(&bytes).and_then(|()| raw.sync())).expect("a healthy disk");
+                bare.time(|| raw.append(&bytes).and_then(|()| raw.sync()))
+                    .expect("benchmark I/O should succeed");
             }
         }
     }

@@ -38,7 +38,7 @@ const HELD: (usize, Shape) = (96 << 20, Shape { count: 1, len: 4 << 10 });
 /// # Panics
 /// Panics if the log cannot be filled.
 pub fn fill_child(bytes: u64, batch: usize, dir: &Path) {
-    let log = data::fill(dir, Content { bytes, batch }).expect("an empty directory with room");
+    let log = data::fill(dir, Content { bytes, batch }).expect("filling the log should succeed");
     say_and_wait("filled");
     drop(log);
 }
@@ -48,7 +48,7 @@ pub fn fill_child(bytes: u64, batch: usize, dir: &Path) {
 /// # Panics
 /// Panics if the log cannot be filled.
 pub fn rest_child(dir: &Path) {
-    let log = filled(dir, &Options::new(), HELD).expect("an empty directory with room");
+    let log = filled(dir, &Options::new(), HELD).expect("filling the log should succeed");
     say_and_wait("filled");
     drop(log);
 }
@@ -58,10 +58,11 @@ pub fn rest_child(dir: &Path) {
 /// # Panics
 /// Panics if the log cannot be opened.
 pub fn open_child(dir: &Path) {
-    let last = segments(dir).ok().and_then(|mut found| found.pop()).expect("a log");
+    let last =
+        segments(dir).ok().and_then(|mut found| found.pop()).expect("the log should be readable");
     let before = memory("VmRSS:");
     let (started, waited) = (Instant::now(), waited_for_a_processor());
-    let (log, report) = Log::open(dir, Options::new()).expect("a log that can be opened");
+    let (log, report) = Log::open(dir, Options::new()).expect("the log should open");
     let took = started.elapsed().saturating_sub(waited_for_a_processor().saturating_sub(waited));
     let grown = grown_since(before);
     let mut reads: Vec<f64> = (0..3).map(|_| read_whole(&last).as_secs_f64() * 1e9).collect();
@@ -95,10 +96,11 @@ fn read_whole(path: &Path) -> Duration {
 fn bare_syncs(dir: &Path) -> Duration {
     let root = fs::File::open(dir).expect("the log's directory");
     let (started, waited) = (Instant::now(), waited_for_a_processor());
-    root.sync_all().expect("a healthy disk");
-    let made = RawFile::create(&dir.join("tmp/bare"), 1 << 20).expect("room");
-    fs::rename(dir.join("tmp/bare"), dir.join("bare")).expect("one file system");
-    root.sync_all().expect("a healthy disk");
+    root.sync_all().expect("benchmark I/O should succeed");
+    let made =
+        RawFile::create(&dir.join("tmp/bare"), 1 << 20).expect("the disk should have free space");
+    fs::rename(dir.join("tmp/bare"), dir.join("bare")).expect("the rename should succeed");
+    root.sync_all().expect("benchmark I/O should succeed");
     let took = started.elapsed();
     drop(made);
     took.saturating_sub(waited_for_a_processor().saturating_sub(waited))
@@ -128,16 +130,16 @@ fn copy_spares(log: &Path, copy: &Path) -> io::Result<()> {
 
 fn open_once(log: &Path, scratch: &Path, entries: u64) -> Opening {
     let copy = scratch.join("copy");
-    link(log, &copy).expect("links in one file system");
-    copy_spares(log, &copy).expect("room for the spares");
+    link(log, &copy).expect("hard-linking the log should succeed");
+    copy_spares(log, &copy).expect("copying the preallocated segments should succeed");
     let (process, line) = child(&[OPEN], &copy).expect("the child opens the log");
-    kill(process).expect("the child dies");
+    kill(process).expect("killing the child should succeed");
     fs::remove_dir_all(&copy).expect("the copy can be removed");
     let words: Vec<f64> = line.split_whitespace().filter_map(|w| w.parse().ok()).collect();
     let &[nanos, read, kib, window, syncs] = words.as_slice() else {
-        panic!("a child said {line:?}")
+        panic!("unexpected output from the child process: {line:?}")
     };
-    #[expect(clippy::cast_precision_loss, reason = "some million entries")]
+    #[expect(clippy::cast_precision_loss, reason = "entry counts are far below 2^53")]
     let expected = entries as f64;
     assert!((window - expected).abs() < 0.5, "{window} of {expected} entries were found");
     Opening { nanos, read, kib, syncs }
@@ -189,8 +191,8 @@ pub fn opened(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     let killed: Vec<Opening> = rounds().collect();
     let targets = (Target::AtMost(20.0), Target::AtMost(16.0));
     let mut all = figures(&format!("open after kill, {name}"), &killed, targets);
-    let (engine, _) = Log::open(log, Options::new()).expect("a log that can be opened");
-    engine.close().expect("a healthy disk");
+    let (engine, _) = Log::open(log, Options::new()).expect("the log should open");
+    engine.close().expect("benchmark I/O should succeed");
     let closed: Vec<Opening> = rounds().collect();
     let targets = (Target::Shown, Target::Shown);
     all.extend(figures(&format!("open after close, {name}"), &closed, targets));
@@ -207,7 +209,7 @@ pub fn restarted(plan: &Plan) -> Vec<Figure> {
     let scratch = plan.scratch();
     let log = scratch.path().join("log");
     let (process, _) = child(&[REST], &log).expect("the child fills the log");
-    kill(process).expect("the child dies");
+    kill(process).expect("killing the child should succeed");
     let (bytes, shape) = HELD;
     let entries = (bytes / shape.len) as u64;
     let rounds = (0..plan.rounds.max(9)).map(|_| open_once(&log, scratch.path(), entries));
@@ -222,5 +224,5 @@ pub fn restarted(plan: &Plan) -> Vec<Figure> {
 pub fn filled_and_killed(dir: &Path, content: Content) {
     let (bytes, batch) = (content.bytes.to_string(), content.batch.to_string());
     let (process, _) = child(&[FILL, &bytes, &batch], dir).expect("the child fills the log");
-    kill(process).expect("the child dies");
+    kill(process).expect("killing the child should succeed");
 }

@@ -28,7 +28,7 @@ struct Parts {
 
 impl Parts {
     /// Returns the total time of `part` divided by the number of writes, in nanoseconds.
-    #[expect(clippy::cast_precision_loss, reason = "some million writes")]
+    #[expect(clippy::cast_precision_loss, reason = "write counts are far below 2^53")]
     fn each(&self, part: &Samples) -> f64 {
         part.sum() / self.sync.len() as f64
     }
@@ -46,20 +46,23 @@ pub fn parts(plan: &Plan) -> Vec<Figure> {
 
 fn of(plan: &Plan, shape: Shape) -> Vec<Figure> {
     let dir = plan.scratch();
-    let (mut log, mut trimmer) =
-        steady(&dir.path().join("log"), &plan.options, shape).expect("a healthy disk");
+    let (mut log, mut trimmer) = steady(&dir.path().join("log"), &plan.options, shape)
+        .expect("benchmark I/O should succeed");
     let mut raw = RawFile::prepared(dir.path());
     let joined = shape.payloads().concat();
     let [mut ours, mut bare, mut fresh] = [const { Vec::new() }; 3];
     for _ in 0..plan.rounds {
         rest();
-        ours.push(engine(plan, shape, &mut log, &mut trimmer).expect("a healthy disk"));
+        ours.push(
+            engine(plan, shape, &mut log, &mut trimmer).expect("benchmark I/O should succeed"),
+        );
         rest();
-        bare.push(disk(plan, &joined, &mut raw).expect("a healthy disk"));
+        bare.push(disk(plan, &joined, &mut raw).expect("benchmark I/O should succeed"));
         rest();
         let dir = plan.scratch();
-        let mut growing = RawFile::growing(&dir.path().join("new")).expect("an empty directory");
-        fresh.push(disk(plan, &joined, &mut growing).expect("a healthy disk"));
+        let mut growing = RawFile::growing(&dir.path().join("new"))
+            .expect("the scratch directory should be writable");
+        fresh.push(disk(plan, &joined, &mut growing).expect("benchmark I/O should succeed"));
     }
     told(shape, &ours, &bare, &fresh)
 }

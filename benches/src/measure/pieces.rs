@@ -35,8 +35,11 @@ const STRETCH: usize = 4;
 pub fn pieces(plan: &Plan) -> Vec<Figure> {
     let dir = plan.scratch();
     let make = |len: &usize| filled(&dir.path().join(len.to_string()), *len);
-    let files: Vec<File> =
-        PIECES.iter().map(make).collect::<io::Result<_>>().expect("room for five files");
+    let files: Vec<File> = PIECES
+        .iter()
+        .map(make)
+        .collect::<io::Result<_>>()
+        .expect("creating the test files should succeed");
     plan.shapes.iter().flat_map(|&shape| of(plan, shape, &files)).collect()
 }
 
@@ -51,7 +54,11 @@ fn filled(path: &Path, piece: usize) -> io::Result<File> {
 }
 
 fn of(plan: &Plan, shape: Shape, files: &[File]) -> Vec<Figure> {
-    let bytes = vec![7; shape.bytes() + HEAD + 2 * usize::try_from(PAGE).expect("4096")];
+    let bytes =
+        vec![
+            7;
+            shape.bytes() + HEAD + 2 * usize::try_from(PAGE).expect("the page size fits in usize")
+        ];
     let (mut at, mut all) = ([0; PIECES.len()], vec![Vec::new(); PIECES.len()]);
     for _ in 0..plan.rounds {
         rest();
@@ -60,7 +67,8 @@ fn of(plan: &Plan, shape: Shape, files: &[File]) -> Vec<Figure> {
         while started.elapsed() < plan.span() {
             for (file, (at, took)) in files.iter().zip(at.iter_mut().zip(&mut round)) {
                 for _ in 0..STRETCH {
-                    took.time(|| write(file, at, shape, &bytes)).expect("a healthy disk");
+                    took.time(|| write(file, at, shape, &bytes))
+                        .expect("benchmark I/O should succeed");
                 }
             }
         }
@@ -84,7 +92,8 @@ fn write(file: &File, at: &mut u64, shape: Shape, bytes: &[u8]) -> io::Result<()
     if end.next_multiple_of(PAGE) > LEN {
         (end, *at) = (end - *at, 0);
     }
-    let len = usize::try_from(end.next_multiple_of(PAGE) - *at).expect("a write");
+    let len =
+        usize::try_from(end.next_multiple_of(PAGE) - *at).expect("a write length fits in usize");
     file.write_all_at(&bytes[..len], *at)?;
     *at = end;
     file.sync_data()

@@ -33,7 +33,7 @@ pub fn reads(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     for mode in modes.into_iter().skip(usize::from(!cfg!(target_os = "linux"))) {
         let rate = if mode == ReadMode::Mapped { u64::MAX } else { 0 };
         let options = Options::new().read_mode(mode).scrub_rate(rate);
-        let (engine, _) = Log::open(log, options).expect("a log that can be opened");
+        let (engine, _) = Log::open(log, options).expect("the log should open");
         if mode == ReadMode::Mapped {
             wait_until_mapped(log);
         }
@@ -44,7 +44,7 @@ pub fn reads(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
             took.push(nanos);
         }
         drop(reader);
-        engine.close().expect("a healthy disk");
+        engine.close().expect("benchmark I/O should succeed");
     }
     let (mapped, positioned) = took.split_at(READS.len());
     let costs = READS.iter().zip(mapped.iter().zip(positioned));
@@ -61,7 +61,7 @@ pub fn reads(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
 
 /// Waits until all sealed segments are mapped. The scrubber maps each one after verifying it.
 fn wait_until_mapped(log: &Path) {
-    let sealed = segments(log).expect("a log").len() - 1;
+    let sealed = segments(log).expect("the log should be readable").len() - 1;
     let (started, wanted) = (Instant::now(), format!("{}", log.display()));
     loop {
         let maps = fs::read_to_string("/proc/self/maps").unwrap_or_default();
@@ -83,7 +83,7 @@ fn at(
     content: Content,
     mode: ReadMode,
 ) -> Vec<(Figure, f64)> {
-    let segment = segments(log).expect("a log")[0].clone();
+    let segment = segments(log).expect("the log should be readable")[0].clone();
     // A conservative count of the entries in the first 64 MiB segment, allowing for its reserved
     // space and for batch headers.
     let one = (60 << 20) / (PAYLOAD as u64 + 16 + 96 / content.batch as u64);
@@ -127,10 +127,12 @@ enum Bare {
 impl Bare {
     fn new(segment: &Path, mode: ReadMode) -> Self {
         match mode {
-            ReadMode::Mapped => Self::Memory(fs::read(segment).expect("a segment")),
+            ReadMode::Mapped => {
+                Self::Memory(fs::read(segment).expect("the segment should be readable"))
+            }
             ReadMode::Positioned => {
-                let file = fs::File::open(segment).expect("a segment");
-                let len = file.metadata().expect("an open file").len();
+                let file = fs::File::open(segment).expect("the segment should be readable");
+                let len = file.metadata().expect("the segment's metadata should be readable").len();
                 Self::File(file, Box::new([0; PAYLOAD]), len)
             }
         }
@@ -140,11 +142,13 @@ impl Bare {
         let at = |len: u64| place % (len / PAYLOAD as u64) * PAYLOAD as u64;
         match self {
             Self::File(file, buf, len) => {
-                let read = file.read_at(&mut buf[..], at(*len)).expect("a healthy disk");
+                let read =
+                    file.read_at(&mut buf[..], at(*len)).expect("benchmark I/O should succeed");
                 assert_eq!(read, PAYLOAD);
             }
             Self::Memory(bytes) => {
-                let at = usize::try_from(at(bytes.len() as u64)).expect("within memory");
+                let at = usize::try_from(at(bytes.len() as u64))
+                    .expect("the offset is within the buffer");
                 std::hint::black_box(crc32fast::hash(&bytes[at..at + PAYLOAD]));
             }
         }
@@ -153,7 +157,7 @@ impl Bare {
 
 /// Returns the nanoseconds per read for the log and for the baseline, measured alternately. Uses
 /// the median sample, to discard samples during which the thread was preempted.
-#[expect(clippy::cast_precision_loss, reason = "some hundred reads")]
+#[expect(clippy::cast_precision_loss, reason = "a small constant")]
 fn at_round(
     reader: &LogReader,
     bare: &mut Bare,
@@ -166,7 +170,7 @@ fn at_round(
         let places: Vec<u64> = (0..TURN).map(|_| dice.roll()).collect();
         took.0.time(|| {
             for place in &places {
-                let entry = reader.at(1 + place % range).expect("a healthy log");
+                let entry = reader.at(1 + place % range).expect("the entry should be readable");
                 assert_eq!(entry.payload.len(), PAYLOAD);
             }
         });
@@ -181,7 +185,7 @@ fn at_round(
 
 /// Scans all entries with checksum verification. Returns the table row and the nanoseconds per
 /// entry. Uses the median over runs of 2,048 entries, to discard runs that were preempted.
-#[expect(clippy::cast_precision_loss, reason = "some million entries")]
+#[expect(clippy::cast_precision_loss, reason = "entry counts are far below 2^53")]
 fn scan(
     plan: &Plan,
     reader: &LogReader,
@@ -192,7 +196,8 @@ fn scan(
     const STRETCH: usize = 1 << 11;
     let mut rounds = Vec::new();
     let mut sums = Samples::default();
-    let bytes = fs::read(&segments(log).expect("a log")[0]).expect("a segment");
+    let bytes = fs::read(&segments(log).expect("the log should be readable")[0])
+        .expect("the segment should be readable");
     for _ in 0..plan.rounds {
         let mut took = Samples::default();
         let mut entries = reader.entries(1..u64::MAX, u64::MAX);
@@ -201,7 +206,7 @@ fn scan(
             let read = took.time(|| {
                 let stretch = entries.by_ref().take(STRETCH);
                 stretch.fold(0, |count, entry| {
-                    assert_eq!(entry.expect("a healthy log").payload.len(), PAYLOAD);
+                    assert_eq!(entry.expect("the entry should be readable").payload.len(), PAYLOAD);
                     count + 1
                 })
             });

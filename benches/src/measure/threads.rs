@@ -19,13 +19,13 @@ const EACH: Shape = Shape { count: 1, len: PAYLOAD };
 pub fn threads(plan: &Plan) -> Vec<Figure> {
     let (dir, payload) = (plan.scratch(), Dice(3).bytes(PAYLOAD));
     let (log, trimmer) =
-        steady(&dir.path().join("log"), &plan.options, EACH).expect("a healthy disk");
+        steady(&dir.path().join("log"), &plan.options, EACH).expect("benchmark I/O should succeed");
     let log = LogGroup::new(log, trimmer, payload.clone());
     let queue = Queue::new(RawFile::prepared(dir.path()));
-    let bare = || queue.commit(&payload).expect("a healthy disk");
+    let bare = || queue.commit(&payload).expect("benchmark I/O should succeed");
     let commits: [&(dyn Fn() + Sync); 3] = [
-        &|| log.commit().expect("a healthy disk"),
-        &|| log.commit_by_ticket().expect("a healthy disk"),
+        &|| log.commit().expect("benchmark I/O should succeed"),
+        &|| log.commit_by_ticket().expect("benchmark I/O should succeed"),
         &bare,
     ];
     let of = |threads| {

@@ -52,30 +52,31 @@ pub fn half(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
 fn once(plan: &Plan, log: &Path, content: Content) -> [f64; 3] {
     let scratch = plan.scratch();
     let (ours, bare) = (scratch.path().join("ours"), scratch.path().join("bare"));
-    link(log, &ours).expect("links in one file system");
+    link(log, &ours).expect("hard-linking the log should succeed");
     // Disable background threads so that the timed calls do all the work.
     let options = Options::new().background(false).scrub_rate(0);
-    let (mut engine, _) = Log::open(&ours, options).expect("a log that can be opened");
-    engine.sync().expect("a healthy disk");
-    let before = segments(&ours).expect("a log").len();
+    let (mut engine, _) = Log::open(&ours, options).expect("the log should open");
+    engine.sync().expect("benchmark I/O should succeed");
+    let before = segments(&ours).expect("the log should be readable").len();
     let started = Instant::now();
-    engine.trim_prefix(content.entries() / 2).expect("a healthy disk");
+    engine.trim_prefix(content.entries() / 2).expect("benchmark I/O should succeed");
     let call = started.elapsed();
-    engine.reclaim().expect("a healthy disk");
+    engine.reclaim().expect("benchmark I/O should succeed");
     let whole = started.elapsed();
-    let gone = before - segments(&ours).expect("a log").len();
+    let gone = before - segments(&ours).expect("the log should be readable").len();
     assert!(gone > 0, "the trim removed no file");
 
-    link(log, &bare).expect("links in one file system");
-    let mut raw = RawFile::create(&bare.join("raw"), 1 << 20).expect("room");
-    let found = segments(&bare).expect("a log");
+    link(log, &bare).expect("hard-linking the log should succeed");
+    let mut raw =
+        RawFile::create(&bare.join("raw"), 1 << 20).expect("the disk should have free space");
+    let found = segments(&bare).expect("the log should be readable");
     let started = Instant::now();
     // Two synced writes: the trim record, and the marker that records it as durable.
     for _ in 0..2 {
-        raw.append(&[1; 128]).and_then(|()| raw.sync()).expect("a healthy disk");
+        raw.append(&[1; 128]).and_then(|()| raw.sync()).expect("benchmark I/O should succeed");
     }
     for path in &found[..gone] {
-        fs::remove_file(path).expect("a link");
+        fs::remove_file(path).expect("unlinking the segment should succeed");
         let _ = fs::remove_file(path.with_extension("idx"));
     }
     let limit = started.elapsed();

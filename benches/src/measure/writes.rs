@@ -48,8 +48,8 @@ pub fn steady_log(plan: &Plan) -> Vec<Figure> {
     let mut figures = Vec::new();
     for &shape in &plan.shapes {
         let dir = plan.scratch();
-        let (mut log, mut trimmer) =
-            steady(&dir.path().join("log"), &plan.options, shape).expect("a healthy disk");
+        let (mut log, mut trimmer) = steady(&dir.path().join("log"), &plan.options, shape)
+            .expect("benchmark I/O should succeed");
         let turns = beside_raw(plan, shape, |batch| {
             Turn::run(dir.path(), plan.span(), || write(&mut log, batch, Some(&mut trimmer)))
         });
@@ -75,10 +75,10 @@ fn beside_raw(
     let mut raw = RawFile::prepared(dir.path());
     let (mut batch, joined) = (shape.batch(), shape.payloads().concat());
     in_turns(plan, |who| match who {
-        0 => engine(&mut batch).expect("a healthy disk"),
+        0 => engine(&mut batch).expect("benchmark I/O should succeed"),
         _ => {
             let write = || raw.append(&joined).and_then(|()| raw.sync());
-            Turn::run(dir.path(), plan.span(), write).expect("a healthy disk")
+            Turn::run(dir.path(), plan.span(), write).expect("benchmark I/O should succeed")
         }
     })
 }
@@ -98,7 +98,7 @@ fn told(
         unit: "×",
         target,
     };
-    #[expect(clippy::cast_precision_loss, reason = "at most a mebibyte")]
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     let payload = shape.bytes() as f64;
     let counted = |turns: &[Turn], pick| middle(turns, |turn| turn.device_per_write(pick));
     let bytes = |turns: &[Turn]| counted(turns, |device| device.bytes) / payload;

@@ -71,10 +71,10 @@ fn the_trace_event_format_is_kept() {
                 ["pid", "tid", "ts"].iter().all(|key| slice[key] == event[key])
                     && slice["ph"] == "X"
             };
-            assert!(events.iter().any(|slice| under(&slice)), "{event} hangs in the air");
+            assert!(events.iter().any(|slice| under(&slice)), "{event} has no slice to attach to");
         }
     }
-    assert_eq!(begun.len(), 1, "the lost one");
+    assert_eq!(begun.len(), 1, "only the lost message has an unfinished flow");
     let expected = [("C", 2), ("X", 11), ("b", 1), ("e", 1), ("f", 2), ("s", 3)];
     for (kind, count) in expected {
         assert_eq!(kinds[kind], count, "{kind} of {kinds:?}");
@@ -110,10 +110,13 @@ fn shiviz_reads_it_and_its_clocks_are_consistent() {
             known.iter().map(|(host, clock)| (host.clone(), clock[host])).collect();
         let before = known.entry(host.to_owned()).or_default();
         assert_eq!(clock[host], before.get(host).copied().unwrap_or(0) + 1, "{}", pair[0]);
-        assert!(clock.values().all(|count| *count > 0), "{host} knows of nothing: {}", pair[0]);
+        assert!(clock.values().all(|count| *count > 0), "{host} has a zero count: {}", pair[0]);
         for (other, count) in clock.iter().filter(|(other, _)| *other != host) {
             assert!(count <= &counts[other], "{host} knows of event {count} of {other} too early");
-            assert!(*count >= before.get(other).copied().unwrap_or(0), "{host} forgets");
+            assert!(
+                *count >= before.get(other).copied().unwrap_or(0),
+                "the clock of {host} went backwards"
+            );
         }
         let learns =
             clock.iter().any(|(other, count)| other != host && before.get(other) != Some(count));
@@ -121,7 +124,7 @@ fn shiviz_reads_it_and_its_clocks_are_consistent() {
         arrivals += u32::from(pair[1].starts_with('←'));
         known.insert(host.to_owned(), clock);
     }
-    assert_eq!(arrivals, 3, "one of them for the second time");
+    assert_eq!(arrivals, 3, "two messages, one of them delivered twice");
     assert!(text.contains("node1 {\"node1\":"), "{text}");
     assert!(!text.contains('\u{1b}'));
 }

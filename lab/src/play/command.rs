@@ -68,47 +68,47 @@ pub(super) enum Expect {
 
 /// The command table: name, raft-consensus number, argument syntax and help text.
 pub(super) const WORDS: [(&str, Option<u8>, &str, &str); 35] = [
-    ("create", Some(1), "N [classic] [seed S] [snapshot BYTES]", "a cluster of N nodes"),
-    ("set", Some(2), "KEY VALUE [NODE]", "a write, by the leader unless a node is named"),
-    ("get", Some(3), "KEY [NODE]", "a read that sees every write before it"),
-    ("disconnect", Some(4), "NODE…", "nobody hears it, and it hears nobody"),
-    ("reconnect", Some(5), "NODE…", "it hears and is heard again"),
-    ("crash", Some(6), "NODE…", "its process is killed; the page cache stays"),
-    ("restart", Some(7), "NODE…", "it starts with what its disk holds"),
-    ("shutdown", Some(8), "", "the cluster ends"),
-    ("leader", Some(9), "", "who leads"),
-    ("stop", Some(10), "", "leave; Ctrl-C and Ctrl-D do too"),
-    ("add", Some(11), "[NODE…]", "the next node starts and joins"),
-    ("remove", Some(12), "NODE…", "it takes part no more"),
-    ("power", None, "NODE…", "its machine loses power: what was not synced may be gone"),
-    ("tear", None, "NODE", "the power goes in the middle of its last write"),
-    ("rot", None, "NODE INDEX", "one bit of that entry changes on its disk"),
-    ("fill", None, "NODE", "its disk is full"),
-    ("hang", None, "NODE", "its disk answers no sync (a process stands still)"),
-    ("mend", None, "NODE", "its disk works again and has room"),
-    ("resume", None, "NODE", "the same: what hangs goes on"),
-    ("elect", None, "NODE", "it begins an election now"),
-    ("transfer", None, "NODE", "the leader hands over to it"),
-    ("partition", None, "A,B C,D,E", "only nodes of one group hear each other"),
-    ("heal", None, "", "all groups hear each other again"),
-    ("wait", None, "TIME", "time passes: 500ms, 2s"),
-    ("pace", None, "TIME", "time that passes after each command, 1s at first"),
-    ("patience", None, "TIME", "how long an answer is waited for, 3s at first"),
-    ("state", None, "", "every node"),
-    ("status", None, "", "every node"),
-    ("log", None, "", "the last entries of every node"),
-    ("name", None, "NAME NODE", "a name for a node: name old leader"),
-    ("expect", None, "leader NODE | value KEY VALUE | NODE WHAT VALUE", "an error unless it is so"),
-    ("w", None, "[FILE]", "writes the timeline (FILE.ndjson: the trace)"),
-    ("fails", None, "COMMAND", "an error unless that command fails"),
-    ("say", None, "WORDS", "words for people, in the trace too"),
-    ("help", None, "", "this"),
+    ("create", Some(1), "N [classic] [seed S] [snapshot BYTES]", "create a cluster of N nodes"),
+    ("set", Some(2), "KEY VALUE [NODE]", "write a key, through the leader by default"),
+    ("get", Some(3), "KEY [NODE]", "read a key (linearizable)"),
+    ("disconnect", Some(4), "NODE…", "cut the node off from the network"),
+    ("reconnect", Some(5), "NODE…", "restore the node's network connection"),
+    ("crash", Some(6), "NODE…", "kill the process; the page cache survives"),
+    ("restart", Some(7), "NODE…", "start the node and recover from its disk"),
+    ("shutdown", Some(8), "", "shut down the cluster"),
+    ("leader", Some(9), "", "show the leader"),
+    ("stop", Some(10), "", "exit (also Ctrl-C or Ctrl-D)"),
+    ("add", Some(11), "[NODE…]", "start a new node and add it to the cluster"),
+    ("remove", Some(12), "NODE…", "remove the node from the cluster"),
+    ("power", None, "NODE…", "cut the power; unsynced data may be lost"),
+    ("tear", None, "NODE", "cut the power and tear the node's last write"),
+    ("rot", None, "NODE INDEX", "flip one bit of that entry on disk"),
+    ("fill", None, "NODE", "make the node's disk full"),
+    ("hang", None, "NODE", "stall the disk's syncs (--real: suspend the process)"),
+    ("mend", None, "NODE", "undo `fill` and `hang`"),
+    ("resume", None, "NODE", "same as `mend`"),
+    ("elect", None, "NODE", "make the node start an election"),
+    ("transfer", None, "NODE", "transfer leadership to the node"),
+    ("partition", None, "A,B C,D,E", "split the network into these groups"),
+    ("heal", None, "", "remove the partition"),
+    ("wait", None, "TIME", "let the cluster run, e.g. for 500ms or 2s"),
+    ("pace", None, "TIME", "set the wait after each fault (default 1s; --real: 300ms)"),
+    ("patience", None, "TIME", "set the request timeout (default 3s; --real: 5s)"),
+    ("state", None, "", "show the state of every node"),
+    ("status", None, "", "same as `state`"),
+    ("log", None, "", "show the last entries of every node"),
+    ("name", None, "NAME NODE", "name a node, e.g. `name old leader`"),
+    ("expect", None, "leader NODE | value KEY VALUE | NODE WHAT VALUE", "assert a condition"),
+    ("w", None, "[FILE]", "write the HTML timeline (FILE.ndjson: the raw trace)"),
+    ("fails", None, "COMMAND", "assert that the command fails"),
+    ("say", None, "WORDS", "print a comment and record it in the trace"),
+    ("help", None, "", "show this list"),
 ];
 
 /// Parses one line.
 pub(super) fn parse(line: &str) -> Result<Command, String> {
     if line.len() > LINE_MAX {
-        return Err(format!("a line has at most {LINE_MAX} bytes"));
+        return Err(format!("the line exceeds the limit of {LINE_MAX} bytes"));
     }
     let line = line.trim();
     if let Some(said) = line.strip_prefix('#') {
@@ -124,7 +124,7 @@ pub(super) fn parse(line: &str) -> Result<Command, String> {
         *word == first || number.is_some_and(|number| first == number.to_string())
     });
     let Some((word, _, usage, _)) = known else {
-        return Err(format!("no command {first:?}; `help` lists them"));
+        return Err(format!("unknown command {first:?}; type `help` for a list"));
     };
     let words: Vec<&str> = words.collect();
     command(word, &words).map_err(|why| match why {
@@ -152,7 +152,9 @@ fn command(word: &str, words: &[&str]) -> Result<Command, Option<String>> {
         ("name", [name, node]) => {
             let letters = name.chars().all(|c| c.is_ascii_alphabetic());
             if !letters || *name == "leader" || *name == "none" {
-                return Err(Some("a name is letters, and not `leader`".to_owned()));
+                return Err(Some(
+                    "a name must be ASCII letters, except `leader` and `none`".to_owned(),
+                ));
             }
             Command::Name { name: own(name), node: own(node) }
         }
@@ -206,7 +208,7 @@ fn deed(word: &str) -> Option<Deed> {
 fn create(size: &str, mut rest: &[&str]) -> Result<Command, Option<String>> {
     let size: usize = number(size)?;
     if !(1..=NODES_MAX).contains(&size) {
-        return Err(Some(format!("a cluster has 1 to {NODES_MAX} nodes")));
+        return Err(Some(format!("a cluster must have 1 to {NODES_MAX} nodes")));
     }
     let (mut seed, mut classic, mut snapshot) = (None, false, None);
     loop {
@@ -227,14 +229,14 @@ pub(super) fn number<N: FromStr<Err = std::num::ParseIntError>>(
     word.parse().map_err(|error: std::num::ParseIntError| {
         Some(match error.kind() {
             IntErrorKind::PosOverflow => format!("{word} is too large"),
-            _ => format!("{word:?} is no whole number"),
+            _ => format!("{word:?} is not a non-negative integer"),
         })
     })
 }
 
 /// Parses a duration such as `250ms`, `2s`, `1.5s` or `0` into microseconds.
 fn micros(word: &str) -> Result<u64, Option<String>> {
-    let wrong = || Some(format!("{word:?} is no time: 250ms or 2s, at most 600s"));
+    let wrong = || Some(format!("invalid duration {word:?}: use e.g. 250ms or 2s, up to 600s"));
     let (digits, unit) = match word.strip_suffix("ms") {
         Some(digits) => (digits, 1000),
         None => (word.strip_suffix('s').unwrap_or(word), 1_000_000),
@@ -289,19 +291,19 @@ mod tests {
     #[test]
     fn what_makes_no_sense_says_so() {
         for (line, why) in [
-            ("frob", "no command"),
-            ("0", "no command"),
+            ("frob", "unknown command"),
+            ("0", "unknown command"),
             ("create", "usage: create"),
             ("create 0", "1 to 9"),
             ("create 99999999999999999999", "too large"),
-            ("create -1", "no whole number"),
+            ("create -1", "not a non-negative integer"),
             ("create 3 seed", "usage"),
             ("wait", "usage"),
-            ("wait 1e9s", "no time"),
-            ("wait 601s", "no time"),
-            ("wait .5s", "no time"),
-            ("wait 99999999999999999999s", "no time"),
-            ("name leader 1", "a name is letters"),
+            ("wait 1e9s", "invalid duration"),
+            ("wait 601s", "invalid duration"),
+            ("wait .5s", "invalid duration"),
+            ("wait 99999999999999999999s", "invalid duration"),
+            ("name leader 1", "a name must be ASCII letters"),
             ("set onlykey", "usage: set"),
             ("crash", "usage: crash"),
         ] {

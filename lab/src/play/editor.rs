@@ -76,7 +76,7 @@ pub(super) fn play(table: &mut Table, history: Option<&Path>) -> Result<(), Fail
         let _none_yet = editor.load_history(path);
     }
     let mut out = io::stdout();
-    writeln!(out, "A cluster to break. `create 3` makes one, `help` lists the commands.")?;
+    writeln!(out, "Type `create 3` to start a cluster, or `help` to list the commands.")?;
     loop {
         editor.set_helper(Some(Words { nodes: nodes(table) }));
         match editor.readline("raft> ") {

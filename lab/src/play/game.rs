@@ -111,7 +111,7 @@ impl Game {
             Command::Shutdown => {
                 self.world()?;
                 self.end()?;
-                "the cluster ended\n".to_owned()
+                "the cluster was shut down\n".to_owned()
             }
             Command::Pace(pace) => {
                 self.pace = pace;
@@ -134,8 +134,8 @@ impl Game {
                 format!("{name} is node {}\n", node + 1)
             }
             Command::Leader => match self.world()?.leader() {
-                Some(leader) => format!("node {} leads\n", leader + 1),
-                None => "nobody leads\n".to_owned(),
+                Some(leader) => format!("node {} is the leader\n", leader + 1),
+                None => "there is no leader\n".to_owned(),
             },
             Command::Log => show::logs(&self.world()?.views(true)),
             other => self.play(other)?,
@@ -171,8 +171,9 @@ impl Game {
             }
             Command::Rot { node, index } => {
                 let node = self.node(&node)?;
-                let index = command::number(&index)
-                    .map_err(|why| why.unwrap_or_else(|| "an index is a number".to_owned()))?;
+                let index = command::number(&index).map_err(|why| {
+                    why.unwrap_or_else(|| "the index must be a number".to_owned())
+                })?;
                 let world = self.world()?;
                 let said = world.rot(node, index)?;
                 world.pass(pace)?;
@@ -206,7 +207,7 @@ impl Game {
 
     fn create(&mut self, birth: Birth) -> Result<String, String> {
         if self.world.is_some() {
-            return Err("there is a cluster; `shutdown` ends it".to_owned());
+            return Err("a cluster is already running; use `shutdown` first".to_owned());
         }
         let mut world: Box<dyn World> = match &mut self.ground {
             Ground::Simulator(seed) => {
@@ -229,7 +230,7 @@ impl Game {
         for word in nodes {
             let next = world.size() + 1;
             if *word != next.to_string() {
-                return Err(format!("the next node is {next}"));
+                return Err(format!("nodes must be added in order; the next ID is {next}"));
             }
             if next > NODES_MAX {
                 return Err(format!("a cluster has at most {NODES_MAX} nodes"));
@@ -242,7 +243,7 @@ impl Game {
     fn world(&mut self) -> Result<&mut dyn World, String> {
         match &mut self.world {
             Some(world) => Ok(world.as_mut()),
-            None => Err("there is no cluster yet: `create 3`".to_owned()),
+            None => Err("there is no cluster yet; start one with `create 3`".to_owned()),
         }
     }
 
@@ -255,25 +256,27 @@ impl Game {
         let named = self.names.get(word).copied();
         let world = self.world()?;
         if word == "leader" {
-            return world.leader().ok_or_else(|| "nobody leads now".to_owned());
+            return world.leader().ok_or_else(|| "there is no leader".to_owned());
         }
         if let Some(node) = named {
             return Ok(node);
         }
         let size = world.size();
         let known = word.parse::<usize>().ok().filter(|node| (1..=size).contains(node));
-        known.map(|node| node - 1).ok_or_else(|| format!("no node {word:?}: there are 1 to {size}"))
+        known
+            .map(|node| node - 1)
+            .ok_or_else(|| format!("unknown node {word:?}; valid IDs are 1 to {size}"))
     }
 
     fn expect(&mut self, expect: Expect) -> Result<String, String> {
         let (what, expected, found) = match expect {
             Expect::Leader(node) => {
                 let expected = match node.as_str() {
-                    "none" => "nobody".to_owned(),
+                    "none" => "none".to_owned(),
                     node => format!("node {}", self.node(node)? + 1),
                 };
                 let found = self.world()?.leader();
-                let found = found.map_or("nobody".to_owned(), |node| format!("node {}", node + 1));
+                let found = found.map_or("none".to_owned(), |node| format!("node {}", node + 1));
                 ("the leader".to_owned(), expected, found)
             }
             Expect::Value { key, value } => {
@@ -294,9 +297,9 @@ impl Game {
                     "segments" => view.files.len().to_string(),
                     "snapshot" => if view.snapshot > 0 { "some" } else { "none" }.to_owned(),
                     "verdict" => view.verdict.0,
-                    _ => return Err(format!("nothing is known of the {what:?} of a node")),
+                    _ => return Err(format!("unknown node property {what:?}")),
                 };
-                (format!("the {what} of node {}", node + 1), value, found)
+                (format!("node {}: {what}", node + 1), value, found)
             }
         };
         if expected == found {
@@ -313,6 +316,8 @@ fn help() -> String {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{number:>3} {:<46} {what}", format!("{word} {usage}"));
     }
-    text.push_str("    NODE is a number, `leader`, or what `name` gave; # begins a remark\n");
+    text.push_str(
+        "    NODE is a number, `leader`, or a name set with `name`; # starts a comment\n",
+    );
     text
 }

@@ -82,7 +82,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if args.output.is_some() {
         table.line(Ok("w"), &mut out)?;
     } else {
-        writeln!(out, "\n`-o lesson.html` writes the timeline of all this.")?;
+        writeln!(out, "\nAdd `-o lesson.html` to save this lesson's timeline.")?;
     }
     table.end()
 }

@@ -161,10 +161,11 @@ impl Real {
             birth.snapshot.map(|_| "snapshot"),
         ];
         if let Some(word) = asked.into_iter().flatten().next() {
-            return Err(simulator(word, "it is no setting of a server"));
+            return Err(simulator(word, "hardlog-kv has no equivalent setting"));
         }
         let program = program(place.binary.as_deref())?;
-        let home = Home::new(place).map_err(|error| format!("no directory: {error}"))?;
+        let home = Home::new(place)
+            .map_err(|error| format!("cannot create the data directory: {error}"))?;
         let arguments = vec![format!("--tick={TICK}"), format!("--segment={SEGMENT}")];
         let options = NodeOptions { program, arguments };
         let begun = || -> io::Result<_> {
@@ -277,7 +278,7 @@ impl Real {
     fn served_by(&mut self) -> Result<u64, String> {
         let patience = self.patience;
         let leader = self.until(patience, |real| real.leads(true));
-        leader.ok_or_else(|| "nobody leads".to_owned())
+        leader.ok_or_else(|| "timed out waiting for a leader".to_owned())
     }
 
     /// Sends a command to `node`, or to the leader if `node` is `None`.
@@ -288,7 +289,7 @@ impl Real {
             nodes.sort_by_key(|(id, _)| *id != leader);
             let nodes: Vec<_> = nodes.into_iter().map(|(_, address)| address).collect();
             if nodes.is_empty() {
-                return Err("nobody leads".to_owned());
+                return Err("timed out waiting for a leader".to_owned());
             }
             let mut client = Client::new(nodes, self.patience).with_reply_timeout(self.patience);
             return client.call(words).map_err(|error| error.to_string());
@@ -304,7 +305,7 @@ impl Real {
         };
         answer().map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-                "no answer in time: it may or may not take effect later".to_owned()
+                "the request timed out; it may still take effect later".to_owned()
             }
             _ => format!("node {id}: {error}"),
         })
@@ -373,14 +374,14 @@ impl Real {
 
 /// Formats the error for a feature that only the simulator supports.
 fn simulator(word: &str, why: &str) -> String {
-    format!("{why}: `{word}` needs the simulator, which is `play` without --real")
+    format!("{why}: `{word}` needs the simulator; run `play` without --real")
 }
 
 /// Locates the server executable.
 fn program(given: Option<&Path>) -> Result<PathBuf, String> {
     if let Some(given) = given {
         let found = given.is_file().then(|| given.to_owned());
-        return found.ok_or_else(|| format!("there is no program {}", given.display()));
+        return found.ok_or_else(|| format!("cannot find the executable {}", given.display()));
     }
     let own = env::current_exe().ok();
     let beside = own.as_deref().and_then(Path::parent).map(Path::to_owned);
@@ -388,6 +389,6 @@ fn program(given: Option<&Path>) -> Result<PathBuf, String> {
     let mut places = beside.into_iter().chain(env::split_paths(&path));
     let found = places.find_map(|dir| Some(dir.join(PROGRAM)).filter(|path| path.is_file()));
     found.ok_or_else(|| {
-        format!("no program {PROGRAM} here: `cargo install --path kv` makes it, --binary names it")
+        format!("cannot find {PROGRAM}; run `cargo install --path kv` or pass --binary")
     })
 }

@@ -100,7 +100,7 @@ pub(super) fn play(table: &mut Table) -> Result<(), Failure> {
 
 impl Screen {
     pub(super) fn new(real: bool, depth: Depth) -> Self {
-        let said = ["create 3 makes a cluster; help lists the commands".to_owned()];
+        let said = ["create 3 starts a cluster; help lists the commands".to_owned()];
         Self {
             input: String::new(),
             typed: Vec::new(),

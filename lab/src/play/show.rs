@@ -57,7 +57,7 @@ pub(super) fn table(micros: u64, views: &[View], all: bool) -> String {
     text
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a time for reading")]
+#[expect(clippy::cast_precision_loss, reason = "the value is only displayed")]
 pub(super) fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
@@ -68,7 +68,7 @@ pub(super) fn remarks(view: &View, detail_max: usize) -> String {
     let mut text = verdict.clone();
     if let Some(detail) = detail {
         let short: String = detail.chars().take(detail_max).collect();
-        let more = if short.len() < detail.len() { "… (`state` says all)" } else { "" };
+        let more = if short.len() < detail.len() { "… (see `state`)" } else { "" };
         let _ = write!(text, ": {short}{more}");
     }
     if view.snapshot > 0 {
@@ -105,6 +105,6 @@ pub(super) fn logs(views: &[View]) -> String {
         let end = if view.entries.is_empty() { "empty" } else { "" };
         let _ = writeln!(text, "{end}");
     }
-    text.push_str("            entry:term; what stands behind | is not known to be committed\n");
+    text.push_str("            index:term; entries after | are not known to be committed\n");
     text
 }

@@ -66,7 +66,7 @@ impl World for Simulated {
         match self.lab.pass(micros) {
             None => Ok(()),
             Some(breach) => Err(format!(
-                "a rule of Raft is broken, and the run ends here: {breach}; `w` writes the timeline"
+                "Raft safety violation, the run cannot continue: {breach}; `w` writes the timeline"
             )),
         }
     }
@@ -99,15 +99,15 @@ impl World for Simulated {
         let name = node + 1;
         let up = self.lab.is_up(node);
         if sight.retired && deed != Deed::Remove {
-            return Err(format!("the disk of node {name} is of no use any more: add another node"));
+            return Err(format!("node {name}'s disk is permanently unusable; add a new node"));
         }
         match deed {
             Deed::Disconnect => self.lab.disconnect(node),
             Deed::Reconnect => self.lab.connect(node),
-            Deed::Crash | Deed::Power if !up => return Err(format!("node {name} is down already")),
+            Deed::Crash | Deed::Power if !up => return Err(format!("node {name} is already down")),
             Deed::Crash => self.lab.kill(node),
             Deed::Power => self.lab.power_cut(node),
-            Deed::Restart if up => return Err(format!("node {name} runs already")),
+            Deed::Restart if up => return Err(format!("node {name} is already running")),
             Deed::Restart => self.lab.restart(node),
             Deed::Fill => self.lab.fill(node),
             Deed::Hang => self.lab.hang(node),
@@ -122,9 +122,9 @@ impl World for Simulated {
 
     fn rot(&mut self, node: usize, index: u64) -> Result<String, String> {
         if !self.lab.rot(node, index) {
-            return Err(format!("node {} has no entry {index} with bytes to rot", node + 1));
+            return Err(format!("node {} has no entry {index} with a payload", node + 1));
         }
-        Ok(format!("one bit of entry {index} changed on the disk of node {}\n", node + 1))
+        Ok(format!("flipped one bit of entry {index} on the disk of node {}\n", node + 1))
     }
 
     fn add(&mut self) -> Result<String, String> {
@@ -136,8 +136,8 @@ impl World for Simulated {
             cluster.lab.voters(leader).contains(&node).then_some(())
         };
         let how = match self.until(self.patience, votes)? {
-            Some(()) => "votes",
-            None => "does not vote yet",
+            Some(()) => "is a voter",
+            None => "is not a voter yet",
         };
         Ok(format!("node {} {how}\n", node + 1))
     }
@@ -234,7 +234,7 @@ impl Simulated {
             let leader = cluster.lab.leader()?;
             cluster.lab.is_connected(leader).then_some(leader)
         };
-        self.until(self.patience, leads)?.ok_or_else(|| "nobody leads".to_owned())
+        self.until(self.patience, leads)?.ok_or_else(|| "timed out waiting for a leader".to_owned())
     }
 
     /// Submits a client request, waits for the reply, and records both in the trace.
@@ -256,7 +256,7 @@ impl Simulated {
         }
         let answer = self.until(self.patience, |_| take(answer))?;
         let Some(answer) = answer else {
-            return Err("no answer in time: it may or may not take effect later".to_owned());
+            return Err("the request timed out; it may still take effect later".to_owned());
         };
         let ok = answer.is_ok();
         let result = answer.as_ref().err().map(|error| error.clone().into());
@@ -266,11 +266,11 @@ impl Simulated {
 
     fn tear(&mut self, node: usize) -> Result<String, String> {
         let torn = self.lab.tear(node);
-        let torn = torn.ok_or("it wrote nothing since its last start")?;
+        let torn = torn.ok_or("the node has written nothing since its last start")?;
         let mut said =
-            format!("the last {} bytes of its last write are not on the disk\n", torn.bytes);
+            format!("the last {} bytes of the node's last write were lost\n", torn.bytes);
         if torn.was_durable {
-            said.push_str("the disk had said that they are: it lied\n");
+            said.push_str("the disk had already reported those bytes as durable\n");
         }
         Ok(said)
     }
@@ -284,7 +284,7 @@ impl Simulated {
                 return Err(format!("node {} is down", node + 1));
             }
             if self.until(ELECTION_TIME, leads)?.is_some() {
-                return Ok(format!("node {} leads\n", node + 1));
+                return Ok(format!("node {} is the leader\n", node + 1));
             }
         }
         Ok(format!("node {} was not elected\n", node + 1))
@@ -295,8 +295,8 @@ impl Simulated {
         self.lab.transfer(leader, node);
         let leads = |cluster: &mut Self| (cluster.lab.leader() == Some(node)).then_some(());
         match self.until(self.patience, leads)? {
-            Some(()) => Ok(format!("node {} leads\n", node + 1)),
-            None => Err(format!("node {} does not lead yet", node + 1)),
+            Some(()) => Ok(format!("node {} is the leader\n", node + 1)),
+            None => Err(format!("node {} did not become leader in time", node + 1)),
         }
     }
 
@@ -312,8 +312,8 @@ impl Simulated {
             (!votes).then_some(())
         };
         match self.until(self.patience, gone)? {
-            Some(()) => Ok(format!("node {} votes no more\n", node + 1)),
-            None => Err(format!("node {} could not be removed yet", node + 1)),
+            Some(()) => Ok(format!("node {} was removed\n", node + 1)),
+            None => Err(format!("node {} was not removed in time", node + 1)),
         }
     }
 }
@@ -324,8 +324,8 @@ impl From<Sight> for View {
             (!sight.connected).then_some("disconnected"),
             sight.hangs.then_some("disk hangs"),
             sight.full.then_some("disk full"),
-            (!sight.durable).then_some("not all synced"),
-            sight.retired.then_some("out for good"),
+            (!sight.durable).then_some("unsynced writes"),
+            sight.retired.then_some("permanently failed"),
         ];
         Self {
             part: sight.part,

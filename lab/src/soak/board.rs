@@ -99,7 +99,7 @@ fn progress(tally: &Tally, all: u64, elapsed: Duration) -> String {
     let (total, failed) = (tally.total(), tally.failed());
     let running: u64 = tally.scores.iter().map(|score| score.running).sum();
     let elapsed = seconds(elapsed.as_secs_f64());
-    format!("{total} of {all} runs, {failed} failed, {running} under way, {elapsed}")
+    format!("{total} of {all} runs, {failed} failed, {running} running, {elapsed}")
 }
 
 /// Formats the result table for at most `rows` tests and a width of `columns`. If not all tests
@@ -120,10 +120,11 @@ pub(super) fn table(tally: &Tally, rows: usize, columns: usize, colour: bool) ->
             (true, true, true) => ("\x1b[1m", "\x1b[0m"),
             _ => ("", ""),
         };
-        writeln!(text, "{from}{line}{to}").expect("a string takes all");
+        writeln!(text, "{from}{line}{to}").expect("writing to a String cannot fail");
     }
     if scores.len() > rows {
-        writeln!(text, "and {} more", scores.len() - rows).expect("a string takes all");
+        writeln!(text, "and {} more", scores.len() - rows)
+            .expect("writing to a String cannot fail");
     }
     text
 }

@@ -59,9 +59,8 @@ pub(super) fn advice(kind: Kind) -> String {
     let (words, _) = words(kind);
     let words = words.join(" ");
     format!(
-        "no checkout of hardlog here, and the one that raft-lab was built in is gone: run this \
-         inside one (its cargo builds what is needed), or say `cargo {words}` there and give the \
-         binary that it names with --binary"
+        "cannot find a hardlog checkout to build the tests in: run this command inside a \
+         checkout, or run `cargo {words}` there and pass the resulting binary with --binary"
     )
 }
 
@@ -75,7 +74,7 @@ pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failu
     command.args(words).args(["--message-format", "json-render-diagnostics"]);
     let output = command.current_dir(package).stderr(Stdio::inherit()).output();
     let output = output.map_err(|error| {
-        Failure::Wrong(format!("cargo does not start ({error}): install Rust, or give --binary"))
+        Failure::Wrong(format!("cannot run cargo ({error}); install Rust or pass --binary"))
     })?;
     let messages = String::from_utf8_lossy(&output.stdout).into_owned();
     let found = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -83,7 +82,7 @@ pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failu
     let mut path = found.filter_map(|message| Some(PathBuf::from(message["executable"].as_str()?)));
     match path.next_back() {
         Some(path) if output.status.success() => Ok(path),
-        _ => Err(Failure::Wrong(format!("cargo did not build {name}: see above, or --binary"))),
+        _ => Err(Failure::Wrong(format!("cargo failed to build {name}; see the errors above"))),
     }
 }
 
@@ -99,13 +98,13 @@ mod tests {
         fs::create_dir_all(root.join("raft")).unwrap();
         assert_eq!(around(&deep), None, "a directory of that name is not enough");
         fs::write(root.join("raft/Cargo.toml"), "[package]\nname = \"another\"\n").unwrap();
-        assert_eq!(around(&deep), None, "nor another package");
+        assert_eq!(around(&deep), None, "a different package does not count");
         let manifest = format!("[package]\nname = \"{PACKAGE}\"\n");
         fs::write(root.join("raft/Cargo.toml"), manifest).unwrap();
         assert_eq!(around(&deep), Some(root.join("raft")));
         assert_eq!(around(&root), Some(root.join("raft")));
         assert_eq!(around(dir.path()), None);
-        assert!(package().is_some(), "these tests run in one");
+        assert!(package().is_some(), "these tests run in a checkout");
     }
 
     #[test]

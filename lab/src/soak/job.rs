@@ -90,7 +90,7 @@ pub(super) fn run(
     let began = Instant::now();
     let child = command.spawn();
     let child = child.map_err(|error| {
-        io::Error::new(error.kind(), format!("{program} does not start: {error}"))
+        io::Error::new(error.kind(), format!("cannot start {program}: {error}"))
     })?;
     let mut group = Group::new(child, guard);
     let by = wait(&mut group.0, output, began + timeout, stop)?;
@@ -144,7 +144,7 @@ fn why(status: ExitStatus, process: &Process, said: &str) -> Option<String> {
         return None;
     }
     if status.success() {
-        return Some(format!("it did not say {:?}", process.says.unwrap_or_default()));
+        return Some(format!("the output lacks {:?}", process.says.unwrap_or_default()));
     }
     let mut lines = said.lines().map(str::trim).skip_while(|line| !line.contains("panicked at"));
     let panic = lines.nth(1).filter(|line| !line.is_empty());

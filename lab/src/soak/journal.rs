@@ -32,7 +32,7 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Creates a journal in `dir`, or opens the existing one if `resume` is set. Also returns the
-    /// runs already recorded.
+    /// is already running recorded.
     ///
     /// # Errors
     /// Fails if a journal exists and `resume` is not set, or if the journal to resume is missing,
@@ -52,7 +52,7 @@ impl Journal {
         let mut file = file.map_err(|error| refused(&path, &error))?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => {
-                Failure::Wrong(format!("{}: a soak is under way there", dir.display()))
+                Failure::Wrong(format!("{}: another soak is running there", dir.display()))
             }
             TryLockError::Error(error) => refused(&path, &error),
         })?;
@@ -63,7 +63,7 @@ impl Journal {
         let mut text = String::new();
         let wrong = |what: &str| Failure::Wrong(format!("{}: {what}", path.display()));
         if file.metadata()?.len() > LEN_MAX {
-            return Err(wrong("too long for a journal"));
+            return Err(wrong("the file is too large to be a soak journal"));
         }
         file.read_to_string(&mut text)?;
         // Truncate an incomplete last line.
@@ -73,11 +73,11 @@ impl Journal {
         let mut lines = text.get(..whole).unwrap_or_default().lines();
         let head: Option<Value> = lines.next().and_then(|line| serde_json::from_str(line).ok());
         let head = head.filter(|head| head["soak"] == FORMAT);
-        let head = head.ok_or_else(|| wrong("no journal of a soak"))?;
+        let head = head.ok_or_else(|| wrong("not a soak journal, or an unsupported version"))?;
         if head["target"] != target.said() {
-            return Err(wrong("a soak of something else: take the same words, or another --out"));
+            return Err(wrong("recorded for other tests; use the same arguments or another --out"));
         }
-        let runs = lines.map(|line| run_of(line).ok_or_else(|| wrong("a line that is no run")));
+        let runs = lines.map(|line| run_of(line).ok_or_else(|| wrong("malformed journal line")));
         let runs = runs.collect::<Result<_, _>>()?;
         Ok((Self { file }, runs))
     }
@@ -98,9 +98,9 @@ fn refused(path: &Path, error: &io::Error) -> Failure {
     let dir = dir.display();
     Failure::Wrong(match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            format!("{dir} holds a soak: --resume goes on with it, --out takes another directory")
+            format!("{dir} already contains a soak; pass --resume or choose another --out")
         }
-        io::ErrorKind::NotFound => format!("{dir} holds no soak to go on with"),
+        io::ErrorKind::NotFound => format!("{dir} contains no soak to resume"),
         _ => format!("{}: {error}", path.display()),
     })
 }

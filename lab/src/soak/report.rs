@@ -37,11 +37,12 @@ impl Result<'_> {
             let (name, replay) = (&score.name, self.target.replay(test, *first));
             let seeds = seeds.join(", ");
             writeln!(text, "{name} failed with seed {seeds}{more}\n  replay: {replay}")
-                .expect("a string takes all");
+                .expect("writing to a String cannot fail");
         }
         let (total, failed) = (self.tally.total(), self.tally.failed());
         let (time, end) = (seconds(self.seconds.as_secs_f64()), self.end.words());
-        writeln!(text, "{total} runs, {failed} failed, {time}: {end}").expect("a string takes all");
+        writeln!(text, "{total} runs, {failed} failed, {time}: {end}")
+            .expect("writing to a String cannot fail");
         text
     }
 

@@ -47,12 +47,12 @@ impl Target {
     pub(super) fn of(args: &Args) -> Result<Self, Failure> {
         if !args.command.is_empty() {
             if let Some(word) = args.what.first() {
-                return Err(Failure::Wrong(format!("{word:?} and a command are two things")));
+                return Err(Failure::Wrong(format!("cannot combine {word:?} with a command")));
             }
             return Self::of_command(&args.command, &args.tests);
         }
         let (what, names) = args.what.split_first().ok_or_else(|| {
-            Failure::Wrong("nothing to run: suites, real, sim, or a command after --".to_owned())
+            Failure::Wrong("specify suites, real, sim, or a command after --".to_owned())
         })?;
         let binary = args.binary.as_deref();
         match what.as_str() {
@@ -63,7 +63,7 @@ impl Target {
             }
             "sim" if names.is_empty() => Self::built(Kind::Sim, binary, vec!["sim".to_owned()]),
             other => Err(Failure::Wrong(format!(
-                "{other:?} is none of suites, real and sim; a command stands after --"
+                "invalid target {other:?}: use suites, real, sim (without names), or a command after --"
             ))),
         }
     }
@@ -71,7 +71,7 @@ impl Target {
     fn of_command(command: &[String], tests: &[String]) -> Result<Self, Failure> {
         let named = command.iter().any(|word| word.contains("{test}"));
         if named && tests.is_empty() {
-            return Err(Failure::Wrong("{test} needs names: --test NAME".to_owned()));
+            return Err(Failure::Wrong("{test} requires at least one --test NAME".to_owned()));
         }
         let first = command.first().map_or("command", |word| {
             Path::new(word).file_name().and_then(|name| name.to_str()).unwrap_or(word)
@@ -109,7 +109,7 @@ impl Target {
         };
         target.tests = tests.filter(asked).map(str::to_owned).collect();
         if target.tests.is_empty() {
-            return Err(Failure::Nothing("no test of the suites has such a name".to_owned()));
+            return Err(Failure::Nothing("no suite test matches the given names".to_owned()));
         }
         Ok(target)
     }

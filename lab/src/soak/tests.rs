@@ -87,7 +87,10 @@ fn the_table_shows_what_failed_first_and_says_what_it_leaves_out() {
     assert!(lines[2].starts_with("suites::part::test_5 "), "{text}");
     assert_eq!(lines[3], "and 8 more");
     let narrow = table(&tally, 20, 50, false);
-    assert!(narrow.contains("…s::part::test_3 "), "the end tells more: {narrow}");
+    assert!(
+        narrow.contains("…s::part::test_3 "),
+        "names must be truncated from the front: {narrow}"
+    );
     assert!(table(&tally, 2, 100, true).contains("\x1b[31m"));
 }
 
@@ -141,10 +144,10 @@ fn a_journal_is_taken_up_where_it_was_torn_and_only_by_its_own_target() {
     let (mut journal, before) = Journal::open(dir.path(), &one, false).unwrap();
     assert_eq!(before, []);
     runs.iter().for_each(|run| journal.add(run).unwrap());
-    assert!(refused(&one, true), "it is under way");
+    assert!(refused(&one, true), "the journal is locked");
     drop(journal);
-    assert!(refused(&one, false), "nobody asked to go on");
-    assert!(refused(&other, true), "something else");
+    assert!(refused(&one, false), "the journal exists and --resume is not set");
+    assert!(refused(&other, true), "a different target");
     let path = dir.path().join("journal.ndjson");
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, format!("{text}{{\"test\":0,\"se")).unwrap();
@@ -154,9 +157,9 @@ fn a_journal_is_taken_up_where_it_was_torn_and_only_by_its_own_target() {
     drop(journal);
     assert_eq!(Journal::open(dir.path(), &one, true).unwrap().1.len(), 3);
     fs::write(&path, format!("{text}{{}}\n")).unwrap();
-    assert!(refused(&one, true), "a line that is no run");
+    assert!(refused(&one, true), "a malformed line");
     fs::write(&path, "{\"soak\":\"raft-lab.soak/2\"}\n").unwrap();
-    assert!(refused(&one, true), "a version of later");
+    assert!(refused(&one, true), "a newer journal version");
 }
 
 #[test]
@@ -183,5 +186,5 @@ fn junit_has_a_case_for_each_seed_that_failed_and_json_says_how_to_replay_it() {
     assert!(failure["replay"].as_str().unwrap().ends_with(" do 2"));
     let text = result.summary();
     assert!(text.contains("do failed with seed 2\n  replay: RAFT_LAB_SEED=2"), "{text}");
-    assert!(text.ends_with("2 runs, 1 failed, 3.00 s: the time is up\n"), "{text}");
+    assert!(text.ends_with("2 runs, 1 failed, 3.00 s: reached the time limit\n"), "{text}");
 }

@@ -4,12 +4,12 @@ use std::{ops::Range, time::Duration};
 
 /// Parses a half-open range `A..B` or a single seed.
 pub(super) fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is no seed"));
+    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("invalid seed {text:?}"));
     match text.split_once("..") {
         Some((from, to)) => Ok(number(from)?..number(to)?),
         None => {
             let one = number(text)?;
-            Ok(one..one.checked_add(1).ok_or("no seed is that large")?)
+            Ok(one..one.checked_add(1).ok_or("the seed is too large")?)
         }
     }
 }
@@ -21,7 +21,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let (number, each) = found.unwrap_or((text, 1.0));
     let seconds = number.trim().parse::<f64>().ok().map(|number| number * each);
     let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    duration.ok_or_else(|| format!("{text:?} is no time like 90s, 10m or 2h"))
+    duration.ok_or_else(|| format!("invalid duration {text:?}: use e.g. 90s, 10m or 2h"))
 }
 
 /// Formats a duration for a table.

@@ -45,7 +45,7 @@ fn a_trace_is_laid_out_whole() {
     let file = file(TRACE);
     let expected = "\
 sim, seed 7, virtual time
-time        │ around them        │ node 1             │ node 2
+time        │ environment        │ node 1             │ node 2
    0.001000 │                    │ becomes candidate, │
             │                    │ term 1: no leader  │
    0.001010 │                    │ → 2 vote, term 1   │
@@ -91,7 +91,7 @@ fn a_search_that_finds_nothing_ends_with_one() {
         let filters = [name, value, "--skip", "fault"];
         let output = lab(&[&["columns", path(&calm)], &filters[..]].concat());
         assert_eq!(output.status.code(), Some(1), "{filters:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("nothing like that"));
+        assert!(String::from_utf8_lossy(&output.stderr).contains("no rows match"));
     }
     let missing = lab(&["columns", "no-such-file"]);
     assert_eq!(missing.status.code(), Some(2));
@@ -143,12 +143,15 @@ fn hostile_input_is_a_row_that_says_so() {
     let text = said(&["columns", path(&file)]);
     assert!(!text.contains('\x1b') && !text.contains('\x07'), "{text}");
     assert!(text.contains("\\u{1b}[2J") && text.contains("fine"));
-    assert!(text.contains("line 2: 4 bytes that are no text"), "{text}");
+    assert!(text.contains("line 2: 4 bytes of non-text data"), "{text}");
     assert!(text.contains("line 4: a line of 1048576 bytes is not shown"), "{text}");
 
     let broken = self::file(format!("{TRACE}{{\"t\":1,\n[]\nnull\n"));
     let text = said(&["columns", path(&broken)]);
-    assert!(text.contains("line 10: no JSON") && text.contains("line 11: no object"), "{text}");
+    assert!(
+        text.contains("line 10: invalid JSON") && text.contains("line 11: not a JSON object"),
+        "{text}"
+    );
     let newer = self::file(TRACE.replace("trace/1", "trace/2"));
     let output = lab(&["columns", path(&newer)]);
     assert_eq!(output.status.code(), Some(2));
@@ -213,7 +216,7 @@ fn lines_of_no_known_format_are_shown_and_the_exit_code_says_so() {
     let output = lab(&["columns", path(&plain)]);
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stdout).contains("and others"));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("no line has a format that is known"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("unknown log format"));
     let page = lab(&["timeline", path(&plain), "--output", "-"]);
     assert_eq!(page.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&page.stdout).contains("and others"));

@@ -1,6 +1,6 @@
 //! End-to-end tests that run the `raft-lab` binary and check its output and exit code.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the message")]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test reports failure")]
 
 mod browser;
 mod cluster;

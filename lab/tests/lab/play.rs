@@ -43,8 +43,8 @@ fn every_lesson_shows_what_it_says() {
         let page = dir.path().join(format!("{lesson}.html"));
         let text = said(&["lesson", lesson, "-o", page.to_str().unwrap()]);
         assert!(!text.contains("error") && !text.contains('✗'), "{lesson}: {text}");
-        assert!(text.matches('✓').count() >= 5, "{lesson} shows too little");
-        assert!(text.matches("\n\n").count() >= 3, "{lesson} tells too little");
+        assert!(text.matches('✓').count() >= 5, "{lesson} has too few assertions");
+        assert!(text.matches("\n\n").count() >= 3, "{lesson} has too few explanations");
         assert!(fs::metadata(&page).unwrap().len() > 50_000, "{lesson}");
     }
 }
@@ -63,13 +63,17 @@ fn the_numbers_of_raft_consensus_work() {
     let text = played(
         "1 3\n2 x 1\n3 x\n4 1\n5 1\n6 2\n7 2\n9\n11\n12 1\n3 x\nexpect 4 role follower\n8\n1 5\n10\nbogus\n",
     );
-    for words in
-        ["x = 1\n", "leads\n", "node 4 votes\n", "node 1 votes no more\n", "the cluster ended"]
-    {
+    for words in [
+        "x = 1\n",
+        "is the leader\n",
+        "node 4 is a voter\n",
+        "node 1 was removed\n",
+        "the cluster was shut down",
+    ] {
         assert!(text.contains(words), "{words:?} in {text}");
     }
     assert!(text.contains("node 5"), "a second cluster: {text}");
-    assert!(!text.contains("bogus"), "what stands behind `stop` is not read");
+    assert!(!text.contains("bogus"), "input after `stop` must be ignored");
 }
 
 /// Each invalid line produces one error message, and the session continues.
@@ -109,7 +113,7 @@ fn bad_input_is_an_error_message_and_nothing_else() {
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(text.matches("\nerror: ").count() + usize::from(text.starts_with("error: ")), 25);
     assert!(text.contains("✓ k is v"), "{text}");
-    assert!(String::from_utf8(output.stderr).unwrap().contains("25 lines could not be done"));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("25 commands failed"));
 }
 
 /// Each disk fault has the expected effect, and recovery reports the expected verdict.
@@ -124,7 +128,7 @@ fn disks_fill_hang_tear_rot_and_are_mended() {
          set e 1\nwait 1s\npower 2\nrestart 2\nexpect 2 role follower\n\
          rot 3 2\ncrash 3\nrestart 3\nwait 2s\nexpect 3 role follower\nstate\n",
     );
-    for words in ["disk full", "disk hangs", "it lied"] {
+    for words in ["disk full", "disk hangs", "reported those bytes as durable"] {
         assert!(text.contains(words), "{words:?} in {text}");
     }
 }

@@ -51,7 +51,7 @@ fn processes(dir: &Path) -> Vec<String> {
 fn until(what: &str, mut look: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !look() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }
@@ -90,14 +90,14 @@ fn processes_are_killed_torn_cut_off_and_removed_and_come_back() {
     for words in [
         "colour = green\n",
         "DAMAGED: log 1..",
-        " votes no more\n",
-        "node 4 votes\n",
-        "bytes of its last write are not in",
+        " was removed\n",
+        "node 4 is a voter\n",
+        "bytes of its last write were zeroed in",
         "HEALS ON OPEN: log 1..",
-        "node 4 leads\n",
+        "node 4 is the leader\n",
         "`fill` needs the simulator",
         "`power` needs the simulator",
-        "stands still",
+        "suspended",
         "disconnected",
         "1 entries faulty",
         "2:t1 ",
@@ -138,7 +138,7 @@ fn ctrl_c_ends_all_processes_and_removes_what_nobody_keeps() {
     let mut child = begin(&server, dir.path(), &[]);
     let mut from = BufReader::new(child.stdout.take().unwrap());
     ask(&mut child, &mut from, "create 2", "node 2");
-    ask(&mut child, &mut from, "hang 2", "stands still");
+    ask(&mut child, &mut from, "hang 2", "suspended");
     assert_eq!(processes(dir.path()).len(), 2);
     let number = child.id().to_string();
     // Keep standard input open, because end of input would also end the program.
@@ -174,11 +174,11 @@ fn what_cannot_begin_says_why() {
     };
     let (code, text) = play(&[], "create 3\ncreate 3 classic\nset a 1\nhelp\n");
     assert_eq!(code, Some(1), "{text}");
-    for words in ["no program /nowhere/kv", "`classic` needs the simulator", "no cluster yet"] {
+    for words in ["executable /nowhere/kv", "`classic` needs the simulator", "no cluster yet"] {
         assert!(text.contains(words), "{words:?} in {text}");
     }
     let (code, text) = play(&["--tui"], "");
-    assert!(code == Some(2) && text.contains("a screen needs a terminal"), "{text}");
+    assert!(code == Some(2) && text.contains("--tui requires a terminal"), "{text}");
     assert_eq!(play(&["--seed", "3"], "").0, Some(2));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

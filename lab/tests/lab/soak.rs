@@ -40,7 +40,7 @@ impl Scene {
     fn hang(&self, words: &[&str]) -> Child {
         let mut command = self.command(words);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        wait_until("the run hangs", || self.pid().ends_with('\n'));
+        wait_until("the run did not start", || self.pid().ends_with('\n'));
         child
     }
 
@@ -104,7 +104,7 @@ fn a_seed_that_fails_is_told_with_its_replay_and_everything_it_left() {
     assert!(read("output.txt").starts_with(&said), "{}", read("output.txt"));
     assert_eq!(read("replay.txt"), format!("{replay}\n"));
     assert_eq!(read("deep/node-1/segment"), "log\n");
-    assert!(read("deep/timeline.html").contains("<html"), "the timeline stands beside the trace");
+    assert!(read("deep/timeline.html").contains("<html"), "the timeline must be next to the trace");
     assert_eq!(fs::read_dir(scene.path("soak/failures")).unwrap().count(), 1);
     let json = scene.json("r.json");
     assert_eq!(
@@ -147,10 +147,10 @@ fn until_fail_stops_and_resume_runs_what_is_left() {
     assert!(text(&output.stdout).contains("3 runs, 1 failed"), "{}", text(&output.stdout));
     assert_eq!(scene.json("r.json")["end"], "failed");
     let refused = with(&[]);
-    assert_eq!(refused.status.code(), Some(2), "there is one already");
+    assert_eq!(refused.status.code(), Some(2), "the directory already contains a soak");
     assert!(text(&refused.stderr).contains("--resume"));
     let output = with(&["--resume"]);
-    assert_eq!(output.status.code(), Some(1), "it still has its failure");
+    assert_eq!(output.status.code(), Some(1), "the earlier failure still counts");
     assert!(text(&output.stdout).contains("6 runs, 1 failed"), "{}", text(&output.stdout));
     let log = fs::read_to_string(scene.path("log")).unwrap();
     assert_eq!(log.split_whitespace().collect::<Vec<_>>(), ["0", "1", "2", "3", "4", "5"]);
@@ -165,7 +165,7 @@ fn the_time_that_is_up_begins_nothing_more() {
     let words = ["-n", "1000", "-j", "2", "--max-time", "1s", "--", "sleep", "0.1"];
     let output = scene.soak(&words);
     assert!(output.status.success());
-    assert!(text(&output.stdout).contains("the time is up"), "{}", text(&output.stdout));
+    assert!(text(&output.stdout).contains("reached the time limit"), "{}", text(&output.stdout));
     assert!(began.elapsed() < Duration::from_secs(30) && scene.runs() < 100, "{}", scene.runs());
 }
 
@@ -192,8 +192,8 @@ fn a_run_that_takes_too_long_is_killed_with_everything_it_started() {
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("killed after 1 s"), "{}", text(&output.stderr));
     let pid = scene.pid();
-    assert!(pid.ends_with('\n'), "its child began");
-    wait_until("its child lives", || !runs(&pid));
+    assert!(pid.ends_with('\n'), "the run started its child");
+    wait_until("the run's child was not killed", || !runs(&pid));
 }
 
 /// Sends SIGINT, as Ctrl-C does.
@@ -216,13 +216,13 @@ fn ctrl_c_ends_everything_with_a_summary_and_what_was_under_way_is_run_again() {
     let words = [&["-n", "4", "-j", "1"], &command[..]].concat();
     let mut child =
         scene.command(&words).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    wait_until("the third run begins", || scene.pid().ends_with('\n'));
+    wait_until("the third run did not start", || scene.pid().ends_with('\n'));
     interrupt(&child);
     let (out, code) = said(&mut child);
     assert_eq!(code, Some(130), "{out}");
     assert!(out.contains("2 runs, 0 failed") && out.contains("stopped by a signal"), "{out}");
     assert_eq!(scene.runs(), 2);
-    wait_until("its run lives", || !runs(&scene.pid()));
+    wait_until("the run was not killed", || !runs(&scene.pid()));
     fs::write(scene.path("go"), "").unwrap();
     let output = scene.soak(&[&["--resume"], &words[..]].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -239,7 +239,7 @@ fn a_second_ctrl_c_ends_it_at_once_and_leaves_no_run() {
         interrupt(&child);
     }
     assert_eq!(child.wait().unwrap().code(), Some(130));
-    wait_until("its run outlives it", || !runs(&scene.pid()));
+    wait_until("the run outlived the soak", || !runs(&scene.pid()));
 }
 
 #[test]
@@ -252,11 +252,11 @@ fn a_soak_that_is_killed_goes_on_where_it_was_and_nobody_else_writes_beside_it()
     let journal = || fs::read_to_string(scene.path("soak/journal.ndjson")).unwrap_or_default();
     let beside = scene.soak(&[&["--resume"], &words[..]].concat());
     assert_eq!(beside.status.code(), Some(2));
-    assert!(text(&beside.stderr).contains("under way"), "{}", text(&beside.stderr));
+    assert!(text(&beside.stderr).contains("another soak is running"), "{}", text(&beside.stderr));
     // Simulate a SIGKILL in the middle of writing a journal line.
     child.kill().unwrap();
     child.wait().unwrap();
-    wait_until("its run outlives it", || !runs(&scene.pid()));
+    wait_until("the run outlived the soak", || !runs(&scene.pid()));
     fs::write(scene.path("soak/journal.ndjson"), journal() + "{\"test\":0,\"se").unwrap();
     fs::write(scene.path("go"), "").unwrap();
     let output = scene.soak(&[&["--resume"], &words[..]].concat());
@@ -264,7 +264,7 @@ fn a_soak_that_is_killed_goes_on_where_it_was_and_nobody_else_writes_beside_it()
     assert!(text(&output.stdout).contains("6 runs, 0 failed"), "{}", text(&output.stdout));
     let log = fs::read_to_string(scene.path("log")).unwrap();
     assert_eq!(log.split_whitespace().collect::<Vec<_>>(), ["0", "1", "2", "3", "3", "4", "5"]);
-    assert_eq!(journal().lines().count(), 7, "a line for each run, and the head");
+    assert_eq!(journal().lines().count(), 7, "the header and one line per run");
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn the_suites_are_those_that_their_binary_lists_and_must_say_that_they_passed() 
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(1), "{out}{err}");
     assert!(out.contains("6 runs, 2 failed"), "two tests have that in their name: {out}");
-    assert!(err.contains("it did not say \"test result: ok. 1 passed\""), "{err}");
+    assert!(err.contains("the output lacks \"test result: ok. 1 passed\""), "{err}");
     let replay = "HARDLOG_SUITES_SEEDS=1..2 cargo test -p hardlog-raft --test cluster -- \
                   --exact suites::mit_2c::test_figure_8_2c";
     assert!(err.contains(replay), "{err}");

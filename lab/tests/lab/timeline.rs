@@ -91,7 +91,7 @@ fn tables(browser: &mut Browser) {
     browser.key("t");
     assert_eq!(browser.eval("document.getElementById('table').hidden"), false);
     let columns = browser.eval("document.querySelectorAll('#events th').length");
-    assert_eq!(columns, 7, "time, what is around, five nodes");
+    assert_eq!(columns, 7, "time, environment and five nodes");
     let counted = browser.text("document.getElementById('events').getAttribute('aria-rowcount')");
     let shown = browser.eval("lab.table.list.length").as_u64().unwrap() + 1;
     assert_eq!(counted, shown.to_string());
@@ -104,7 +104,7 @@ fn tables(browser: &mut Browser) {
         "the chosen row is in view"
     );
     let rows = browser.eval("document.querySelectorAll('#events tr[data-i]').length");
-    assert!(rows.as_u64().unwrap() < 1500, "only what is near is made: {rows}");
+    assert!(rows.as_u64().unwrap() < 1500, "only nearby rows are rendered: {rows}");
     browser.key("t");
 }
 
@@ -154,7 +154,7 @@ fn links(browser: &mut Browser, page: &Path) {
     assert_eq!(browser.eval("lab.tab"), "table");
     assert_eq!(browser.eval("lab.node"), 1);
     browser.open(page, "#t=x&n=99&q=-7&w=0&tab=none");
-    assert_eq!(browser.eval("lab.tab"), "timeline", "what makes no sense is ignored");
+    assert_eq!(browser.eval("lab.tab"), "timeline", "invalid link parameters are ignored");
 }
 
 /// A two-node trace with an example of each drawn element, for pixel checks of the canvas.
@@ -325,7 +325,7 @@ fn a_hostile_trace_runs_nothing() {
     assert_eq!(browser.eval("typeof window.owned"), "undefined");
     let blocked: Vec<_> = browser.errors.drain(..).collect();
     assert!(blocked.iter().all(|error| error.contains("Content Security Policy")), "{blocked:#?}");
-    assert!(!blocked.is_empty(), "the policy says what it refused");
+    assert!(!blocked.is_empty(), "the browser must report the blocked script");
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn foreign_logs_become_tables_with_their_tests() {
 /// Takes screenshots of any trace, for `docs/lab.md` or for visual inspection:
 /// `LAB_TRACE=FILE LAB_PICTURES=DIR cargo test -p raft-lab pictures -- --ignored`
 #[test]
-#[ignore = "makes pictures, on request"]
+#[ignore = "takes screenshots; run it explicitly"]
 fn pictures() {
     let (Ok(trace), Ok(to)) = (std::env::var("LAB_TRACE"), std::env::var("LAB_PICTURES")) else {
         return;

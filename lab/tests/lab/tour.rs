@@ -23,13 +23,13 @@ fn blocks(text: &str) -> Vec<Block<'_>> {
 #[test]
 fn every_step_of_the_tour_works_and_prints_what_it_says() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let readme = fs::read_to_string(root.join("README.md")).unwrap();
+    let page = fs::read_to_string(root.join("../docs/lab.md")).unwrap();
     let dir = TempDir::new().unwrap();
     symlink(root, dir.path().join("lab")).unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_raft-lab")).parent().unwrap();
     let path = format!("{}:{}", program.display(), env::var("PATH").unwrap());
     let (mut steps, mut compared, mut printed) = (0, 0, None);
-    for (kind, text) in blocks(&readme) {
+    for (kind, text) in blocks(&page) {
         match kind {
             "sh tour" => {
                 let mut step = Command::new("sh");
@@ -70,9 +70,12 @@ fn every_step_of_the_tour_works_and_prints_what_it_says() {
 #[test]
 fn the_pictures_of_the_readme_are_there_and_small() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let readme = fs::read_to_string(root.join("README.md")).unwrap();
-    let names: Vec<&str> =
-        readme.split("](pictures/").skip(1).filter_map(|rest| rest.split(')').next()).collect();
+    let page = fs::read_to_string(root.join("../docs/lab.md")).unwrap();
+    let names: Vec<&str> = page
+        .split("](../lab/pictures/")
+        .skip(1)
+        .filter_map(|rest| rest.split(')').next())
+        .collect();
     assert_eq!(names.len(), 3);
     for name in names {
         let size = fs::metadata(root.join("pictures").join(name)).unwrap().len();

@@ -80,7 +80,8 @@ impl Moment {
     /// Parses `1.5s`, `200ms`, `50us`, plain seconds (`1.5`), a time of day, or a timestamp of the
     /// MIT 6.824 helpers (`000123`).
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no time: say 1.5s, 200ms, 50us, 12:00:01.5 or 000123");
+        let wrong =
+            || format!("invalid time {text:?}: use 1.5s, 200ms, 50us, 12:00:01.5 or 000123");
         if time_of_day(text).is_some() {
             return Ok(Self::Printed(text.to_owned()));
         }

@@ -259,7 +259,7 @@ mod tests {
         assert!(std::fs::read_to_string(&page).unwrap().ends_with("</html>\n"));
         std::fs::write(&trace, TRACE.replace("trace/1", "trace/2")).unwrap();
         assert!(beside(&trace).unwrap_err().to_string().contains("version 2"));
-        assert!(!page.exists(), "half a page is none");
+        assert!(!page.exists(), "a partial page must be removed");
         assert!(matches!(beside(&dir.path().join("none")), Err(Error::Io(_))));
     }
 }

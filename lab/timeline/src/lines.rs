@@ -41,7 +41,7 @@ impl Line {
         }
         match std::str::from_utf8(&self.bytes) {
             Ok(text) if !text.contains('\0') => Ok(text),
-            _ => Err(format!("{} bytes that are no text", self.len)),
+            _ => Err(format!("{} bytes of non-text data", self.len)),
         }
     }
 }

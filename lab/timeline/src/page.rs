@@ -194,7 +194,11 @@ mod tests {
         for word in ["http://", "https://", "src=", "@STYLE@", "@POLICY@", "@import", "url("] {
             assert!(!text.contains(word), "{word}");
         }
-        assert_eq!(text.matches("@SCRIPT@").count(), 1, "that of the title");
+        assert_eq!(
+            text.matches("@SCRIPT@").count(),
+            1,
+            "only the placeholder in the title remains"
+        );
         assert!(text.contains(&hash(&script())) && text.ends_with("</html>\n"));
     }
 }

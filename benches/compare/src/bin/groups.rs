@@ -17,15 +17,15 @@ use compare::{
 const USAGE: &str = "\
 usage: groups DIR [OPTION]…
 
-Measures stores that hold the Raft logs of many groups, in directories below DIR, which must exist, and
-prints tables in Markdown. Needs 8 GiB and half an hour.
+Benchmarks stores that hold the Raft logs of many groups, and prints Markdown tables. DIR must
+exist and have 8 GiB free. A full run takes half an hour.
 
-  --groups 1000,10000    how many
+  --groups 1000,10000    the group counts to measure
   --only WORK            commits, opens, space or rotations
-  --threads 64           commits of so many threads only
-  --seconds 10           for each turn of commits
-  --rounds 3
-  --quick                shows that it works
+  --threads 64           measure commits with this thread count only
+  --seconds 10           the duration of each commit measurement
+  --rounds 3             report medians over this many rounds
+  --quick                run a short smoke test
 ";
 
 type Work = fn(&Plan<'_>) -> Result<Vec<Sheet>>;

@@ -17,12 +17,12 @@ use compare::{
 const USAGE: &str = "\
 usage: growth DIR [--quick] [--rounds N] [--plots OUT]
 
-Fills logs below DIR, which must exist, opens them, reads, appends and trims, and removes them.
-Prints tables in Markdown. Without --quick it needs 20 GiB of room and some minutes.
+Measures open, read, append and trim on temporary logs of various sizes, and prints Markdown
+tables. DIR must exist. A full run needs 20 GiB of free space and takes several minutes.
 
-  --quick       logs of at most 64 MiB
-  --rounds N    medians are over N rounds, 3 or more (default: 3)
-  --plots OUT   writes the plots, as SVG, into the directory OUT
+  --quick       use logs of at most 64 MiB
+  --rounds N    report medians over N rounds, at least 3 (default: 3)
+  --plots OUT   write SVG plots to the directory OUT
 ";
 
 const KIB: u64 = 1 << 10;
@@ -142,7 +142,7 @@ fn run(plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+#[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
 fn human(bytes: u64) -> String {
     size(bytes as f64)
 }
@@ -174,7 +174,7 @@ fn table(series: &Series, found: &[(u64, Cost)]) -> Result<()> {
 
 /// Writes three plots for a series: open time and memory, random reads, and synced appends.
 fn plots(series: &Series, found: &[(u64, Cost)], out: &Path) -> Result<()> {
-    #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     let line = |name, pick: fn(&Cost) -> f64| Line {
         name,
         // The axes are logarithmic and cannot show zero, so empty entries are plotted at 1 byte.

@@ -103,7 +103,7 @@ impl Logs {
             let mut window = match self.windows[usize::try_from(group)?].try_lock() {
                 Ok(window) => window,
                 Err(TryLockError::WouldBlock) => continue,
-                Err(TryLockError::Poisoned(_)) => return Err("a thread died".into()),
+                Err(TryLockError::Poisoned(_)) => return Err("a benchmark thread panicked".into()),
             };
             self.store.append(group, window.next, payloads, sync)?;
             window.next += payloads.len() as u64;
@@ -134,7 +134,7 @@ impl Logs {
                 self.store.purge()
             });
             let done = work();
-            purger.join().map_err(|_| "the purging thread died")?.map(|()| done)
+            purger.join().map_err(|_| "the purge thread panicked")?.map(|()| done)
         })
     }
 
@@ -142,7 +142,7 @@ impl Logs {
     fn live(&self) -> Result<u64> {
         let mut entries = 0;
         for window in &self.windows {
-            let window = window.lock().map_err(|_| "a thread died")?;
+            let window = window.lock().map_err(|_| "a benchmark thread panicked")?;
             entries += window.next - window.first;
         }
         Ok(entries * LEN as u64)
@@ -178,12 +178,12 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
                     Turn::run_threads(scratch.path(), plan.span, threads, write)
                 };
                 turns[who].push(match who {
-                    0 => run(&|| queue.commit(&payload).expect("a healthy disk")),
+                    0 => run(&|| queue.commit(&payload).expect("benchmark I/O should succeed")),
                     _ => {
                         let logs = &all[who - 1];
                         let commit = || {
                             let one = std::slice::from_ref(&payload);
-                            logs.append(one, Sync::Yes).expect("a healthy disk");
+                            logs.append(one, Sync::Yes).expect("benchmark I/O should succeed");
                         };
                         logs.purged(plan.span / 2, || run(&commit))?
                     }
@@ -273,7 +273,7 @@ pub fn opens(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
             fs::remove_dir_all(&copy)?;
             let said: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
             let [nanos, kib] = said[..] else {
-                return Err(format!("a child said {line:?}").into());
+                return Err(format!("unexpected output from the child process: {line:?}").into());
             };
             ratios.push(nanos / 1e6);
             memory.push(kib / 1024.0);

@@ -184,7 +184,7 @@ impl Store for OkayWal {
         let mut bytes = Vec::new();
         reader.read_to_end(&mut bytes)?;
         if !reader.crc_is_valid()? {
-            return Err("a wrong checksum".into());
+            return Err("checksum mismatch".into());
         }
         Ok(bytes.len() - 8)
     }

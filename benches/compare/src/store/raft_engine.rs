@@ -58,7 +58,7 @@ impl Purger {
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || {
             while stopped.recv_timeout(Self::EACH) == Err(RecvTimeoutError::Timeout) {
-                engine.purge_expired_files().expect("files that can be given back");
+                engine.purge_expired_files().expect("purging should succeed");
             }
         });
         Self { stop: Some(stop), thread: Some(thread) }
@@ -69,7 +69,7 @@ impl Drop for Purger {
     fn drop(&mut self) {
         drop(self.stop.take());
         let ended = self.thread.take().map(JoinHandle::join);
-        assert!(!matches!(ended, Some(Err(_))), "the purging thread died");
+        assert!(!matches!(ended, Some(Err(_))), "the purge thread panicked");
     }
 }
 
@@ -87,7 +87,7 @@ pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
 
 pub(crate) fn open_engine(dir: &Path) -> Result<Engine> {
     let config = Config {
-        dir: dir.to_str().ok_or("a path in UTF-8")?.to_owned(),
+        dir: dir.to_str().ok_or("the directory path is not valid UTF-8")?.to_owned(),
         // The default threshold of 10 GiB would never be reached in a benchmark.
         purge_threshold: ReadableSize::mb(256),
         ..Config::default()
@@ -102,7 +102,7 @@ pub(crate) fn entry(index: u64, payload: &Bytes) -> Entry {
 impl Store for RaftEngine {
     fn append(&self, first: u64, payloads: &[Bytes], sync: Sync) -> Result<()> {
         let entries: Vec<_> = (first..).zip(payloads).map(|(i, p)| entry(i, p)).collect();
-        let mut batch = self.batch.lock().map_err(|_| "a thread died")?;
+        let mut batch = self.batch.lock().map_err(|_| "a benchmark thread panicked")?;
         batch.add_entries::<Entries>(REGION, &entries)?;
         self.engine.write(&mut batch, sync == Sync::Yes)?;
         Ok(())

@@ -40,7 +40,7 @@ pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
     let config = Config {
         // The default file size is 1 GiB, and space is reclaimed only in whole files.
         chunk_max_size: Some(64 << 20),
-        ..Config::new(dir.to_str().ok_or("a path in UTF-8")?)
+        ..Config::new(dir.to_str().ok_or("the directory path is not valid UTF-8")?)
     };
     Ok(Box::new(DatabendLog(Mutex::new(RaftLog::open(Arc::new(config))?))))
 }

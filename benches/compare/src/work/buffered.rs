@@ -39,7 +39,7 @@ pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
             });
         }
     }
-    #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     let megabytes = (batches * BATCH * 256) as f64 / 1e6;
     let rows = names.zip(&took).map(|(name, ours)| Row {
         name,

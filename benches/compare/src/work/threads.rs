@@ -39,8 +39,10 @@ fn one(plan: &Plan, threads: usize) -> Result<Sheet> {
         for who in shuffled(turns.len(), &mut dice) {
             rest();
             let commit = || match who {
-                0 => queue.commit(&payload).expect("a healthy disk"),
-                _ => stores[who - 1].store().commit(&payload).expect("a healthy disk"),
+                0 => queue.commit(&payload).expect("benchmark I/O should succeed"),
+                _ => {
+                    stores[who - 1].store().commit(&payload).expect("benchmark I/O should succeed")
+                }
             };
             turns[who].push(Turn::run_threads(scratch.path(), plan.span(), threads, &commit));
         }

@@ -76,7 +76,7 @@ pub fn steady(plan: &Plan) -> Result<Vec<Sheet>> {
     let mut file = RawFile::prepared(scratch.path());
     let mut stores = Vec::new();
     for kind in &plan.kinds {
-        plan.note(&format!("{} takes {} MiB", kind.name, USED >> 20));
+        plan.note(&format!("filling {} with {} MiB", kind.name, USED >> 20));
         let mut store = Trimmed::new(Contender::create(kind, scratch.path())?);
         fill(USED, |payloads| store.append(payloads))?;
         stores.push(store);

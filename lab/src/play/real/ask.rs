@@ -49,7 +49,7 @@ pub(super) fn words(reply: &Reply) -> String {
         Reply::Error(text) | Reply::Simple(text) | Reply::Bulk(text) => {
             String::from_utf8_lossy(text).into_owned()
         }
-        other => format!("an answer that makes no sense: {other:?}"),
+        other => format!("unexpected reply: {other:?}"),
     }
 }
 

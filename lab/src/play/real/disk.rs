@@ -62,7 +62,7 @@ pub(super) fn entries(dir: &Path) -> Vec<(u64, u64)> {
 pub(super) fn tear(dir: &Path) -> Result<Torn, String> {
     let fs = DiskFs::new(dir);
     let last = aim::last_batch(&fs).map_err(|error| error.to_string())?;
-    let (segment, begin, len) = last.ok_or("it wrote nothing since its last start")?;
+    let (segment, begin, len) = last.ok_or("the node has written nothing since its last start")?;
     let (file, offset) = (file_of(&fs, segment)?, begin + len / 2);
     zero(&file, offset).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(Torn { bytes: len - len / 2, file, offset, verdict: verdict(dir) })
@@ -85,7 +85,7 @@ pub(super) fn payload(dir: &Path, index: u64) -> Result<(u64, u64, Vec<u8>), Str
 }
 
 fn none(index: u64) -> String {
-    format!("its log has no entry {index} with bytes to rot")
+    format!("the log has no entry {index} with a payload to corrupt")
 }
 
 /// Verifies the log and returns the report, or the error, as text.
@@ -98,7 +98,7 @@ pub(super) fn verdict(dir: &Path) -> String {
 
 fn file_of(fs: &DiskFs, segment: u64) -> Result<PathBuf, String> {
     let found = aim::file_of(fs, segment).map_err(|error| error.to_string())?;
-    found.ok_or_else(|| "its file is gone".to_owned())
+    found.ok_or_else(|| "the segment file no longer exists".to_owned())
 }
 
 /// Overwrites a file with zeros from offset `from` to its end, without changing its length.

@@ -72,21 +72,23 @@ impl World for Real {
         let id = node as u64 + 1;
         match deed {
             Deed::Power => {
-                let why = "what a killed process wrote stays in the page cache";
-                return Err(simulator("power", why) + "; `tear` cuts the last write here");
+                let why = "killing a process does not discard the page cache";
+                return Err(simulator("power", why) + ", or use `tear` to damage the last write");
             }
             Deed::Fill => {
-                return Err(simulator("fill", "the disk is this machine's, and stays so"));
+                return Err(simulator("fill", "real nodes share this machine's disk"));
             }
-            Deed::Crash if !self.runs(id) => return Err(format!("node {id} is down already")),
+            Deed::Crash if !self.runs(id) => return Err(format!("node {id} is already down")),
             Deed::Crash => self.kill(id)?,
-            Deed::Restart if self.runs(id) => return Err(format!("node {id} runs already")),
+            Deed::Restart if self.runs(id) => return Err(format!("node {id} is already running")),
             Deed::Restart => return self.restart(id),
             Deed::Hang => {
                 self.freeze(id)?;
-                return Ok(format!("node {id} stands still; `resume {id}` lets it go on\n"));
+                return Ok(format!("node {id} is suspended; `resume {id}` continues it\n"));
             }
-            Deed::Mend if !self.still.contains(&id) => return Ok(format!("node {id} is well\n")),
+            Deed::Mend if !self.still.contains(&id) => {
+                return Ok(format!("node {id} is not suspended\n"));
+            }
             Deed::Mend => self.thaw(id)?,
             Deed::Disconnect | Deed::Reconnect => {
                 let away = deed == Deed::Disconnect;
@@ -101,7 +103,7 @@ impl World for Real {
             Deed::Elect | Deed::Transfer => return self.transfer(id),
             Deed::Remove => {
                 self.order(&["RAFT", "REMOVE", &id.to_string()])?;
-                return Ok(format!("node {id} votes no more\n"));
+                return Ok(format!("node {id} was removed\n"));
             }
         }
         Ok(String::new())
@@ -118,8 +120,8 @@ impl World for Real {
         let file = file.file_name().unwrap_or_default().display().to_string();
         let verdict = disk::verdict(&dir);
         Ok(format!(
-            "node {id} was killed, and one bit of entry {index} changed at {offset} of {file}\n\
-             its log now: {verdict}\n"
+            "node {id} was killed, and entry {index} was corrupted at offset {offset} of {file}\n\
+             log verification: {verdict}\n"
         ))
     }
 
@@ -147,7 +149,7 @@ impl World for Real {
             members.iter().any(|member| member.id == id && member.votes).then_some(())
         };
         let patience = self.patience;
-        let how = self.until(patience, votes).map_or("does not vote yet", |()| "votes");
+        let how = self.until(patience, votes).map_or("is not a voter yet", |()| "is a voter");
         Ok(format!("node {id} {how}\n"))
     }
 
@@ -230,7 +232,7 @@ impl Real {
     fn bury(&mut self) {
         for (id, status) in self.cluster.take_ended().unwrap_or_default() {
             let words = last_line(&self.cluster.node_output(id)).unwrap_or_default();
-            self.ended.insert(id, format!("ended by itself ({status}): {words}"));
+            self.ended.insert(id, format!("exited unexpectedly ({status}): {words}"));
             self.still.remove(&id);
             self.tell("crash", id, Some("it ended by itself".to_owned()));
             self.watch();
@@ -261,14 +263,14 @@ impl Real {
                 let last = self.last_views.get(&id).cloned();
                 let mut view = last.unwrap_or_else(|| View::down(verdict));
                 let still = self.still.contains(&id);
-                let how = if still { "stands still" } else { "does not answer" };
+                let how = if still { "suspended" } else { "not responding" };
                 view.remarks.push(how.to_owned());
                 return view;
             }
         };
         match members.map(|members| members.iter().find(|member| member.id == id)) {
             Some(Some(member)) if !member.votes => view.part = Part::Learner,
-            Some(None) => view.remarks.push("no member".to_owned()),
+            Some(None) => view.remarks.push("not a member".to_owned()),
             _ => {}
         }
         if self.unplugged.contains(&id) {
@@ -293,7 +295,7 @@ impl Real {
                 let words = last_line(&self.cluster.node_output(id));
                 let words = words.unwrap_or_else(|| error.to_string());
                 self.refused.insert(id, words);
-                Ok(format!("node {id} does not start\n"))
+                Ok(format!("node {id} failed to start\n"))
             }
         }
     }
@@ -317,8 +319,8 @@ impl Real {
         let torn = disk::tear(&self.cluster.node_dir(id))?;
         self.tell("tear", id, Some("its last write".to_owned()));
         Ok(format!(
-            "node {id} was killed, and the last {} bytes of its last write are not in {}\n\
-             its log now: {}\n",
+            "node {id} was killed, and the last {} bytes of its last write were zeroed in {}\n\
+             log verification: {}\n",
             torn.bytes,
             torn.file.file_name().unwrap_or_default().display(),
             torn.verdict
@@ -331,12 +333,12 @@ impl Real {
             let end = Instant::now() + self.patience;
             while self.leads(true) != Some(id) {
                 if Instant::now() >= end {
-                    return Err(format!("node {id} does not lead yet"));
+                    return Err(format!("node {id} did not become leader in time"));
                 }
                 thread::sleep(super::LOOK);
             }
         }
-        Ok(format!("node {id} leads\n"))
+        Ok(format!("node {id} is the leader\n"))
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn merged(dir: &Path, own: Vec<u8>, nodes: Vec<u64>) -> Result<Vec<u8
     for path in files(dir).map_err(|error| format!("{}: {error}", dir.display()))? {
         all += fs::metadata(&path).map_or(0, |meta| meta.len());
         if all > BYTES_MAX {
-            return Err(format!("more than {BYTES_MAX} bytes of traces: see {}", dir.display()));
+            return Err(format!("the traces in {} exceed {BYTES_MAX} bytes", dir.display()));
         }
         let named = |why: String| format!("{}: {why}", path.display());
         let file = File::open(&path).map_err(|error| named(error.to_string()))?;
@@ -128,7 +128,7 @@ fn start_of(path: &Path) -> u64 {
 }
 
 fn read<R: BufRead>(reader: Reader<R>, start: u64, to: &mut Vec<Timed>) -> Result<(), String> {
-    let begin = reader.header().start_unix_us.ok_or("its clock is not the machine's")?;
+    let begin = reader.header().start_unix_us.ok_or("the trace has no start time")?;
     for event in reader {
         let mut event = event.map_err(|why| why.to_string())?;
         // Serial numbers restart at 1 with each process, but must be unique in the merged trace.

@@ -66,7 +66,7 @@ impl Screen {
         let how = match (self.real, self.runs) {
             (true, _) => "processes on this machine".to_owned(),
             (false, true) => format!("simulator, time at {} %", self.percent()),
-            (false, false) => "simulator, time stands".to_owned(),
+            (false, false) => "simulator, paused".to_owned(),
         };
         Line::from(vec![
             Span::styled(" raft-lab ", bold.add_modifier(Modifier::REVERSED)),
@@ -173,7 +173,7 @@ impl Screen {
             };
             Line::styled(said.to_owned(), style)
         });
-        boxed(frame, area, " said ".to_owned(), lines);
+        boxed(frame, area, " output ".to_owned(), lines);
     }
 
     fn draw_events(&self, frame: &mut Frame<'_>, area: Rect) {
@@ -191,14 +191,14 @@ impl Screen {
                 Span::styled(event.text.clone(), style),
             ])
         });
-        boxed(frame, area, " happened ".to_owned(), lines);
+        boxed(frame, area, " events ".to_owned(), lines);
     }
 
     fn draw_input(&self, frame: &mut Frame<'_>, area: Rect) {
         let keys = if self.real {
-            " Tab: complete · ↑ ↓: lines · Ctrl-C: leave "
+            " Tab: complete · ↑ ↓: history · Ctrl-C: quit "
         } else {
-            " space: stop, go · + −: speed · Tab: complete · ↑ ↓: lines · Ctrl-C: leave "
+            " space: pause · + −: speed · Tab: complete · ↑ ↓: history · Ctrl-C: quit "
         };
         // If the input is too long, show its end, where the cursor is.
         let room = usize::from(area.width).saturating_sub(6);

@@ -31,7 +31,7 @@ fn seen(screen: &Screen, (width, height): (u16, u16)) -> String {
 #[test]
 fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
     let (mut table, mut screen) = begin();
-    assert!(seen(&screen, (100, 30)).contains("create 3 makes a cluster"));
+    assert!(seen(&screen, (100, 30)).contains("create 3 starts a cluster"));
     for line in ["create 3", "elect 1", "set a 1", "bogus", "crash 3"] {
         assert!(typed(&mut screen, &mut table, line));
     }
@@ -45,21 +45,21 @@ fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
         "[1 112K]",
         "> set a 1",
         "a = 1",
-        "no command",
+        "unknown command",
         "fault",
     ] {
         assert!(picture.contains(words), "{words} in\n{picture}");
     }
     let before = table.game.micros();
     screen.pass(FRAME, &mut table);
-    assert_eq!(table.game.micros(), before + 5000, "ten percent of the wall's time");
+    assert_eq!(table.game.micros(), before + 5000, "10% of wall-clock time");
     press(&mut screen, &mut table, KeyCode::Char('+'));
     screen.pass(FRAME, &mut table);
     assert_eq!(table.game.micros(), before + 5000 + 12_500);
     press(&mut screen, &mut table, KeyCode::Char(' '));
     screen.pass(FRAME, &mut table);
-    assert_eq!(table.game.micros(), before + 5000 + 12_500, "it stands");
-    assert!(seen(&screen, (100, 30)).contains("time stands"));
+    assert_eq!(table.game.micros(), before + 5000 + 12_500, "time must not advance while paused");
+    assert!(seen(&screen, (100, 30)).contains("paused"));
 }
 
 #[test]
@@ -70,11 +70,11 @@ fn it_fits_any_terminal() {
         seen(&screen, size);
     }
     let small = seen(&screen, (80, 24));
-    for words in ["node 9", "said", "> ▏"] {
+    for words in ["node 9", "output", "> ▏"] {
         assert!(small.contains(words), "{words} in\n{small}");
     }
     let large = seen(&screen, (200, 50));
-    assert!(large.contains("[1 112K]") && large.contains("happened"), "{large}");
+    assert!(large.contains("[1 112K]") && large.contains("events"), "{large}");
 }
 
 #[test]

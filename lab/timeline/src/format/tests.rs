@@ -85,7 +85,7 @@ fn events_of_a_trace_become_sentences() {
         (r#""e":"sync","us":812"#, "synced in 812 µs"),
         (r#""e":"write","first":5,"last":5,"term":3,"batch":8"#, "writes 5, term 3, batch 8"),
         (r#""e":"fault","what":"cut","nodes":[1,2]"#, "fault cut 1 2"),
-        (r#""e":"return","client":1,"serial":2,"ok":true,"result":"5""#, "client 1 hears 2: ok, 5"),
+        (r#""e":"return","client":1,"serial":2,"ok":true,"result":"5""#, "client 1 reply 2: ok, 5"),
         (r#""e":"mark","what":"note","text":"hello""#, "hello"),
         (r#""e":"novel","x":1,"y":"z""#, "novel x=1 y=z"),
     ] {

@@ -39,8 +39,8 @@ pub(super) fn is_event(text: &str) -> bool {
 fn object(text: &str) -> Result<Fields, String> {
     match serde_json::from_str(text) {
         Ok(Value::Object(fields)) => Ok(fields),
-        Ok(_) => Err("no object".to_owned()),
-        Err(error) => Err(format!("no JSON: {error}")),
+        Ok(_) => Err("not a JSON object".to_owned()),
+        Err(error) => Err(format!("invalid JSON: {error}")),
     }
 }
 
@@ -70,7 +70,7 @@ impl State {
             Err(why) => return Row::broken(line, &why),
         };
         let Some(kind) = fields.get("e").and_then(Value::as_str).map(str::to_owned) else {
-            return Row::broken(line, "an event without a kind (e)");
+            return Row::broken(line, "the event has no kind (field e)");
         };
         let mut row = Row::wide(line, topic(&kind, &fields), words(&kind, &fields));
         row.micros = number(&fields, "t");
@@ -272,15 +272,15 @@ fn rest(kind: &str, f: &Fields) -> String {
             .with(", vote ", "vote")
             .with(", batch ", "batch"),
         "sync" => new("synced").with(" in ", "us"),
-        "rotate" => new("goes on in segment ").with("", "segment"),
-        "trim-tail" => new("drops its log after ").with("", "after"),
-        "trim-prefix" => new("its log begins at ").with("", "first"),
+        "rotate" => new("rotates to segment ").with("", "segment"),
+        "trim-tail" => new("truncates its log after ").with("", "after"),
+        "trim-prefix" => new("trims its log before ").with("", "first"),
         "recover" => new("recovers").range(" ").with(": ", "verdict").with("; ", "detail"),
         "fault" => new("fault ").with("", "what").with(" ", "nodes").with(": ", "detail"),
-        "call" => new("client ").with("", "client").with(" asks ", "serial").with(": ", "op"),
+        "call" => new("client ").with("", "client").with(" request ", "serial").with(": ", "op"),
         "return" => {
             let ok = f.get("ok") == Some(&Value::Bool(true));
-            let new = new("client ").with("", "client").with(" hears ", "serial");
+            let new = new("client ").with("", "client").with(" reply ", "serial");
             let text = new.text + if ok { ": ok" } else { ": failed" };
             Words::new(f, text).with(", ", "result")
         }
