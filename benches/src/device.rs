@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_s_line_is_read_by_position() {
+    fn block_device_stat_fields_are_parsed_by_position() {
         let stat = " 1 2 3 4 50 6 70 8 9 10 11 12 13 14 15 160 17\n";
         let found = Counters::parse(stat).unwrap();
         assert_eq!(found, Counters { bytes: 70 * SECTOR, writes: 50, flushes: 160 });

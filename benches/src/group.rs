@@ -8,7 +8,7 @@ use hardlog::{Appender, Entry, Log, Result, Syncer};
 use crate::life::Trimmer;
 
 /// The number of entries between checks for a segment rotation, which triggers a trim.
-const LOOK: u64 = 1024;
+const TRIM_CHECK_INTERVAL: u64 = 1024;
 
 /// A log shared by committing threads, and the payload that they append.
 #[derive(Debug)]
@@ -33,9 +33,9 @@ impl LogGroup {
     /// Returns any error from the log.
     pub fn commit(&self) -> Result<()> {
         let id = self.appender.commit(self.payload.clone())?;
-        if id.index % LOOK == 0 {
+        if id.index % TRIM_CHECK_INTERVAL == 0 {
             let (log, trimmer) = &mut *self.log();
-            trimmer.look(log)?;
+            trimmer.trim_if_rotated(log)?;
         }
         Ok(())
     }
@@ -49,8 +49,8 @@ impl LogGroup {
         let ticket = {
             let (log, trimmer) = &mut *self.log();
             let index = log.next_log_index();
-            if index % LOOK == 0 {
-                trimmer.look(log)?;
+            if index % TRIM_CHECK_INTERVAL == 0 {
+                trimmer.trim_if_rotated(log)?;
             }
             log.append(&[Entry::new(index, 1, self.payload.clone())])?
         };

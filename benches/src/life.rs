@@ -15,7 +15,7 @@ const BEFORE: usize = 32 << 20;
 /// The batch used to fill a growing log. Its size is also the sync interval while filling.
 const FILLING: Shape = Shape { count: 1, len: 64 << 10 };
 /// The smallest batch used to fill a steady log.
-const LEAST: Shape = Shape { count: 1, len: 4 << 10 };
+const SMALLEST_FILL: Shape = Shape { count: 1, len: 4 << 10 };
 /// The idle time after filling, in which the log can preallocate its next segment.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -48,8 +48,8 @@ pub fn steady(dir: &Path, options: &Options, shape: Shape) -> Result<(Log, Trimm
     let mut log = Log::create(dir, options.clone())?;
     let mut trimmer = Trimmer::new(&log);
     // Filling with smaller batches would take minutes.
-    let shape = if shape.bytes() < LEAST.bytes() { LEAST } else { shape };
-    fill(&mut log, (USED, shape), |log| trimmer.look(log))?;
+    let shape = if shape.bytes() < SMALLEST_FILL.bytes() { SMALLEST_FILL } else { shape };
+    fill(&mut log, (USED, shape), |log| trimmer.trim_if_rotated(log))?;
     Ok((log, trimmer))
 }
 
@@ -92,7 +92,7 @@ impl Trimmer {
     ///
     /// # Errors
     /// Returns any error from the log.
-    pub fn look(&mut self, log: &mut Log) -> Result<()> {
+    pub fn trim_if_rotated(&mut self, log: &mut Log) -> Result<()> {
         let segment = log.incarnation();
         if segment == self.segment {
             return Ok(());
@@ -127,7 +127,7 @@ mod tests {
         let first = log.incarnation();
         while log.incarnation() < first + 5 {
             append(&mut log, &mut batch).unwrap();
-            trimmer.look(&mut log).unwrap();
+            trimmer.trim_if_rotated(&mut log).unwrap();
         }
         log.reclaim().unwrap();
         let left = crate::data::segments(&dir.path().join("log")).unwrap().len();

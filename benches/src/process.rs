@@ -25,7 +25,7 @@ mod tests {
     use super::{grown_since, memory};
 
     #[test]
-    fn a_process_is_resident_and_was_at_least_as_much() {
+    fn resident_memory_is_positive_and_at_most_the_peak() {
         assert!(Some(0) < memory("VmRSS:") && memory("VmRSS:") <= memory("VmHWM:"));
         assert_eq!(memory("VmNone:"), None);
         assert!(grown_since(Some(1)) > 0.0 && grown_since(None).is_nan());

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_begins_at_the_front_again_and_never_grows() {
+    fn a_preallocated_file_wraps_around_instead_of_growing() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("raw");
         let mut file = RawFile::create(&path, 1).unwrap();

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_found_by_its_name_without_spaces() {
+    fn shapes_parse_from_their_command_line_names() {
         let words = ["128B", "4KiB", "16KiB", "64KiB", "1MiB", "64x256B"];
         assert_eq!(words.map(|word| word.parse::<Shape>().unwrap()), SHAPES);
         assert!("64".parse::<Shape>().is_err());

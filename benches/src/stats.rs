@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wild_round_does_not_move_the_median() {
+    fn an_outlier_does_not_move_the_median() {
         assert!((median(vec![3.0, 900.0, 2.0]) - 3.0).abs() < 1e-9);
     }
 }

@@ -109,7 +109,7 @@ pub fn middle(turns: &[Turn], figure: impl Fn(&Turn) -> f64) -> f64 {
 /// Computes the ratio of `figure` between `turns` and `other` in each round, and returns the
 /// median.
 #[must_use]
-pub fn quotient(turns: &[Turn], other: &[Turn], figure: impl Fn(&Turn) -> f64) -> f64 {
+pub fn median_ratio(turns: &[Turn], other: &[Turn], figure: impl Fn(&Turn) -> f64) -> f64 {
     median(turns.iter().zip(other).map(|(ours, raw)| figure(ours) / figure(raw)).collect())
 }
 

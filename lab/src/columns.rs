@@ -4,7 +4,7 @@
 //! size. The heading needs the set of nodes in advance, so a regular file is scanned once for them
 //! first. For input that cannot be read twice, a new heading is printed whenever a node appears.
 
-mod choose;
+mod filter;
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use std::{
     path::PathBuf,
 };
 
-use self::choose::{Choice, Chosen};
+use self::filter::{RowFilter, Selection};
 use crate::{
     Failure,
     clock::Moment,
@@ -87,12 +87,12 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let named = |error: io::Error| Failure::Wrong(format!("{}: {error}", args.file.display()));
+    let named = |error: io::Error| Failure::Invalid(format!("{}: {error}", args.file.display()));
     let mut lines = Lines::open(&args.file, args.follow).map_err(named)?;
-    let mut view = View::new(args, known(args)?);
+    let mut view = View::new(args, prescan(args)?);
     let mut reading = Reading::default();
     let ended = pump(&mut lines, &mut reading, &mut view).map_err(|failure| match failure {
-        Failure::Wrong(why) => Failure::Wrong(format!("{}: {why}", args.file.display())),
+        Failure::Invalid(why) => Failure::Invalid(format!("{}: {why}", args.file.display())),
         other => other,
     });
     if ended.is_ok() {
@@ -102,8 +102,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let closed = view.screen.close();
     ended?;
     closed?;
-    if view.shown == 0 && view.choice.chooses() {
-        return Err(Failure::Nothing(format!("{}: no rows match", args.file.display())));
+    if view.shown == 0 && view.filter.is_active() {
+        return Err(Failure::Unsuccessful(format!("{}: no rows match", args.file.display())));
     }
     if view.shown > 0 && reading.format().is_none() {
         return Err(crate::unknown(&args.file));
@@ -113,7 +113,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 
 /// Scans the file for its format and nodes. Returns empty state if the input cannot be read twice
 /// or is being followed.
-fn known(args: &Args) -> Result<Reading, Failure> {
+fn prescan(args: &Args) -> Result<Reading, Failure> {
     let mut reading = Reading::default();
     if args.follow || !args.file.metadata().is_ok_and(|meta| meta.is_file()) {
         return Ok(reading);
@@ -145,7 +145,7 @@ struct View {
     /// The format and nodes found by [`prescan`].
     known: Reading,
     layout: Option<Layout>,
-    choice: Choice,
+    filter: RowFilter,
     /// The current term and role of each node.
     state: BTreeMap<Place, (Option<u64>, Option<Role>)>,
     /// The number of rows printed.
@@ -164,7 +164,7 @@ impl View {
             nodes: args.nodes.clone(),
             known,
             layout: None,
-            choice: Choice::new(args),
+            filter: RowFilter::new(args),
             state: BTreeMap::new(),
             shown: 0,
         }
@@ -173,7 +173,7 @@ impl View {
     /// Prints the test summary, if the log contained test results.
     fn total(&mut self, tally: Tally) -> io::Result<()> {
         let Tally { passed, failed, skipped } = tally;
-        if passed + failed + skipped == 0 || self.choice.searches() {
+        if passed + failed + skipped == 0 || self.filter.searches() {
             return Ok(());
         }
         let status = if failed > 0 { "FAIL" } else { "PASS" };
@@ -198,7 +198,7 @@ impl View {
             _ => By::Topic,
         });
         let colour = paint::colour(by, &row, node.0, node.1);
-        let Chosen { rows, more } = self.choice.take(row, colour);
+        let Selection { rows, more } = self.filter.take(row, colour);
         for (gap, row, colour) in rows {
             self.head(reading)?;
             let Some(layout) = &self.layout else { continue };
@@ -255,8 +255,9 @@ fn named(format: Option<Format>, place: Place) -> String {
 }
 
 fn terminal_width() -> usize {
-    let asked = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
-    let told = || rustix::termios::tcgetwinsize(io::stdout()).ok();
-    let told = || told().map(|size| usize::from(size.ws_col)).filter(|columns| *columns > 0);
-    told().or(asked).unwrap_or(WIDTH)
+    let from_env = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
+    let reported = || rustix::termios::tcgetwinsize(io::stdout()).ok();
+    let reported =
+        || reported().map(|size| usize::from(size.ws_col)).filter(|columns| *columns > 0);
+    reported().or(from_env).unwrap_or(WIDTH)
 }

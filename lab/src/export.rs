@@ -57,7 +57,7 @@ trait Export {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let named =
-        |path: &Path, error: io::Error| Failure::Wrong(format!("{}: {error}", path.display()));
+        |path: &Path, error: io::Error| Failure::Invalid(format!("{}: {error}", path.display()));
     let mut lines = Lines::open(&args.file, false).map_err(|error| named(&args.file, error))?;
     let to: Box<dyn Write> = if args.output.as_os_str() == "-" {
         Box::new(io::stdout().lock())

@@ -15,7 +15,7 @@ use crate::{
 
 /// The minimum column width. If the columns do not fit, lines exceed the terminal width.
 const COLUMN_MIN: usize = 14;
-const BETWEEN: &str = " │ ";
+const SEPARATOR: &str = " │ ";
 
 /// The order and widths of the columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,8 +31,8 @@ impl Layout {
     /// Divides `width` characters between a time column of `time` characters and `places`.
     pub(crate) fn new(places: Vec<Place>, time: usize, width: usize) -> Self {
         let count = places.len().max(1);
-        let room = width.saturating_sub(time + count * 3);
-        let column = (room / count).max(COLUMN_MIN);
+        let available = width.saturating_sub(time + count * 3);
+        let column = (available / count).max(COLUMN_MIN);
         Self { places, time, column, whole: count * (column + 3) - 3 }
     }
 
@@ -44,7 +44,7 @@ impl Layout {
     pub(crate) fn heading(&self, depth: Depth, name: impl Fn(Place) -> String) -> String {
         let mut line = pad("time", self.time);
         for (i, place) in self.places.iter().enumerate() {
-            line.push_str(BETWEEN);
+            line.push_str(SEPARATOR);
             let last = i + 1 == self.places.len();
             let name = name(*place);
             line.push_str(&if last { name } else { pad(&name, self.column) });
@@ -75,17 +75,17 @@ impl Layout {
             depth.paint(&mut line, Some(paint::QUIET), false, &right(clock, self.time));
             // Iterate at least once, because a full-width row can appear before any node is known.
             for column in 0..=at.unwrap_or(0) {
-                depth.paint(&mut line, Some(paint::QUIET), false, BETWEEN);
+                depth.paint(&mut line, Some(paint::QUIET), false, SEPARATOR);
                 if at.is_none_or(|at| at == column) {
                     depth.paint(&mut line, colour, at.is_none(), piece);
                     break;
                 }
                 line.push_str(&" ".repeat(self.column));
             }
-            let behind = self.places.len().saturating_sub(at.unwrap_or(usize::MAX - 1) + 1);
-            if behind > 0 {
+            let trailing = self.places.len().saturating_sub(at.unwrap_or(usize::MAX - 1) + 1);
+            if trailing > 0 {
                 line.push_str(&" ".repeat(self.column.saturating_sub(piece.width())));
-                let mut bars = format!("{BETWEEN}{}", " ".repeat(self.column)).repeat(behind);
+                let mut bars = format!("{SEPARATOR}{}", " ".repeat(self.column)).repeat(trailing);
                 bars.truncate(bars.trim_end().len());
                 depth.paint(&mut line, Some(paint::QUIET), false, &bars);
             }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn each_row_stands_under_its_node() {
+    fn each_row_is_in_its_nodes_column() {
         let layout = Layout::new(vec![Place::Node(1), Place::Node(2)], 5, 50);
         let mut row = Row::wide(1, "x", "says something that is long".to_owned());
         row.place = Place::Node(2);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn before_any_node_is_known_there_is_room_for_words_across() {
+    fn full_width_rows_fit_before_any_node_is_known() {
         let layout = Layout::new(Vec::new(), 5, 40);
         let mut row = Row::wide(1, "TEST", "words that stand across it all, wrapped".to_owned());
         let lines = layout.lines(&row, Depth::None, None);

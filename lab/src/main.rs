@@ -37,22 +37,22 @@ use crate::args::{Arguments, Command};
 #[derive(Debug)]
 enum Failure {
     /// The command ran, but nothing matched, or a script command or test run failed. Exit code 1.
-    Nothing(String),
+    Unsuccessful(String),
     /// The arguments or the input are invalid, or I/O failed. Exit code 2.
-    Wrong(String),
+    Invalid(String),
     /// The user pressed Ctrl-C. Exit code 130.
     Stopped,
     /// The reader of standard output closed the pipe. Exit code 0.
-    Gone,
+    BrokenPipe,
 }
 
 impl Failure {
     /// Returns the error message.
-    fn words(self) -> String {
+    fn message(self) -> String {
         match self {
-            Self::Nothing(why) | Self::Wrong(why) => why,
+            Self::Unsuccessful(why) | Self::Invalid(why) => why,
             Self::Stopped => "interrupted".to_owned(),
-            Self::Gone => "the output pipe was closed".to_owned(),
+            Self::BrokenPipe => "the output pipe was closed".to_owned(),
         }
     }
 }
@@ -60,15 +60,15 @@ impl Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Self::Gone,
-            _ => Self::Wrong(error.to_string()),
+            io::ErrorKind::BrokenPipe => Self::BrokenPipe,
+            _ => Self::Invalid(error.to_string()),
         }
     }
 }
 
 impl From<format::Refused> for Failure {
     fn from(refused: format::Refused) -> Self {
-        Self::Wrong(refused.0)
+        Self::Invalid(refused.0)
     }
 }
 
@@ -83,7 +83,7 @@ impl From<raft_lab_timeline::Error> for Failure {
 
 /// Returns the error for a file in which no line has a known format.
 fn unknown(file: &Path) -> Failure {
-    Failure::Nothing(format!(
+    Failure::Unsuccessful(format!(
         "{}: unknown log format, so the lines are shown unparsed; \
          docs/lab.md lists the supported formats",
         file.display()
@@ -102,10 +102,10 @@ fn main() -> ExitCode {
         Command::Lesson(args) => play::lesson::run(&args),
     };
     let (code, why) = match ended {
-        Ok(()) | Err(Failure::Gone) => return ExitCode::SUCCESS,
+        Ok(()) | Err(Failure::BrokenPipe) => return ExitCode::SUCCESS,
         Err(Failure::Stopped) => return ExitCode::from(130),
-        Err(Failure::Nothing(why)) => (1, why),
-        Err(Failure::Wrong(why)) => (2, why),
+        Err(Failure::Unsuccessful(why)) => (1, why),
+        Err(Failure::Invalid(why)) => (2, why),
     };
     eprintln!("raft-lab: {}", row::visible(&why));
     ExitCode::from(code)

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_gets_what_it_understands() {
+    fn escape_sequences_match_the_colour_depth() {
         let painted = |depth: Depth| {
             let mut out = String::new();
             depth.paint(&mut out, Some((255, 0, 0)), false, "x");
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_is_red_whatever_the_colours_say() {
+    fn an_alarm_is_red_in_every_colour_mode() {
         let mut row = Row::wide(1, "vote", String::new());
         assert_eq!(colour(By::Topic, &row, None, None), Some((0x67, 0xa0, 0xb2)));
         assert_eq!(colour(By::Role, &row, None, None), None);

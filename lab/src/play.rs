@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use self::game::{Game, Ground, Outcome};
+use self::game::{Backend, Game, Outcome};
 use crate::{Failure, lines::Lines, row::visible, timeline};
 
 /// The arguments of `raft-lab play`.
@@ -61,16 +61,16 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     // Check this first, so that nothing has to be cleaned up on failure.
     if args.tui && (!io::stdin().is_terminal() || !io::stdout().is_terminal()) {
-        return Err(Failure::Wrong("--tui requires a terminal".to_owned()));
+        return Err(Failure::Invalid("--tui requires a terminal".to_owned()));
     }
-    let mut table = Table::new(ground(args)?, args.output.clone());
+    let mut session = Session::new(backend(args)?, args.output.clone());
     if args.tui {
-        screen::play(&mut table)?;
-        return table.game.end().map_err(Failure::Wrong);
+        screen::play(&mut session)?;
+        return session.game.end().map_err(Failure::Invalid);
     }
     if io::stdin().is_terminal() {
-        editor::play(&mut table, args.history.as_deref())?;
-        return table.game.end().map_err(Failure::Wrong);
+        editor::play(&mut session, args.history.as_deref())?;
+        return session.game.end().map_err(Failure::Invalid);
     }
     let mut lines = Lines::open(Path::new("-"), false)?;
     while let Some(line) = lines.next(|| Ok(()))? {
@@ -81,40 +81,40 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         {
             writeln!(io::stdout(), "> {}", visible(text.trim()))?;
         }
-        if !table.line(text.as_deref().map_err(Clone::clone), &mut io::stdout())? {
+        if !session.line(text.as_deref().map_err(Clone::clone), &mut io::stdout())? {
             break;
         }
     }
-    table.end()
+    session.end()
 }
 
 /// Selects the simulator or real processes, and installs the signal handler if one is needed.
-fn ground(args: &Args) -> Result<Ground, Failure> {
+fn backend(args: &Args) -> Result<Backend, Failure> {
     if !args.real && !args.tui {
-        return Ok(Ground::Simulator(args.seed));
+        return Ok(Backend::Simulator(args.seed));
     }
     let guard = real::Guard::set()?;
     if args.tui {
-        guard.at_last(ratatui::restore);
+        guard.on_exit(ratatui::restore);
     }
     if !args.real {
-        return Ok(Ground::Simulator(args.seed));
+        return Ok(Backend::Simulator(args.seed));
     }
     let place = real::Place { dir: args.dir.clone(), binary: args.binary.clone(), guard };
-    Ok(Ground::Processes(place))
+    Ok(Backend::Processes(place))
 }
 
 /// Executes command lines, prints their results and counts errors.
-struct Table {
+struct Session {
     game: Game,
     output: PathBuf,
     /// The number of commands that failed.
     errors: u64,
 }
 
-impl Table {
-    fn new(ground: Ground, output: PathBuf) -> Self {
-        Self { game: Game::new(ground), output, errors: 0 }
+impl Session {
+    fn new(backend: Backend, output: PathBuf) -> Self {
+        Self { game: Game::new(backend), output, errors: 0 }
     }
 
     /// Executes one line and writes its output to `to`. Returns `false` after `stop`.
@@ -126,19 +126,21 @@ impl Table {
             Err(why) => (Err(why), false),
         };
         let outcome = text.and_then(command::parse).and_then(|command| self.game.run(command));
-        let said = match outcome {
+        let output = match outcome {
             Ok(Outcome::Stop) => return Ok(false),
-            Ok(Outcome::Done(said)) => Ok(said),
+            Ok(Outcome::Done(output)) => Ok(output),
             Ok(Outcome::Write(path)) => self.write(path),
             Err(why) => Err(why),
         };
-        let said = match (said, fails) {
+        let output = match (output, fails) {
             (Err(why), true) => Ok(format!("✓ fails: {}\n", visible(&why))),
-            (Ok(said), true) => Err(format!("✗ the command should have failed: {}", said.trim())),
-            (said, false) => said,
+            (Ok(output), true) => {
+                Err(format!("✗ the command should have failed: {}", output.trim()))
+            }
+            (output, false) => output,
         };
-        match said {
-            Ok(said) => to.write_all(said.as_bytes())?,
+        match output {
+            Ok(output) => to.write_all(output.as_bytes())?,
             Err(why) => {
                 self.errors += 1;
                 writeln!(to, "error: {}", visible(&why))?;
@@ -155,18 +157,18 @@ impl Table {
             fs::write(&path, trace).map_err(|error| format!("{}: {error}", path.display()))?;
         } else {
             let args = timeline::Args::of(PathBuf::from("play"), path.clone());
-            timeline::write(&args, Lines::of(trace)).map_err(Failure::words)?;
+            timeline::write(&args, Lines::of(trace)).map_err(Failure::message)?;
         }
         Ok(format!("written: {}\n", path.display()))
     }
 
     /// Shuts the cluster down. Returns an error if any command failed.
     fn end(mut self) -> Result<(), Failure> {
-        self.game.end().map_err(Failure::Wrong)?;
+        self.game.end().map_err(Failure::Invalid)?;
         match self.errors {
             0 => Ok(()),
-            1 => Err(Failure::Nothing("1 command failed".to_owned())),
-            n => Err(Failure::Nothing(format!("{n} commands failed"))),
+            1 => Err(Failure::Unsuccessful("1 command failed".to_owned())),
+            n => Err(Failure::Unsuccessful(format!("{n} commands failed"))),
         }
     }
 }

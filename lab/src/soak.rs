@@ -12,17 +12,17 @@
 //!
 //! This module has no knowledge of Raft. It judges a run by its exit status and output.
 
+mod artifacts;
 mod board;
 mod build;
 pub(crate) mod guard;
 mod job;
 mod journal;
-mod keep;
 mod pool;
 mod report;
 mod tally;
 mod target;
-mod words;
+mod text;
 
 #[cfg(test)]
 mod tests;
@@ -46,7 +46,7 @@ use self::{
     pool::{Limits, Pool},
     tally::Tally,
     target::Target,
-    words::{duration, seeds},
+    text::{duration, seeds},
 };
 use crate::Failure;
 
@@ -136,7 +136,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let target = Target::of(args)?;
     let seeds = args.seeds.clone().unwrap_or(0..args.runs);
     if seeds.is_empty() {
-        return Err(Failure::Wrong("the seed range is empty".to_owned()));
+        return Err(Failure::Invalid("the seed range is empty".to_owned()));
     }
     fs::create_dir_all(&args.out)?;
     let out = fs::canonicalize(&args.out)?;
@@ -172,9 +172,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     match (tally.failed(), end) {
         (_, End::Stopped) => Err(Failure::Stopped),
-        (0, _) if tally.total() == 0 => Err(Failure::Nothing("nothing was run".to_owned())),
+        (0, _) if tally.total() == 0 => Err(Failure::Unsuccessful("nothing was run".to_owned())),
         (0, _) => Ok(()),
-        (failed, _) => Err(Failure::Nothing(format!("{failed} of {} runs failed", tally.total()))),
+        (failed, _) => {
+            Err(Failure::Unsuccessful(format!("{failed} of {} runs failed", tally.total())))
+        }
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn named(path: &Path, error: io::Error) -> Failure {
-    Failure::Wrong(format!("{}: {error}", path.display()))
+    Failure::Invalid(format!("{}: {error}", path.display()))
 }
 
 /// Renders `lines` to the output file.

@@ -23,7 +23,7 @@ created in temporary directories inside it.
   --quick           run a short smoke test; the results are not meaningful
   --rounds N        report medians over N rounds, at least 3 (default: 3)
   --only WORKLOAD   growing, steady, threads, buffered or sealed; may be repeated
-  --size SIZE       128B, 4KiB, 16KiB, 64KiB, 1MiB or 64x256B, in growing and steady; may be repeated
+  --size SIZE       128B, 4KiB, 16KiB, 64KiB, 1MiB or 64x256B, for growing and steady; repeatable
   --stores A,B      run only these stores: hardlog, raft-engine, rocksdb, redb, fjall, sled,
                     okaywal, raft-log, sqlite
 ";

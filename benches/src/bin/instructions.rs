@@ -1,8 +1,8 @@
 //! Counts the instructions of each log operation under callgrind and checks them against limits.
 //!
 //! ```text
-//!   this program ──▶ valgrind --tool=callgrind this program --case "scan, an entry" 3 DIR   ─▶ total
-//!                ╰─▶ valgrind --tool=callgrind this program --case "scan, an entry" 6 DIR   ─▶ total
+//!   this program ──▶ callgrind this program --case "scan, an entry" 3 DIR ─▶ total
+//!                ╰─▶ callgrind this program --case "scan, an entry" 6 DIR ─▶ total
 //!   (total of 6 − total of 3) ÷ 3 runs of the case ÷ operations of a run = instructions of one
 //! ```
 //!
@@ -94,7 +94,7 @@ fn find(name: &str) -> Option<&'static Case> {
 
 /// Counts all cases. Returns `false` if the check fails.
 fn check(update: bool) -> io::Result<bool> {
-    if let Some(why) = impossible() {
+    if let Some(why) = skip_reason() {
         eprintln!("instructions: SKIPPED, {why}");
         return Ok(env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none());
     }
@@ -118,7 +118,7 @@ fn check(update: bool) -> io::Result<bool> {
     } else if !over.is_empty() {
         writeln!(
             out,
-            "\nMore than {:.0} % over the limit: {}.\nIf this is intended, explain why and run\n    \
+            "\nMore than {:.0} % over the limit: {}.\nIf this is intended, say why and run\n    \
              cargo run --release -p hardlog-benches --bin instructions -- --update",
             MARGIN * 100.0,
             over.join("; ")
@@ -128,7 +128,7 @@ fn check(update: bool) -> io::Result<bool> {
 }
 
 /// Returns the reason why this machine cannot run the check, if there is one.
-fn impossible() -> Option<&'static str> {
+fn skip_reason() -> Option<&'static str> {
     if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
         return Some("the limits apply only to x86-64 Linux");
     }

@@ -31,7 +31,7 @@ pub const REST: &str = "--child-rest";
 
 /// The content of the log for [`restarted`]: one and a half segments, which is enough to trigger
 /// preallocation of the next segment.
-const HELD: (usize, Shape) = (96 << 20, Shape { count: 1, len: 4 << 10 });
+const RESTART_CONTENT: (usize, Shape) = (96 << 20, Shape { count: 1, len: 4 << 10 });
 
 /// Entry point of the [`FILL`] child process.
 ///
@@ -48,7 +48,8 @@ pub fn fill_child(bytes: u64, batch: usize, dir: &Path) {
 /// # Panics
 /// Panics if the log cannot be filled.
 pub fn rest_child(dir: &Path) {
-    let log = filled(dir, &Options::new(), HELD).expect("filling the log should succeed");
+    let log =
+        filled(dir, &Options::new(), RESTART_CONTENT).expect("filling the log should succeed");
     say_and_wait("filled");
     drop(log);
 }
@@ -61,9 +62,9 @@ pub fn open_child(dir: &Path) {
     let last =
         segments(dir).ok().and_then(|mut found| found.pop()).expect("the log should be readable");
     let before = memory("VmRSS:");
-    let (started, waited) = (Instant::now(), waited_for_a_processor());
+    let (started, waited) = (Instant::now(), run_queue_time());
     let (log, report) = Log::open(dir, Options::new()).expect("the log should open");
-    let took = started.elapsed().saturating_sub(waited_for_a_processor().saturating_sub(waited));
+    let took = started.elapsed().saturating_sub(run_queue_time().saturating_sub(waited));
     let grown = grown_since(before);
     let mut reads: Vec<f64> = (0..3).map(|_| read_whole(&last).as_secs_f64() * 1e9).collect();
     reads.sort_unstable_by(f64::total_cmp);
@@ -74,7 +75,7 @@ pub fn open_child(dir: &Path) {
 }
 
 /// Returns the total time this thread has waited on a run queue. Measurements exclude that time.
-fn waited_for_a_processor() -> Duration {
+fn run_queue_time() -> Duration {
     let stat = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = stat.split_whitespace().nth(1).and_then(|word| word.parse().ok());
     Duration::from_nanos(nanos.unwrap_or(0))
@@ -95,7 +96,7 @@ fn read_whole(path: &Path) -> Duration {
 /// file, and of the directory again after the rename.
 fn bare_syncs(dir: &Path) -> Duration {
     let root = fs::File::open(dir).expect("the log's directory");
-    let (started, waited) = (Instant::now(), waited_for_a_processor());
+    let (started, waited) = (Instant::now(), run_queue_time());
     root.sync_all().expect("benchmark I/O should succeed");
     let made =
         RawFile::create(&dir.join("tmp/bare"), 1 << 20).expect("the disk should have free space");
@@ -103,11 +104,11 @@ fn bare_syncs(dir: &Path) -> Duration {
     root.sync_all().expect("benchmark I/O should succeed");
     let took = started.elapsed();
     drop(made);
-    took.saturating_sub(waited_for_a_processor().saturating_sub(waited))
+    took.saturating_sub(run_queue_time().saturating_sub(waited))
 }
 
 /// The measurements that a child process reported for one open.
-struct Opening {
+struct OpenSample {
     nanos: f64,
     read: f64,
     /// Growth of peak memory in KiB, or NaN if the platform does not report it.
@@ -117,7 +118,7 @@ struct Opening {
 
 /// Copies the preallocated and recycled segments in `tmp/`. Hard links are unsuitable, because an
 /// open may write to these files.
-fn copy_spares(log: &Path, copy: &Path) -> io::Result<()> {
+fn copy_preallocated(log: &Path, copy: &Path) -> io::Result<()> {
     fs::create_dir_all(copy.join("tmp"))?;
     for spare in fs::read_dir(log.join("tmp"))? {
         let spare = spare?;
@@ -128,10 +129,10 @@ fn copy_spares(log: &Path, copy: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn open_once(log: &Path, scratch: &Path, entries: u64) -> Opening {
+fn open_once(log: &Path, scratch: &Path, entries: u64) -> OpenSample {
     let copy = scratch.join("copy");
     link(log, &copy).expect("hard-linking the log should succeed");
-    copy_spares(log, &copy).expect("copying the preallocated segments should succeed");
+    copy_preallocated(log, &copy).expect("copying the preallocated segments should succeed");
     let (process, line) = child(&[OPEN], &copy).expect("the child opens the log");
     kill(process).expect("killing the child should succeed");
     fs::remove_dir_all(&copy).expect("the copy can be removed");
@@ -142,11 +143,11 @@ fn open_once(log: &Path, scratch: &Path, entries: u64) -> Opening {
     #[expect(clippy::cast_precision_loss, reason = "entry counts are far below 2^53")]
     let expected = entries as f64;
     assert!((window - expected).abs() < 0.5, "{window} of {expected} entries were found");
-    Opening { nanos, read, kib, syncs }
+    OpenSample { nanos, read, kib, syncs }
 }
 
-fn figures(what: &str, rounds: &[Opening], targets: (Target, Target)) -> Vec<Figure> {
-    let middle = |pick: fn(&Opening) -> f64| median(rounds.iter().map(pick).collect());
+fn figures(what: &str, rounds: &[OpenSample], targets: (Target, Target)) -> Vec<Figure> {
+    let middle = |pick: fn(&OpenSample) -> f64| median(rounds.iter().map(pick).collect());
     let beyond = middle(|o| o.nanos - o.read) / 1e6;
     let mib = middle(|o| o.kib) / 1024.0;
     let mut all = vec![
@@ -188,12 +189,12 @@ pub fn opened(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     let name = format!("{} MiB in batches of {}", content.bytes >> 20, content.batch);
     let rounds =
         || (0..plan.rounds.max(5)).map(|_| open_once(log, scratch.path(), content.entries()));
-    let killed: Vec<Opening> = rounds().collect();
+    let killed: Vec<OpenSample> = rounds().collect();
     let targets = (Target::AtMost(20.0), Target::AtMost(16.0));
     let mut all = figures(&format!("open after kill, {name}"), &killed, targets);
     let (engine, _) = Log::open(log, Options::new()).expect("the log should open");
     engine.close().expect("benchmark I/O should succeed");
-    let closed: Vec<Opening> = rounds().collect();
+    let closed: Vec<OpenSample> = rounds().collect();
     let targets = (Target::Shown, Target::Shown);
     all.extend(figures(&format!("open after close, {name}"), &closed, targets));
     all
@@ -210,7 +211,7 @@ pub fn restarted(plan: &Plan) -> Vec<Figure> {
     let log = scratch.path().join("log");
     let (process, _) = child(&[REST], &log).expect("the child fills the log");
     kill(process).expect("killing the child should succeed");
-    let (bytes, shape) = HELD;
+    let (bytes, shape) = RESTART_CONTENT;
     let entries = (bytes / shape.len) as u64;
     let rounds = (0..plan.rounds.max(9)).map(|_| open_once(&log, scratch.path(), entries));
     let name = format!("open after kill, {} MiB in entries of {shape}", bytes >> 20);

@@ -23,7 +23,7 @@ struct Parts {
     append: Samples,
     sync: Samples,
     /// Appends that rotated to a new segment.
-    moved: Samples,
+    rotated: Samples,
 }
 
 impl Parts {
@@ -34,7 +34,7 @@ impl Parts {
     }
 
     fn rate(&self) -> f64 {
-        1e9 / (self.each(&self.append) + self.each(&self.moved) + self.each(&self.sync))
+        1e9 / (self.each(&self.append) + self.each(&self.rotated) + self.each(&self.sync))
     }
 }
 
@@ -64,7 +64,7 @@ fn of(plan: &Plan, shape: Shape) -> Vec<Figure> {
             .expect("the scratch directory should be writable");
         fresh.push(disk(plan, &joined, &mut growing).expect("benchmark I/O should succeed"));
     }
-    told(shape, &ours, &bare, &fresh)
+    to_figures(shape, &ours, &bare, &fresh)
 }
 
 fn engine(plan: &Plan, shape: Shape, log: &mut Log, trimmer: &mut Trimmer) -> Result<Parts> {
@@ -73,9 +73,9 @@ fn engine(plan: &Plan, shape: Shape, log: &mut Log, trimmer: &mut Trimmer) -> Re
         let (segment, begun) = (log.incarnation(), Instant::now());
         append(log, &mut batch)?;
         let took = begun.elapsed();
-        let moved = log.incarnation() != segment;
-        if moved { &mut parts.moved } else { &mut parts.append }.push(took);
-        trimmer.look(log)?;
+        let rotated = log.incarnation() != segment;
+        if rotated { &mut parts.rotated } else { &mut parts.append }.push(took);
+        trimmer.trim_if_rotated(log)?;
         parts.sync.time(|| log.sync())?;
     }
     Ok(parts)
@@ -90,7 +90,7 @@ fn disk(plan: &Plan, bytes: &[u8], file: &mut RawFile) -> io::Result<Parts> {
     Ok(parts)
 }
 
-fn told(shape: Shape, ours: &[Parts], bare: &[Parts], fresh: &[Parts]) -> Vec<Figure> {
+fn to_figures(shape: Shape, ours: &[Parts], bare: &[Parts], fresh: &[Parts]) -> Vec<Figure> {
     let figure = |what: &str, engine, raw, value, unit| {
         let name = format!("{shape} + sync, {what}");
         Figure { name, engine, raw, value, unit, target: Target::Shown }
@@ -103,7 +103,7 @@ fn told(shape: Shape, ours: &[Parts], bare: &[Parts], fresh: &[Parts]) -> Vec<Fi
         figure(what, time(ours), time(bare), (ours - bare) / 1e3, "µs")
     };
     // The sum of zero samples is -0.0, hence the `abs`.
-    let changes = median(ours.iter().map(|turn| turn.each(&turn.moved)).collect()).abs();
+    let changes = median(ours.iter().map(|turn| turn.each(&turn.rotated)).collect()).abs();
     let rate =
         |turns: &[Parts]| format!("{:.0}/s", median(turns.iter().map(Parts::rate).collect()));
     let slower = fresh.iter().zip(bare).map(|(new, old)| new.rate() / old.rate()).collect();

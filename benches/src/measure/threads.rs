@@ -9,7 +9,7 @@ use crate::{
     raw::RawFile,
     shape::Shape,
     table::{Figure, Target, time},
-    turn::{Turn, middle, quotient},
+    turn::{Turn, median_ratio, middle},
 };
 
 const EACH: Shape = Shape { count: 1, len: PAYLOAD };
@@ -33,22 +33,22 @@ pub fn threads(plan: &Plan) -> Vec<Figure> {
             in_turns(plan, |who| Turn::run_threads(dir.path(), plan.span(), threads, commits[who]));
         let target = Target::AtLeast(0.95);
         let mut figures =
-            told(&format!("{threads} threads, {PAYLOAD} B each"), &ours, &raw, target);
+            to_figures(&format!("{threads} threads, {PAYLOAD} B each"), &ours, &raw, target);
         let by_ticket = format!("{threads} threads, each with a ticket");
-        figures.extend(told(&by_ticket, &tickets, &raw, Target::Shown));
+        figures.extend(to_figures(&by_ticket, &tickets, &raw, Target::Shown));
         figures
     };
     [8, 64].into_iter().flat_map(of).collect()
 }
 
-fn told(name: &str, ours: &[Turn], raw: &[Turn], target: Target) -> Vec<Figure> {
+fn to_figures(name: &str, ours: &[Turn], raw: &[Turn], target: Target) -> Vec<Figure> {
     let p99 = |turn: &Turn| turn.samples.percentile(0.99);
     vec![
         Figure {
             name: format!("{name}: commits"),
             engine: format!("{:.0}/s", middle(ours, Turn::rate)),
             raw: format!("{:.0}/s", middle(raw, Turn::rate)),
-            value: quotient(ours, raw, Turn::rate),
+            value: median_ratio(ours, raw, Turn::rate),
             unit: "×",
             target,
         },
@@ -56,7 +56,7 @@ fn told(name: &str, ours: &[Turn], raw: &[Turn], target: Target) -> Vec<Figure> 
             name: format!("{name}: p99"),
             engine: time(middle(ours, p99)),
             raw: time(middle(raw, p99)),
-            value: quotient(ours, raw, p99),
+            value: median_ratio(ours, raw, p99),
             unit: "×",
             target: Target::Shown,
         },

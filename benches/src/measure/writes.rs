@@ -9,12 +9,12 @@ use crate::{
     raw::RawFile,
     shape::Shape,
     table::{Figure, Target, time},
-    turn::{Turn, middle, quotient},
+    turn::{Turn, median_ratio, middle},
 };
 
 /// Returns the targets for `shape`: growing throughput, steady throughput, steady p99 latency and
 /// steady write amplification.
-fn aims(shape: Shape) -> [Target; 4] {
+fn targets(shape: Shape) -> [Target; 4] {
     use Target::{AtLeast, AtMost, Shown};
     match shape.to_string().as_str() {
         "4 KiB" => [AtLeast(0.95), AtLeast(0.95), Shown, Shown],
@@ -31,13 +31,13 @@ fn aims(shape: Shape) -> [Target; 4] {
 pub fn growing_log(plan: &Plan) -> Vec<Figure> {
     let mut figures = Vec::new();
     for &shape in &plan.shapes {
-        let turns = beside_raw(plan, shape, |batch| {
+        let turns = against_raw(plan, shape, |batch| {
             let dir = plan.scratch();
             let mut log = just_opened(&dir.path().join("log"), &plan.options)?;
             Turn::run(dir.path(), plan.span(), || write(&mut log, batch, None))
         });
-        let [rate, ..] = aims(shape);
-        figures.extend(told("growing", shape, &turns, [rate, Target::Shown, Target::Shown]));
+        let [rate, ..] = targets(shape);
+        figures.extend(to_figures("growing", shape, &turns, [rate, Target::Shown, Target::Shown]));
     }
     figures
 }
@@ -50,23 +50,23 @@ pub fn steady_log(plan: &Plan) -> Vec<Figure> {
         let dir = plan.scratch();
         let (mut log, mut trimmer) = steady(&dir.path().join("log"), &plan.options, shape)
             .expect("benchmark I/O should succeed");
-        let turns = beside_raw(plan, shape, |batch| {
+        let turns = against_raw(plan, shape, |batch| {
             Turn::run(dir.path(), plan.span(), || write(&mut log, batch, Some(&mut trimmer)))
         });
-        let [_, rate, p99, device] = aims(shape);
-        figures.extend(told("steady", shape, &turns, [rate, p99, device]));
+        let [_, rate, p99, device] = targets(shape);
+        figures.extend(to_figures("steady", shape, &turns, [rate, p99, device]));
     }
     figures
 }
 
 fn write(log: &mut Log, batch: &mut [Entry], trimmer: Option<&mut Trimmer>) -> Result<()> {
     append(log, batch)?;
-    trimmer.map_or(Ok(()), |trimmer| trimmer.look(log))?;
+    trimmer.map_or(Ok(()), |trimmer| trimmer.trim_if_rotated(log))?;
     log.sync()
 }
 
 /// Alternates between the log and a raw file with the same payloads. Returns the turns of each.
-fn beside_raw(
+fn against_raw(
     plan: &Plan,
     shape: Shape,
     mut engine: impl FnMut(&mut [Entry]) -> Result<Turn>,
@@ -83,7 +83,7 @@ fn beside_raw(
     })
 }
 
-fn told(
+fn to_figures(
     life: &str,
     shape: Shape,
     [ours, raw]: &[Vec<Turn>; 2],
@@ -94,7 +94,7 @@ fn told(
         name: name(what),
         engine: time(middle(ours, |turn| turn.samples.percentile(part))),
         raw: time(middle(raw, |turn| turn.samples.percentile(part))),
-        value: quotient(ours, raw, |turn| turn.samples.percentile(part)),
+        value: median_ratio(ours, raw, |turn| turn.samples.percentile(part)),
         unit: "×",
         target,
     };
@@ -111,7 +111,7 @@ fn told(
             name: name("writes"),
             engine: format!("{:.0}/s", middle(ours, Turn::rate)),
             raw: format!("{:.0}/s", middle(raw, Turn::rate)),
-            value: quotient(ours, raw, Turn::rate),
+            value: median_ratio(ours, raw, Turn::rate),
             unit: "×",
             target: rate,
         },

@@ -25,14 +25,14 @@ const THREADS: [(u64, &str); 4] =
     [(ROLE, "role"), (MESSAGES, "messages"), (LOG, "log"), (DISK, "disk")];
 /// The duration, in microseconds, given to instantaneous events, because a flow arrow must attach
 /// to a slice.
-const MOMENT: u64 = 1;
+const INSTANT_DURATION: u64 = 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Chrome {
     written: bool,
     processes: BTreeSet<u64>,
     roles: BTreeMap<u64, Open>,
-    on_their_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
     last: u64,
 }
 
@@ -64,9 +64,9 @@ impl Export for Chrome {
             "call" | "return" => self.client(row, to),
             "sync" => {
                 let took = number(row, "us").unwrap_or(0).min(self.last);
-                self.span((node, DISK), row, (self.last - took, took.max(MOMENT)), to)
+                self.span((node, DISK), row, (self.last - took, took.max(INSTANT_DURATION)), to)
             }
-            "write" => self.span((node, DISK), row, (self.last, MOMENT), to),
+            "write" => self.span((node, DISK), row, (self.last, INSTANT_DURATION), to),
             "commit" => self.counter(node, "commit", number(row, "index"), to),
             "apply" => self.counter(node, "applied", number(row, "last"), to),
             _ => self.instant(node, row, to),
@@ -129,13 +129,13 @@ impl Chrome {
 
     /// Writes a slice for a send or receive, and the start or end of its flow arrow.
     fn message(&mut self, node: u64, row: &Row, to: &mut dyn Write) -> io::Result<()> {
-        self.span((node, MESSAGES), row, (self.last, MOMENT), to)?;
+        self.span((node, MESSAGES), row, (self.last, INSTANT_DURATION), to)?;
         let Some(m) = number(row, "m") else { return Ok(()) };
         let sends = row.kind == "send";
         let draws = if sends {
-            self.on_their_way.len() < MESSAGES_MAX && self.on_their_way.insert(m)
+            self.in_flight.len() < MESSAGES_MAX && self.in_flight.insert(m)
         } else {
-            self.on_their_way.remove(&m)
+            self.in_flight.remove(&m)
         };
         if !draws {
             return Ok(());

@@ -45,7 +45,7 @@ fn exported(mut export: impl Export) -> String {
 
 /// Checks the fields that the trace event format requires for each event type.
 #[test]
-fn the_trace_event_format_is_kept() {
+fn chrome_export_follows_the_trace_event_format() {
     let whole: Value = serde_json::from_str(&exported(Chrome::default())).unwrap();
     assert_eq!(whole["displayTimeUnit"], "ms");
     let events = whole["traceEvents"].as_array().unwrap();

@@ -5,7 +5,7 @@
 
 use std::{num::IntErrorKind, str::FromStr};
 
-use super::world::{Birth, Deed};
+use super::world::{Action, CreateArgs};
 
 /// The maximum number of nodes in a cluster.
 pub(super) const NODES_MAX: usize = 9;
@@ -17,7 +17,7 @@ pub(super) const LINE_MAX: usize = 64 << 10;
 /// A parsed command. Node arguments are still unresolved: a number, `leader` or an assigned name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Command {
-    Create(Birth),
+    Create(CreateArgs),
     Set {
         key: String,
         value: String,
@@ -28,7 +28,7 @@ pub(super) enum Command {
         node: Option<String>,
     },
     /// An action to apply to each of the nodes in order.
-    Each(Deed, Vec<String>),
+    Each(Action, Vec<String>),
     Add(Vec<String>),
     Rot {
         node: String,
@@ -44,7 +44,7 @@ pub(super) enum Command {
     Expect(Expect),
     Wait(u64),
     Pace(u64),
-    Patience(u64),
+    Timeout(u64),
     State,
     Log,
     Write(Option<String>),
@@ -67,7 +67,7 @@ pub(super) enum Expect {
 }
 
 /// The command table: name, raft-consensus number, argument syntax and help text.
-pub(super) const WORDS: [(&str, Option<u8>, &str, &str); 35] = [
+pub(super) const COMMANDS: [(&str, Option<u8>, &str, &str); 35] = [
     ("create", Some(1), "N [classic] [seed S] [snapshot BYTES]", "create a cluster of N nodes"),
     ("set", Some(2), "KEY VALUE [NODE]", "write a key, through the leader by default"),
     ("get", Some(3), "KEY [NODE]", "read a key (linearizable)"),
@@ -111,16 +111,16 @@ pub(super) fn parse(line: &str) -> Result<Command, String> {
         return Err(format!("the line exceeds the limit of {LINE_MAX} bytes"));
     }
     let line = line.trim();
-    if let Some(said) = line.strip_prefix('#') {
-        return Ok(match said.trim() {
+    if let Some(comment) = line.strip_prefix('#') {
+        return Ok(match comment.trim() {
             "" => Command::Nothing,
-            said => Command::Say(said.to_owned()),
+            comment => Command::Say(comment.to_owned()),
         });
     }
     let mut words = line.split_whitespace();
     let Some(first) = words.next() else { return Ok(Command::Nothing) };
     let first = first.to_ascii_lowercase();
-    let known = WORDS.iter().find(|(word, number, ..)| {
+    let known = COMMANDS.iter().find(|(word, number, ..)| {
         *word == first || number.is_some_and(|number| first == number.to_string())
     });
     let Some((word, _, usage, _)) = known else {
@@ -167,7 +167,7 @@ fn command(word: &str, words: &[&str]) -> Result<Command, Option<String>> {
         }
         ("wait", [time]) => Command::Wait(micros(time)?),
         ("pace", [time]) => Command::Pace(micros(time)?),
-        ("patience", [time]) => Command::Patience(micros(time)?),
+        ("patience", [time]) => Command::Timeout(micros(time)?),
         ("w", []) => Command::Write(None),
         ("w", [file]) => Command::Write(Some(own(file))),
         ("say", [_, ..]) => Command::Say(words.join(" ")),
@@ -179,28 +179,28 @@ fn command(word: &str, words: &[&str]) -> Result<Command, Option<String>> {
         ("stop", []) => Command::Stop,
         ("help", []) => Command::Help,
         (word, [_, ..]) => {
-            let deed = deed(word).ok_or(None)?;
-            Command::Each(deed, words.iter().map(own).collect())
+            let action = parse_action(word).ok_or(None)?;
+            Command::Each(action, words.iter().map(own).collect())
         }
         _ => return Err(None),
     };
     Ok(command)
 }
 
-fn deed(word: &str) -> Option<Deed> {
+fn parse_action(word: &str) -> Option<Action> {
     Some(match word {
-        "disconnect" => Deed::Disconnect,
-        "reconnect" => Deed::Reconnect,
-        "crash" => Deed::Crash,
-        "power" => Deed::Power,
-        "restart" => Deed::Restart,
-        "remove" => Deed::Remove,
-        "tear" => Deed::Tear,
-        "fill" => Deed::Fill,
-        "hang" => Deed::Hang,
-        "mend" | "resume" => Deed::Mend,
-        "elect" => Deed::Elect,
-        "transfer" => Deed::Transfer,
+        "disconnect" => Action::Disconnect,
+        "reconnect" => Action::Reconnect,
+        "crash" => Action::Crash,
+        "power" => Action::Power,
+        "restart" => Action::Restart,
+        "remove" => Action::Remove,
+        "tear" => Action::Tear,
+        "fill" => Action::Fill,
+        "hang" => Action::Hang,
+        "mend" | "resume" => Action::Mend,
+        "elect" => Action::Elect,
+        "transfer" => Action::Transfer,
         _ => return None,
     })
 }
@@ -213,7 +213,7 @@ fn create(size: &str, mut rest: &[&str]) -> Result<Command, Option<String>> {
     let (mut seed, mut classic, mut snapshot) = (None, false, None);
     loop {
         match rest {
-            [] => return Ok(Command::Create(Birth { size, seed, classic, snapshot })),
+            [] => return Ok(Command::Create(CreateArgs { size, seed, classic, snapshot })),
             ["classic", more @ ..] => (classic, rest) = (true, more),
             ["seed", number_, more @ ..] => (seed, rest) = (Some(number(number_)?), more),
             ["snapshot", bytes, more @ ..] => (snapshot, rest) = (Some(number(bytes)?), more),
@@ -258,18 +258,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_numbers_and_case_are_the_same_commands() {
+    fn commands_parse_by_name_or_number_ignoring_case() {
         assert_eq!(parse("1 3"), parse("CREATE 3"));
         assert_eq!(parse(" 2 key value 1 "), parse("set key value 1"));
         assert_eq!(parse("9"), Ok(Command::Leader));
         assert_eq!(parse("10"), Ok(Command::Stop));
         assert_eq!(parse("11 4 5"), parse("add 4 5"));
-        assert_eq!(parse("6 1 2"), Ok(Command::Each(Deed::Crash, vec!["1".into(), "2".into()])));
+        assert_eq!(parse("6 1 2"), Ok(Command::Each(Action::Crash, vec!["1".into(), "2".into()])));
         assert_eq!(parse("   "), Ok(Command::Nothing));
         assert_eq!(parse("# words"), Ok(Command::Say("words".to_owned())));
         assert_eq!(
             parse("create 5 classic seed 9 snapshot 400"),
-            Ok(Command::Create(Birth {
+            Ok(Command::Create(CreateArgs {
                 size: 5,
                 seed: Some(9),
                 classic: true,
@@ -279,8 +279,8 @@ mod tests {
     }
 
     #[test]
-    fn every_word_is_a_command_and_none_of_them_panics_without_its_words() {
-        for (word, _, usage, _) in WORDS {
+    fn every_command_handles_missing_and_extra_arguments() {
+        for (word, _, usage, _) in COMMANDS {
             let needs = !usage.is_empty() && !usage.starts_with('[');
             assert_eq!(parse(word).is_err(), needs, "{word}");
             let many = parse(&format!("{word} 1 2 3 4 5 6 7 8"));
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_says_so() {
+    fn invalid_lines_report_the_reason() {
         for (line, why) in [
             ("frob", "unknown command"),
             ("0", "unknown command"),

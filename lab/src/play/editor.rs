@@ -11,18 +11,18 @@ use rustyline::{
     validate::Validator,
 };
 
-use super::{Table, command};
+use super::{Session, command};
 use crate::Failure;
 
 /// The maximum number of history entries.
 const HISTORY_MAX: usize = 1000;
 
 /// Completes command names in the first position and node names after it.
-struct Words {
+struct Completions {
     nodes: Vec<String>,
 }
 
-impl Completer for Words {
+impl Completer for Completions {
     type Candidate = String;
 
     fn complete(
@@ -35,12 +35,12 @@ impl Completer for Words {
     }
 }
 
-impl Helper for Words {}
-impl Hinter for Words {
+impl Helper for Completions {}
+impl Hinter for Completions {
     type Hint = String;
 }
-impl Highlighter for Words {}
-impl Validator for Words {}
+impl Highlighter for Completions {}
+impl Validator for Completions {}
 
 /// Returns the offset of the last word in `line` and its possible completions.
 pub(super) fn complete(line: &str, nodes: &[String]) -> (usize, Vec<String>) {
@@ -48,7 +48,7 @@ pub(super) fn complete(line: &str, nodes: &[String]) -> (usize, Vec<String>) {
     let (before, begun) = line.split_at(start);
     let fits = |word: &&str| word.starts_with(begun);
     let words: Vec<&str> = match before.split_whitespace().next() {
-        None => command::WORDS.iter().map(|(word, ..)| *word).collect(),
+        None => command::COMMANDS.iter().map(|(word, ..)| *word).collect(),
         Some("create") => vec!["classic", "seed", "snapshot"],
         Some("set" | "get" | "wait" | "pace" | "say" | "w") => Vec::new(),
         Some(_) => nodes.iter().map(String::as_str).collect(),
@@ -58,19 +58,19 @@ pub(super) fn complete(line: &str, nodes: &[String]) -> (usize, Vec<String>) {
 }
 
 /// Returns all valid ways to refer to a node: numbers, assigned names and `leader`.
-pub(super) fn nodes(table: &Table) -> Vec<String> {
-    let numbers = (1..=table.game.size()).map(|node| node.to_string());
-    numbers.chain(table.game.names().cloned()).chain(["leader".to_owned()]).collect()
+pub(super) fn nodes(session: &Session) -> Vec<String> {
+    let numbers = (1..=session.game.size()).map(|node| node.to_string());
+    numbers.chain(session.game.names().cloned()).chain(["leader".to_owned()]).collect()
 }
 
 /// Runs the prompt until `stop`, Ctrl-C or Ctrl-D.
-pub(super) fn play(table: &mut Table, history: Option<&Path>) -> Result<(), Failure> {
+pub(super) fn play(session: &mut Session, history: Option<&Path>) -> Result<(), Failure> {
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .max_history_size(HISTORY_MAX)
         .and_then(|builder| builder.history_ignore_dups(true));
     let config = config.map_err(failed)?.auto_add_history(true).build();
-    let mut editor = Editor::<Words, FileHistory>::with_config(config).map_err(failed)?;
+    let mut editor = Editor::<Completions, FileHistory>::with_config(config).map_err(failed)?;
     if let Some(path) = history {
         // The history file does not exist on first use.
         let _none_yet = editor.load_history(path);
@@ -78,10 +78,10 @@ pub(super) fn play(table: &mut Table, history: Option<&Path>) -> Result<(), Fail
     let mut out = io::stdout();
     writeln!(out, "Type `create 3` to start a cluster, or `help` to list the commands.")?;
     loop {
-        editor.set_helper(Some(Words { nodes: nodes(table) }));
+        editor.set_helper(Some(Completions { nodes: nodes(session) }));
         match editor.readline("raft> ") {
             Ok(line) => {
-                if !table.line(Ok(&line), &mut out)? {
+                if !session.line(Ok(&line), &mut out)? {
                     break;
                 }
             }
@@ -97,7 +97,7 @@ pub(super) fn play(table: &mut Table, history: Option<&Path>) -> Result<(), Fail
 }
 
 fn failed(error: ReadlineError) -> Failure {
-    Failure::Wrong(error.to_string())
+    Failure::Invalid(error.to_string())
 }
 
 #[cfg(test)]
@@ -112,6 +112,6 @@ mod tests {
         assert_eq!(complete("crash 1 ", &nodes).1.len(), 4);
         assert_eq!(complete("create 3 cl", &nodes), (9, vec!["classic ".to_owned()]));
         assert_eq!(complete("set k", &nodes), (4, Vec::new()));
-        assert_eq!(complete("", &nodes).1.len(), command::WORDS.len());
+        assert_eq!(complete("", &nodes).1.len(), command::COMMANDS.len());
     }
 }

@@ -5,11 +5,11 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use super::{
-    command::{self, Command, Expect, NODES_MAX, WORDS},
+    command::{self, COMMANDS, Command, Expect, NODES_MAX},
     real::{self, Real},
     show,
     simulated::Simulated,
-    world::{Birth, View, World},
+    world::{CreateArgs, View, World},
 };
 
 /// How long the simulated cluster runs after a fault or node command by default, in microseconds.
@@ -28,7 +28,7 @@ pub(super) enum Outcome {
 }
 
 /// Selects how clusters are run.
-pub(super) enum Ground {
+pub(super) enum Backend {
     /// In the simulator, with this seed.
     Simulator(u64),
     /// As processes on this machine.
@@ -37,19 +37,19 @@ pub(super) enum Ground {
 
 /// The state of a `play` session: the current cluster, the pace and the assigned node names.
 pub(super) struct Game {
-    ground: Ground,
+    backend: Backend,
     world: Option<Box<dyn World>>,
     pace: u64,
     names: BTreeMap<String, usize>,
 }
 
 impl Game {
-    pub(super) fn new(ground: Ground) -> Self {
-        let pace = match ground {
-            Ground::Simulator(_) => SIMULATED_PACE,
-            Ground::Processes(_) => REAL_PACE,
+    pub(super) fn new(backend: Backend) -> Self {
+        let pace = match backend {
+            Backend::Simulator(_) => SIMULATED_PACE,
+            Backend::Processes(_) => REAL_PACE,
         };
-        Self { ground, world: None, pace, names: BTreeMap::new() }
+        Self { backend, world: None, pace, names: BTreeMap::new() }
     }
 
     /// Returns the trace recorded so far.
@@ -58,8 +58,8 @@ impl Game {
     }
 
     /// Returns the trace lines recorded since the previous call.
-    pub(super) fn news(&mut self) -> Vec<u8> {
-        self.world.as_mut().map(|world| world.news()).unwrap_or_default()
+    pub(super) fn new_events(&mut self) -> Vec<u8> {
+        self.world.as_mut().map(|world| world.new_events()).unwrap_or_default()
     }
 
     /// Returns the names assigned with `name`, for completion.
@@ -84,7 +84,7 @@ impl Game {
 
     /// Returns whether the nodes are real processes, which run in wall-clock time.
     pub(super) fn is_real(&self) -> bool {
-        matches!(self.ground, Ground::Processes(_))
+        matches!(self.backend, Backend::Processes(_))
     }
 
     /// Lets the cluster run for `micros` microseconds.
@@ -107,7 +107,7 @@ impl Game {
                 self.world()?;
                 return Ok(Outcome::Write(to));
             }
-            Command::Create(birth) => self.create(birth)?,
+            Command::Create(create_args) => self.create(create_args)?,
             Command::Shutdown => {
                 self.world()?;
                 self.end()?;
@@ -117,8 +117,8 @@ impl Game {
                 self.pace = pace;
                 String::new()
             }
-            Command::Patience(patience) => {
-                self.world()?.set_patience(patience);
+            Command::Timeout(timeout) => {
+                self.world()?.set_timeout(timeout);
                 String::new()
             }
             Command::Say(words) => {
@@ -159,15 +159,15 @@ impl Game {
                     None => format!("{key} has no value\n"),
                 }
             }
-            Command::Each(deed, nodes) => {
+            Command::Each(action, nodes) => {
                 let nodes = self.nodes(&nodes)?;
                 let world = self.world()?;
-                let mut said = String::new();
+                let mut output = String::new();
                 for node in nodes {
-                    said.push_str(&world.deed(deed, node)?);
+                    output.push_str(&world.apply(action, node)?);
                 }
                 world.pass(pace)?;
-                said
+                output
             }
             Command::Rot { node, index } => {
                 let node = self.node(&node)?;
@@ -175,9 +175,9 @@ impl Game {
                     why.unwrap_or_else(|| "the index must be a number".to_owned())
                 })?;
                 let world = self.world()?;
-                let said = world.rot(node, index)?;
+                let output = world.rot(node, index)?;
                 world.pass(pace)?;
-                said
+                output
             }
             Command::Add(nodes) => self.add(&nodes)?,
             Command::Partition(groups) => {
@@ -205,16 +205,16 @@ impl Game {
         Ok(text + &show::table(world.micros(), &views, all))
     }
 
-    fn create(&mut self, birth: Birth) -> Result<String, String> {
+    fn create(&mut self, create_args: CreateArgs) -> Result<String, String> {
         if self.world.is_some() {
             return Err("a cluster is already running; use `shutdown` first".to_owned());
         }
-        let mut world: Box<dyn World> = match &mut self.ground {
-            Ground::Simulator(seed) => {
-                *seed = birth.seed.unwrap_or(*seed);
-                Box::new(Simulated::create(birth, *seed)?)
+        let mut world: Box<dyn World> = match &mut self.backend {
+            Backend::Simulator(seed) => {
+                *seed = create_args.seed.unwrap_or(*seed);
+                Box::new(Simulated::create(create_args, *seed)?)
             }
-            Ground::Processes(place) => Box::new(Real::create(birth, place)?),
+            Backend::Processes(place) => Box::new(Real::create(create_args, place)?),
         };
         let views = world.views(false);
         let text = show::table(world.micros(), &views, false);
@@ -226,7 +226,7 @@ impl Game {
         let world = self.world()?;
         let next = (world.size() + 1).to_string();
         let nodes = if nodes.is_empty() { std::slice::from_ref(&next) } else { nodes };
-        let mut said = String::new();
+        let mut output = String::new();
         for word in nodes {
             let next = world.size() + 1;
             if *word != next.to_string() {
@@ -235,9 +235,9 @@ impl Game {
             if next > NODES_MAX {
                 return Err(format!("a cluster has at most {NODES_MAX} nodes"));
             }
-            said.push_str(&world.add()?);
+            output.push_str(&world.add()?);
         }
-        Ok(said)
+        Ok(output)
     }
 
     fn world(&mut self) -> Result<&mut dyn World, String> {
@@ -311,7 +311,7 @@ impl Game {
 
 fn help() -> String {
     let mut text = String::new();
-    for (word, number, usage, what) in WORDS {
+    for (word, number, usage, what) in COMMANDS {
         let number = number.map(|number| number.to_string()).unwrap_or_default();
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{number:>3} {:<46} {what}", format!("{word} {usage}"));

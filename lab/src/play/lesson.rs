@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
 };
 
-use super::{Table, game::Ground};
+use super::{Session, game::Backend};
 use crate::Failure;
 
 /// The available lessons.
@@ -56,12 +56,12 @@ impl Lesson {
 /// Runs the lesson.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let output = args.output.clone().unwrap_or_else(|| "lesson.html".into());
-    let mut table = Table::new(Ground::Simulator(1), output);
+    let mut session = Session::new(Backend::Simulator(1), output);
     let mut out = io::stdout();
     let asks = args.step && io::stdin().is_terminal();
     for line in args.lesson.script().lines() {
         let line = line.trim();
-        if let Some(said) = line.strip_prefix('#') {
+        if let Some(comment) = line.strip_prefix('#') {
             if asks {
                 write!(out, "\n[Enter] ")?;
                 out.flush()?;
@@ -69,20 +69,20 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                     return Ok(());
                 }
             }
-            writeln!(out, "\n{}", said.trim())?;
+            writeln!(out, "\n{}", comment.trim())?;
             // Record the comment in the trace too, without printing it a second time.
-            table.line(Ok(line), &mut io::sink())?;
+            session.line(Ok(line), &mut io::sink())?;
             continue;
         }
         if !line.is_empty() {
             writeln!(out, "> {line}")?;
-            table.line(Ok(line), &mut out)?;
+            session.line(Ok(line), &mut out)?;
         }
     }
     if args.output.is_some() {
-        table.line(Ok("w"), &mut out)?;
+        session.line(Ok("w"), &mut out)?;
     } else {
         writeln!(out, "\nAdd `-o lesson.html` to save this lesson's timeline.")?;
     }
-    table.end()
+    session.end()
 }

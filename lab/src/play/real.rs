@@ -14,10 +14,10 @@
 //! - Power failures and full disks cannot be injected into real processes. Those commands return an
 //!   error that points to the simulator.
 
-mod ask;
+mod commands;
 mod disk;
 mod guard;
-mod shape;
+mod query;
 mod traces;
 
 use std::{
@@ -41,15 +41,15 @@ use hardlog_raft::trace::{Header, Part, Recording, Tracer, What};
 use rustix::process::{Signal, kill_process};
 
 pub(super) use self::guard::Guard;
-use self::traces::News;
-use super::world::{Birth, View};
+use self::traces::TraceTail;
+use super::world::{CreateArgs, View};
 
 /// The name of the server executable.
 const PROGRAM: &str = "hardlog-kv";
 /// The default timeout for a request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for a condition.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a new cluster to elect a leader.
 const ELECTION: Duration = Duration::from_secs(10);
 /// The Raft tick in milliseconds. The election timeout is 15 to 30 ticks.
@@ -72,21 +72,21 @@ pub(super) struct Real {
     /// Declared first so that dropping it kills the processes before their directory is removed.
     cluster: LocalCluster,
     proxy: Proxy,
-    home: Home,
+    data_dir: DataDir,
     /// The directory to which the nodes write their traces.
     traces: PathBuf,
     tracer: Tracer,
     recording: Recording,
-    news: News,
+    tail: TraceTail,
     /// The number of bytes of `recording` that `new_events` has already returned.
-    told: usize,
+    events_offset: usize,
     begun: Instant,
     /// The start time, in microseconds since the Unix epoch.
     origin: u64,
-    patience: Duration,
+    timeout: Duration,
     /// The nodes that are suspended with SIGSTOP.
-    still: BTreeSet<u64>,
-    unplugged: BTreeSet<u64>,
+    suspended: BTreeSet<u64>,
+    disconnected: BTreeSet<u64>,
     /// The `(from, to)` links that the current partition blocks.
     cuts: BTreeSet<(u64, u64)>,
     /// The error message of each node that refused to start.
@@ -99,13 +99,13 @@ pub(super) struct Real {
 }
 
 /// The cluster's root directory. A temporary one is removed on drop.
-struct Home {
+struct DataDir {
     path: PathBuf,
     temporary: bool,
     guard: Guard,
 }
 
-impl Drop for Home {
+impl Drop for DataDir {
     /// All processes have exited by now, because `Real::cluster` is dropped first.
     fn drop(&mut self) {
         self.guard.processes(Vec::new());
@@ -116,7 +116,7 @@ impl Drop for Home {
     }
 }
 
-impl Home {
+impl DataDir {
     fn new(place: &Place) -> io::Result<Self> {
         let guard = place.guard.clone();
         if let Some(path) = &place.dir {
@@ -154,23 +154,23 @@ impl Home {
 
 impl Real {
     /// Starts a cluster, reusing any existing data, and waits for it to elect a leader.
-    pub(super) fn create(birth: Birth, place: &Place) -> Result<Self, String> {
+    pub(super) fn create(create_args: CreateArgs, place: &Place) -> Result<Self, String> {
         let asked = [
-            birth.classic.then_some("classic"),
-            birth.seed.map(|_| "seed"),
-            birth.snapshot.map(|_| "snapshot"),
+            create_args.classic.then_some("classic"),
+            create_args.seed.map(|_| "seed"),
+            create_args.snapshot.map(|_| "snapshot"),
         ];
         if let Some(word) = asked.into_iter().flatten().next() {
             return Err(simulator(word, "hardlog-kv has no equivalent setting"));
         }
         let program = program(place.binary.as_deref())?;
-        let home = Home::new(place)
+        let data_dir = DataDir::new(place)
             .map_err(|error| format!("cannot create the data directory: {error}"))?;
         let arguments = vec![format!("--tick={TICK}"), format!("--segment={SEGMENT}")];
         let options = NodeOptions { program, arguments };
         let begun = || -> io::Result<_> {
-            let mut cluster = LocalCluster::open(&home.path, birth.size, options)?;
-            let (mut proxy, traces) = (Proxy::default(), home.traces()?);
+            let mut cluster = LocalCluster::open(&data_dir.path, create_args.size, options)?;
+            let (mut proxy, traces) = (Proxy::default(), data_dir.traces()?);
             cluster.set_traces(traces.clone());
             for (id, member) in cluster.members().clone().iter() {
                 let port = cluster.step_back(id)?;
@@ -179,24 +179,24 @@ impl Real {
             Ok((cluster, proxy, traces))
         };
         let (cluster, proxy, traces) = begun().map_err(|error| error.to_string())?;
-        let nodes = (1..=birth.size as u64).collect();
+        let nodes = (1..=create_args.size as u64).collect();
         let header = Header::of_process("play", nodes);
         let origin = header.start_unix_us.unwrap_or(0);
         let (tracer, recording) = Tracer::to_memory(&header);
         let mut real = Self {
             cluster,
             proxy,
-            home,
+            data_dir,
             traces,
             tracer,
             recording,
-            news: News::default(),
-            told: 0,
+            tail: TraceTail::default(),
+            events_offset: 0,
             begun: Instant::now(),
             origin,
-            patience: PATIENCE,
-            still: BTreeSet::new(),
-            unplugged: BTreeSet::new(),
+            timeout: DEFAULT_TIMEOUT,
+            suspended: BTreeSet::new(),
+            disconnected: BTreeSet::new(),
             cuts: BTreeSet::new(),
             refused: BTreeMap::new(),
             ended: BTreeMap::new(),
@@ -204,14 +204,14 @@ impl Real {
             guard: place.guard.clone(),
         };
         let started = real.cluster.start_all();
-        real.watch();
+        real.register_processes();
         started.map_err(|error| error.to_string())?;
         real.wait_for_leader();
         Ok(real)
     }
 
     /// Registers the current node processes with the signal handler.
-    fn watch(&self) {
+    fn register_processes(&self) {
         let ids = self.cluster.members().iter();
         let processes = ids.filter_map(|(id, _)| self.cluster.process_id(id)).collect();
         self.guard.processes(processes);
@@ -230,19 +230,19 @@ impl Real {
     }
 
     /// Returns the ID and client address of each node that is running and not suspended.
-    fn awake(&self) -> impl Iterator<Item = (u64, SocketAddr)> {
+    fn responsive(&self) -> impl Iterator<Item = (u64, SocketAddr)> {
         let ids = self.ids().into_iter();
-        let ids = ids.filter(move |id| self.runs(*id) && !self.still.contains(id));
+        let ids = ids.filter(move |id| self.runs(*id) && !self.suspended.contains(id));
         ids.filter_map(move |id| Some((id, self.address(id).ok()?)))
     }
 
     /// Polls `answer` until it returns a value or the timeout expires.
     fn until<T>(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         mut answer: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<T> {
-        let end = Instant::now() + patience;
+        let end = Instant::now() + timeout;
         loop {
             if let Some(answer) = answer(self) {
                 return Some(answer);
@@ -250,48 +250,52 @@ impl Real {
             if Instant::now() >= end {
                 return None;
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     fn wait_for_leader(&mut self) {
         let known = |real: &mut Self| {
-            let said: Vec<_> = real.awake().map(|(_, address)| ask::info(address)).collect();
-            let leader = said.first()?.as_ref()?.leader;
-            let same = |said: &Option<ask::Said>| said.as_ref().is_some_and(|s| s.leader == leader);
-            (leader != 0 && said.iter().all(same)).then_some(())
+            let status: Vec<_> =
+                real.responsive().map(|(_, address)| query::info(address)).collect();
+            let leader = status.first()?.as_ref()?.leader;
+            let same = |status: &Option<query::NodeInfo>| {
+                status.as_ref().is_some_and(|s| s.leader == leader)
+            };
+            (leader != 0 && status.iter().all(same)).then_some(())
         };
         // A timeout is not an error: the node table shows whether there is a leader.
         let _ = self.until(ELECTION, known);
     }
 
     /// Returns the leader with the highest term. If `connected_only`, ignores disconnected nodes.
-    fn leads(&self, heard: bool) -> Option<u64> {
-        let said = self.awake().filter_map(|(id, address)| Some((ask::info(address)?, id)));
-        let said = said.filter(|(said, id)| {
-            said.part == Part::Leader && !(heard && self.unplugged.contains(id))
+    fn find_leader(&self, connected_only: bool) -> Option<u64> {
+        let status =
+            self.responsive().filter_map(|(id, address)| Some((query::info(address)?, id)));
+        let status = status.filter(|(status, id)| {
+            status.part == Part::Leader && !(connected_only && self.disconnected.contains(id))
         });
-        said.max_by_key(|(said, _)| said.term).map(|(_, id)| id)
+        status.max_by_key(|(status, _)| status.term).map(|(_, id)| id)
     }
 
     /// Waits for a connected leader and returns its ID.
-    fn served_by(&mut self) -> Result<u64, String> {
-        let patience = self.patience;
-        let leader = self.until(patience, |real| real.leads(true));
+    fn request_target(&mut self) -> Result<u64, String> {
+        let timeout = self.timeout;
+        let leader = self.until(timeout, |real| real.find_leader(true));
         leader.ok_or_else(|| "timed out waiting for a leader".to_owned())
     }
 
     /// Sends a command to `node`, or to the leader if `node` is `None`.
     fn call(&mut self, words: &[&str], node: Option<usize>) -> Result<Reply, String> {
         let Some(node) = node else {
-            let leader = self.served_by()?;
-            let mut nodes: Vec<_> = self.awake().collect();
+            let leader = self.request_target()?;
+            let mut nodes: Vec<_> = self.responsive().collect();
             nodes.sort_by_key(|(id, _)| *id != leader);
             let nodes: Vec<_> = nodes.into_iter().map(|(_, address)| address).collect();
             if nodes.is_empty() {
                 return Err("timed out waiting for a leader".to_owned());
             }
-            let mut client = Client::new(nodes, self.patience).with_reply_timeout(self.patience);
+            let mut client = Client::new(nodes, self.timeout).with_reply_timeout(self.timeout);
             return client.call(words).map_err(|error| error.to_string());
         };
         let id = node as u64 + 1;
@@ -300,7 +304,7 @@ impl Real {
         }
         let answer = || {
             let mut connection = Connection::open(self.address(id).map_err(io::Error::other)?)?;
-            connection.set_reply_timeout(self.patience)?;
+            connection.set_reply_timeout(self.timeout)?;
             connection.call(words)
         };
         answer().map_err(|error| match error.kind() {
@@ -313,21 +317,21 @@ impl Real {
 
     /// Sends an administrative command to the leader. The leader rejects it while another change is
     /// in progress, so this retries until the timeout expires.
-    fn order(&mut self, words: &[&str]) -> Result<(), String> {
-        let end = Instant::now() + self.patience;
+    fn admin_call(&mut self, words: &[&str]) -> Result<(), String> {
+        let end = Instant::now() + self.timeout;
         loop {
             let why = match self.call(words, None)? {
                 Reply::Integer(_) => return Ok(()),
-                other => ask::words(&other),
+                other => query::describe(&other),
             };
             if Instant::now() >= end {
                 return Err(why);
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn tell(&self, what: &'static str, node: u64, detail: Option<String>) {
+    fn record_fault(&self, what: &'static str, node: u64, detail: Option<String>) {
         let detail = detail.map(Into::into);
         self.tracer.note(0, || What::Fault { what: what.into(), nodes: vec![node], detail });
     }
@@ -337,12 +341,12 @@ impl Real {
         if !self.runs(id) {
             return Ok(());
         }
-        let term = self.address(id).ok().filter(|_| !self.still.contains(&id));
-        let term = term.and_then(ask::info).map_or(0, |said| said.term);
+        let term = self.address(id).ok().filter(|_| !self.suspended.contains(&id));
+        let term = term.and_then(query::info).map_or(0, |status| status.term);
         self.cluster.kill(id).map_err(|error| error.to_string())?;
-        self.still.remove(&id);
-        self.watch();
-        self.tell("crash", id, Some("killed".to_owned()));
+        self.suspended.remove(&id);
+        self.register_processes();
+        self.record_fault("crash", id, Some("killed".to_owned()));
         let (role, leader, why) = (Part::Down, None, Some("its process was killed".into()));
         self.tracer.note(id, || What::Role { term, role, leader, why });
         Ok(())
@@ -355,12 +359,12 @@ impl Real {
     }
 
     /// Updates the proxy's rules to match the current disconnections and partition.
-    fn rewire(&self) {
+    fn update_proxy(&self) {
         let ids = self.ids();
         for from in &ids {
             for to in ids.iter().filter(|to| *to != from) {
-                let apart = self.unplugged.contains(from)
-                    || self.unplugged.contains(to)
+                let apart = self.disconnected.contains(from)
+                    || self.disconnected.contains(to)
                     || self.cuts.contains(&(*from, *to));
                 if apart {
                     self.proxy.set(*from, *to, Rule::Cut);

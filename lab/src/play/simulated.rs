@@ -17,13 +17,13 @@ use hardlog_raft::{
 
 use super::{
     store::{self, States, Store},
-    world::{Birth, Deed, View, World},
+    world::{Action, CreateArgs, View, World},
 };
 
 /// The default timeout for a request, in microseconds.
-const PATIENCE: u64 = 3_000_000;
+const DEFAULT_TIMEOUT: u64 = 3_000_000;
 /// The polling interval while waiting for a condition, in microseconds.
-const LOOK: u64 = 10_000;
+const POLL_INTERVAL: u64 = 10_000;
 /// The number of attempts that `elect` makes, and below it the microseconds allowed for each.
 const ELECTION_TRIES: u32 = 3;
 const ELECTION_TIME: u64 = 50_000;
@@ -38,10 +38,10 @@ pub(super) struct Simulated {
     states: States,
     recording: Recording,
     /// The number of bytes of `recording` that `new_events` has already returned.
-    told: usize,
+    events_offset: usize,
     serial: u64,
     /// The timeout for a request, in microseconds.
-    patience: u64,
+    timeout: u64,
 }
 
 impl World for Simulated {
@@ -71,51 +71,53 @@ impl World for Simulated {
         }
     }
 
-    fn set_patience(&mut self, micros: u64) {
-        self.patience = micros;
+    fn set_timeout(&mut self, micros: u64) {
+        self.timeout = micros;
     }
 
     fn set(&mut self, key: &str, value: &str, node: Option<usize>) -> Result<String, String> {
-        let node = self.served_by(node)?;
+        let node = self.request_target(node)?;
         let command = store::encode(key, value);
-        let (answer, told) = slot();
-        let taken = |lab: &mut Lab| lab.offer(node, &command, move |result| put(&told, result));
-        let answer = self.ask(format!("set {key} {value}"), taken, &answer, node)?;
+        let (answer, reply_to) = slot();
+        let taken = |lab: &mut Lab| lab.offer(node, &command, move |result| put(&reply_to, result));
+        let answer = self.request(format!("set {key} {value}"), taken, &answer, node)?;
         let index = String::from_utf8_lossy(&answer).into_owned();
         Ok(format!("{key} = {value}, entry {index}\n"))
     }
 
     fn get(&mut self, key: &str, node: Option<usize>) -> Result<Option<String>, String> {
-        let node = self.served_by(node)?;
-        let (answer, told) = slot();
-        let taken = |lab: &mut Lab| lab.ask(node, move |result| put(&told, result));
-        self.ask(format!("get {key}"), taken, &answer, node)?;
+        let node = self.request_target(node)?;
+        let (answer, reply_to) = slot();
+        let taken = |lab: &mut Lab| lab.ask(node, move |result| put(&reply_to, result));
+        self.request(format!("get {key}"), taken, &answer, node)?;
         let states = store::lock(&self.states);
         Ok(states.get(&(node as u64 + 1)).and_then(|state| state.get(key)).cloned())
     }
 
-    fn deed(&mut self, deed: Deed, node: usize) -> Result<String, String> {
+    fn apply(&mut self, action: Action, node: usize) -> Result<String, String> {
         let sight = self.lab.sight(node).ok_or("no such node")?;
         let name = node + 1;
         let up = self.lab.is_up(node);
-        if sight.retired && deed != Deed::Remove {
+        if sight.retired && action != Action::Remove {
             return Err(format!("node {name}'s disk is permanently unusable; add a new node"));
         }
-        match deed {
-            Deed::Disconnect => self.lab.disconnect(node),
-            Deed::Reconnect => self.lab.connect(node),
-            Deed::Crash | Deed::Power if !up => return Err(format!("node {name} is already down")),
-            Deed::Crash => self.lab.kill(node),
-            Deed::Power => self.lab.power_cut(node),
-            Deed::Restart if up => return Err(format!("node {name} is already running")),
-            Deed::Restart => self.lab.restart(node),
-            Deed::Fill => self.lab.fill(node),
-            Deed::Hang => self.lab.hang(node),
-            Deed::Mend => self.lab.mend(node),
-            Deed::Tear => return self.tear(node),
-            Deed::Elect => return self.elect(node),
-            Deed::Transfer => return self.transfer(node),
-            Deed::Remove => return self.remove(node),
+        match action {
+            Action::Disconnect => self.lab.disconnect(node),
+            Action::Reconnect => self.lab.connect(node),
+            Action::Crash | Action::Power if !up => {
+                return Err(format!("node {name} is already down"));
+            }
+            Action::Crash => self.lab.kill(node),
+            Action::Power => self.lab.power_cut(node),
+            Action::Restart if up => return Err(format!("node {name} is already running")),
+            Action::Restart => self.lab.restart(node),
+            Action::Fill => self.lab.fill(node),
+            Action::Hang => self.lab.hang(node),
+            Action::Mend => self.lab.mend(node),
+            Action::Tear => return self.tear(node),
+            Action::Elect => return self.elect(node),
+            Action::Transfer => return self.transfer(node),
+            Action::Remove => return self.remove(node),
         }
         Ok(String::new())
     }
@@ -128,14 +130,14 @@ impl World for Simulated {
     }
 
     fn add(&mut self) -> Result<String, String> {
-        let leader = self.served_by(None)?;
+        let leader = self.request_target(None)?;
         let node = self.lab.join();
         self.lab.add(leader, node);
         let votes = |cluster: &mut Self| {
             let leader = cluster.lab.leader()?;
             cluster.lab.voters(leader).contains(&node).then_some(())
         };
-        let how = match self.until(self.patience, votes)? {
+        let how = match self.until(self.timeout, votes)? {
             Some(()) => "is a voter",
             None => "is not a voter yet",
         };
@@ -161,9 +163,9 @@ impl World for Simulated {
         Ok(self.recording.bytes())
     }
 
-    fn news(&mut self) -> Vec<u8> {
-        let news = self.recording.bytes_behind(self.told);
-        self.told += news.len();
+    fn new_events(&mut self) -> Vec<u8> {
+        let news = self.recording.bytes_behind(self.events_offset);
+        self.events_offset += news.len();
         news
     }
 
@@ -174,21 +176,23 @@ impl World for Simulated {
 
 impl Simulated {
     /// Creates a cluster and waits for it to elect a leader.
-    pub(super) fn create(birth: Birth, seed: u64) -> Result<Self, String> {
-        let config = if birth.classic { Config::classic() } else { Config::production() };
-        let compaction =
-            Compaction { every_bytes: birth.snapshot.unwrap_or(NEVER).max(1), keep_behind: 2 };
-        let nodes = (1..=birth.size as u64).collect();
+    pub(super) fn create(create_args: CreateArgs, seed: u64) -> Result<Self, String> {
+        let config = if create_args.classic { Config::classic() } else { Config::production() };
+        let compaction = Compaction {
+            every_bytes: create_args.snapshot.unwrap_or(NEVER).max(1),
+            keep_behind: 2,
+        };
+        let nodes = (1..=create_args.size as u64).collect();
         let (tracer, recording) = Tracer::to_memory(&Header::of_run("play", seed, nodes));
         let states = States::default();
         let states_of_nodes = Arc::clone(&states);
         let make =
             Box::new(move |id| Box::new(Store::new(id, Arc::clone(&states_of_nodes))) as Box<_>);
         let seed = Seed { number: seed, tracer };
-        let mut lab = Lab::with_service(birth.size, config, compaction, seed, make);
+        let mut lab = Lab::with_service(create_args.size, config, compaction, seed, make);
         lab.heal_damage();
-        let (told, serial, patience) = (0, 0, PATIENCE);
-        let mut simulated = Self { lab, states, recording, told, serial, patience };
+        let (events_offset, serial, timeout) = (0, 0, DEFAULT_TIMEOUT);
+        let mut simulated = Self { lab, states, recording, events_offset, serial, timeout };
         simulated.wait_for_leader()?;
         Ok(simulated)
     }
@@ -200,10 +204,10 @@ impl Simulated {
     /// Advances virtual time until `answer` returns a value or the timeout expires.
     fn until<T>(
         &mut self,
-        patience: u64,
+        timeout: u64,
         mut answer: impl FnMut(&mut Self) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        let end = self.lab.micros().saturating_add(patience);
+        let end = self.lab.micros().saturating_add(timeout);
         loop {
             if let Some(answer) = answer(self) {
                 return Ok(Some(answer));
@@ -211,7 +215,7 @@ impl Simulated {
             if self.lab.micros() >= end {
                 return Ok(None);
             }
-            self.pass(LOOK)?;
+            self.pass(POLL_INTERVAL)?;
         }
     }
 
@@ -226,7 +230,7 @@ impl Simulated {
     }
 
     /// Returns `node` if it is given, and otherwise waits for a connected leader.
-    fn served_by(&mut self, node: Option<usize>) -> Result<usize, String> {
+    fn request_target(&mut self, node: Option<usize>) -> Result<usize, String> {
         if let Some(node) = node {
             return Ok(node);
         }
@@ -234,11 +238,11 @@ impl Simulated {
             let leader = cluster.lab.leader()?;
             cluster.lab.is_connected(leader).then_some(leader)
         };
-        self.until(self.patience, leads)?.ok_or_else(|| "timed out waiting for a leader".to_owned())
+        self.until(self.timeout, leads)?.ok_or_else(|| "timed out waiting for a leader".to_owned())
     }
 
     /// Submits a client request, waits for the reply, and records both in the trace.
-    fn ask<T: Clone>(
+    fn request<T: Clone>(
         &mut self,
         op: String,
         taken: impl FnOnce(&mut Lab) -> bool,
@@ -254,7 +258,7 @@ impl Simulated {
             tracer.note(0, || What::Return { client, serial, ok: false, result });
             return Err(format!("node {} is down", node + 1));
         }
-        let answer = self.until(self.patience, |_| take(answer))?;
+        let answer = self.until(self.timeout, |_| take(answer))?;
         let Some(answer) = answer else {
             return Err("the request timed out; it may still take effect later".to_owned());
         };
@@ -267,12 +271,12 @@ impl Simulated {
     fn tear(&mut self, node: usize) -> Result<String, String> {
         let torn = self.lab.tear(node);
         let torn = torn.ok_or("the node has written nothing since its last start")?;
-        let mut said =
+        let mut output =
             format!("the last {} bytes of the node's last write were lost\n", torn.bytes);
         if torn.was_durable {
-            said.push_str("the disk had already reported those bytes as durable\n");
+            output.push_str("the disk had already reported those bytes as durable\n");
         }
-        Ok(said)
+        Ok(output)
     }
 
     /// Makes a node campaign. A node with a stale term only learns the current term from its first
@@ -291,17 +295,17 @@ impl Simulated {
     }
 
     fn transfer(&mut self, node: usize) -> Result<String, String> {
-        let leader = self.served_by(None)?;
+        let leader = self.request_target(None)?;
         self.lab.transfer(leader, node);
         let leads = |cluster: &mut Self| (cluster.lab.leader() == Some(node)).then_some(());
-        match self.until(self.patience, leads)? {
+        match self.until(self.timeout, leads)? {
             Some(()) => Ok(format!("node {} is the leader\n", node + 1)),
             None => Err(format!("node {} did not become leader in time", node + 1)),
         }
     }
 
     fn remove(&mut self, node: usize) -> Result<String, String> {
-        self.served_by(None)?;
+        self.request_target(None)?;
         // The leader rejects this while another membership change is in progress, so retry.
         let gone = |cluster: &mut Self| {
             let leader = cluster.lab.leader()?;
@@ -311,7 +315,7 @@ impl Simulated {
             }
             (!votes).then_some(())
         };
-        match self.until(self.patience, gone)? {
+        match self.until(self.timeout, gone)? {
             Some(()) => Ok(format!("node {} was removed\n", node + 1)),
             None => Err(format!("node {} was not removed in time", node + 1)),
         }

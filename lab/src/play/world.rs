@@ -13,7 +13,7 @@ use hardlog_raft::trace::Part;
 
 /// An operation on a single node. Each variant corresponds to the command of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum Action {
     Disconnect,
     Reconnect,
     Crash,
@@ -76,7 +76,7 @@ impl View {
 
 /// The arguments of the `create` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Birth {
+pub(super) struct CreateArgs {
     pub(super) size: usize,
     pub(super) seed: Option<u64>,
     pub(super) classic: bool,
@@ -98,13 +98,13 @@ pub(super) trait World {
     /// Lets the cluster run for `micros` microseconds.
     fn pass(&mut self, micros: u64) -> Result<(), String>;
     /// Sets the timeout for requests, in microseconds.
-    fn set_patience(&mut self, micros: u64);
+    fn set_timeout(&mut self, micros: u64);
     /// Writes a key through `node`, or through the leader by default. Returns the text to print.
     fn set(&mut self, key: &str, value: &str, node: Option<usize>) -> Result<String, String>;
     /// Performs a linearizable read through `node`, or through the leader by default.
     fn get(&mut self, key: &str, node: Option<usize>) -> Result<Option<String>, String>;
     /// Applies an action to a node. Returns the text to print.
-    fn deed(&mut self, deed: Deed, node: usize) -> Result<String, String>;
+    fn apply(&mut self, action: Action, node: usize) -> Result<String, String>;
     /// Flips one bit of an entry on a node's disk.
     fn rot(&mut self, node: usize, index: u64) -> Result<String, String>;
     /// Starts a node with the next ID and adds it to the cluster.
@@ -118,7 +118,7 @@ pub(super) trait World {
     /// Returns the trace recorded so far.
     fn trace(&self) -> Result<Vec<u8>, String>;
     /// Returns the trace lines recorded since the previous call, on a best-effort basis.
-    fn news(&mut self) -> Vec<u8>;
+    fn new_events(&mut self) -> Vec<u8>;
     /// Shuts the cluster down.
     fn end(self: Box<Self>) -> Result<(), String>;
 }

@@ -13,12 +13,12 @@ use unicode_width::UnicodeWidthStr;
 
 use super::{
     tally::{Score, Tally},
-    words::seconds,
+    text::seconds,
 };
 use crate::row::visible;
 
 /// The interval between redraws on a terminal.
-const PICTURE: Duration = Duration::from_millis(250);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between progress lines if standard error is not a terminal.
 const LINE: Duration = Duration::from_secs(10);
 
@@ -41,41 +41,41 @@ impl Board {
 
     /// Updates the display if an update is due. `all` is the total number of runs planned.
     pub(super) fn show(&mut self, tally: &Tally, all: u64) {
-        let pause = if self.terminal { PICTURE } else { LINE };
+        let pause = if self.terminal { REDRAW_INTERVAL } else { LINE };
         if self.shown.unwrap_or(self.began).elapsed() < pause {
             return;
         }
         self.shown = Some(Instant::now());
         let progress = progress(tally, all, self.began.elapsed());
         if !self.terminal {
-            return say(&format!("{progress}\n"));
+            return write_stderr(&format!("{progress}\n"));
         }
         let (columns, rows) = size();
-        let mut picture = table(tally, rows.saturating_sub(4).max(1), columns, self.colour);
-        picture.push_str(&progress);
-        picture.push('\n');
-        let text = format!("{}{picture}", self.wiped());
-        self.lines = picture.lines().count();
-        say(&text);
+        let mut frame = table(tally, rows.saturating_sub(4).max(1), columns, self.colour);
+        frame.push_str(&progress);
+        frame.push('\n');
+        let text = format!("{}{frame}", self.erase_sequence());
+        self.lines = frame.lines().count();
+        write_stderr(&text);
     }
 
     /// Prints a message that later redraws do not erase.
-    pub(super) fn tell(&mut self, words: &str) {
+    pub(super) fn report(&mut self, words: &str) {
         let words: Vec<_> = words.lines().map(visible).collect();
-        let text = format!("{}{}\n", self.wiped(), words.join("\n"));
+        let text = format!("{}{}\n", self.erase_sequence(), words.join("\n"));
         (self.lines, self.shown) = (0, None);
-        say(&text);
+        write_stderr(&text);
     }
 
     /// Erases the table.
     pub(super) fn clear(&mut self) {
-        let text = self.wiped();
+        let text = self.erase_sequence();
         self.lines = 0;
-        say(&text);
+        write_stderr(&text);
     }
 
     /// Returns the escape sequence that moves the cursor to the top of the table and erases it.
-    fn wiped(&self) -> String {
+    fn erase_sequence(&self) -> String {
         match self.lines {
             0 => String::new(),
             lines => format!("\x1b[{lines}A\x1b[J"),
@@ -83,7 +83,7 @@ impl Board {
     }
 }
 
-fn say(text: &str) {
+fn write_stderr(text: &str) {
     // Ignore errors: progress is optional, and results go to standard output and to files.
     let _unread = io::stderr().lock().write_all(text.as_bytes());
 }

@@ -66,7 +66,7 @@ pub(super) fn advice(kind: Kind) -> String {
 
 /// Builds the binary and returns the path that cargo reports for it.
 pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failure> {
-    let package = package.ok_or_else(|| Failure::Wrong(advice(kind)))?;
+    let package = package.ok_or_else(|| Failure::Invalid(advice(kind)))?;
     let (words, name) = words(kind);
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     eprintln!("raft-lab: cargo {} in {}", words.join(" "), package.display());
@@ -74,7 +74,7 @@ pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failu
     command.args(words).args(["--message-format", "json-render-diagnostics"]);
     let output = command.current_dir(package).stderr(Stdio::inherit()).output();
     let output = output.map_err(|error| {
-        Failure::Wrong(format!("cannot run cargo ({error}); install Rust or pass --binary"))
+        Failure::Invalid(format!("cannot run cargo ({error}); install Rust or pass --binary"))
     })?;
     let messages = String::from_utf8_lossy(&output.stdout).into_owned();
     let found = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -82,7 +82,7 @@ pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failu
     let mut path = found.filter_map(|message| Some(PathBuf::from(message["executable"].as_str()?)));
     match path.next_back() {
         Some(path) if output.status.success() => Ok(path),
-        _ => Err(Failure::Wrong(format!("cargo failed to build {name}; see the errors above"))),
+        _ => Err(Failure::Invalid(format!("cargo failed to build {name}; see the errors above"))),
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn without_a_checkout_there_is_advice() {
-        let Err(Failure::Wrong(why)) = build(Kind::Sim, None) else { panic!("nothing to build") };
+        let Err(Failure::Invalid(why)) = build(Kind::Sim, None) else { panic!("nothing to build") };
         assert!(why.contains("`cargo build -p hardlog-raft --release --bin sim`"), "{why}");
         assert!(why.contains("--binary"), "{why}");
     }

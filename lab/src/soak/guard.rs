@@ -34,15 +34,15 @@ impl Guard {
         Ok(Self(Mutex::new(child)))
     }
 
-    pub(super) fn begun(&self, group: u32) {
-        self.say('+', group);
+    pub(super) fn register(&self, group: u32) {
+        self.send('+', group);
     }
 
-    pub(super) fn over(&self, group: u32) {
-        self.say('-', group);
+    pub(super) fn unregister(&self, group: u32) {
+        self.send('-', group);
     }
 
-    fn say(&self, what: char, group: u32) {
+    fn send(&self, what: char, group: u32) {
         let mut child = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(to) = &mut child.stdin {
             // Use a single write, so that the watchdog never reads a partial line. Ignore errors,
@@ -61,7 +61,7 @@ impl Drop for Guard {
 
 /// Entry point of the watchdog: reads until the soak exits, then kills the remaining groups.
 pub(crate) fn run() -> Result<(), Failure> {
-    left(io::stdin().lock())?.into_iter().for_each(kill);
+    unfinished_groups(io::stdin().lock())?.into_iter().for_each(kill);
     Ok(())
 }
 
@@ -74,9 +74,9 @@ pub(super) fn kill(group: u32) {
 }
 
 /// Reads the input to its end and returns the process groups that started but did not finish.
-fn left(said: impl BufRead) -> io::Result<BTreeSet<u32>> {
+fn unfinished_groups(input: impl BufRead) -> io::Result<BTreeSet<u32>> {
     let mut groups = BTreeSet::new();
-    for line in said.lines() {
+    for line in input.lines() {
         let line = line?;
         let Some((what, group)) = line.split_once(' ') else { continue };
         // A run never has group ID 0 or 1, and `kill` gives those values special meanings.
@@ -92,11 +92,11 @@ fn left(said: impl BufRead) -> io::Result<BTreeSet<u32>> {
 
 #[cfg(test)]
 mod tests {
-    use super::left;
+    use super::unfinished_groups;
 
     #[test]
-    fn what_was_begun_and_is_not_over_is_left() {
-        let said = "+ 5\n+ 70\n- 5\n+ 6\n+ 1\n+ -1\n+ 0\n? 9\n+ x\n\n";
-        assert_eq!(left(said.as_bytes()).unwrap(), [6, 70].into());
+    fn only_valid_unfinished_groups_are_returned() {
+        let input = "+ 5\n+ 70\n- 5\n+ 6\n+ 1\n+ -1\n+ 0\n? 9\n+ x\n\n";
+        assert_eq!(unfinished_groups(input.as_bytes()).unwrap(), [6, 70].into());
     }
 }

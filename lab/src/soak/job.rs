@@ -24,7 +24,7 @@ const OUTPUT_MAX: u64 = 64 << 20;
 /// The number of bytes at the end of the output that are searched for a failure reason.
 const TAIL: u64 = 64 << 10;
 /// The maximum length of a failure reason, in characters.
-const WHY_MAX: usize = 300;
+const REASON_MAX: usize = 300;
 
 /// The result of a completed run.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,8 +35,8 @@ pub(super) struct Ended {
 }
 
 /// The reason why waiting for a process ended.
-enum By {
-    Itself(ExitStatus),
+enum Exit {
+    Exited(ExitStatus),
     Timeout,
     Output,
     Stop,
@@ -57,7 +57,7 @@ struct Group<'a>(Child, &'a Guard);
 
 impl<'a> Group<'a> {
     fn new(child: Child, guard: &'a Guard) -> Self {
-        guard.begun(child.id());
+        guard.register(child.id());
         Self(child, guard)
     }
 }
@@ -66,7 +66,7 @@ impl Drop for Group<'_> {
     fn drop(&mut self) {
         guard::kill(self.0.id());
         let _reaped = self.0.wait();
-        self.1.over(self.0.id());
+        self.1.unregister(self.0.id());
     }
 }
 
@@ -98,28 +98,28 @@ pub(super) fn run(
     // Kill any leftover descendants too, so that a finished run does not occupy a core.
     drop(group);
     let failed = match by {
-        By::Stop => return Ok(None),
-        By::Timeout => Some(format!("killed after {:.0} s", timeout.as_secs_f64())),
-        By::Output => Some(format!("killed after {} MiB of output", OUTPUT_MAX >> 20)),
-        By::Itself(status) => why(status, process, &tail(output)?),
+        Exit::Stop => return Ok(None),
+        Exit::Timeout => Some(format!("killed after {:.0} s", timeout.as_secs_f64())),
+        Exit::Output => Some(format!("killed after {} MiB of output", OUTPUT_MAX >> 20)),
+        Exit::Exited(status) => failure_reason(status, process, &tail(output)?),
     };
     Ok(Some(Ended { seconds, failed }))
 }
 
-fn wait(child: &mut Child, output: &Path, until: Instant, stop: &AtomicBool) -> io::Result<By> {
+fn wait(child: &mut Child, output: &Path, until: Instant, stop: &AtomicBool) -> io::Result<Exit> {
     let mut pause = Duration::from_millis(1);
     loop {
         if let Some(status) = child.try_wait()? {
-            return Ok(By::Itself(status));
+            return Ok(Exit::Exited(status));
         }
         if stop.load(Ordering::Relaxed) {
-            return Ok(By::Stop);
+            return Ok(Exit::Stop);
         }
         if Instant::now() > until {
-            return Ok(By::Timeout);
+            return Ok(Exit::Timeout);
         }
         if fs::metadata(output)?.len() > OUTPUT_MAX {
-            return Ok(By::Output);
+            return Ok(Exit::Output);
         }
         thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_millis(20));
@@ -138,20 +138,22 @@ pub(super) fn tail(output: &Path) -> io::Result<String> {
 
 /// Returns `None` if the run passed. Otherwise extracts a reason from the output: the panic
 /// message, a simulator violation, a Go test failure or the last line, in that order.
-fn why(status: ExitStatus, process: &Process, said: &str) -> Option<String> {
-    let silent = process.says.is_some_and(|says| !said.contains(says));
+fn failure_reason(status: ExitStatus, process: &Process, captured: &str) -> Option<String> {
+    let silent =
+        process.required_output.is_some_and(|required_output| !captured.contains(required_output));
     if status.success() && !silent {
         return None;
     }
     if status.success() {
-        return Some(format!("the output lacks {:?}", process.says.unwrap_or_default()));
+        return Some(format!("the output lacks {:?}", process.required_output.unwrap_or_default()));
     }
-    let mut lines = said.lines().map(str::trim).skip_while(|line| !line.contains("panicked at"));
+    let mut lines =
+        captured.lines().map(str::trim).skip_while(|line| !line.contains("panicked at"));
     let panic = lines.nth(1).filter(|line| !line.is_empty());
-    let broke = said.lines().find(|line| line.starts_with("seed ") && line.contains(" broke "));
-    let go = said.lines().map(str::trim).find(|line| line.starts_with("--- FAIL"));
-    let last = said.lines().map(str::trim).rfind(|line| !line.is_empty());
-    let words = panic.or(broke).or(go).or(last).map(|words| words.chars().take(WHY_MAX));
+    let broke = captured.lines().find(|line| line.starts_with("seed ") && line.contains(" broke "));
+    let go = captured.lines().map(str::trim).find(|line| line.starts_with("--- FAIL"));
+    let last = captured.lines().map(str::trim).rfind(|line| !line.is_empty());
+    let words = panic.or(broke).or(go).or(last).map(|words| words.chars().take(REASON_MAX));
     let words = words.map(Iterator::collect::<String>).unwrap_or_default();
     Some(if words.is_empty() { status.to_string() } else { format!("{words} ({status})") })
 }

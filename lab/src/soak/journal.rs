@@ -52,16 +52,16 @@ impl Journal {
         let mut file = file.map_err(|error| refused(&path, &error))?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => {
-                Failure::Wrong(format!("{}: another soak is running there", dir.display()))
+                Failure::Invalid(format!("{}: another soak is running there", dir.display()))
             }
             TryLockError::Error(error) => refused(&path, &error),
         })?;
         if !resume {
-            writeln!(file, "{}", json!({ "soak": FORMAT, "target": target.said() }))?;
+            writeln!(file, "{}", json!({ "soak": FORMAT, "target": target.describe() }))?;
             return Ok((Self { file }, Vec::new()));
         }
         let mut text = String::new();
-        let wrong = |what: &str| Failure::Wrong(format!("{}: {what}", path.display()));
+        let wrong = |what: &str| Failure::Invalid(format!("{}: {what}", path.display()));
         if file.metadata()?.len() > LEN_MAX {
             return Err(wrong("the file is too large to be a soak journal"));
         }
@@ -74,7 +74,7 @@ impl Journal {
         let head: Option<Value> = lines.next().and_then(|line| serde_json::from_str(line).ok());
         let head = head.filter(|head| head["soak"] == FORMAT);
         let head = head.ok_or_else(|| wrong("not a soak journal, or an unsupported version"))?;
-        if head["target"] != target.said() {
+        if head["target"] != target.describe() {
             return Err(wrong("recorded for other tests; use the same arguments or another --out"));
         }
         let runs = lines.map(|line| run_of(line).ok_or_else(|| wrong("malformed journal line")));
@@ -96,7 +96,7 @@ impl Journal {
 fn refused(path: &Path, error: &io::Error) -> Failure {
     let dir = path.parent().map_or(PathBuf::new(), Path::to_path_buf);
     let dir = dir.display();
-    Failure::Wrong(match error.kind() {
+    Failure::Invalid(match error.kind() {
         io::ErrorKind::AlreadyExists => {
             format!("{dir} already contains a soak; pass --resume or choose another --out")
         }

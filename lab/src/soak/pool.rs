@@ -19,11 +19,11 @@ use std::{
 
 use super::{
     End,
+    artifacts::Scratch,
     board::Board,
     guard::Guard,
     job::{self, Bounds},
     journal::Journal,
-    keep::Desk,
     tally::{Run, Tally},
     target::Target,
 };
@@ -101,7 +101,7 @@ impl Pool<'_> {
         });
         let shared = shared.into_inner().unwrap_or_else(PoisonError::into_inner);
         match shared.error {
-            Some(error) => Err(Failure::Wrong(error.to_string())),
+            Some(error) => Err(Failure::Invalid(error.to_string())),
             None => Ok((shared.tally, shared.end.unwrap_or(End::Done))),
         }
     }
@@ -125,12 +125,12 @@ impl Pool<'_> {
     }
 
     fn work(&self, worker: usize, shared: &Mutex<Shared>) {
-        let worked = Desk::new(self.out, worker).and_then(|desk| {
+        let worked = Scratch::new(self.out, worker).and_then(|scratch| {
             loop {
                 // Bind the result separately, so that the lock is released before the run starts.
                 let next = self.next(&mut lock(shared));
                 let Some(next) = next else { return Ok(()) };
-                self.one(&desk, next, shared)?;
+                self.one(&scratch, next, shared)?;
             }
         });
         if let Err(error) = worked {
@@ -168,11 +168,11 @@ impl Pool<'_> {
         }
     }
 
-    fn one(&self, desk: &Desk, run: (u64, usize), shared: &Mutex<Shared>) -> io::Result<()> {
+    fn one(&self, scratch: &Scratch, run: (u64, usize), shared: &Mutex<Shared>) -> io::Result<()> {
         let (seed, test) = run;
-        let process = self.target.process(test, seed, &desk.dir);
+        let process = self.target.process(test, seed, &scratch.dir);
         let bounds = Bounds { timeout: self.limits.timeout, stop: self.stop, guard: self.guard };
-        let ended = job::run(&process, self.target.dir(), &desk.output, bounds);
+        let ended = job::run(&process, self.target.dir(), &scratch.output, bounds);
         let Some(job::Ended { seconds, failed }) = ended? else {
             let shared = &mut *lock(shared);
             shared.tally.end(test);
@@ -181,10 +181,10 @@ impl Pool<'_> {
         };
         let replay = self.target.replay(test, seed);
         let kept = match failed {
-            Some(_) => Some(desk.keep(self.out, &self.target.file_name(test, seed), &replay)?),
+            Some(_) => Some(scratch.keep(self.out, &self.target.file_name(test, seed), &replay)?),
             None => None,
         };
-        desk.clear()?;
+        scratch.clear()?;
         let run = Run { test, seed, seconds, failed };
         let shared = &mut *lock(shared);
         shared.tally.end(test);
@@ -197,7 +197,7 @@ impl Pool<'_> {
                 "FAILED {name}, seed {seed}, after {seconds:.2} s: {why}\n  replay: {replay}\n  \
                  kept: {kept}"
             );
-            shared.board.tell(&words);
+            shared.board.report(&words);
         }
         Ok(())
     }

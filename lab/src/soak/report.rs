@@ -9,7 +9,7 @@ use super::{
     board::table,
     tally::{Score, Tally},
     target::Target,
-    words::seconds,
+    text::seconds,
 };
 
 /// The maximum number of failed seeds listed per test in the text summary.
@@ -73,7 +73,7 @@ impl Result<'_> {
         let tests: Vec<Value> = self.tally.scores.iter().enumerate().map(test).collect();
         let whole = json!({
             "soak": "raft-lab.soak/1",
-            "target": self.target.said(),
+            "target": self.target.describe(),
             "end": end,
             "seconds": self.seconds.as_secs_f64(),
             "total": self.tally.total(),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{
     Args,
     build::{Kind, build, package},
-    words::{file_name, quoted},
+    text::{file_name, quoted},
 };
 use crate::Failure;
 
@@ -39,7 +39,7 @@ pub(super) struct Process {
     pub(super) words: Vec<String>,
     pub(super) vars: Vec<(&'static str, String)>,
     /// Text that the output must contain for the run to pass.
-    pub(super) says: Option<&'static str>,
+    pub(super) required_output: Option<&'static str>,
 }
 
 impl Target {
@@ -47,12 +47,12 @@ impl Target {
     pub(super) fn of(args: &Args) -> Result<Self, Failure> {
         if !args.command.is_empty() {
             if let Some(word) = args.what.first() {
-                return Err(Failure::Wrong(format!("cannot combine {word:?} with a command")));
+                return Err(Failure::Invalid(format!("cannot combine {word:?} with a command")));
             }
             return Self::of_command(&args.command, &args.tests);
         }
         let (what, names) = args.what.split_first().ok_or_else(|| {
-            Failure::Wrong("specify suites, real, sim, or a command after --".to_owned())
+            Failure::Invalid("specify suites, real, sim, or a command after --".to_owned())
         })?;
         let binary = args.binary.as_deref();
         match what.as_str() {
@@ -62,8 +62,9 @@ impl Target {
                 Self::built(Kind::Real, binary, tests)
             }
             "sim" if names.is_empty() => Self::built(Kind::Sim, binary, vec!["sim".to_owned()]),
-            other => Err(Failure::Wrong(format!(
-                "invalid target {other:?}: use suites, real, sim (without names), or a command after --"
+            other => Err(Failure::Invalid(format!(
+                "invalid target {other:?}: use suites, real, sim (without names), or \
+                 a command after --"
             ))),
         }
     }
@@ -71,7 +72,7 @@ impl Target {
     fn of_command(command: &[String], tests: &[String]) -> Result<Self, Failure> {
         let named = command.iter().any(|word| word.contains("{test}"));
         if named && tests.is_empty() {
-            return Err(Failure::Wrong("{test} requires at least one --test NAME".to_owned()));
+            return Err(Failure::Invalid("{test} requires at least one --test NAME".to_owned()));
         }
         let first = command.first().map_or("command", |word| {
             Path::new(word).file_name().and_then(|name| name.to_str()).unwrap_or(word)
@@ -88,7 +89,7 @@ impl Target {
             None => build(kind, package.as_deref())?,
         };
         let binary = fs::canonicalize(&binary)
-            .map_err(|error| Failure::Wrong(format!("{}: {error}", binary.display())))?;
+            .map_err(|error| Failure::Invalid(format!("{}: {error}", binary.display())))?;
         let dir = package.map_or_else(env::current_dir, Ok)?;
         Ok(Self { kind, dir, program: vec![binary.to_string_lossy().into_owned()], tests })
     }
@@ -97,7 +98,7 @@ impl Target {
         let mut target = Self::built(Kind::Suites, binary, Vec::new())?;
         let output = Command::new(&target.program[0]).arg("--list").output();
         let output =
-            output.map_err(|error| Failure::Wrong(format!("{}: {error}", target.program[0])))?;
+            output.map_err(|error| Failure::Invalid(format!("{}: {error}", target.program[0])))?;
         let listed = String::from_utf8_lossy(&output.stdout).into_owned();
         let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
         // Only suite cases are named `test_*`. This excludes the tests of the harness itself.
@@ -109,7 +110,7 @@ impl Target {
         };
         target.tests = tests.filter(asked).map(str::to_owned).collect();
         if target.tests.is_empty() {
-            return Err(Failure::Nothing("no suite test matches the given names".to_owned()));
+            return Err(Failure::Unsuccessful("no suite test matches the given names".to_owned()));
         }
         Ok(target)
     }
@@ -135,7 +136,7 @@ impl Target {
     }
 
     /// Describes the target for the journal. A soak can be resumed only with an equal description.
-    pub(super) fn said(&self) -> Value {
+    pub(super) fn describe(&self) -> Value {
         let kind = match self.kind {
             Kind::Suites => "suites",
             Kind::Real => "real",
@@ -180,7 +181,7 @@ impl Target {
         };
         words.extend(more.iter().map(|word| (*word).to_owned()));
         let passed = matches!(self.kind, Kind::Suites | Kind::Real);
-        Process { words, vars, says: passed.then_some("test result: ok. 1 passed") }
+        Process { words, vars, required_output: passed.then_some("test result: ok. 1 passed") }
     }
 
     fn filled(&self, word: &str, test: usize, seed: u64, out: &str) -> String {

@@ -9,7 +9,7 @@ use super::{
     report::{self, escaped},
     tally::{Run, Score, Tally},
     target::Target,
-    words::{duration, file_name, quoted, seconds, seeds},
+    text::{duration, file_name, quoted, seconds, seeds},
 };
 use crate::{
     Failure,
@@ -29,7 +29,7 @@ fn run(test: usize, seed: u64, seconds: f64, failed: Option<&str>) -> Run {
 }
 
 #[test]
-fn seeds_and_times_are_read_as_people_write_them() {
+fn seeds_and_durations_are_parsed_and_formatted() {
     assert_eq!(seeds("3..17"), Ok(3..17));
     assert_eq!(seeds("5"), Ok(5..6));
     for wrong in ["", "a", "3..", "..4", "-1", "1...4", "18446744073709551615"] {
@@ -75,7 +75,7 @@ fn mean_and_deviation_are_those_of_all_runs() {
 }
 
 #[test]
-fn the_table_shows_what_failed_first_and_says_what_it_leaves_out() {
+fn the_table_lists_failures_first_and_counts_omitted_tests() {
     let names: Vec<String> = (0..10).map(|n| format!("suites::part::test_{n}")).collect();
     let mut tally = Tally::new(&names);
     tally.add(&run(7, 1, 1.0, Some("no leader")));
@@ -109,16 +109,16 @@ fn a_command_gets_its_seed_its_test_and_its_directory() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_targets_are_rejected() {
     for words in [&["nonsense"][..], &[], &["sim", "x"], &["sim", "--", "true"]] {
-        assert!(matches!(target(words), Err(Failure::Wrong(_))), "{words:?}");
+        assert!(matches!(target(words), Err(Failure::Invalid(_))), "{words:?}");
     }
-    assert!(matches!(target(&["--", "echo", "{test}"]), Err(Failure::Wrong(_))));
-    assert!(matches!(target(&["sim", "--binary", "/no/such"]), Err(Failure::Wrong(_))));
+    assert!(matches!(target(&["--", "echo", "{test}"]), Err(Failure::Invalid(_))));
+    assert!(matches!(target(&["sim", "--binary", "/no/such"]), Err(Failure::Invalid(_))));
 }
 
 #[test]
-fn the_simulator_and_the_suites_in_real_time_are_asked_in_their_own_words() {
+fn sim_and_real_targets_get_their_arguments_and_environment() {
     let sim = target(&["sim", "--binary", "/bin/sh"]).unwrap();
     let words = sim.process(0, 9, "/o".as_ref()).words;
     assert_eq!(words[1..], ["--seed", "9", "--out", "/o"]);
@@ -126,18 +126,18 @@ fn the_simulator_and_the_suites_in_real_time_are_asked_in_their_own_words() {
     let real = target(&["real", "Backup", "--binary", "/bin/sh"]).unwrap();
     let process = real.process(0, 9, "/o".as_ref());
     assert!(process.vars.contains(&("HARDLOG_SUITES_ONLY", "Backup".to_owned())));
-    assert_eq!(process.says, Some("test result: ok. 1 passed"));
+    assert_eq!(process.required_output, Some("test result: ok. 1 passed"));
     assert!(
         real.replay(0, 9).starts_with("HARDLOG_SUITES_SEED=9 HARDLOG_SUITES_ONLY=Backup cargo")
     );
 }
 
 #[test]
-fn a_journal_is_taken_up_where_it_was_torn_and_only_by_its_own_target() {
+fn a_torn_journal_resumes_only_with_the_same_target() {
     let dir = tempfile::tempdir().unwrap();
     let (one, other) = (target(&["--", "true"]).unwrap(), target(&["--", "false"]).unwrap());
     let refused = |target, resume| {
-        matches!(Journal::open(dir.path(), target, resume), Err(Failure::Wrong(_)))
+        matches!(Journal::open(dir.path(), target, resume), Err(Failure::Invalid(_)))
     };
     assert!(refused(&one, true), "nothing is there yet");
     let runs = [run(0, 1, 0.5, None), run(0, 2, 1.5, Some("it \"broke\"\n"))];

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 const PROGRAMS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 /// The timeout for a reply. It is generous to allow for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A browser with one page.
 pub(crate) struct Browser {
@@ -116,7 +116,7 @@ impl Browser {
     /// Sends a DevTools command and waits for its result.
     pub(crate) fn call(&mut self, method: &str, params: Value) -> Value {
         self.send(method, params, !self.session.is_empty()).unwrap();
-        let (id, until) = (self.id, Instant::now() + PATIENCE);
+        let (id, until) = (self.id, Instant::now() + TIMEOUT);
         loop {
             let message = self.next(until, method);
             if message["id"] == id {
@@ -151,7 +151,7 @@ impl Browser {
         self.call("Page.navigate", json!({ "url": "about:blank" }));
         let url = format!("file://{}{link}", page.display());
         self.call("Page.navigate", json!({ "url": url }));
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while self.eval("document.readyState") != "complete" {
             assert!(Instant::now() < until, "{url} does not load");
             thread::sleep(Duration::from_millis(20));

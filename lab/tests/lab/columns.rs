@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::{lab, said, sample};
+use crate::{lab, sample, stdout_of};
 
 /// A two-node trace with a safety violation.
 const TRACE: &str = concat!(
@@ -41,7 +41,7 @@ fn path(file: &tempfile::NamedTempFile) -> &str {
 }
 
 #[test]
-fn a_trace_is_laid_out_whole() {
+fn a_trace_is_laid_out_in_columns() {
     let file = file(TRACE);
     let expected = "\
 sim, seed 7, virtual time
@@ -59,14 +59,14 @@ time        │ environment        │ node 1             │ node 2
    0.002300 │                    │                    │ becomes leader,
             │                    │                    │ term 2
 ";
-    assert_eq!(said(&["columns", path(&file), "--width", "76"]), expected);
+    assert_eq!(stdout_of(&["columns", path(&file), "--width", "76"]), expected);
 }
 
 #[test]
 fn filters_take_topics_kinds_nodes_and_times() {
     let file = file(TRACE);
     let shown = |words: &[&str]| {
-        let text = said(&[&["columns", path(&file), "--width", "200"], words].concat());
+        let text = stdout_of(&[&["columns", path(&file), "--width", "200"], words].concat());
         text.lines().skip(2).map(|line| line[..11].trim().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(shown(&["--only", "disk"]), ["0.002000", "0.002100", "0.002200"]);
@@ -79,7 +79,7 @@ fn filters_take_topics_kinds_nodes_and_times() {
 }
 
 #[test]
-fn a_search_that_finds_nothing_ends_with_one() {
+fn a_search_without_matches_exits_with_code_1() {
     let file = file(TRACE);
     let output = lab(&["columns", path(&file), "--around", "99"]);
     assert_eq!(output.status.code(), Some(1));
@@ -100,54 +100,56 @@ fn a_search_that_finds_nothing_ends_with_one() {
 
 #[test]
 fn the_logs_of_three_teaching_projects_are_read() {
-    let students = said(&["columns", &sample("students.log"), "--only", "LEAD"]);
+    let students = stdout_of(&["columns", &sample("students.log"), "--only", "LEAD"]);
     assert!(students.starts_with("time     │ S0 "), "{students}");
     assert_eq!(students.matches("converts to Leader").count(), 2);
     assert!(!students.contains("asking for votes") && students.contains("panic: apply"));
-    let ignored = said(&["columns", &sample("students.log"), "--ignore", "LEAD,TEST"]);
+    let ignored = stdout_of(&["columns", &sample("students.log"), "--ignore", "LEAD,TEST"]);
     assert!(!ignored.contains("to Leader") && ignored.contains("asking for"));
 
-    let eliben = said(&["columns", &sample("eliben.log"), "--width", "120"]);
+    let eliben = stdout_of(&["columns", &sample("eliben.log"), "--width", "120"]);
     assert!(eliben.contains("│ TEST ") && eliben.contains("│ [2]"), "{eliben}");
     assert!(eliben.contains("━━ TestPutThenGet_2 ━"), "{eliben}");
     assert!(eliben.ends_with("FAIL: 2 passed, 1 failed, 0 skipped\n"));
-    let failed = said(&["columns", &sample("eliben.log"), "--first-violation", "-C", "0"]);
+    let failed = stdout_of(&["columns", &sample("eliben.log"), "--first-violation", "-C", "0"]);
     assert!(failed.ends_with("FAIL TestPutThenGet (0.21s)\n") && failed.lines().count() == 2);
 
-    let consensus = said(&["columns", &sample("raft-consensus.log"), "--from", "09:15:00.45"]);
+    let consensus = stdout_of(&["columns", &sample("raft-consensus.log"), "--from", "09:15:00.45"]);
     assert!(consensus.contains("Submit received") && !consensus.contains("Candidate"));
     assert!(consensus.ends_with("PASS: 1 passed, 0 failed, 0 skipped\n"));
 }
 
 #[test]
-fn colour_is_asked_for_or_not_there() {
+fn piped_output_is_coloured_only_on_request() {
     let sample = sample("students.log");
-    assert!(!said(&["columns", &sample]).contains('\x1b'));
-    let topic = said(&["columns", &sample, "--color", "always", "--only", "LEAD"]);
-    let term = said(&["columns", &sample, "--color", "always", "--only", "LEAD", "--by", "term"]);
+    assert!(!stdout_of(&["columns", &sample]).contains('\x1b'));
+    let topic = stdout_of(&["columns", &sample, "--color", "always", "--only", "LEAD"]);
+    let term =
+        stdout_of(&["columns", &sample, "--color", "always", "--only", "LEAD", "--by", "term"]);
     assert!(topic.contains('\x1b') && term.contains('\x1b') && topic != term);
     // `go test` logs are coloured by role by default.
     let eliben = self::sample("eliben.log");
-    let by = |more: &[&str]| said(&[&["columns", &eliben, "--color", "always"], more].concat());
+    let by =
+        |more: &[&str]| stdout_of(&[&["columns", &eliben, "--color", "always"], more].concat());
     assert!(by(&[]) == by(&["--by", "role"]) && by(&[]) != by(&["--by", "topic"]));
-    assert!(!said(&["columns", &sample, "--color", "always", "--no-color"]).contains('\x1b'));
+    assert!(!stdout_of(&["columns", &sample, "--color", "always", "--no-color"]).contains('\x1b'));
 }
 
 #[test]
-fn hostile_input_is_a_row_that_says_so() {
+fn malformed_input_is_escaped_or_reported_in_a_row() {
     let mut bytes = b"000123 VOTE S1 \x1b[2J\x1b]0;owned\x07 asks\n".to_vec();
     bytes.extend(b"\xff\xfe\x00\x01\n000124 VOTE S99999999999999999999 x\n");
     bytes.extend(vec![b'y'; 1 << 20]);
     bytes.extend(b"\n000125 VOTE S2 fine");
     let file = file(bytes);
-    let text = said(&["columns", path(&file)]);
+    let text = stdout_of(&["columns", path(&file)]);
     assert!(!text.contains('\x1b') && !text.contains('\x07'), "{text}");
     assert!(text.contains("\\u{1b}[2J") && text.contains("fine"));
     assert!(text.contains("line 2: 4 bytes of non-text data"), "{text}");
     assert!(text.contains("line 4: a line of 1048576 bytes is not shown"), "{text}");
 
     let broken = self::file(format!("{TRACE}{{\"t\":1,\n[]\nnull\n"));
-    let text = said(&["columns", path(&broken)]);
+    let text = stdout_of(&["columns", path(&broken)]);
     assert!(
         text.contains("line 10: invalid JSON") && text.contains("line 11: not a JSON object"),
         "{text}"
@@ -211,7 +213,7 @@ fn a_growing_file_is_followed() {
 }
 
 #[test]
-fn lines_of_no_known_format_are_shown_and_the_exit_code_says_so() {
+fn an_unknown_format_is_shown_unparsed_with_exit_code_1() {
     let plain = file("some words\nand others\n");
     let output = lab(&["columns", path(&plain)]);
     assert_eq!(output.status.code(), Some(1));
@@ -229,5 +231,8 @@ fn a_log_in_utf_16_is_laid_out_as_in_utf_8() {
     let students = std::fs::read_to_string(sample("students.log")).unwrap();
     let units = format!("\u{feff}{}", students.replace('\n', "\r\n"));
     let wide = file(units.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
-    assert_eq!(said(&["columns", path(&wide)]), said(&["columns", &sample("students.log")]));
+    assert_eq!(
+        stdout_of(&["columns", path(&wide)]),
+        stdout_of(&["columns", &sample("students.log")])
+    );
 }

@@ -32,7 +32,7 @@ fn lab(words: &[&str]) -> Output {
 }
 
 /// Runs the program, asserts that it succeeds, and returns its standard output.
-fn said(words: &[&str]) -> String {
+fn stdout_of(words: &[&str]) -> String {
     let output = lab(words);
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{words:?}: {error}");

@@ -9,7 +9,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::{lab, said};
+use crate::{lab, stdout_of};
 
 const LESSONS: [&str; 6] =
     ["election", "log-backup", "figure8", "torn-tail", "corruption", "snapshot"];
@@ -31,17 +31,17 @@ fn play(words: &[&str], lines: &[u8]) -> Output {
 /// Runs a script, asserts that every command succeeds, and returns the output.
 fn played(lines: &str) -> String {
     let output = play(&[], lines.as_bytes());
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{said}");
-    said
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{stdout}");
+    stdout
 }
 
 #[test]
-fn every_lesson_shows_what_it_says() {
+fn every_lesson_passes_its_assertions() {
     let dir = TempDir::new().unwrap();
     for lesson in LESSONS {
         let page = dir.path().join(format!("{lesson}.html"));
-        let text = said(&["lesson", lesson, "-o", page.to_str().unwrap()]);
+        let text = stdout_of(&["lesson", lesson, "-o", page.to_str().unwrap()]);
         assert!(!text.contains("error") && !text.contains('✗'), "{lesson}: {text}");
         assert!(text.matches('✓').count() >= 5, "{lesson} has too few assertions");
         assert!(text.matches("\n\n").count() >= 3, "{lesson} has too few explanations");
@@ -118,7 +118,7 @@ fn bad_input_is_an_error_message_and_nothing_else() {
 
 /// Each disk fault has the expected effect, and recovery reports the expected verdict.
 #[test]
-fn disks_fill_hang_tear_rot_and_are_mended() {
+fn nodes_recover_from_every_disk_fault() {
     let text = played(
         "create 3\nset a 1\n\
          name full leader\nfill full\nfails set b 1\nset b 2\nexpect full role follower\n\
@@ -134,7 +134,7 @@ fn disks_fill_hang_tear_rot_and_are_mended() {
 }
 
 #[test]
-fn what_was_played_is_a_trace_and_a_page() {
+fn a_session_can_be_saved_as_a_trace_and_a_timeline() {
     let dir = TempDir::new().unwrap();
     let (trace, page) = (dir.path().join("run.ndjson"), dir.path().join("run.html"));
     let text = played(&format!(
@@ -148,9 +148,9 @@ fn what_was_played_is_a_trace_and_a_page() {
     for words in ["in the trace", "\"op\":\"set a 1\"", "\"ok\":true", "\"what\":\"tear\""] {
         assert!(written.contains(words), "{words} in {written}");
     }
-    assert!(said(&["columns", trace.to_str().unwrap()]).contains("fault tear"));
+    assert!(stdout_of(&["columns", trace.to_str().unwrap()]).contains("fault tear"));
     for (option, words) in [("--chrome", "\"traceEvents\""), ("--shiviz", "node1 {\"")] {
-        let exported = said(&["export", trace.to_str().unwrap(), option]);
+        let exported = stdout_of(&["export", trace.to_str().unwrap(), option]);
         assert!(exported.contains(words), "{option}");
     }
     assert_eq!(lab(&["export", trace.to_str().unwrap()]).status.code(), Some(2));

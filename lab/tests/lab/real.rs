@@ -12,10 +12,10 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::said;
+use crate::stdout_of;
 
 /// The timeout for asynchronous conditions.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the path of hardlog-kv, which exists if the entire workspace was built. If it is
 /// missing, prints a notice and returns `None`, or panics if `HARDLOG_REQUIRE_PROGRAMS` is set.
@@ -49,7 +49,7 @@ fn processes(dir: &Path) -> Vec<String> {
 }
 
 fn until(what: &str, mut look: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !look() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(20));
@@ -113,11 +113,11 @@ fn processes_are_killed_torn_cut_off_and_removed_and_come_back() {
         assert!(written.contains(&format!("\"what\":\"{what}\"")), "{what}");
     }
     assert!(written.contains("a remark") && written.contains("\"e\":\"call\""));
-    assert!(said(&["columns", trace.to_str().unwrap()]).contains("its process"));
+    assert!(stdout_of(&["columns", trace.to_str().unwrap()]).contains("its process"));
 }
 
 #[test]
-fn a_cluster_that_was_left_in_a_directory_goes_on() {
+fn a_cluster_resumes_from_its_directory() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
     for script in ["create 1\nset a 1\nadd\n", "create 2\nget a\nexpect 2 verdict clean-end\n"] {
@@ -132,7 +132,7 @@ fn a_cluster_that_was_left_in_a_directory_goes_on() {
 
 /// One node is suspended when Ctrl-C arrives, so it cannot exit by itself.
 #[test]
-fn ctrl_c_ends_all_processes_and_removes_what_nobody_keeps() {
+fn ctrl_c_kills_all_nodes_and_removes_the_temporary_directory() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
     let mut child = begin(&server, dir.path(), &[]);
@@ -150,7 +150,7 @@ fn ctrl_c_ends_all_processes_and_removes_what_nobody_keeps() {
 }
 
 #[test]
-fn nodes_end_when_nobody_is_left_to_end_them() {
+fn nodes_exit_when_raft_lab_is_killed() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
     let mut child = begin(&server, dir.path(), &[]);
@@ -163,7 +163,7 @@ fn nodes_end_when_nobody_is_left_to_end_them() {
 }
 
 #[test]
-fn what_cannot_begin_says_why() {
+fn startup_failures_report_the_reason() {
     let dir = TempDir::new().unwrap();
     let play = |words: &[&str], script: &str| {
         let mut child = begin(Path::new("/nowhere/kv"), dir.path(), words);

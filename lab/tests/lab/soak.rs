@@ -14,9 +14,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// A temporary working directory for a soak.
-struct Scene(TempDir);
+struct Sandbox(TempDir);
 
-impl Scene {
+impl Sandbox {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -76,9 +76,9 @@ const TRACE: &str = r#"{"trace":"hardlog.trace/1","source":"suite","seed":3,"nod
 "#;
 
 #[test]
-fn a_seed_that_fails_is_told_with_its_replay_and_everything_it_left() {
-    let scene = Scene::new();
-    let script = scene.script(
+fn a_failed_seed_is_reported_with_its_replay_command_and_artifacts() {
+    let sandbox = Sandbox::new();
+    let script = sandbox.script(
         "test.sh",
         &format!(
             "echo \"this is seed $RAFT_LAB_SEED\"; echo \"trace: $2/deep\"\n[ $1 -eq 3 ] || exit 0\n\
@@ -88,7 +88,7 @@ fn a_seed_that_fails_is_told_with_its_replay_and_everything_it_left() {
         ),
     );
     let words = ["-n", "6", "-j", "2", "--json", "r.json", "--junit", "r.xml"];
-    let output = scene.soak(&[&words[..], &["--", &script, "{seed}", "{out}"]].concat());
+    let output = sandbox.soak(&[&words[..], &["--", &script, "{seed}", "{out}"]].concat());
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(1), "{out}{err}");
     assert!(err.contains("FAILED test.sh, seed 3, after"), "{err}");
@@ -97,36 +97,37 @@ fn a_seed_that_fails_is_told_with_its_replay_and_everything_it_left() {
     assert!(err.contains(&format!("replay: {replay}")), "{err}");
     assert!(out.contains("test.sh failed with seed 3\n"), "{out}");
     assert!(out.contains("6 runs, 1 failed, "), "{out}");
-    let kept = scene.path("soak/failures/test.sh-seed-3");
+    let kept = sandbox.path("soak/failures/test.sh-seed-3");
     let read = |name: &str| fs::read_to_string(kept.join(name)).unwrap();
     // Paths in the output are updated to the final artifact directory.
-    let said = format!("this is seed 3\ntrace: {}/deep\n", kept.canonicalize().unwrap().display());
-    assert!(read("output.txt").starts_with(&said), "{}", read("output.txt"));
+    let captured =
+        format!("this is seed 3\ntrace: {}/deep\n", kept.canonicalize().unwrap().display());
+    assert!(read("output.txt").starts_with(&captured), "{}", read("output.txt"));
     assert_eq!(read("replay.txt"), format!("{replay}\n"));
     assert_eq!(read("deep/node-1/segment"), "log\n");
     assert!(read("deep/timeline.html").contains("<html"), "the timeline must be next to the trace");
-    assert_eq!(fs::read_dir(scene.path("soak/failures")).unwrap().count(), 1);
-    let json = scene.json("r.json");
+    assert_eq!(fs::read_dir(sandbox.path("soak/failures")).unwrap().count(), 1);
+    let json = sandbox.json("r.json");
     assert_eq!(
         (&json["total"], &json["failed"], &json["end"]),
         (&6.into(), &1.into(), &"done".into())
     );
     assert_eq!(json["tests"][0]["failures"][0]["kept"], "failures/test.sh-seed-3");
-    let junit = fs::read_to_string(scene.path("r.xml")).unwrap();
+    let junit = fs::read_to_string(sandbox.path("r.xml")).unwrap();
     assert!(junit.contains("<testcase classname=\"soak\" name=\"test.sh (seed 3)\""), "{junit}");
     // The replay command reproduces the failure.
-    let again = Command::new("sh").args(["-c", &replay]).current_dir(scene.0.path()).output();
+    let again = Command::new("sh").args(["-c", &replay]).current_dir(sandbox.0.path()).output();
     assert_eq!(again.unwrap().status.code(), Some(101));
 }
 
 #[test]
-fn every_test_has_its_first_seed_before_any_has_its_second_and_nothing_failed_is_success() {
-    let scene = Scene::new();
+fn runs_are_ordered_by_seed_and_a_clean_soak_succeeds() {
+    let sandbox = Sandbox::new();
     let words = ["--test", "a", "--test", "b", "-j", "1", "--seeds", "5..8"];
     let command = ["--", "sh", "-c", "echo {test}{seed} >> log; sleep 0.01"];
-    let output = scene.soak(&[&words[..], &command].concat());
+    let output = sandbox.soak(&[&words[..], &command].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let log = fs::read_to_string(scene.path("log")).unwrap();
+    let log = fs::read_to_string(sandbox.path("log")).unwrap();
     assert_eq!(log.split_whitespace().collect::<Vec<_>>(), ["a5", "b5", "a6", "b6", "a7", "b7"]);
     let out = text(&output.stdout);
     let row = out.lines().find(|line| line.starts_with("a ")).unwrap();
@@ -136,37 +137,41 @@ fn every_test_has_its_first_seed_before_any_has_its_second_and_nothing_failed_is
 }
 
 #[test]
-fn until_fail_stops_and_resume_runs_what_is_left() {
-    let scene = Scene::new();
+fn until_fail_stops_and_resume_runs_the_remaining_seeds() {
+    let sandbox = Sandbox::new();
     let command = ["--", "sh", "-c", "echo {seed} >> log; test {seed} -ne 2"];
     let with = |words: &[&str]| {
-        scene.soak(&[&["-n", "6", "-j", "1", "--json", "r.json"], words, &command].concat())
+        sandbox.soak(&[&["-n", "6", "-j", "1", "--json", "r.json"], words, &command].concat())
     };
     let output = with(&["--until-fail"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stdout).contains("3 runs, 1 failed"), "{}", text(&output.stdout));
-    assert_eq!(scene.json("r.json")["end"], "failed");
+    assert_eq!(sandbox.json("r.json")["end"], "failed");
     let refused = with(&[]);
     assert_eq!(refused.status.code(), Some(2), "the directory already contains a soak");
     assert!(text(&refused.stderr).contains("--resume"));
     let output = with(&["--resume"]);
     assert_eq!(output.status.code(), Some(1), "the earlier failure still counts");
     assert!(text(&output.stdout).contains("6 runs, 1 failed"), "{}", text(&output.stdout));
-    let log = fs::read_to_string(scene.path("log")).unwrap();
+    let log = fs::read_to_string(sandbox.path("log")).unwrap();
     assert_eq!(log.split_whitespace().collect::<Vec<_>>(), ["0", "1", "2", "3", "4", "5"]);
-    let other = scene.soak(&["--resume", "--", "false"]);
+    let other = sandbox.soak(&["--resume", "--", "false"]);
     assert_eq!(other.status.code(), Some(2), "another command");
 }
 
 #[test]
-fn the_time_that_is_up_begins_nothing_more() {
-    let scene = Scene::new();
+fn no_run_starts_after_the_time_limit() {
+    let sandbox = Sandbox::new();
     let began = Instant::now();
     let words = ["-n", "1000", "-j", "2", "--max-time", "1s", "--", "sleep", "0.1"];
-    let output = scene.soak(&words);
+    let output = sandbox.soak(&words);
     assert!(output.status.success());
     assert!(text(&output.stdout).contains("reached the time limit"), "{}", text(&output.stdout));
-    assert!(began.elapsed() < Duration::from_secs(30) && scene.runs() < 100, "{}", scene.runs());
+    assert!(
+        began.elapsed() < Duration::from_secs(30) && sandbox.runs() < 100,
+        "{}",
+        sandbox.runs()
+    );
 }
 
 /// Returns whether the process is alive and not a zombie.
@@ -186,12 +191,12 @@ fn wait_until(what: &str, is: impl Fn() -> bool) {
 
 #[test]
 fn a_run_that_takes_too_long_is_killed_with_everything_it_started() {
-    let scene = Scene::new();
+    let sandbox = Sandbox::new();
     let hang = "sleep 1000 & echo $! > pid; wait";
-    let output = scene.soak(&["-n", "1", "--timeout", "1s", "--", "sh", "-c", hang]);
+    let output = sandbox.soak(&["-n", "1", "--timeout", "1s", "--", "sh", "-c", hang]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("killed after 1 s"), "{}", text(&output.stderr));
-    let pid = scene.pid();
+    let pid = sandbox.pid();
     assert!(pid.ends_with('\n'), "the run started its child");
     wait_until("the run's child was not killed", || !runs(&pid));
 }
@@ -202,75 +207,75 @@ fn interrupt(child: &Child) {
     assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
 }
 
-fn said(child: &mut Child) -> (String, Option<i32>) {
+fn captured(child: &mut Child) -> (String, Option<i32>) {
     let mut out = String::new();
     child.stdout.take().unwrap().read_to_string(&mut out).unwrap();
     (out, child.wait().unwrap().code())
 }
 
 #[test]
-fn ctrl_c_ends_everything_with_a_summary_and_what_was_under_way_is_run_again() {
-    let scene = Scene::new();
+fn ctrl_c_prints_a_summary_and_resume_repeats_the_interrupted_run() {
+    let sandbox = Sandbox::new();
     let command =
         ["--", "sh", "-c", "[ {seed} -lt 2 ] || [ -e go ] || { echo $$ > pid; sleep 1000; }"];
     let words = [&["-n", "4", "-j", "1"], &command[..]].concat();
     let mut child =
-        scene.command(&words).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    wait_until("the third run did not start", || scene.pid().ends_with('\n'));
+        sandbox.command(&words).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    wait_until("the third run did not start", || sandbox.pid().ends_with('\n'));
     interrupt(&child);
-    let (out, code) = said(&mut child);
+    let (out, code) = captured(&mut child);
     assert_eq!(code, Some(130), "{out}");
     assert!(out.contains("2 runs, 0 failed") && out.contains("stopped by a signal"), "{out}");
-    assert_eq!(scene.runs(), 2);
-    wait_until("the run was not killed", || !runs(&scene.pid()));
-    fs::write(scene.path("go"), "").unwrap();
-    let output = scene.soak(&[&["--resume"], &words[..]].concat());
+    assert_eq!(sandbox.runs(), 2);
+    wait_until("the run was not killed", || !runs(&sandbox.pid()));
+    fs::write(sandbox.path("go"), "").unwrap();
+    let output = sandbox.soak(&[&["--resume"], &words[..]].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).contains("4 runs, 0 failed"), "{}", text(&output.stdout));
 }
 
 #[test]
 fn a_second_ctrl_c_ends_it_at_once_and_leaves_no_run() {
-    let scene = Scene::new();
+    let sandbox = Sandbox::new();
     let hang = "sleep 1000 & echo $! > pid; wait";
     let words = ["-n", "1", "--", "sh", "-c", hang];
-    let mut child = scene.hang(&words);
+    let mut child = sandbox.hang(&words);
     for _ in 0..2 {
         interrupt(&child);
     }
     assert_eq!(child.wait().unwrap().code(), Some(130));
-    wait_until("the run outlived the soak", || !runs(&scene.pid()));
+    wait_until("the run outlived the soak", || !runs(&sandbox.pid()));
 }
 
 #[test]
-fn a_soak_that_is_killed_goes_on_where_it_was_and_nobody_else_writes_beside_it() {
-    let scene = Scene::new();
+fn a_soak_locks_its_journal_and_can_be_resumed_after_a_kill() {
+    let sandbox = Sandbox::new();
     let hang = "[ {seed} -lt 3 ] || [ -e go ] || { echo $$ > pid; exec sleep 1000; }";
     let script = format!("echo {{seed}} >> log; {hang}");
     let words = ["-n", "6", "-j", "1", "--", "sh", "-c", &script];
-    let mut child = scene.hang(&words);
-    let journal = || fs::read_to_string(scene.path("soak/journal.ndjson")).unwrap_or_default();
-    let beside = scene.soak(&[&["--resume"], &words[..]].concat());
+    let mut child = sandbox.hang(&words);
+    let journal = || fs::read_to_string(sandbox.path("soak/journal.ndjson")).unwrap_or_default();
+    let beside = sandbox.soak(&[&["--resume"], &words[..]].concat());
     assert_eq!(beside.status.code(), Some(2));
     assert!(text(&beside.stderr).contains("another soak is running"), "{}", text(&beside.stderr));
     // Simulate a SIGKILL in the middle of writing a journal line.
     child.kill().unwrap();
     child.wait().unwrap();
-    wait_until("the run outlived the soak", || !runs(&scene.pid()));
-    fs::write(scene.path("soak/journal.ndjson"), journal() + "{\"test\":0,\"se").unwrap();
-    fs::write(scene.path("go"), "").unwrap();
-    let output = scene.soak(&[&["--resume"], &words[..]].concat());
+    wait_until("the run outlived the soak", || !runs(&sandbox.pid()));
+    fs::write(sandbox.path("soak/journal.ndjson"), journal() + "{\"test\":0,\"se").unwrap();
+    fs::write(sandbox.path("go"), "").unwrap();
+    let output = sandbox.soak(&[&["--resume"], &words[..]].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).contains("6 runs, 0 failed"), "{}", text(&output.stdout));
-    let log = fs::read_to_string(scene.path("log")).unwrap();
+    let log = fs::read_to_string(sandbox.path("log")).unwrap();
     assert_eq!(log.split_whitespace().collect::<Vec<_>>(), ["0", "1", "2", "3", "3", "4", "5"]);
     assert_eq!(journal().lines().count(), 7, "the header and one line per run");
 }
 
 #[test]
-fn the_suites_are_those_that_their_binary_lists_and_must_say_that_they_passed() {
-    let scene = Scene::new();
-    let binary = scene.script(
+fn suite_tests_are_listed_by_the_binary_and_must_report_a_pass() {
+    let sandbox = Sandbox::new();
+    let binary = sandbox.script(
         "cluster",
         "if [ \"$1\" = --list ]; then\n\
          echo 'suites::mit_2c::test_figure_8_2c: test'\n\
@@ -283,7 +288,7 @@ fn the_suites_are_those_that_their_binary_lists_and_must_say_that_they_passed() 
          echo 'test result: ok. 1 passed; 0 failed'\n",
     );
     let words = ["suites", "Figure8", "-n", "3", "-j", "1", "--binary", &binary];
-    let output = scene.soak(&words);
+    let output = sandbox.soak(&words);
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(1), "{out}{err}");
     assert!(out.contains("6 runs, 2 failed"), "two tests have that in their name: {out}");
@@ -292,15 +297,15 @@ fn the_suites_are_those_that_their_binary_lists_and_must_say_that_they_passed() 
                   --exact suites::mit_2c::test_figure_8_2c";
     assert!(err.contains(replay), "{err}");
     assert!(!out.contains("re_election") && !out.contains("table"), "{out}");
-    let none = scene.soak(&["suites", "NoSuchTest", "-o", "other", "--binary", &binary]);
+    let none = sandbox.soak(&["suites", "NoSuchTest", "-o", "other", "--binary", &binary]);
     assert_eq!(none.status.code(), Some(1));
-    assert!(!Path::new(&scene.path("other/journal.ndjson")).exists());
+    assert!(!Path::new(&sandbox.path("other/journal.ndjson")).exists());
 }
 
 #[test]
-fn what_cannot_be_started_ends_the_soak() {
-    let scene = Scene::new();
-    let output = scene.soak(&["-n", "3", "--", "/no/such/program"]);
+fn a_command_that_cannot_start_aborts_the_soak() {
+    let sandbox = Sandbox::new();
+    let output = sandbox.soak(&["-n", "3", "--", "/no/such/program"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("/no/such/program"), "{}", text(&output.stderr));
 }

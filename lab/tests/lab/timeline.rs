@@ -8,19 +8,19 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::{browser::Browser, cluster::Made, said, sample};
+use crate::{browser::Browser, cluster::TraceBuilder, sample, stdout_of};
 
 /// Writes `trace` to `dir`, renders it, and returns the path of the page.
 fn page(dir: &TempDir, name: &str, trace: &str) -> PathBuf {
     let (from, to) = (dir.path().join(name), dir.path().join(format!("{name}.html")));
     fs::write(&from, trace).unwrap();
-    said(&["timeline", from.to_str().unwrap(), "-o", to.to_str().unwrap()]);
+    stdout_of(&["timeline", from.to_str().unwrap(), "-o", to.to_str().unwrap()]);
     to
 }
 
 fn page_of(dir: &TempDir, file: &str) -> PathBuf {
     let to = dir.path().join("page.html");
-    said(&["timeline", file, "-o", to.to_str().unwrap()]);
+    stdout_of(&["timeline", file, "-o", to.to_str().unwrap()]);
     to
 }
 
@@ -28,7 +28,7 @@ fn page_of(dir: &TempDir, file: &str) -> PathBuf {
 fn the_page_works_with_keys_mouse_and_links() {
     let Some(mut browser) = Browser::start() else { return };
     let dir = TempDir::new().unwrap();
-    let page = page(&dir, "run", &Made::trace(2000));
+    let page = page(&dir, "run", &TraceBuilder::trace(2000));
     browser.open(&page, "");
     assert_eq!(browser.eval("lab.painter.stats.lanes"), 5);
     assert!(browser.eval("lab.model.count").as_u64().unwrap() >= 2000);
@@ -250,7 +250,7 @@ fn the_canvas_shows_what_happened() {
 fn a_hundred_thousand_events_stay_smooth() {
     let Some(mut browser) = Browser::start() else { return };
     let dir = TempDir::new().unwrap();
-    let page = page(&dir, "long", &Made::trace(100_000));
+    let page = page(&dir, "long", &TraceBuilder::trace(100_000));
     browser.open(&page, "");
     assert!(browser.eval("lab.model.count").as_u64().unwrap() >= 100_000);
     browser.key("End");
@@ -290,7 +290,7 @@ fn a_hundred_thousand_events_stay_smooth() {
 }
 
 #[test]
-fn a_hostile_trace_runs_nothing() {
+fn a_malicious_trace_cannot_run_scripts() {
     let Some(mut browser) = Browser::start() else { return };
     let dir = TempDir::new().unwrap();
     let evil = "</script><script>window.owned=1</script><img src=x onerror=window.owned=1>";

@@ -21,7 +21,7 @@ fn blocks(text: &str) -> Vec<Block<'_>> {
 }
 
 #[test]
-fn every_step_of_the_tour_works_and_prints_what_it_says() {
+fn every_step_of_the_tour_prints_the_documented_output() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = fs::read_to_string(root.join("../docs/lab.md")).unwrap();
     let dir = TempDir::new().unwrap();
@@ -35,19 +35,19 @@ fn every_step_of_the_tour_works_and_prints_what_it_says() {
                 let mut step = Command::new("sh");
                 step.args(["-e", "-c", &text]).current_dir(&dir).env("PATH", &path);
                 let output = step.env("NO_COLOR", "1").output().unwrap();
-                let said = String::from_utf8(output.stdout).unwrap();
+                let stdout = String::from_utf8(output.stdout).unwrap();
                 let error = String::from_utf8_lossy(&output.stderr);
-                assert!(output.status.success(), "{text}{said}{error}");
-                (steps, printed) = (steps + 1, Some(said));
+                assert!(output.status.success(), "{text}{stdout}{error}");
+                (steps, printed) = (steps + 1, Some(stdout));
             }
             // Only the first text block after a step is compared with its output. A second one,
             // such as a node table whose times may change, is an illustration.
             "text" => {
-                let Some(said) = printed.take() else { continue };
-                let mut rest = said.as_str();
+                let Some(stdout) = printed.take() else { continue };
+                let mut rest = stdout.as_str();
                 for line in text.lines() {
                     let at = rest.find(line);
-                    rest = &rest[at.unwrap_or_else(|| panic!("no {line:?} in {said}"))..];
+                    rest = &rest[at.unwrap_or_else(|| panic!("no {line:?} in {stdout}"))..];
                     compared += 1;
                 }
             }
@@ -68,7 +68,7 @@ fn every_step_of_the_tour_works_and_prints_what_it_says() {
 }
 
 #[test]
-fn the_pictures_of_the_readme_are_there_and_small() {
+fn the_screenshots_in_the_manual_exist_and_are_small() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = fs::read_to_string(root.join("../docs/lab.md")).unwrap();
     let names: Vec<&str> = page

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read};
 
 /// The encoding of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Encoding {
     /// UTF-8 or binary data, which is passed through.
     Plain,
     /// UTF-16. `high_first` means big-endian.
@@ -18,41 +18,41 @@ enum Form {
 /// A reader that yields UTF-8 and counts the source bytes consumed.
 pub(crate) struct Decoded<R> {
     from: R,
-    form: Option<Form>,
+    encoding: Option<Encoding>,
     /// Decoded bytes. Those from `decoded_at` onwards have not been consumed yet.
-    made: Vec<u8>,
-    made_at: usize,
+    decoded: Vec<u8>,
+    decoded_at: usize,
     /// The first byte of an incomplete code unit, and below it a pending high surrogate.
     half_unit: Option<u8>,
-    half_pair: Option<u16>,
+    high_surrogate: Option<u16>,
     /// The number of source bytes consumed.
-    taken: u64,
+    consumed: u64,
 }
 
 impl<R: BufRead> Decoded<R> {
     pub(crate) fn new(from: R) -> Self {
         Self {
             from,
-            form: None,
-            made: Vec::new(),
-            made_at: 0,
+            encoding: None,
+            decoded: Vec::new(),
+            decoded_at: 0,
             half_unit: None,
-            half_pair: None,
-            taken: 0,
+            high_surrogate: None,
+            consumed: 0,
         }
     }
 
     /// Replaces the source with a reader that is positioned where the previous one ended.
-    pub(crate) fn go_on_with(&mut self, from: R) {
+    pub(crate) fn replace_source(&mut self, from: R) {
         self.from = from;
     }
 
-    pub(crate) fn taken(&self) -> u64 {
-        self.taken
+    pub(crate) fn consumed(&self) -> u64 {
+        self.consumed
     }
 
     /// Detects the encoding from the first four bytes, or from fewer if the input is shorter.
-    fn look(&mut self) -> io::Result<()> {
+    fn detect_encoding(&mut self) -> io::Result<()> {
         let mut front = [0; 4];
         let mut len = 0;
         while len < front.len() {
@@ -66,28 +66,28 @@ impl<R: BufRead> Decoded<R> {
         if len == 0 {
             return Ok(());
         }
-        self.taken += len as u64;
+        self.consumed += len as u64;
         let front = &front[..len];
         let letter = |byte: u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-        let (form, mark) = match *front {
-            [0xef, 0xbb, 0xbf, ..] => (Form::Plain, 3),
-            [0xff, 0xfe, ..] => (Form::Utf16 { high_first: false }, 2),
-            [0xfe, 0xff, ..] => (Form::Utf16 { high_first: true }, 2),
-            [a, 0, b, 0] if letter(a) && letter(b) => (Form::Utf16 { high_first: false }, 0),
-            [0, a, 0, b] if letter(a) && letter(b) => (Form::Utf16 { high_first: true }, 0),
-            _ => (Form::Plain, 0),
+        let (encoding, bom_len) = match *front {
+            [0xef, 0xbb, 0xbf, ..] => (Encoding::Plain, 3),
+            [0xff, 0xfe, ..] => (Encoding::Utf16 { high_first: false }, 2),
+            [0xfe, 0xff, ..] => (Encoding::Utf16 { high_first: true }, 2),
+            [a, 0, b, 0] if letter(a) && letter(b) => (Encoding::Utf16 { high_first: false }, 0),
+            [0, a, 0, b] if letter(a) && letter(b) => (Encoding::Utf16 { high_first: true }, 0),
+            _ => (Encoding::Plain, 0),
         };
-        self.form = Some(form);
-        let text = &front[mark..];
-        match form {
-            Form::Plain => self.made.extend_from_slice(text),
-            Form::Utf16 { high_first } => self.make(text, high_first),
+        self.encoding = Some(encoding);
+        let text = &front[bom_len..];
+        match encoding {
+            Encoding::Plain => self.decoded.extend_from_slice(text),
+            Encoding::Utf16 { high_first } => self.decode_units(text, high_first),
         }
         Ok(())
     }
 
     /// Decodes UTF-16 `bytes` into the output buffer.
-    fn make(&mut self, bytes: &[u8], high_first: bool) {
+    fn decode_units(&mut self, bytes: &[u8], high_first: bool) {
         for &byte in bytes {
             let Some(first) = self.half_unit.take() else {
                 self.half_unit = Some(byte);
@@ -95,14 +95,14 @@ impl<R: BufRead> Decoded<R> {
             };
             let pair = if high_first { [byte, first] } else { [first, byte] };
             let unit = u16::from_le_bytes(pair);
-            if self.half_pair.is_none() && (0xd800..0xdc00).contains(&unit) {
-                self.half_pair = Some(unit);
+            if self.high_surrogate.is_none() && (0xd800..0xdc00).contains(&unit) {
+                self.high_surrogate = Some(unit);
                 continue;
             }
-            let units = self.half_pair.take().into_iter().chain([unit]);
+            let units = self.high_surrogate.take().into_iter().chain([unit]);
             for letter in char::decode_utf16(units) {
                 let letter = letter.unwrap_or(char::REPLACEMENT_CHARACTER);
-                self.made.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                self.decoded.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
             }
         }
     }
@@ -110,38 +110,38 @@ impl<R: BufRead> Decoded<R> {
 
 impl<R: BufRead> BufRead for Decoded<R> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.form.is_none() {
-            self.look()?;
+        if self.encoding.is_none() {
+            self.detect_encoding()?;
         }
-        if self.made_at == self.made.len() {
-            self.made.clear();
-            self.made_at = 0;
-            match self.form {
-                Some(Form::Plain) => return self.from.fill_buf(),
+        if self.decoded_at == self.decoded.len() {
+            self.decoded.clear();
+            self.decoded_at = 0;
+            match self.encoding {
+                Some(Encoding::Plain) => return self.from.fill_buf(),
                 // A partial code unit yields no output, and an empty buffer would signal end of
                 // file.
-                Some(Form::Utf16 { high_first }) => {
-                    while self.made.is_empty() {
+                Some(Encoding::Utf16 { high_first }) => {
+                    while self.decoded.is_empty() {
                         let bytes = self.from.fill_buf()?.to_vec();
                         if bytes.is_empty() {
                             break;
                         }
                         self.from.consume(bytes.len());
-                        self.taken += bytes.len() as u64;
-                        self.make(&bytes, high_first);
+                        self.consumed += bytes.len() as u64;
+                        self.decode_units(&bytes, high_first);
                     }
                 }
                 None => {}
             }
         }
-        Ok(self.made.get(self.made_at..).unwrap_or_default())
+        Ok(self.decoded.get(self.decoded_at..).unwrap_or_default())
     }
 
     fn consume(&mut self, amount: usize) {
-        if self.made_at < self.made.len() {
-            self.made_at += amount;
+        if self.decoded_at < self.decoded.len() {
+            self.decoded_at += amount;
         } else {
-            self.taken += amount as u64;
+            self.consumed += amount as u64;
             self.from.consume(amount);
         }
     }
@@ -171,17 +171,17 @@ mod tests {
 
     #[test]
     fn every_unicode_form_gives_the_same_text() {
-        let said = "002163 TERM S1 → Candidate 🙂\r\nnext";
-        let units = || std::iter::once('\u{feff}').chain(said.chars()).collect::<String>();
+        let expected = "002163 TERM S1 → Candidate 🙂\r\nnext";
+        let units = || std::iter::once('\u{feff}').chain(expected.chars()).collect::<String>();
         let low: Vec<u8> = units().encode_utf16().flat_map(u16::to_le_bytes).collect();
         let high: Vec<u8> = units().encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for saved in [said.as_bytes(), units().as_bytes(), &low, &high, &low[2..], &high[2..]] {
-            assert_eq!(String::from_utf8_lossy(&text(saved)), said);
+        for saved in [expected.as_bytes(), units().as_bytes(), &low, &high, &low[2..], &high[2..]] {
+            assert_eq!(String::from_utf8_lossy(&text(saved)), expected);
         }
     }
 
     #[test]
-    fn what_is_no_text_stays_as_it_is() {
+    fn binary_input_passes_through_and_invalid_utf_16_is_replaced() {
         for bytes in [&b""[..], b"a", b"\0\x01\x02\x03\x04", b"ab\xff\xfecd", b"\xef\xbb"] {
             assert_eq!(text(bytes), bytes);
         }

@@ -223,9 +223,9 @@ fn number_after(text: &str, word: &str, tight: bool) -> Option<u64> {
         if before.ends_with(|c: char| c.is_alphanumeric()) {
             continue;
         }
-        let behind = lower.get(at + word.len()..)?;
-        let rest = behind.trim_start_matches([' ', '=', ':']);
-        if rest.len() == behind.len() && !tight {
+        let suffix = lower.get(at + word.len()..)?;
+        let rest = suffix.trim_start_matches([' ', '=', ':']);
+        if rest.len() == suffix.len() && !tight {
             continue;
         }
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();

@@ -153,7 +153,7 @@ pub fn write_page(mut lines: Lines, ask: &Ask, to: impl Write) -> Result<Written
     let (shown, left_out) = rows(ask, &mut lines, &mut reading, &mut page)?;
     let words = reading.header().words();
     let name = ask.name.clone();
-    let said = if words.is_empty() { name } else { format!("{words} · {name}") };
+    let default_title = if words.is_empty() { name } else { format!("{words} · {name}") };
     let trace = reading.format().is_none_or(|format| format == Format::Trace);
     let format = match reading.format() {
         Some(Format::Students) => "6.824",
@@ -161,7 +161,7 @@ pub fn write_page(mut lines: Lines, ask: &Ask, to: impl Write) -> Result<Written
         Some(Format::Trace) | None => "hardlog.trace/1",
     };
     page.end(&json!({
-        "title": ask.title.clone().unwrap_or(said),
+        "title": ask.title.clone().unwrap_or(default_title),
         "trace": trace,
         "format": format,
         "nodes": reading.nodes(),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_what_was_asked_for() {
+    fn a_page_respects_the_rendering_options() {
         let all = Ask::all("run");
         let (rows, title, left_out) = page(&all);
         let words = ["becomes candidate, term 1", "becomes leader, term 1", "commits 1, term 1"];
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stands_beside_its_trace_or_not_at_all() {
+    fn the_page_is_written_next_to_the_trace_and_removed_on_error() {
         let dir = tempfile::tempdir().unwrap();
         let trace = dir.path().join("trace.ndjson");
         std::fs::write(&trace, TRACE).unwrap();

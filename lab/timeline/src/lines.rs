@@ -20,7 +20,7 @@ use crate::decode::Decoded;
 /// The maximum number of bytes kept per line.
 pub const LINE_MAX: usize = 256 << 10;
 /// The polling interval for a followed file.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One line, without its terminator.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -92,8 +92,8 @@ impl Lines {
                 return Ok(Some(Line { number: line.number + 1, ..line }));
             }
             idle()?;
-            thread::sleep(PAUSE);
-            self.look_again()?;
+            thread::sleep(POLL_INTERVAL);
+            self.reopen()?;
         }
     }
 
@@ -113,8 +113,8 @@ impl Lines {
             let room = LINE_MAX.saturating_sub(self.line.bytes.len()).min(part.len());
             self.line.bytes.extend_from_slice(part.get(..room).unwrap_or_default());
             self.line.len += part.len() as u64;
-            let taken = part.len() + usize::from(end.is_some());
-            self.from.consume(taken);
+            let consumed = part.len() + usize::from(end.is_some());
+            self.from.consume(consumed);
             if end.is_some() {
                 if self.line.bytes.last() == Some(&b'\r') && self.line.len <= LINE_MAX as u64 {
                     self.line.bytes.pop();
@@ -127,20 +127,20 @@ impl Lines {
 
     /// Reopens the followed file. Restarts from the beginning if the file is now shorter than the
     /// number of bytes already read.
-    fn look_again(&mut self) -> io::Result<()> {
+    fn reopen(&mut self) -> io::Result<()> {
         let Some(path) = &self.follow else { return Ok(()) };
         // The file may be missing while it is being replaced. Retry on the next poll.
         let Ok(meta) = std::fs::metadata(path) else { return Ok(()) };
         let mut file = File::open(path)?;
-        let anew = meta.len() < self.from.taken();
-        if !anew {
-            file.seek(SeekFrom::Start(self.from.taken()))?;
+        let truncated = meta.len() < self.from.consumed();
+        if !truncated {
+            file.seek(SeekFrom::Start(self.from.consumed()))?;
         }
         let from: Box<dyn BufRead> = Box::new(BufReader::with_capacity(LINE_MAX, file));
-        if anew {
+        if truncated {
             (self.from, self.line) = (Decoded::new(from), Line::default());
         } else {
-            self.from.go_on_with(from);
+            self.from.replace_source(from);
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_where_they_end_and_the_last_needs_no_end() {
+    fn lines_split_at_lf_and_crlf_and_the_last_needs_no_terminator() {
         let found = all(Lines::of(b"one\r\n\ntwo"));
         let texts: Vec<_> = found.iter().map(|line| line.text().unwrap()).collect();
         assert_eq!(texts, ["one", "", "two"]);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_line_costs_its_front_and_says_its_length() {
+    fn an_overlong_line_is_truncated_and_reports_its_length() {
         let bytes: &'static [u8] = vec![b'x'; 3 * LINE_MAX].leak();
         let found = all(Lines::of(bytes));
         assert_eq!((found.len(), found[0].bytes.len()), (1, LINE_MAX));
@@ -177,13 +177,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_says_so() {
+    fn binary_lines_are_reported_as_errors() {
         let found = all(Lines::of(b"\xff\xff\nok\n\0\n"));
         assert!(found[0].text().is_err() && found[1].text().is_ok() && found[2].text().is_err());
     }
 
     #[test]
-    fn a_file_is_followed_as_it_grows_and_when_it_begins_anew() {
+    fn a_file_is_followed_through_growth_and_truncation() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b"one\ntw").unwrap();
         let path = file.path().to_owned();

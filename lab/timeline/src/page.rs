@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_is_whole_and_loads_nothing() {
+    fn the_page_is_complete_and_self_contained() {
         let mut bytes = Vec::new();
         let page = Page::begin(&mut bytes, "@ROWS@ @HEAD@ @SCRIPT@").unwrap();
         page.end(&json!({})).unwrap();

@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_reaches_a_terminal_that_it_would_obey() {
+    fn terminal_control_characters_are_escaped() {
         assert_eq!(visible("plain → 2"), "plain → 2");
         assert_eq!(visible("a\x1b[2Jb\tc"), "a\\u{1b}[2Jb c");
         assert_eq!(visible("\u{202e}x"), "\\u{202e}x");

@@ -19,7 +19,7 @@ use hardlog_raft::sim::lab::aim;
 /// The maximum number of entries to display.
 const SHOWN: u64 = 24;
 /// The size of each write when zeroing a file.
-const PIECE: u64 = 64 << 10;
+const CHUNK_LEN: u64 = 64 << 10;
 
 /// The result of tearing the last write.
 #[derive(Debug, PartialEq, Eq)]
@@ -105,10 +105,10 @@ fn file_of(fs: &DiskFs, segment: u64) -> Result<PathBuf, String> {
 fn zero(file: &Path, from: u64) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(file)?;
     let mut left = file.metadata()?.len().saturating_sub(from);
-    let zeros = vec![0; usize::try_from(PIECE.min(left)).unwrap_or(0)];
+    let zeros = vec![0; usize::try_from(CHUNK_LEN.min(left)).unwrap_or(0)];
     file.seek(SeekFrom::Start(from))?;
     while left > 0 {
-        let now = usize::try_from(left.min(PIECE)).unwrap_or(0);
+        let now = usize::try_from(left.min(CHUNK_LEN)).unwrap_or(0);
         file.write_all(zeros.get(..now).unwrap_or_default())?;
         left -= now as u64;
     }
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotten_bit_is_found_by_the_next_start() {
+    fn a_flipped_bit_is_detected_on_open() {
         let dir = log();
         let path = dir.path().join("log");
         assert!(rot(&path, 21).unwrap_err().contains("no entry 21"));

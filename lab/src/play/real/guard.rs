@@ -19,16 +19,16 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 /// The polling interval for signals, and the delay between attempts to remove a directory.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of attempts to remove a directory. Removal can fail while a node still writes to it.
 const REMOVALS: u32 = 20;
 
 /// A shared handle to the resources to clean up on a signal.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Guard(Arc<Mutex<Charge>>);
+pub(crate) struct Guard(Arc<Mutex<Resources>>);
 
 #[derive(Debug, Default)]
-struct Charge {
+struct Resources {
     processes: Vec<u32>,
     directory: Option<PathBuf>,
     /// A hook to run before exiting, for example to restore the terminal.
@@ -40,14 +40,14 @@ impl Guard {
     /// exits.
     pub(crate) fn set() -> io::Result<Self> {
         let guard = Self::default();
-        let came = Arc::<AtomicBool>::default();
+        let signalled = Arc::<AtomicBool>::default();
         for signal in [SIGINT, SIGTERM, SIGHUP] {
-            signal_hook::flag::register(signal, Arc::clone(&came))?;
+            signal_hook::flag::register(signal, Arc::clone(&signalled))?;
         }
         let watched = guard.clone();
         let watch = move || {
-            while !came.load(Ordering::Relaxed) {
-                thread::sleep(LOOK);
+            while !signalled.load(Ordering::Relaxed) {
+                thread::sleep(POLL_INTERVAL);
             }
             watched.clear();
             std::process::exit(130);
@@ -56,7 +56,7 @@ impl Guard {
         Ok(guard)
     }
 
-    fn charge(&self) -> MutexGuard<'_, Charge> {
+    fn resources(&self) -> MutexGuard<'_, Resources> {
         // Each update is a single assignment, so the state is consistent even if the lock is
         // poisoned.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -64,22 +64,22 @@ impl Guard {
 
     /// Replaces the list of processes to kill.
     pub(super) fn processes(&self, processes: Vec<u32>) {
-        self.charge().processes = processes;
+        self.resources().processes = processes;
     }
 
     /// Sets the directory to remove.
     pub(super) fn directory(&self, directory: Option<PathBuf>) {
-        self.charge().directory = directory;
+        self.resources().directory = directory;
     }
 
     /// Sets a hook to run before the program exits on a signal.
-    pub(crate) fn at_last(&self, last: fn()) {
-        self.charge().last = Some(last);
+    pub(crate) fn on_exit(&self, last: fn()) {
+        self.resources().last = Some(last);
     }
 
     fn clear(&self) {
-        let mut charge = self.charge();
-        let pids: Vec<Pid> = charge.processes.drain(..).filter_map(process).collect();
+        let mut resources = self.resources();
+        let pids: Vec<Pid> = resources.processes.drain(..).filter_map(process).collect();
         for pid in &pids {
             // The process may have exited already.
             let _ = kill_process(*pid, Signal::KILL);
@@ -88,10 +88,10 @@ impl Guard {
             // Another thread may have reaped the process already.
             let _ = waitpid(Some(pid), WaitOptions::empty());
         }
-        if let Some(directory) = charge.directory.take() {
+        if let Some(directory) = resources.directory.take() {
             remove(&directory);
         }
-        if let Some(last) = charge.last.take() {
+        if let Some(last) = resources.last.take() {
             last();
         }
     }
@@ -108,6 +108,6 @@ pub(super) fn remove(directory: &Path) {
         if fs::remove_dir_all(directory).is_ok() || !directory.exists() {
             return;
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }

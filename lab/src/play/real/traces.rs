@@ -57,11 +57,11 @@ pub(super) fn verdict(dir: &Path, node: u64) -> Option<(String, Option<String>)>
 
 /// Reads the events appended to the trace files since the previous poll.
 #[derive(Default)]
-pub(super) struct News {
+pub(super) struct TraceTail {
     readers: BTreeMap<PathBuf, Reader<BufReader<File>>>,
 }
 
-impl News {
+impl TraceTail {
     /// Returns the new events as ordered JSON lines. Their times are relative to `origin`, which is
     /// in microseconds since the Unix epoch.
     pub(super) fn lines(&mut self, dir: &Path, origin: u64) -> Vec<u8> {
@@ -206,21 +206,21 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_put_in_order_behind_a_header() {
+    fn lines_are_sorted_by_time_after_the_header() {
         let lines = b"{\"t\":20,\"n\":1}\n{\"trace\":1}\n{\"t\":3,\"n\":2}\n";
         let ordered = String::from_utf8(in_order(lines)).unwrap();
         assert_eq!(ordered, "{\"trace\":1}\n{\"t\":3,\"n\":2}\n{\"t\":20,\"n\":1}\n");
     }
 
     #[test]
-    fn news_are_told_once() {
+    fn new_events_are_returned_once() {
         let dir = TempDir::new().unwrap();
-        let mut news = News::default();
+        let mut tail = TraceTail::default();
         let line = "{\"t\":1,\"n\":1,\"q\":1,\"e\":\"commit\",\"index\":1,\"term\":1}\n";
         trace(dir.path(), "node-1.ndjson", 7, line);
-        assert_eq!(String::from_utf8(news.lines(dir.path(), 7)).unwrap(), line);
-        assert_eq!(news.lines(dir.path(), 7), b"");
+        assert_eq!(String::from_utf8(tail.lines(dir.path(), 7)).unwrap(), line);
+        assert_eq!(tail.lines(dir.path(), 7), b"");
         trace(dir.path(), "node-1.ndjson", 7, &format!("{line}{line}"));
-        assert_eq!(String::from_utf8(news.lines(dir.path(), 7)).unwrap(), line);
+        assert_eq!(String::from_utf8(tail.lines(dir.path(), 7)).unwrap(), line);
     }
 }

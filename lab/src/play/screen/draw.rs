@@ -29,7 +29,7 @@ use crate::{
 /// The minimum terminal width for showing the events pane next to the output pane.
 const WIDE: u16 = 64;
 /// The number of lines reserved for the output pane.
-const SAID_LINES: u16 = 5;
+const OUTPUT_LINES: u16 = 5;
 /// The maximum number of characters of a recovery report to show.
 const DETAIL_MAX: usize = 60;
 
@@ -38,7 +38,7 @@ impl Screen {
     pub(in crate::play) fn draw(&self, frame: &mut Frame<'_>) {
         let area = frame.area();
         let count = u16::try_from(self.views.len()).unwrap_or(u16::MAX).max(1);
-        let room = area.height.saturating_sub(1 + 2 + SAID_LINES + 3);
+        let room = area.height.saturating_sub(1 + 2 + OUTPUT_LINES + 3);
         let each = (room / count).clamp(1, 3);
         let [head, nodes, below, input] = Layout::vertical([
             Constraint::Length(1),
@@ -52,10 +52,10 @@ impl Screen {
         if below.width >= WIDE {
             let halves = [Constraint::Percentage(50), Constraint::Percentage(50)];
             let [left, right] = Layout::horizontal(halves).areas(below);
-            self.draw_said(frame, left);
+            self.draw_output(frame, left);
             self.draw_events(frame, right);
         } else {
-            self.draw_said(frame, below);
+            self.draw_output(frame, below);
         }
         self.draw_input(frame, input);
     }
@@ -162,16 +162,16 @@ impl Screen {
         Line::from(spans)
     }
 
-    fn draw_said(&self, frame: &mut Frame<'_>, area: Rect) {
-        let lines = last(self.said.len(), area, |at| {
-            let said = self.said.get(at).map(String::as_str).unwrap_or_default();
-            let style = match said.chars().next() {
+    fn draw_output(&self, frame: &mut Frame<'_>, area: Rect) {
+        let lines = last(self.output.len(), area, |at| {
+            let text = self.output.get(at).map(String::as_str).unwrap_or_default();
+            let style = match text.chars().next() {
                 Some('>') => Style::new().add_modifier(Modifier::BOLD),
                 Some('✗') => self.tint(paint::ALARM),
-                _ if said.starts_with("error") => self.tint(paint::ALARM),
+                _ if text.starts_with("error") => self.tint(paint::ALARM),
                 _ => Style::new(),
             };
-            Line::styled(said.to_owned(), style)
+            Line::styled(text.to_owned(), style)
         });
         boxed(frame, area, " output ".to_owned(), lines);
     }

@@ -1,24 +1,24 @@
 use ratatui::{Terminal, backend::TestBackend};
 
 use super::*;
-use crate::play::game::Ground;
+use crate::play::game::Backend;
 
-fn begin() -> (Table, Screen) {
-    let table = Table::new(Ground::Simulator(1), "none.html".into());
-    (table, Screen::new(false, Depth::Full))
+fn begin() -> (Session, Screen) {
+    let session = Session::new(Backend::Simulator(1), "none.html".into());
+    (session, Screen::new(false, Depth::Full))
 }
 
-fn press(screen: &mut Screen, table: &mut Table, code: KeyCode) {
-    assert!(screen.key(KeyEvent::from(code), table).unwrap());
+fn press(screen: &mut Screen, session: &mut Session, code: KeyCode) {
+    assert!(screen.key(KeyEvent::from(code), session).unwrap());
 }
 
-fn typed(screen: &mut Screen, table: &mut Table, line: &str) -> bool {
-    line.chars().for_each(|c| press(screen, table, KeyCode::Char(c)));
-    screen.key(KeyEvent::from(KeyCode::Enter), table).unwrap()
+fn type_line(screen: &mut Screen, session: &mut Session, line: &str) -> bool {
+    line.chars().for_each(|c| press(screen, session, KeyCode::Char(c)));
+    screen.key(KeyEvent::from(KeyCode::Enter), session).unwrap()
 }
 
 /// Renders the screen at the given size and returns it as text.
-fn seen(screen: &Screen, (width, height): (u16, u16)) -> String {
+fn render(screen: &Screen, (width, height): (u16, u16)) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| screen.draw(frame)).unwrap();
     let cells = terminal.backend().buffer().content();
@@ -30,12 +30,12 @@ fn seen(screen: &Screen, (width, height): (u16, u16)) -> String {
 
 #[test]
 fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
-    let (mut table, mut screen) = begin();
-    assert!(seen(&screen, (100, 30)).contains("create 3 starts a cluster"));
+    let (mut session, mut screen) = begin();
+    assert!(render(&screen, (100, 30)).contains("create 3 starts a cluster"));
     for line in ["create 3", "elect 1", "set a 1", "bogus", "crash 3"] {
-        assert!(typed(&mut screen, &mut table, line));
+        assert!(type_line(&mut screen, &mut session, line));
     }
-    let picture = seen(&screen, (100, 30));
+    let picture = render(&screen, (100, 30));
     for words in [
         "★ node 1 leader",
         "• node 2 follower",
@@ -50,52 +50,52 @@ fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
     ] {
         assert!(picture.contains(words), "{words} in\n{picture}");
     }
-    let before = table.game.micros();
-    screen.pass(FRAME, &mut table);
-    assert_eq!(table.game.micros(), before + 5000, "10% of wall-clock time");
-    press(&mut screen, &mut table, KeyCode::Char('+'));
-    screen.pass(FRAME, &mut table);
-    assert_eq!(table.game.micros(), before + 5000 + 12_500);
-    press(&mut screen, &mut table, KeyCode::Char(' '));
-    screen.pass(FRAME, &mut table);
-    assert_eq!(table.game.micros(), before + 5000 + 12_500, "time must not advance while paused");
-    assert!(seen(&screen, (100, 30)).contains("paused"));
+    let before = session.game.micros();
+    screen.pass(FRAME, &mut session);
+    assert_eq!(session.game.micros(), before + 5000, "10% of wall-clock time");
+    press(&mut screen, &mut session, KeyCode::Char('+'));
+    screen.pass(FRAME, &mut session);
+    assert_eq!(session.game.micros(), before + 5000 + 12_500);
+    press(&mut screen, &mut session, KeyCode::Char(' '));
+    screen.pass(FRAME, &mut session);
+    assert_eq!(session.game.micros(), before + 5000 + 12_500, "time must not advance while paused");
+    assert!(render(&screen, (100, 30)).contains("paused"));
 }
 
 #[test]
 fn it_fits_any_terminal() {
-    let (mut table, mut screen) = begin();
-    typed(&mut screen, &mut table, "create 9");
+    let (mut session, mut screen) = begin();
+    type_line(&mut screen, &mut session, "create 9");
     for size in [(1, 1), (2, 2), (20, 5), (300, 3), (3, 300), (80, 24), (200, 50)] {
-        seen(&screen, size);
+        render(&screen, size);
     }
-    let small = seen(&screen, (80, 24));
+    let small = render(&screen, (80, 24));
     for words in ["node 9", "output", "> ▏"] {
         assert!(small.contains(words), "{words} in\n{small}");
     }
-    let large = seen(&screen, (200, 50));
+    let large = render(&screen, (200, 50));
     assert!(large.contains("[1 112K]") && large.contains("events"), "{large}");
 }
 
 #[test]
-fn lines_come_back_words_are_completed_and_the_last_key_leaves() {
-    let (mut table, mut screen) = begin();
-    typed(&mut screen, &mut table, "help");
-    press(&mut screen, &mut table, KeyCode::Up);
+fn history_completion_and_quit_keys_work() {
+    let (mut session, mut screen) = begin();
+    type_line(&mut screen, &mut session, "help");
+    press(&mut screen, &mut session, KeyCode::Up);
     assert_eq!(screen.input, "help");
-    press(&mut screen, &mut table, KeyCode::Backspace);
+    press(&mut screen, &mut session, KeyCode::Backspace);
     assert_eq!(screen.input, "hel");
-    press(&mut screen, &mut table, KeyCode::Esc);
+    press(&mut screen, &mut session, KeyCode::Esc);
     assert_eq!(screen.input, "");
-    "dis".chars().for_each(|c| press(&mut screen, &mut table, KeyCode::Char(c)));
-    press(&mut screen, &mut table, KeyCode::Tab);
+    "dis".chars().for_each(|c| press(&mut screen, &mut session, KeyCode::Char(c)));
+    press(&mut screen, &mut session, KeyCode::Tab);
     assert_eq!(screen.input, "disconnect ");
-    press(&mut screen, &mut table, KeyCode::Esc);
-    "re".chars().for_each(|c| press(&mut screen, &mut table, KeyCode::Char(c)));
-    press(&mut screen, &mut table, KeyCode::Tab);
-    assert!(screen.said.back().unwrap().contains("reconnect restart"), "{:?}", screen.said);
-    press(&mut screen, &mut table, KeyCode::Esc);
-    assert!(!typed(&mut screen, &mut table, "stop"));
+    press(&mut screen, &mut session, KeyCode::Esc);
+    "re".chars().for_each(|c| press(&mut screen, &mut session, KeyCode::Char(c)));
+    press(&mut screen, &mut session, KeyCode::Tab);
+    assert!(screen.output.back().unwrap().contains("reconnect restart"), "{:?}", screen.output);
+    press(&mut screen, &mut session, KeyCode::Esc);
+    assert!(!type_line(&mut screen, &mut session, "stop"));
     let leave = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-    assert!(!screen.key(leave, &mut table).unwrap());
+    assert!(!screen.key(leave, &mut session).unwrap());
 }

@@ -28,7 +28,7 @@ const RESULTS: [&str; 3] = ["--- PASS: ", "--- FAIL: ", "--- SKIP: "];
 pub(super) struct State {
     days: Days,
     /// The number of times each test has started.
-    turns: HashMap<String, u32>,
+    run_counts: HashMap<String, u32>,
     /// The results of the tests that have finished.
     pub(super) tally: Tally,
 }
@@ -70,8 +70,8 @@ fn parts(text: &str) -> Option<(&str, &str, &str)> {
 impl State {
     pub(super) fn row(&mut self, number: u64, text: &str) -> Row {
         let Some((time, name, words)) = parts(text) else { return self.about_tests(number, text) };
-        let (place, spoken) = speaker(name, words);
-        let mut row = Row::wide(number, topic(name, words), spoken);
+        let (place, message) = column_and_text(name, words);
+        let mut row = Row::wide(number, topic(name, words), message);
         row.place = place;
         row.micros = time_of_day(time).map(|time| self.days.since_start(time));
         time.clone_into(&mut row.clock);
@@ -83,8 +83,8 @@ impl State {
     /// Converts a line without a timestamp: `=== RUN`, a test result, or other test output.
     pub(super) fn about_tests(&mut self, number: u64, text: &str) -> Row {
         let text = text.trim();
-        let (kind, said) = if let Some(name) = text.strip_prefix("=== RUN ") {
-            ("test", self.turn(name.trim()))
+        let (kind, description) = if let Some(name) = text.strip_prefix("=== RUN ") {
+            ("test", self.run_number(name.trim()))
         } else if let Some(end) = RESULTS.iter().find_map(|front| text.strip_prefix(front)) {
             let word = text.get(4..8).unwrap_or_default();
             let (kind, count) = match word {
@@ -97,7 +97,7 @@ impl State {
         } else {
             ("note", text.to_owned())
         };
-        let mut row = Row::wide(number, "TEST", said);
+        let mut row = Row::wide(number, "TEST", description);
         row.kind = kind.into();
         row.alarm = is_alarm(text);
         row.micros = self.days.last();
@@ -105,19 +105,19 @@ impl State {
     }
 
     /// Counts a run of the test and returns its name, numbered from the second run onwards.
-    fn turn(&mut self, name: &str) -> String {
-        if self.turns.len() >= NAMES_MAX && !self.turns.contains_key(name) {
+    fn run_number(&mut self, name: &str) -> String {
+        if self.run_counts.len() >= NAMES_MAX && !self.run_counts.contains_key(name) {
             return name.to_owned();
         }
-        let turn = self.turns.entry(name.to_owned()).or_default();
-        *turn += 1;
-        if *turn == 1 { name.to_owned() } else { format!("{name}_{turn}") }
+        let run_number = self.run_counts.entry(name.to_owned()).or_default();
+        *run_number += 1;
+        if *run_number == 1 { name.to_owned() } else { format!("{name}_{run_number}") }
     }
 }
 
 /// Returns the column and the message. The message keeps the bracketed name as a prefix if the
 /// column does not imply it.
-fn speaker(name: &str, words: &str) -> (Place, String) {
+fn column_and_text(name: &str, words: &str) -> (Place, String) {
     let name = name.trim();
     if let Ok(server) = name.parse::<u64>() {
         return (Place::Node(server), words.to_owned());

@@ -14,7 +14,7 @@ use crate::{
 /// Microseconds per timestamp unit.
 const UNIT: u64 = 100;
 /// Filler words allowed between a verb and a role, as in "turns into a leader".
-const BETWEEN: [&str; 9] = ["to", "into", "as", "a", "an", "the", "new", "state", "role"];
+const FILLER_WORDS: [&str; 9] = ["to", "into", "as", "a", "an", "the", "new", "state", "role"];
 
 /// The parser state kept between lines.
 #[derive(Debug, Default)]
@@ -47,12 +47,12 @@ fn parts(text: &str) -> Option<Parts<'_>> {
         if let Some(parts) = bare_parts(rest) {
             return Some(parts);
         }
-        let (front, behind) = rest.split_once(' ')?;
+        let (front, following) = rest.split_once(' ')?;
         let date = front.len() == 10 && front.bytes().all(|b| b.is_ascii_digit() || b == b'/');
         if !date && time_of_day(front).is_none() && !front.contains(".go:") {
             return None;
         }
-        rest = behind.trim_start();
+        rest = following.trim_start();
     }
     None
 }
@@ -71,8 +71,13 @@ fn bare_parts(text: &str) -> Option<Parts<'_>> {
     let named = (2..=16).contains(&topic.len())
         && topic.starts_with(|c: char| c.is_ascii_alphabetic())
         && topic.bytes().all(named);
-    let loud = !topic.bytes().any(|b| b.is_ascii_lowercase());
-    (named && (loud || server(words).is_some())).then_some(Parts { clock, term, topic, words })
+    let is_uppercase = !topic.bytes().any(|b| b.is_ascii_lowercase());
+    (named && (is_uppercase || server(words).is_some())).then_some(Parts {
+        clock,
+        term,
+        topic,
+        words,
+    })
 }
 
 fn is_ticks(clock: &str) -> bool {
@@ -103,8 +108,9 @@ impl State {
         row.alarm = topic == "ERRO" || topic == "TRCE";
         row.micros = self.last;
         clock.clone_into(&mut row.clock);
-        let said = || number_after(words, "term", true).or_else(|| number_after(words, "t", true));
-        row.term = term.or_else(said);
+        let mentioned_term =
+            || number_after(words, "term", true).or_else(|| number_after(words, "t", true));
+        row.term = term.or_else(mentioned_term);
         row.role = role(words);
         row
     }
@@ -145,10 +151,12 @@ fn role_at(words: &[&str], at: usize) -> Option<Role> {
     if word.starts_with("step") && words.get(at + 1) == Some(&"down") {
         return Some(Role::Follower);
     }
-    let behind = || words.get(at + 1..).unwrap_or_default().iter();
+    let following = || words.get(at + 1..).unwrap_or_default().iter();
     // "[S0 | state=Leader | …]", "current role Candidate".
     if word.ends_with("state") || word.ends_with("role") {
-        return behind().find(|word| !word.ends_with("state")).and_then(|word| Role::named(word));
+        return following()
+            .find(|word| !word.ends_with("state"))
+            .and_then(|word| Role::named(word));
     }
     let turns =
         ["becom", "became", "convert", "turn", "return", "switch", "chang", "transit", "back"]
@@ -160,11 +168,11 @@ fn role_at(words: &[&str], at: usize) -> Option<Role> {
     if !turns && !is {
         return None;
     }
-    let mut behind = behind().skip_while(|word| BETWEEN.contains(word));
-    match behind.next() {
+    let mut following = following().skip_while(|word| FILLER_WORDS.contains(word));
+    match following.next() {
         // "changes from follower to candidate".
         Some(&"from") => {
-            behind.skip(1).find(|word| !BETWEEN.contains(word)).and_then(|w| Role::named(w))
+            following.skip(1).find(|word| !FILLER_WORDS.contains(word)).and_then(|w| Role::named(w))
         }
         other => other.and_then(|word| Role::named(word)),
     }

@@ -28,7 +28,7 @@ fn a_line_of_the_students_helpers_has_time_topic_server_and_term() {
 }
 
 #[test]
-fn the_words_of_a_test_and_a_panic_go_across() {
+fn test_output_and_panics_span_all_columns() {
     let (reading, rows) = rows("Test (2A): election ...\n000123 VOTE S0 x\npanic: index\n");
     assert_eq!(reading.format(), Some(Format::Students));
     assert_eq!(rows[0].place, Place::Wide);
@@ -52,7 +52,7 @@ fn a_go_log_has_tests_servers_services_and_clients() {
 }
 
 #[test]
-fn midnight_is_no_step_back() {
+fn time_keeps_increasing_across_midnight() {
     let (_, rows) = rows("23:59:59.500000 [1] a\n00:00:00.500000 [1] b\n00:00:00.400000 [2] c\n");
     let micros: Vec<_> = rows.iter().map(|row| row.micros.unwrap()).collect();
     assert_eq!(micros, [0, 1_000_000, 1_000_000]);
@@ -96,7 +96,7 @@ fn events_of_a_trace_become_sentences() {
 }
 
 #[test]
-fn a_commit_concerns_all_that_it_commits() {
+fn a_commit_event_covers_all_newly_committed_entries() {
     let text: &'static str = format!(
         "{HEAD}\n{}\n{}\n{}\n",
         r#"{"t":1,"n":1,"q":1,"e":"commit","index":3,"term":1}"#,
@@ -112,7 +112,7 @@ fn a_commit_concerns_all_that_it_commits() {
 }
 
 #[test]
-fn what_is_hostile_becomes_a_row_that_says_so() {
+fn malformed_events_become_error_rows() {
     for bad in ["{", "[1]", "nonsense", r#"{"t":1}"#, r#"{"e":{}}"#, "{\"e\":\"x\",\"t\":-1"] {
         let row = event(bad);
         assert!(row.broken, "{bad}: {row:?}");
@@ -126,7 +126,7 @@ fn what_is_hostile_becomes_a_row_that_says_so() {
 }
 
 #[test]
-fn a_newer_version_is_refused_and_a_trace_without_its_front_is_read() {
+fn a_newer_version_is_refused_and_a_headerless_trace_is_read() {
     let mut reading = Reading::default();
     let text = br#"{"trace":"hardlog.trace/2","nodes":[1]}"#.to_vec();
     let line = Line { number: 1, len: text.len() as u64, bytes: text };
@@ -135,7 +135,7 @@ fn a_newer_version_is_refused_and_a_trace_without_its_front_is_read() {
 }
 
 #[test]
-fn no_file_gets_more_columns_than_there_are() {
+fn the_number_of_node_columns_is_limited() {
     let mut text = String::new();
     for server in 0..200 {
         text += &format!("000123 VOTE S{server} x\n");
@@ -147,7 +147,7 @@ fn no_file_gets_more_columns_than_there_are() {
 }
 
 #[test]
-fn students_lines_are_read_as_students_change_them() {
+fn common_variants_of_the_mit_format_are_parsed() {
     let speaks = |text| {
         let row = only(text);
         assert_eq!((row.place, row.broken), (Place::Node(1), false), "{text}");
@@ -171,7 +171,7 @@ fn students_lines_are_read_as_students_change_them() {
 }
 
 #[test]
-fn what_stands_in_front_of_the_first_line_of_a_server_decides_nothing() {
+fn leading_test_output_does_not_determine_the_format() {
     for front in
         ["=== RUN   TestElection\n", "Test (2A): election ...\n", "\u{feff}", "--- FAIL: x (1s)\n"]
     {
@@ -203,7 +203,7 @@ fn the_objects_of_go_test_are_unwrapped() {
 }
 
 #[test]
-fn a_role_is_the_speakers_and_ends_where_the_line_says_so() {
+fn role_changes_apply_only_to_the_logging_server() {
     let role = |words: &str| only(format!("006119 LEAD S2 {words}\n").leak()).role;
     for leader in [
         "achieved majority for T1, converting to leader",

@@ -155,21 +155,21 @@ fn word<'a>(fields: &'a Fields, key: &str) -> &'a str {
 }
 
 /// Formats a JSON value for display: strings without quotes, and arrays separated by spaces.
-fn said(value: &Value) -> String {
+fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(list) => list.iter().map(said).collect::<Vec<_>>().join(" "),
+        Value::Array(list) => list.iter().map(display_value).collect::<Vec<_>>().join(" "),
         other => other.to_string(),
     }
 }
 
 /// Builds an event description from the fields that are present.
-struct Words<'a> {
+struct Description<'a> {
     fields: &'a Fields,
     text: String,
 }
 
-impl<'a> Words<'a> {
+impl<'a> Description<'a> {
     fn new(fields: &'a Fields, front: impl Into<String>) -> Self {
         Self { fields, text: front.into() }
     }
@@ -178,7 +178,7 @@ impl<'a> Words<'a> {
     fn with(mut self, front: &str, key: &str) -> Self {
         if let Some(value) = self.fields.get(key) {
             // Writing to a String cannot fail.
-            let _ = write!(self.text, "{front}{}", said(value));
+            let _ = write!(self.text, "{front}{}", display_value(value));
         }
         self
     }
@@ -208,7 +208,7 @@ impl<'a> Words<'a> {
 
 /// Describes an event as a phrase whose implied subject is the node.
 fn words(kind: &str, f: &Fields) -> String {
-    let new = |front: &str| Words::new(f, front);
+    let new = |front: &str| Description::new(f, front);
     let words = match kind {
         "role" => {
             let role = word(f, "role");
@@ -247,11 +247,11 @@ fn words(kind: &str, f: &Fields) -> String {
 }
 
 /// Describes a send, for example `→ 2 append 5..7 after 4, …`.
-fn message(f: &Fields) -> Words<'_> {
+fn message(f: &Fields) -> Description<'_> {
     let first = number(f, "first");
     let last = number(f, "last");
     let empty = matches!((first, last), (Some(first), Some(last)) if first > last);
-    let words = Words::new(f, "→ ").with("", "to").with(" ", "kind");
+    let words = Description::new(f, "→ ").with("", "to").with(" ", "kind");
     let words = if empty { words } else { words.range(" ") };
     words
         .with(" after ", "prev")
@@ -264,7 +264,7 @@ fn message(f: &Fields) -> Words<'_> {
 
 /// Describes disk, fault, client and test events, and events of unknown kinds.
 fn rest(kind: &str, f: &Fields) -> String {
-    let new = |front: &str| Words::new(f, front);
+    let new = |front: &str| Description::new(f, front);
     let words = match kind {
         "write" => new("writes")
             .range(" ")
@@ -282,7 +282,7 @@ fn rest(kind: &str, f: &Fields) -> String {
             let ok = f.get("ok") == Some(&Value::Bool(true));
             let new = new("client ").with("", "client").with(" reply ", "serial");
             let text = new.text + if ok { ": ok" } else { ": failed" };
-            Words::new(f, text).with(", ", "result")
+            Description::new(f, text).with(", ", "result")
         }
         "violation" => new("VIOLATION ").with("", "rule").with(": ", "text"),
         "mark" => {
@@ -292,7 +292,7 @@ fn rest(kind: &str, f: &Fields) -> String {
         unknown => {
             let known = ["t", "n", "q", "e"];
             let others = f.iter().filter(|(key, _)| !known.contains(&key.as_str()));
-            let pairs = others.map(|(key, value)| format!(" {key}={}", said(value)));
+            let pairs = others.map(|(key, value)| format!(" {key}={}", display_value(value)));
             return unknown.to_owned() + &pairs.collect::<String>();
         }
     };

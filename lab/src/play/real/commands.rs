@@ -11,8 +11,8 @@ use hardlog_kv::{members::Member, resp::Reply};
 use hardlog_raft::trace::{Part, What};
 use rustix::process::Signal;
 
-use super::{Real, ask, disk, simulator, traces};
-use crate::play::world::{Deed, View, World};
+use super::{Real, disk, query, simulator, traces};
+use crate::play::world::{Action, View, World};
 
 impl World for Real {
     fn size(&self) -> usize {
@@ -24,9 +24,9 @@ impl World for Real {
     }
 
     fn views(&mut self, entries: bool) -> Vec<View> {
-        self.bury();
-        let leader = self.leads(false).and_then(|leader| self.address(leader).ok());
-        let members = leader.and_then(ask::members);
+        self.reap_exited();
+        let leader = self.find_leader(false).and_then(|leader| self.address(leader).ok());
+        let members = leader.and_then(query::members);
         let mut views = Vec::new();
         for id in self.ids() {
             let mut view = self.view(id, members.as_deref());
@@ -41,7 +41,7 @@ impl World for Real {
     }
 
     fn leader(&mut self) -> Option<usize> {
-        self.leads(false).and_then(|id| usize::try_from(id - 1).ok())
+        self.find_leader(false).and_then(|id| usize::try_from(id - 1).ok())
     }
 
     fn pass(&mut self, micros: u64) -> Result<(), String> {
@@ -49,14 +49,14 @@ impl World for Real {
         Ok(())
     }
 
-    fn set_patience(&mut self, micros: u64) {
-        self.patience = Duration::from_micros(micros.max(1));
+    fn set_timeout(&mut self, micros: u64) {
+        self.timeout = Duration::from_micros(micros.max(1));
     }
 
     fn set(&mut self, key: &str, value: &str, node: Option<usize>) -> Result<String, String> {
         match self.call(&["SET", key, value], node)? {
             Reply::Simple(_) => Ok(format!("{key} = {value}\n")),
-            other => Err(ask::words(&other)),
+            other => Err(query::describe(&other)),
         }
     }
 
@@ -64,45 +64,47 @@ impl World for Real {
         match self.call(&["GET", key], node)? {
             Reply::Null => Ok(None),
             Reply::Bulk(value) => Ok(Some(String::from_utf8_lossy(&value).into_owned())),
-            other => Err(ask::words(&other)),
+            other => Err(query::describe(&other)),
         }
     }
 
-    fn deed(&mut self, deed: Deed, node: usize) -> Result<String, String> {
+    fn apply(&mut self, action: Action, node: usize) -> Result<String, String> {
         let id = node as u64 + 1;
-        match deed {
-            Deed::Power => {
+        match action {
+            Action::Power => {
                 let why = "killing a process does not discard the page cache";
                 return Err(simulator("power", why) + ", or use `tear` to damage the last write");
             }
-            Deed::Fill => {
+            Action::Fill => {
                 return Err(simulator("fill", "real nodes share this machine's disk"));
             }
-            Deed::Crash if !self.runs(id) => return Err(format!("node {id} is already down")),
-            Deed::Crash => self.kill(id)?,
-            Deed::Restart if self.runs(id) => return Err(format!("node {id} is already running")),
-            Deed::Restart => return self.restart(id),
-            Deed::Hang => {
+            Action::Crash if !self.runs(id) => return Err(format!("node {id} is already down")),
+            Action::Crash => self.kill(id)?,
+            Action::Restart if self.runs(id) => {
+                return Err(format!("node {id} is already running"));
+            }
+            Action::Restart => return self.restart(id),
+            Action::Hang => {
                 self.freeze(id)?;
                 return Ok(format!("node {id} is suspended; `resume {id}` continues it\n"));
             }
-            Deed::Mend if !self.still.contains(&id) => {
+            Action::Mend if !self.suspended.contains(&id) => {
                 return Ok(format!("node {id} is not suspended\n"));
             }
-            Deed::Mend => self.thaw(id)?,
-            Deed::Disconnect | Deed::Reconnect => {
-                let away = deed == Deed::Disconnect;
+            Action::Mend => self.thaw(id)?,
+            Action::Disconnect | Action::Reconnect => {
+                let away = action == Action::Disconnect;
                 let changed =
-                    if away { self.unplugged.insert(id) } else { self.unplugged.remove(&id) };
-                self.rewire();
+                    if away { self.disconnected.insert(id) } else { self.disconnected.remove(&id) };
+                self.update_proxy();
                 if changed {
-                    self.tell(if away { "disconnect" } else { "connect" }, id, None);
+                    self.record_fault(if away { "disconnect" } else { "connect" }, id, None);
                 }
             }
-            Deed::Tear => return self.tear(id),
-            Deed::Elect | Deed::Transfer => return self.transfer(id),
-            Deed::Remove => {
-                self.order(&["RAFT", "REMOVE", &id.to_string()])?;
+            Action::Tear => return self.tear(id),
+            Action::Elect | Action::Transfer => return self.transfer(id),
+            Action::Remove => {
+                self.admin_call(&["RAFT", "REMOVE", &id.to_string()])?;
                 return Ok(format!("node {id} was removed\n"));
             }
         }
@@ -116,7 +118,7 @@ impl World for Real {
         disk::payload(&dir, index)?;
         self.kill(id)?;
         let (file, offset) = disk::rot(&dir, index)?;
-        self.tell("rot", id, Some(format!("entry {index}")));
+        self.record_fault("rot", id, Some(format!("entry {index}")));
         let file = file.file_name().unwrap_or_default().display().to_string();
         let verdict = disk::verdict(&dir);
         Ok(format!(
@@ -126,30 +128,30 @@ impl World for Real {
     }
 
     fn add(&mut self) -> Result<String, String> {
-        self.served_by()?;
+        self.request_target()?;
         let invited = self.invite().map_err(|error| error.to_string());
-        self.watch();
+        self.register_processes();
         let id = self.cluster.members().len() as u64;
         let joined = invited.and_then(|member| {
-            self.rewire();
+            self.update_proxy();
             let place = format!("{}@{}", member.client(), member.raft_port);
-            self.order(&["RAFT", "ADD", &id.to_string(), &place])
+            self.admin_call(&["RAFT", "ADD", &id.to_string(), &place])
         });
         if let Err(why) = joined {
             // The node never joined. Discard it so that its ID can be reused.
             self.cluster.send_away(id).map_err(|error| format!("{why}; {error}"))?;
-            self.watch();
+            self.register_processes();
             return Err(why);
         }
         self.cluster.keep(id).map_err(|error| error.to_string())?;
         // The node joins as a learner and is promoted to voter once it has caught up.
         let votes = |real: &mut Self| {
-            let leader = real.leads(true).and_then(|leader| real.address(leader).ok())?;
-            let members = ask::members(leader)?;
+            let leader = real.find_leader(true).and_then(|leader| real.address(leader).ok())?;
+            let members = query::members(leader)?;
             members.iter().any(|member| member.id == id && member.votes).then_some(())
         };
-        let patience = self.patience;
-        let how = self.until(patience, votes).map_or("is not a voter yet", |()| "is a voter");
+        let timeout = self.timeout;
+        let how = self.until(timeout, votes).map_or("is not a voter yet", |()| "is a voter");
         Ok(format!("node {id} {how}\n"))
     }
 
@@ -166,7 +168,7 @@ impl World for Real {
                 }
             }
         }
-        self.rewire();
+        self.update_proxy();
         let parts: Vec<String> = groups
             .iter()
             .map(|group| {
@@ -182,7 +184,7 @@ impl World for Real {
 
     fn heal(&mut self) -> Result<(), String> {
         self.cuts.clear();
-        self.rewire();
+        self.update_proxy();
         let nodes = self.ids();
         self.tracer.note(0, || What::Fault { what: "heal".into(), nodes, detail: None });
         Ok(())
@@ -196,22 +198,22 @@ impl World for Real {
         traces::merged(&self.traces, self.recording.bytes(), self.ids())
     }
 
-    fn news(&mut self) -> Vec<u8> {
-        let own = self.recording.bytes_behind(self.told);
-        self.told += own.len();
-        let mut news = self.news.lines(&self.traces, self.origin);
-        news.extend(own);
-        traces::in_order(&news)
+    fn new_events(&mut self) -> Vec<u8> {
+        let own = self.recording.bytes_behind(self.events_offset);
+        self.events_offset += own.len();
+        let mut lines = self.tail.lines(&self.traces, self.origin);
+        lines.extend(own);
+        traces::in_order(&lines)
     }
 
     fn end(mut self: Box<Self>) -> Result<(), String> {
-        for id in std::mem::take(&mut self.still) {
+        for id in std::mem::take(&mut self.suspended) {
             self.signal(id, Signal::CONT)?;
         }
         // A temporary directory is never reused, so its nodes are simply killed on drop.
-        if !self.home.temporary {
+        if !self.data_dir.temporary {
             self.cluster.stop_all().map_err(|error| error.to_string())?;
-            self.watch();
+            self.register_processes();
         }
         Ok(())
     }
@@ -229,41 +231,42 @@ impl Real {
     }
 
     /// Records the nodes that have exited unexpectedly.
-    fn bury(&mut self) {
+    fn reap_exited(&mut self) {
         for (id, status) in self.cluster.take_ended().unwrap_or_default() {
             let words = last_line(&self.cluster.node_output(id)).unwrap_or_default();
             self.ended.insert(id, format!("exited unexpectedly ({status}): {words}"));
-            self.still.remove(&id);
-            self.tell("crash", id, Some("it ended by itself".to_owned()));
-            self.watch();
+            self.suspended.remove(&id);
+            self.record_fault("crash", id, Some("it ended by itself".to_owned()));
+            self.register_processes();
         }
     }
 
-    fn view(&mut self, id: u64, members: Option<&[ask::Member]>) -> View {
-        let told = traces::verdict(&self.traces, id);
-        let verdict = told.unwrap_or_else(|| ("unknown".to_owned(), None));
+    fn view(&mut self, id: u64, members: Option<&[query::Member]>) -> View {
+        let recovery = traces::verdict(&self.traces, id);
+        let verdict = recovery.unwrap_or_else(|| ("unknown".to_owned(), None));
         if !self.runs(id) {
             let refused = self.refused.get(&id).cloned();
             let verdict = refused.map_or(verdict, |words| ("refused".to_owned(), Some(words)));
             let remarks = self.ended.get(&id).cloned().into_iter().collect();
             return View { remarks, ..View::down(verdict) };
         }
-        let said = self.address(id).ok().filter(|_| !self.still.contains(&id)).and_then(ask::info);
-        let mut view = match said {
-            Some(said) => View {
-                part: said.part,
-                term: said.term,
-                window: said.window,
-                commit: said.commit,
-                applied: said.applied,
-                snapshot: said.snapshot,
+        let status =
+            self.address(id).ok().filter(|_| !self.suspended.contains(&id)).and_then(query::info);
+        let mut view = match status {
+            Some(status) => View {
+                part: status.part,
+                term: status.term,
+                window: status.window,
+                commit: status.commit,
+                applied: status.applied,
+                snapshot: status.snapshot,
                 ..View::down(verdict)
             },
             None => {
                 let last = self.last_views.get(&id).cloned();
                 let mut view = last.unwrap_or_else(|| View::down(verdict));
-                let still = self.still.contains(&id);
-                let how = if still { "suspended" } else { "not responding" };
+                let suspended = self.suspended.contains(&id);
+                let how = if suspended { "suspended" } else { "not responding" };
                 view.remarks.push(how.to_owned());
                 return view;
             }
@@ -273,7 +276,7 @@ impl Real {
             Some(None) => view.remarks.push("not a member".to_owned()),
             _ => {}
         }
-        if self.unplugged.contains(&id) {
+        if self.disconnected.contains(&id) {
             view.remarks.push("disconnected".to_owned());
         }
         self.last_views.insert(id, view.clone());
@@ -285,7 +288,7 @@ impl Real {
         self.ended.remove(&id);
         self.tracer.note(0, || What::fault("restart", [id]));
         let started = self.cluster.start(id);
-        self.watch();
+        self.register_processes();
         match started {
             Ok(()) => Ok(String::new()),
             // A node that runs but does not listen is an error. A node that exited has refused to
@@ -302,22 +305,22 @@ impl Real {
 
     fn freeze(&mut self, id: u64) -> Result<(), String> {
         self.signal(id, Signal::STOP)?;
-        self.still.insert(id);
-        self.tell("hang", id, Some("its process was stopped".to_owned()));
+        self.suspended.insert(id);
+        self.record_fault("hang", id, Some("its process was stopped".to_owned()));
         Ok(())
     }
 
     fn thaw(&mut self, id: u64) -> Result<(), String> {
         self.signal(id, Signal::CONT)?;
-        self.still.remove(&id);
-        self.tell("mend", id, None);
+        self.suspended.remove(&id);
+        self.record_fault("mend", id, None);
         Ok(())
     }
 
     fn tear(&mut self, id: u64) -> Result<String, String> {
         self.kill(id)?;
         let torn = disk::tear(&self.cluster.node_dir(id))?;
-        self.tell("tear", id, Some("its last write".to_owned()));
+        self.record_fault("tear", id, Some("its last write".to_owned()));
         Ok(format!(
             "node {id} was killed, and the last {} bytes of its last write were zeroed in {}\n\
              log verification: {}\n",
@@ -328,14 +331,14 @@ impl Real {
     }
 
     fn transfer(&mut self, id: u64) -> Result<String, String> {
-        if self.served_by()? != id {
-            self.order(&["RAFT", "TRANSFER", &id.to_string()])?;
-            let end = Instant::now() + self.patience;
-            while self.leads(true) != Some(id) {
+        if self.request_target()? != id {
+            self.admin_call(&["RAFT", "TRANSFER", &id.to_string()])?;
+            let end = Instant::now() + self.timeout;
+            while self.find_leader(true) != Some(id) {
                 if Instant::now() >= end {
                     return Err(format!("node {id} did not become leader in time"));
                 }
-                thread::sleep(super::LOOK);
+                thread::sleep(super::POLL_INTERVAL);
             }
         }
         Ok(format!("node {id} is the leader\n"))

@@ -13,8 +13,8 @@ use crate::{
 };
 
 /// The default number of context rows for `--around`, and below it for `--first-violation`.
-const AROUND: usize = 2;
-const BEFORE: usize = 20;
+const ENTRY_CONTEXT: usize = 2;
+const VIOLATION_CONTEXT: usize = 20;
 /// The maximum number of context rows.
 const CONTEXT_MAX: usize = 10_000;
 
@@ -23,7 +23,7 @@ type Shown = (bool, Row, Option<Rgb>);
 
 /// The result of passing one row to the filter.
 #[derive(Debug, Default)]
-pub(super) struct Chosen {
+pub(super) struct Selection {
     pub(super) rows: Vec<Shown>,
     /// Whether the caller should continue reading.
     pub(super) more: bool,
@@ -40,7 +40,7 @@ enum Search {
 
 /// The filter settings and the search state.
 #[derive(Debug)]
-pub(super) struct Choice {
+pub(super) struct RowFilter {
     only: Vec<String>,
     skip: Vec<String>,
     nodes: Vec<u64>,
@@ -60,14 +60,14 @@ pub(super) struct Choice {
     gap: bool,
 }
 
-impl Choice {
+impl RowFilter {
     pub(super) fn new(args: &Args) -> Self {
         let search = match (args.around, args.first_violation) {
             (_, true) => Search::Violation,
             (Some(index), false) => Search::Entry(index),
             (None, false) => Search::All,
         };
-        let usual = if search == Search::Violation { BEFORE } else { AROUND };
+        let usual = if search == Search::Violation { VIOLATION_CONTEXT } else { ENTRY_CONTEXT };
         Self {
             only: args.only.clone(),
             skip: args.skip.clone(),
@@ -85,7 +85,7 @@ impl Choice {
     }
 
     /// Returns whether any filter or search is active. If so, empty output is an error.
-    pub(super) fn chooses(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         let names = self.only.len() + self.skip.len() + self.nodes.len();
         self.searches() || names > 0 || self.from.is_some() || self.to.is_some()
     }
@@ -96,16 +96,16 @@ impl Choice {
     }
 
     /// Processes the next row and returns the rows to print.
-    pub(super) fn take(&mut self, row: Row, colour: Option<Rgb>) -> Chosen {
+    pub(super) fn take(&mut self, row: Row, colour: Option<Rgb>) -> Selection {
         let reached = |moment: &Moment| moment.reached(row.micros, &row.clock);
         if !self.begun {
             self.begun = self.from.as_ref().and_then(reached).unwrap_or(false);
         }
         if self.to.as_ref().and_then(reached) == Some(true) && !self.is_last_moment(&row) {
-            return Chosen::default();
+            return Selection::default();
         }
         if !self.begun || !self.wanted(&row) {
-            return Chosen { rows: Vec::new(), more: true };
+            return Selection { rows: Vec::new(), more: true };
         }
         self.searched(row, colour)
     }
@@ -131,9 +131,9 @@ impl Choice {
         here && (self.only.is_empty() || named(&self.only)) && !named(&self.skip)
     }
 
-    fn searched(&mut self, row: Row, colour: Option<Rgb>) -> Chosen {
+    fn searched(&mut self, row: Row, colour: Option<Rgb>) -> Selection {
         let hit = match self.search {
-            Search::All => return Chosen { rows: vec![(false, row, colour)], more: true },
+            Search::All => return Selection { rows: vec![(false, row, colour)], more: true },
             Search::Entry(index) => row.concerns(index),
             Search::Violation => row.alarm && !self.found,
         };
@@ -156,6 +156,6 @@ impl Choice {
             }
         }
         let more = self.search != Search::Violation || !self.found || self.after > 0;
-        Chosen { rows, more }
+        Selection { rows, more }
     }
 }

@@ -8,11 +8,11 @@ use hardlog_kv::{client::Connection, resp::Reply};
 use hardlog_raft::trace::Part;
 
 /// The timeout for a status query.
-const MOMENT: Duration = Duration::from_millis(700);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The state that a node reports in `RAFT INFO`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct NodeInfo {
     pub(super) part: Part,
     pub(super) term: u64,
     pub(super) leader: u64,
@@ -30,9 +30,9 @@ pub(super) struct Member {
 }
 
 /// Queries a node's state. Returns `None` if there is no valid reply in time.
-pub(super) fn info(address: SocketAddr) -> Option<Said> {
+pub(super) fn info(address: SocketAddr) -> Option<NodeInfo> {
     let Ok(Reply::Bulk(text)) = connect(address)?.call(&["RAFT", "INFO"]) else { return None };
-    said(&String::from_utf8_lossy(&text))
+    parse_info(&String::from_utf8_lossy(&text))
 }
 
 /// Queries the cluster membership from a node.
@@ -44,7 +44,7 @@ pub(super) fn members(address: SocketAddr) -> Option<Vec<Member>> {
 }
 
 /// Formats a reply for an error message.
-pub(super) fn words(reply: &Reply) -> String {
+pub(super) fn describe(reply: &Reply) -> String {
     match reply {
         Reply::Error(text) | Reply::Simple(text) | Reply::Bulk(text) => {
             String::from_utf8_lossy(text).into_owned()
@@ -55,11 +55,11 @@ pub(super) fn words(reply: &Reply) -> String {
 
 fn connect(address: SocketAddr) -> Option<Connection> {
     let connection = Connection::open(address).ok()?;
-    connection.set_reply_timeout(MOMENT).ok()?;
+    connection.set_reply_timeout(QUERY_TIMEOUT).ok()?;
     Some(connection)
 }
 
-fn said(text: &str) -> Option<Said> {
+fn parse_info(text: &str) -> Option<NodeInfo> {
     let value = |name: &str| {
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
     };
@@ -70,7 +70,7 @@ fn said(text: &str) -> Option<Said> {
         "follower" => Part::Follower,
         _ => return None,
     };
-    Some(Said {
+    Some(NodeInfo {
         part,
         term: number("term")?,
         leader: number("leader")?,
@@ -102,12 +102,12 @@ mod tests {
         # Log\r\nfirst:1\r\nlast:10\r\nincarnation:2\r\nsnapshot:0\r\n";
 
     #[test]
-    fn what_a_node_says_is_read_and_what_makes_no_sense_is_nothing() {
-        let node = said(TEXT).unwrap();
+    fn valid_info_is_parsed_and_malformed_info_is_rejected() {
+        let node = parse_info(TEXT).unwrap();
         assert_eq!((node.part, node.term, node.leader), (Part::Leader, 4, 2));
         assert_eq!((node.window, node.commit, node.applied), ((1, 10), 9, 8));
         for (from, to) in [("role:leader", "role:king"), ("term:4", "term:-4"), ("last:10", "")] {
-            assert_eq!(said(&TEXT.replace(from, to)), None, "{to}");
+            assert_eq!(parse_info(&TEXT.replace(from, to)), None, "{to}");
         }
     }
 

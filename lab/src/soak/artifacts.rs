@@ -14,23 +14,23 @@ use raft_lab_timeline::{BESIDE, beside};
 const DEPTH: u32 = 3;
 
 /// The scratch paths that one worker's runs write to.
-pub(super) struct Desk {
+pub(super) struct Scratch {
     /// The file that captures the run's standard output and standard error.
     pub(super) output: PathBuf,
     /// The directory for the run's artifacts.
     pub(super) dir: PathBuf,
 }
 
-impl Desk {
+impl Scratch {
     /// Creates an empty scratch directory for `worker`.
     pub(super) fn new(out: &Path, worker: usize) -> io::Result<Self> {
         let at = out.join("running").join(worker.to_string());
-        let desk = Self { output: at.join("output.txt"), dir: at.join("left") };
+        let scratch = Self { output: at.join("output.txt"), dir: at.join("left") };
         if at.exists() {
             fs::remove_dir_all(&at)?;
         }
-        fs::create_dir_all(&desk.dir)?;
-        Ok(desk)
+        fs::create_dir_all(&scratch.dir)?;
+        Ok(scratch)
     }
 
     /// Deletes the artifacts of the previous run.
@@ -65,7 +65,7 @@ impl Desk {
     }
 }
 
-impl Desk {
+impl Scratch {
     /// Moves the output file to `to` and updates the artifact paths that it mentions.
     fn keep_output(&self, to: &Path) -> io::Result<()> {
         let output = to.join("output.txt");
@@ -73,7 +73,9 @@ impl Desk {
         let (before, now) = (self.dir.to_string_lossy(), to.to_string_lossy());
         // The output size is limited, so it can be read whole. Non-UTF-8 output is left unchanged.
         match fs::read_to_string(&output) {
-            Ok(said) if said.contains(&*before) => fs::write(&output, said.replace(&*before, &now)),
+            Ok(captured) if captured.contains(&*before) => {
+                fs::write(&output, captured.replace(&*before, &now))
+            }
             _ => Ok(()),
         }
     }
