@@ -7,15 +7,16 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        Op, PAGE, Seal, encode, end_mark::EndMark, marker_at, promises, seal, state::LogState,
+        HeaderParams, Op, PAGE, encode, end_mark::EndMark, hard_state_ops, marker_offset, seal,
+        state::LogState,
     },
     entry::{Entry, LogId},
     group::index::{
-        Row, Summary, TermRun,
-        file::{Identity, encode as encode_index},
+        IndexRow, SegmentIndex, TermRun,
+        file::{SegmentIdentity, encode as encode_index},
     },
     hard_state::HardState,
-    segment::header::{BATCHES_AT, Header, Predecessor},
+    segment::header::{BATCHES_OFFSET, Predecessor, SegmentHeader},
 };
 
 const LOG_ID: LogId = LogId(*b"0123456789abcdef");
@@ -38,15 +39,20 @@ fn check(name: &str, bytes: &[u8]) {
 
 #[test]
 fn the_header_is_as_documented() {
-    let header = Header {
+    let header = SegmentHeader {
         log_id: LOG_ID,
         id: 2,
         salt: SALT,
         created: 1_700_000_000_000_000_000,
         batch_max: 131_072,
-        predecessor: Some(Predecessor { id: 1, salt: SALT_BEFORE, end: 12_288, last_seq: 7 }),
-        born_end: 12_376,
-        reused: false,
+        predecessor: Some(Predecessor {
+            id: 1,
+            salt: SALT_BEFORE,
+            sealed_len: 12_288,
+            last_seq: 7,
+        }),
+        initial_synced_len: 12_376,
+        recycled: false,
         groups: false,
     };
     check("header", &header.encode());
@@ -56,7 +62,7 @@ fn the_header_is_as_documented() {
 fn a_batch_of_entries_is_as_documented() {
     let entries = [Entry::new(5, 3, "set x 1"), Entry::new(6, 3, Bytes::new())];
     let mut bytes = encode(&[Op::Entries(entries.as_slice().into())], 1 << 20).expect("fits");
-    let place = Seal { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
+    let place = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
     seal(&mut bytes, place);
     check("batch", &bytes);
 }
@@ -65,10 +71,10 @@ fn a_batch_of_entries_is_as_documented() {
 fn a_marker_is_as_documented() {
     let hard_state = HardState { term: 3, vote: Some(1), commit: 4 };
     let state = LogState { hard_state, ..LogState::new(5) };
-    let mut bytes = encode(&promises(&state), 1 << 20).expect("fits");
-    let offset = marker_at(BATCHES_AT + 224);
+    let mut bytes = encode(&hard_state_ops(&state), 1 << 20).expect("fits");
+    let offset = marker_offset(BATCHES_OFFSET + 224);
     assert_eq!(offset, 3 * PAGE);
-    seal(&mut bytes, Seal { salt: SALT, offset, seq: 7, durable: 7, marker: true });
+    seal(&mut bytes, HeaderParams { salt: SALT, offset, seq: 7, durable: 7, marker: true });
     // The document's born_end and its next batch stand right behind this marker.
     assert_eq!(offset + bytes.len() as u64, 12_376);
     check("marker", &bytes);
@@ -77,19 +83,20 @@ fn a_marker_is_as_documented() {
 #[test]
 fn an_end_mark_is_as_documented() {
     // Behind the batch that begins at 12376 and has 112 bytes, and its zero head.
-    check("end mark", &EndMark { seq: 8, rest: 0 }.encode(SALT, 12_376 + 112 + 40));
+    check("end mark", &EndMark { seq: 8, tail_checksum: 0 }.encode(SALT, 12_376 + 112 + 40));
 }
 
 #[test]
 fn an_index_file_is_as_documented() {
-    let identity = Identity { log_id: LOG_ID, id: 1, salt: SALT_BEFORE, end: 12_288, last_seq: 7 };
-    let summary = Summary {
-        rows: vec![Row { first: 1, offset: 8448, bytes: 300 }],
+    let identity =
+        SegmentIdentity { log_id: LOG_ID, id: 1, salt: SALT_BEFORE, end: 12_288, last_seq: 7 };
+    let summary = SegmentIndex {
+        rows: vec![IndexRow { first: 1, offset: 8448, bytes: 300 }],
         runs: vec![TermRun { first: 1, term: 2, tag: 0 }],
         next: 5,
-        lowest_cut: None,
+        lowest_truncation: None,
         refills: Vec::new(),
-        carried: Vec::new(),
+        rewritten: Vec::new(),
     };
     check("index", &encode_index(&identity, &summary));
 }

@@ -17,31 +17,32 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use crate::{
     EntryId, Error, Groups, Log, OnDamage, Options,
     batch::{
-        HEAD_LEN, Head, PAGE, Seal, bodies_check,
+        BATCH_HEADER_LEN, BatchHeader, HeaderParams, PAGE,
         change::changes_of_batch,
         groups::{
-            deeds::deeds,
-            read::{bad_payloads as bad_of_many, bodies_check as check_many},
+            changes::decode_changes,
+            read::{bad_payloads as bad_of_many, verify_bodies as check_many},
             rows,
         },
         seal,
-        state::state_of_batch,
+        state::decode_state,
+        verify_bodies,
     },
     entry::LogId,
     fs::{Dir, Fs, sim::SimFs},
     group::index::{
-        Summary,
-        build::MapBuilder,
+        SegmentIndex,
+        build::EntryIndexBuilder,
         file::{check, encode},
-        groups::{Listed, front, front_len},
+        groups::{GroupListing, decode_prefix, prefix_len},
     },
     inspect::{DumpOptions, Live, VerifyOptions, Window, diff, dump, verify},
     layout::{segment_name, snapshot_name},
-    read::lookup::{Piece, find, find_refill},
+    read::lookup::{SegmentSlice, find, find_refill},
     repair::{Ask, plan},
     segment::{
         Segment,
-        header::{BATCHES_AT, HEADER_LEN, Header},
+        header::{BATCHES_OFFSET, HEADER_LEN, SegmentHeader},
     },
     snapshot::SnapshotStore,
 };
@@ -55,24 +56,24 @@ const READ_MAX: usize = 256;
 pub fn batch(data: &[u8]) {
     let (salt, offset) = PLACE;
     let mut bytes = data.to_vec();
-    if mends(data) && bytes.len() >= HEAD_LEN {
+    if mends(data) && bytes.len() >= BATCH_HEADER_LEN {
         mend_batch(&mut bytes, salt, offset);
     }
-    let Some(head) = Head::peek(&bytes, salt, offset) else { return };
-    let sections = bytes.get(HEAD_LEN..head.head_len());
-    if !sections.is_some_and(|s| head.is_plausible(s)) || !head.check(&bytes, salt, offset) {
+    let Some(head) = BatchHeader::peek(&bytes, salt, offset) else { return };
+    let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len());
+    if !sections.is_some_and(|s| head.is_plausible(s)) || !head.is_crc_valid(&bytes, salt, offset) {
         return;
     }
-    let whole = bodies_check(&head, &bytes).is_ok();
+    let whole = verify_bodies(&head, &bytes).is_ok();
     let changes = changes_of_batch(&head, &bytes);
-    let state = state_of_batch(&head, &bytes);
+    let state = decode_state(&head, &bytes);
     assert!(!whole || (changes.is_ok() && state.is_ok()), "a valid batch without a meaning");
     assert!(!whole || head.len() <= bytes.len(), "a valid batch that is not there");
     // The same bytes where sections say whose they are.
     let _ = (check_many(&head, &bytes), bad_of_many(&head, &bytes));
-    let _ = (deeds(&head, &bytes), rows::decode(&head, &bytes));
+    let _ = (decode_changes(&head, &bytes), rows::decode(&head, &bytes));
     for index in [0, 1, u64::MAX - 1] {
-        let piece = Piece { bytes: &bytes, base: offset, salt, group: None };
+        let piece = SegmentSlice { bytes: &bytes, base: offset, salt, group: None };
         let _ = find(piece, offset, index);
         let _ = find_refill(piece, offset, index);
     }
@@ -84,7 +85,7 @@ pub fn segment(data: &[u8]) {
     if mends(data) {
         mend_segment(&mut bytes);
     }
-    let Ok(header) = Header::decode(bytes.get(..8192).unwrap_or(&bytes)) else { return };
+    let Ok(header) = SegmentHeader::decode(bytes.get(..8192).unwrap_or(&bytes)) else { return };
     let sim = SimFs::new(1);
     let fs: Arc<dyn Fs> = Arc::new(sim.clone());
     if fs.make_dirs().is_err() {
@@ -134,10 +135,10 @@ pub fn index(data: &[u8]) {
         let crc = crc32fast::hash(&bytes[..content]);
         LE::write_u32(&mut bytes[content..], crc);
     }
-    if let Some(front) = front_len(&bytes, bytes.len() as u64) {
+    if let Some(front) = prefix_len(&bytes, bytes.len() as u64) {
         return front_of_many(&mut bytes, front, mends(data));
     }
-    let decode = |bytes: &[u8]| check(bytes).map(|checked| checked.whole());
+    let decode = |bytes: &[u8]| check(bytes).map(|checked| checked.to_index());
     let Some((identity, summary)) = decode(&bytes) else { return };
     let said = encode(&identity, &summary);
     assert_eq!(decode(&said), Some((identity, summary.clone())), "it says something else");
@@ -150,33 +151,33 @@ fn front_of_many(bytes: &mut [u8], end: usize, mends: bool) {
         let sum = crc32fast::hash(&bytes[..crc]);
         LE::write_u32(&mut bytes[crc..end], sum);
     }
-    let Some(found) = front(&bytes[..end], bytes.len() as u64) else { return };
-    for Listed { summary, rows, .. } in found.groups {
+    let Some(found) = decode_prefix(&bytes[..end], bytes.len() as u64) else { return };
+    for GroupListing { index: summary, rows, .. } in found.groups {
         let at = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
-        let own = &bytes[at(rows.place().start)..at(rows.place().end)];
+        let own = &bytes[at(rows.byte_range().start)..at(rows.byte_range().end)];
         if let Some(rows) = rows.read(own) {
-            place(Summary { rows, ..summary }, bytes.len());
+            place(SegmentIndex { rows, ..summary }, bytes.len());
         }
     }
 }
 
 /// Hangs a map on what an index file of `len` bytes says.
-fn place(summary: Summary, len: usize) {
+fn place(summary: SegmentIndex, len: usize) {
     let Some(segments) = segments() else { return };
     let next = summary.next;
     let first = summary.rows.first().map_or(next, |row| row.first);
     let indexes: Vec<u64> = summary.rows.iter().map(|row| row.first).collect();
     let [sealed, active] = segments;
-    let mut map = MapBuilder::default();
+    let mut map = EntryIndexBuilder::default();
     map.add(&sealed, summary, None);
     let map = map.build(active);
     let _ = map.covers(first, next);
     for index in indexes {
         let stretch = map.find(index, next).ok().flatten();
         assert!(stretch.is_some_and(|s| s.row.first <= index && index < s.next), "row of {index}");
-        let _ = (map.id(index), map.refilled(index));
+        let _ = (map.id(index), map.refill_location(index));
     }
-    let stretches = map.stretches(first, next).map_or(0, |stretches| stretches.len());
+    let stretches = map.row_locations(first, next).map_or(0, |stretches| stretches.len());
     assert!(stretches <= len / 16, "more stretches than rows");
 }
 
@@ -185,20 +186,20 @@ fn segments() -> Option<[Arc<Segment>; 2]> {
     let sim = SimFs::new(1);
     sim.make_dirs().ok()?;
     let file = sim.create(Dir::Tmp, "x").ok()?;
-    let header = Header {
+    let header = SegmentHeader {
         log_id: LogId::default(),
         id: 1,
         salt: 0,
         created: 0,
         batch_max: 0,
         predecessor: None,
-        born_end: 0,
-        reused: false,
+        initial_synced_len: 0,
+        recycled: false,
         groups: false,
     };
     let segment = |id| {
         let named = (Arc::clone(&file), "x".into());
-        Arc::new(Segment::new(Header { id, ..header }, named, 0, 0))
+        Arc::new(Segment::new(SegmentHeader { id, ..header }, named, 0, 0))
     };
     Some([segment(1), segment(2)])
 }
@@ -320,7 +321,7 @@ fn befall(disk: &SimFs, step: [u8; 8]) {
     let len = bytes.len() as u64;
     // Half of the places are where the meaning is: just behind the headers.
     let far = u64::from(LE::read_u16(&step[3..5]));
-    let at = if far & 1 == 0 { far * 4 } else { BATCHES_AT + far / 2 };
+    let at = if far & 1 == 0 { far * 4 } else { BATCHES_OFFSET + far / 2 };
     let at = at.min(len.saturating_sub(1));
     let to = (at + u64::from(LE::read_u16(&step[5..7])).max(1)).min(len);
     let value = VALUES[usize::from(step[7] >> 1) % VALUES.len()];
@@ -356,12 +357,12 @@ fn mends(data: &[u8]) -> bool {
 
 /// Makes magic and checksum of a head right, with lengths that stay inside.
 fn mend_batch(bytes: &mut [u8], salt: u64, offset: u64) {
-    let room = u32::try_from(bytes.len() - HEAD_LEN).unwrap_or(u32::MAX);
+    let room = u32::try_from(bytes.len() - BATCH_HEADER_LEN).unwrap_or(u32::MAX);
     let said = LE::read_u32(&bytes[8..12]);
     LE::write_u32(&mut bytes[8..12], said % (room + 1));
     let (seq, durable) = (LE::read_u64(&bytes[16..24]), LE::read_u64(&bytes[24..32]));
     let marker = bytes[32] & 1 == 1;
-    seal(bytes, Seal { salt, offset, seq, durable, marker });
+    seal(bytes, HeaderParams { salt, offset, seq, durable, marker });
 }
 
 /// Makes right the checksums of the header and of every head whose magic stands in its place.
@@ -372,12 +373,12 @@ fn mend_segment(bytes: &mut [u8]) {
             LE::write_u32(&mut copy[128..132], crc);
         }
     }
-    let Ok(header) = Header::decode(bytes) else { return };
-    let mut at = usize::try_from(BATCHES_AT).unwrap_or(usize::MAX);
-    while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= HEAD_LEN) {
+    let Ok(header) = SegmentHeader::decode(bytes) else { return };
+    let mut at = usize::try_from(BATCHES_OFFSET).unwrap_or(usize::MAX);
+    while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= BATCH_HEADER_LEN) {
         let offset = at as u64;
-        let head = Head::peek(rest, header.salt, offset);
-        if head.is_some_and(|head| head.head_len() <= rest.len()) {
+        let head = BatchHeader::peek(rest, header.salt, offset);
+        if head.is_some_and(|head| head.metadata_len() <= rest.len()) {
             mend_batch(rest, header.salt, offset);
         }
         at += 8;

@@ -11,7 +11,7 @@ const SEGMENT_DIGITS: usize = 20;
 const TERM_DIGITS: usize = 10;
 
 /// Directory of what peers gave to a damaged log: a small log, until that is mended.
-pub(crate) const HEALING: &str = "healing";
+pub(crate) const PEER_REPAIR_DIR: &str = "healing";
 
 /// `00000000000000000007.wal`
 #[must_use]
@@ -94,7 +94,7 @@ pub fn classify(dir: Dir, name: &str) -> Classified {
 fn root(name: &str) -> Classified {
     match name {
         "LOCK" => return Classified::Lock,
-        "tmp" | "snapshots" | "quarantine" | HEALING => return Classified::Directory,
+        "tmp" | "snapshots" | "quarantine" | PEER_REPAIR_DIR => return Classified::Directory,
         _ => {}
     }
     if let Some(id) = name.strip_suffix(".wal").and_then(number)

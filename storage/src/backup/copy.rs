@@ -3,7 +3,7 @@
 //! Above: `backup`, `repair`. Below: `fs`. Memory is one buffer.
 //! INVARIANT: a file has its name only once its bytes are durable, so a name never stands for half a
 //! copy. The name itself is durable when the caller has synced the directory.
-//! What has the name already is replaced: whoever minds asks [`is_there`] and [`same`] first.
+//! What has the name already is replaced: whoever minds asks [`exists`] and [`have_same_contents`] first.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -19,10 +19,10 @@ const CHUNK: usize = 1 << 20;
 const PAGE: u64 = 4096;
 
 /// A file: where, in which directory, and its name.
-pub(crate) type At<'a> = (&'a dyn Fs, Dir, &'a str);
+pub(crate) type FileLocation<'a> = (&'a dyn Fs, Dir, &'a str);
 
 /// Where a file is, for messages.
-pub(crate) fn path((fs, dir, name): At<'_>) -> PathBuf {
+pub(crate) fn path((fs, dir, name): FileLocation<'_>) -> PathBuf {
     fs.root().join(dir.name()).join(name)
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn path((fs, dir, name): At<'_>) -> PathBuf {
 ///
 /// # Errors
 /// `Io`.
-pub(crate) fn open(at: At<'_>) -> Result<(Arc<dyn File>, u64)> {
+pub(crate) fn open(at: FileLocation<'_>) -> Result<(Arc<dyn File>, u64)> {
     let (fs, dir, name) = at;
     let file = fs.open(dir, name, Access::Read).map_err(|e| Error::io("open", path(at), e))?;
     let len = file.len().map_err(|e| Error::io("stat", path(at), e))?;
@@ -39,7 +39,7 @@ pub(crate) fn open(at: At<'_>) -> Result<(Arc<dyn File>, u64)> {
 
 /// What was copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Copied {
+pub(crate) struct CopyResult {
     pub(crate) len: u64,
     pub(crate) crc: u32,
 }
@@ -49,11 +49,15 @@ pub(crate) struct Copied {
 ///
 /// # Errors
 /// `Io`, `Full`.
-pub(crate) fn copy(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result<Copied> {
+pub(crate) fn copy(
+    from: FileLocation<'_>,
+    to: FileLocation<'_>,
+    end: Option<u64>,
+) -> Result<CopyResult> {
     let (file, len) = open(from)?;
     let (mut crc, mut offset) = (crc32fast::Hasher::new(), 0);
     let mut chunk = buffer_for(len);
-    write_anew(to, &mut |out| {
+    write_atomically(to, &mut |out| {
         let mut put = |bytes: &[u8], last: bool| -> Result<u64> {
             crc.update(bytes);
             // The end is written also where it is zeros, so that the file gets its length.
@@ -80,14 +84,14 @@ pub(crate) fn copy(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result<Copied>
         }
         Ok(())
     })?;
-    Ok(Copied { len: offset, crc: crc.finalize() })
+    Ok(CopyResult { len: offset, crc: crc.finalize() })
 }
 
 /// Reads a whole file and returns its length and checksum.
 ///
 /// # Errors
 /// `Io`.
-pub(crate) fn checksum(at: At<'_>) -> Result<Copied> {
+pub(crate) fn checksum(at: FileLocation<'_>) -> Result<CopyResult> {
     let (file, len) = open(at)?;
     let (mut crc, mut chunk, mut offset) = (crc32fast::Hasher::new(), buffer_for(len), 0);
     loop {
@@ -96,7 +100,7 @@ pub(crate) fn checksum(at: At<'_>) -> Result<Copied> {
         crc.update(&chunk[..got]);
         offset += got as u64;
         if got < chunk.len() {
-            return Ok(Copied { len: offset, crc: crc.finalize() });
+            return Ok(CopyResult { len: offset, crc: crc.finalize() });
         }
     }
 }
@@ -110,7 +114,10 @@ fn buffer_for(len: u64) -> Vec<u8> {
 ///
 /// # Errors
 /// `Io`, `Full`, and those of `fill`.
-pub(crate) fn write_anew(at: At<'_>, fill: &mut dyn FnMut(&dyn File) -> Result<()>) -> Result<()> {
+pub(crate) fn write_atomically(
+    at: FileLocation<'_>,
+    fill: &mut dyn FnMut(&dyn File) -> Result<()>,
+) -> Result<()> {
     let (fs, dir, name) = at;
     let wrap = |e| Error::io("write", path(at), e);
     let (in_dir, unfinished) = unfinished(dir, name);
@@ -135,7 +142,7 @@ pub(crate) fn write_anew(at: At<'_>, fill: &mut dyn FnMut(&dyn File) -> Result<(
 ///
 /// # Errors
 /// `Io`.
-pub(crate) fn is_there(at: At<'_>) -> Result<bool> {
+pub(crate) fn exists(at: FileLocation<'_>) -> Result<bool> {
     match open(at) {
         Err(e) if e.is_not_found() => Ok(false),
         other => other.map(|_| true),
@@ -146,7 +153,7 @@ pub(crate) fn is_there(at: At<'_>) -> Result<bool> {
 ///
 /// # Errors
 /// `Io`.
-pub(crate) fn same(a: At<'_>, b: At<'_>) -> Result<bool> {
+pub(crate) fn have_same_contents(a: FileLocation<'_>, b: FileLocation<'_>) -> Result<bool> {
     let ((file, len), (other, other_len)) = (open(a)?, open(b)?);
     if len != other_len {
         return Ok(false);

@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use self::transfer::{Linkable, Transfer, copy_checked};
+use self::transfer::{BackupAttempt, LinkableFiles, copy_checked};
 use crate::{
     directory::{Inventory, look},
     error::{Error, Result},
@@ -124,12 +124,12 @@ pub fn backup_since(
     progress: &mut dyn FnMut(&CopiedFile),
 ) -> Result<Backup> {
     prepare_target(from, to)?;
-    let mut linkable = earlier.map(Linkable::new);
+    let mut linkable = earlier.map(LinkableFiles::new);
     let mut failure = String::new();
     for _ in 0..ATTEMPTS_MAX {
         let pin = pin(from);
         let mut report = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
-        let mut transfer = Transfer {
+        let mut transfer = BackupAttempt {
             from,
             to,
             linkable: linkable.as_ref(),
@@ -138,7 +138,7 @@ pub fn backup_since(
             linked_count: 0,
         };
         let copied = transfer.run(&report);
-        let Transfer { files, linked_count: shared, .. } = transfer;
+        let BackupAttempt { files, linked_count: shared, .. } = transfer;
         let pin_error = pin.err(); // Releases the pin.
         failure = match copied {
             Err(error) if error.is_not_found() => explain_deletion(&error, pin_error),
@@ -185,7 +185,7 @@ pub fn restore(
 ) -> Result<Backup> {
     prepare_target(from, to)?;
     let mut files = Vec::new();
-    copy_in_order(to, in_order(&look(from)?), |parts| -> Result<()> {
+    copy_in_order(to, files_in_copy_order(&look(from)?), |parts| -> Result<()> {
         for (dir, name, _) in parts {
             let copied = copy_checked((from, dir, &name), (to, dir, &name), None)?;
             let file = CopiedFile::new(dir, name, copied.len, copied.crc);
@@ -268,11 +268,11 @@ fn refuse_what_is_there(to: &dyn Fs) -> Result<()> {
 }
 
 /// A file of a log: where it lies, its name, its bytes.
-pub(crate) type Part = (Dir, String, u64);
+pub(crate) type LogFile = (Dir, String, u64);
 
 /// The files of a log in THE order in which they are copied: snapshots and the newest segment; then older
 /// segments, newest first, and index files.
-pub(crate) fn in_order(found: &Inventory) -> [Vec<Part>; 2] {
+pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
     let snapshots = found.snapshots.iter();
     let snapshots =
         snapshots.map(|(&(i, term), &len)| (Dir::Snapshots, snapshot_name(i, term), len));
@@ -286,14 +286,14 @@ pub(crate) fn in_order(found: &Inventory) -> [Vec<Part>; 2] {
     [snapshots.chain(others).chain(segments.next()).collect(), segments.chain(indexes).collect()]
 }
 
-/// Copies files that are [`in_order`] by `put`, which names each only once its bytes are durable.
+/// Copies files that are [`files_in_copy_order`] by `put`, which names each only once its bytes are durable.
 ///
 /// # Errors
 /// Those of `put`; `Io` of a sync.
 pub(crate) fn copy_in_order<E: From<Error>>(
     to: &dyn Fs,
-    [first, rest]: [Vec<Part>; 2],
-    mut put: impl FnMut(Vec<Part>) -> Result<(), E>,
+    [first, rest]: [Vec<LogFile>; 2],
+    mut put: impl FnMut(Vec<LogFile>) -> Result<(), E>,
 ) -> Result<(), E> {
     put(first)?;
     sync_newest_name(to)?;

@@ -14,7 +14,7 @@ use std::{
 
 use super::{
     CopiedFile, Earlier,
-    copy::{At, Copied, checksum, copy, open, path},
+    copy::{CopyResult, FileLocation, checksum, copy, open, path},
     sync_all_names, sync_newest_name,
 };
 use crate::{
@@ -23,21 +23,21 @@ use crate::{
     fs::{Dir, File, Fs, read_full},
     inspect::{Code, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
     layout::{Classified, classify, group_snapshot_name, index_name, segment_name, snapshot_of},
-    segment::header::{BATCHES_AT, Header},
+    segment::header::{BATCHES_OFFSET, SegmentHeader},
 };
 
 /// The state of one attempt.
-pub(super) struct Transfer<'a> {
+pub(super) struct BackupAttempt<'a> {
     pub(super) from: &'a dyn Fs,
     pub(super) to: &'a dyn Fs,
-    pub(super) linkable: Option<&'a Linkable<'a>>,
+    pub(super) linkable: Option<&'a LinkableFiles<'a>>,
     pub(super) progress: &'a mut dyn FnMut(&CopiedFile),
     pub(super) files: Vec<CopiedFile>,
     /// How many of `files` are links to an earlier backup.
     pub(super) linked_count: usize,
 }
 
-impl Transfer<'_> {
+impl BackupAttempt<'_> {
     /// Copies the log that `source` describes and makes the copy durable.
     pub(super) fn run(&mut self, source: &VerifyReport) -> Result<()> {
         let is_live = source.lock.may_be_live();
@@ -89,7 +89,7 @@ impl Transfer<'_> {
         let at = (self.from, Dir::Root, name.as_str());
         let (file, _) = open(at)?;
         let headers = read_prefix(&*file, at)?;
-        let is_recycled = Header::decode(&headers).is_ok_and(|header| header.reused);
+        let is_recycled = SegmentHeader::decode(&headers).is_ok_and(|header| header.recycled);
         let is_torn = || source.findings.iter().any(|finding| finding.code == Code::W101);
         let omit_tail = match segment.role {
             // The tail may hold half of a write in progress.
@@ -120,7 +120,7 @@ impl Transfer<'_> {
         let (from, to) = ((self.from, dir, name), (self.to, dir, name));
         let linked = self.linkable.and_then(|earlier| earlier.link(from));
         self.linked_count += usize::from(linked.is_some());
-        let Copied { len, crc } = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
+        let CopyResult { len, crc } = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
         let file = CopiedFile::new(dir, name, len, crc);
         (self.progress)(&file);
         self.files.push(file);
@@ -129,7 +129,11 @@ impl Transfer<'_> {
 }
 
 /// Copies a file and reads the copy back.
-pub(super) fn copy_checked(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result<Copied> {
+pub(super) fn copy_checked(
+    from: FileLocation<'_>,
+    to: FileLocation<'_>,
+    end: Option<u64>,
+) -> Result<CopyResult> {
     let copied = copy(from, to, end)?;
     if checksum(to)? != copied {
         let why = "the file differs from what was just written to it; check the target disk";
@@ -139,12 +143,12 @@ pub(super) fn copy_checked(from: At<'_>, to: At<'_>, end: Option<u64>) -> Result
 }
 
 /// The immutable files of an earlier backup: its snapshots and its sealed segments.
-pub(super) struct Linkable<'a> {
+pub(super) struct LinkableFiles<'a> {
     earlier: Earlier<'a>,
-    files: BTreeMap<(Dir, &'a str), Copied>,
+    files: BTreeMap<(Dir, &'a str), CopyResult>,
 }
 
-impl<'a> Linkable<'a> {
+impl<'a> LinkableFiles<'a> {
     pub(super) fn new(earlier: Earlier<'a>) -> Self {
         let kind = |file: &CopiedFile| classify(file.dir, &file.name);
         let kinds = earlier.files.iter().map(kind);
@@ -153,12 +157,12 @@ impl<'a> Linkable<'a> {
             segment @ Classified::Segment(_) => Some(segment) != newest,
             other => matches!(other, Classified::Snapshot { .. }),
         });
-        let files = immutable.map(|f| ((f.dir, &*f.name), Copied { len: f.len, crc: f.crc }));
+        let files = immutable.map(|f| ((f.dir, &*f.name), CopyResult { len: f.len, crc: f.crc }));
         Self { earlier, files: files.collect() }
     }
 
     /// Links the earlier copy of `source` into the new backup, if that copy is still intact.
-    fn link(&self, source: At<'_>) -> Option<Copied> {
+    fn link(&self, source: FileLocation<'_>) -> Option<CopyResult> {
         let (_, dir, name) = source;
         let recorded = *self.files.get(&(dir, name))?;
         let old = (self.earlier.fs, dir, name);
@@ -177,8 +181,8 @@ impl<'a> Linkable<'a> {
 }
 
 /// Reads the headers of a segment, or as many bytes from the start of another file.
-fn read_prefix(file: &dyn File, at: At<'_>) -> Result<Vec<u8>> {
-    let mut prefix = vec![0; usize::try_from(BATCHES_AT).expect("8192 fits")];
+fn read_prefix(file: &dyn File, at: FileLocation<'_>) -> Result<Vec<u8>> {
+    let mut prefix = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192 fits")];
     let len = read_full(file, &mut prefix, 0).map_err(|e| Error::io("read", path(at), e))?;
     prefix.truncate(len);
     Ok(prefix)

@@ -6,7 +6,7 @@
 use std::{ops::Deref, slice};
 
 use crate::{
-    batch::{Flaw, Head, Op, Section, Sections, Slot, SnapshotMark},
+    batch::{BatchHeader, DecodeError, Op, Section, Sections, Slot, SnapshotMark},
     entry::{Entry, EntryId, Index},
     error::Result,
     hard_state::HardState,
@@ -14,14 +14,14 @@ use crate::{
 
 /// A run of entries that a batch appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Appended {
+pub(crate) struct AppendedRun {
     pub(crate) first: EntryId,
     pub(crate) count: u64,
     /// Payload bytes.
     pub(crate) bytes: u64,
 }
 
-impl Appended {
+impl AppendedRun {
     pub(crate) fn last(&self) -> EntryId {
         EntryId { index: self.first.index + (self.count - 1), ..self.first }
     }
@@ -30,7 +30,7 @@ impl Appended {
 /// One change that a batch makes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    Entries(Appended),
+    Entries(AppendedRun),
     Truncate(Index),
     Trim(Index, Option<EntryId>),
     Reset(Index, Option<EntryId>),
@@ -85,7 +85,7 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
                     b.id == EntryId { index: a.id.index.wrapping_add(1), ..a.id }
                 };
                 for run in entries.chunk_by(goes_on) {
-                    changes.push(Change::Entries(Appended {
+                    changes.push(Change::Entries(AppendedRun {
                         first: run[0].id,
                         count: run.len() as u64,
                         bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
@@ -112,8 +112,8 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
 /// The changes of a batch in a file; `bytes` is the whole batch, checked. State yields none.
 ///
 /// # Errors
-/// `Flaw::Meaning` where the sections say what no writer writes.
-pub(crate) fn changes_of_batch(head: &Head, bytes: &[u8]) -> Result<Changes, Flaw> {
+/// `DecodeError::Meaning` where the sections say what no writer writes.
+pub(crate) fn changes_of_batch(head: &BatchHeader, bytes: &[u8]) -> Result<Changes, DecodeError> {
     let mut changes = Changes::default();
     for section in Sections::of(head, bytes) {
         if let Some(change) = change_of(&section?, bytes)? {
@@ -124,7 +124,10 @@ pub(crate) fn changes_of_batch(head: &Head, bytes: &[u8]) -> Result<Changes, Fla
 }
 
 /// What one section of the batch `bytes` changes.
-pub(super) fn change_of(section: &Section<'_>, bytes: &[u8]) -> Result<Option<Change>, Flaw> {
+pub(super) fn change_of(
+    section: &Section<'_>,
+    bytes: &[u8],
+) -> Result<Option<Change>, DecodeError> {
     Ok(Some(match section {
         Section::Entries(run) => Change::Entries(run.appended()),
         Section::HardState(hs) => Change::HardState(*hs),

@@ -13,14 +13,14 @@ static FRESH: LazyLock<Hasher> = LazyLock::new(Hasher::new);
 
 /// A hasher that has seen nothing.
 #[inline]
-pub(crate) fn begin() -> Hasher {
+pub(crate) fn new_hasher() -> Hasher {
     FRESH.clone()
 }
 
 /// The CRC of these bytes.
 #[inline]
 pub(crate) fn hash(bytes: &[u8]) -> u32 {
-    let mut sum = begin();
+    let mut sum = new_hasher();
     sum.update(bytes);
     sum.finalize()
 }

@@ -5,27 +5,27 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    Class, HEAD_LEN, MARKER, META_LEN_MAX, META_SLOTS_MAX, SECTION_LEN, Slot, SnapshotMark, crc,
-    encode, kind, magic_at, pad8,
+    BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, SECTION_HEADER_LEN, Slot,
+    SnapshotMark, crc, encode, kind, magic_at, pad8,
 };
 use crate::{
-    batch::{change::Appended, groups::Number, state::LogState},
+    batch::{change::AppendedRun, groups::GroupNumber, state::LogState},
     entry::{EntryId, INDEX_MAX, Index, Term},
     hard_state::HardState,
 };
 
 /// Why bytes are no valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flaw {
+pub(crate) enum DecodeError {
     /// The head is valid and a body's CRC differs.
-    Body,
+    BodyChecksum,
     /// The head is valid and its sections say what no writer of this format writes.
-    Meaning,
+    Malformed,
 }
 
 /// The fixed fields of a head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct BatchHeader {
     pub(crate) sections_len: u32,
     pub(crate) body_len: u32,
     pub(crate) seq: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Head {
     pub(crate) flags: u64,
 }
 
-impl Head {
+impl BatchHeader {
     /// Reads the fixed fields at the start of `bytes` if the magic fits this place. Nothing else
     /// is checked yet, so nothing but the lengths may be used, and those only within bounds.
     pub(crate) fn peek(bytes: &[u8], salt: u64, offset: u64) -> Option<Self> {
@@ -43,7 +43,7 @@ impl Head {
 
     /// The fixed fields of a batch that this process wrote or checked itself.
     pub(crate) fn peek_any(bytes: &[u8]) -> Option<Self> {
-        let fixed = bytes.get(..HEAD_LEN)?;
+        let fixed = bytes.get(..BATCH_HEADER_LEN)?;
         Some(Self {
             sections_len: LE::read_u32(&fixed[8..12]),
             body_len: LE::read_u32(&fixed[12..16]),
@@ -54,13 +54,13 @@ impl Head {
     }
 
     /// Bytes of head and sections.
-    pub(crate) const fn head_len(&self) -> usize {
-        in_memory(HEAD_LEN as u64 + self.sections_len as u64)
+    pub(crate) const fn metadata_len(&self) -> usize {
+        in_memory(BATCH_HEADER_LEN as u64 + self.sections_len as u64)
     }
 
     /// Bytes of head, sections and bodies.
     pub(crate) const fn content_len(&self) -> usize {
-        in_memory(HEAD_LEN as u64 + self.sections_len as u64 + self.body_len as u64)
+        in_memory(BATCH_HEADER_LEN as u64 + self.sections_len as u64 + self.body_len as u64)
     }
 
     /// Bytes of the whole batch, padding included.
@@ -73,14 +73,14 @@ impl Head {
     }
 
     /// Whether the CRC fits; `bytes` begins with the head and holds all sections.
-    pub(crate) fn check(&self, bytes: &[u8], salt: u64, offset: u64) -> bool {
-        self.sums(bytes, salt, offset).is_some_and(|(stored, computed)| stored == computed)
+    pub(crate) fn is_crc_valid(&self, bytes: &[u8], salt: u64, offset: u64) -> bool {
+        self.checksums(bytes, salt, offset).is_some_and(|(stored, computed)| stored == computed)
     }
 
     /// The CRC that stands in `bytes`, and the one that should; None where sections are cut off.
-    pub(crate) fn sums(&self, bytes: &[u8], salt: u64, offset: u64) -> Option<(u32, u32)> {
-        let rest = bytes.get(8..self.head_len())?;
-        Some((LE::read_u32(&bytes[4..8]), encode::head_crc(salt, offset, rest)))
+    pub(crate) fn checksums(&self, bytes: &[u8], salt: u64, offset: u64) -> Option<(u32, u32)> {
+        let rest = bytes.get(8..self.metadata_len())?;
+        Some((LE::read_u32(&bytes[4..8]), encode::header_crc(salt, offset, rest)))
     }
 
     /// Whether the numbers obey the rule for `durable`, as far as that follows from the head.
@@ -106,7 +106,7 @@ pub(crate) fn is_state(sections: &[u8]) -> bool {
 
 /// Whether the first section of a batch holds rewritten entries.
 pub(crate) fn is_rewrite(sections: &[u8]) -> bool {
-    sections.get(..2).is_some_and(|k| matches!(LE::read_u16(k), kind::CARRY | kind::CARRY_LOST))
+    sections.get(..2).is_some_and(|k| matches!(LE::read_u16(k), kind::REWRITE | kind::REWRITE_LOST))
 }
 
 /// Whether all bytes are zero.
@@ -119,7 +119,7 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 
 /// A run of entries of one term and tag inside a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Run<'a> {
+pub(crate) struct EntryRun<'a> {
     pub(crate) first: EntryId,
     pub(crate) count: u32,
     /// Per entry: end offset in this section's part of the bodies, CRC of the payload; 4 bytes each.
@@ -128,7 +128,7 @@ pub(crate) struct Run<'a> {
     pub(crate) body: usize,
 }
 
-impl Run<'_> {
+impl EntryRun<'_> {
     pub(crate) const fn last(&self) -> Index {
         self.first.index + (self.count as u64 - 1)
     }
@@ -139,19 +139,19 @@ impl Run<'_> {
 
     /// Where the payload of the `i`th entry lies in the batch, and its CRC.
     pub(crate) fn payload(&self, i: u32) -> (std::ops::Range<usize>, u32) {
-        let (end, crc) = self.row(i);
-        let start = if i == 0 { 0 } else { self.row(i - 1).0 };
+        let (end, crc) = self.table_entry(i);
+        let start = if i == 0 { 0 } else { self.table_entry(i - 1).0 };
         (self.body + start as usize..self.body + end as usize, crc)
     }
 
     /// End offset in the run's part of the bodies, and CRC, of the `i`th entry.
-    pub(crate) fn row(&self, i: u32) -> (u32, u32) {
+    pub(crate) fn table_entry(&self, i: u32) -> (u32, u32) {
         let at = i as usize * 8;
         (LE::read_u32(&self.table[at..at + 4]), LE::read_u32(&self.table[at + 4..at + 8]))
     }
 
     /// Whether all its payloads check; `bytes` is the whole batch.
-    pub(super) fn checks(&self, bytes: &[u8]) -> bool {
+    pub(super) fn are_payloads_valid(&self, bytes: &[u8]) -> bool {
         (0..self.count).all(|i| {
             let (body, crc) = self.payload(i);
             bytes.get(body).is_some_and(|body| crc::hash(body) == crc)
@@ -159,10 +159,10 @@ impl Run<'_> {
     }
 
     /// What it adds to the log.
-    pub(crate) fn appended(&self) -> Appended {
+    pub(crate) fn appended(&self) -> AppendedRun {
         // The ends were found to rise.
-        let bytes = self.row(self.count - 1).0.into();
-        Appended { first: self.first, count: self.count.into(), bytes }
+        let bytes = self.table_entry(self.count - 1).0.into();
+        AppendedRun { first: self.first, count: self.count.into(), bytes }
     }
 
     /// Whether the ends never go back and stay within the bodies; their sum.
@@ -178,17 +178,17 @@ impl Run<'_> {
 
 /// A metadata slot's place in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SlotAt {
+pub(crate) struct SlotLocation {
     pub(crate) key: u64,
     pub(crate) class: Class,
     pub(crate) crc: u32,
     pub(crate) body: std::ops::Range<usize>,
 }
 
-impl SlotAt {
+impl SlotLocation {
     /// The slot, out of the whole batch.
-    pub(crate) fn value(&self, bytes: &[u8]) -> Result<Slot, Flaw> {
-        let value = bytes.get(self.body.clone()).ok_or(Flaw::Meaning)?;
+    pub(crate) fn value(&self, bytes: &[u8]) -> Result<Slot, DecodeError> {
+        let value = bytes.get(self.body.clone()).ok_or(DecodeError::Malformed)?;
         Ok(Slot { class: self.class, value: Bytes::copy_from_slice(value) })
     }
 }
@@ -196,9 +196,9 @@ impl SlotAt {
 /// One section of a batch.
 #[derive(Clone, Debug)]
 pub(crate) enum Section<'a> {
-    Entries(Run<'a>),
+    Entries(EntryRun<'a>),
     HardState(HardState),
-    Meta(SlotAt),
+    Meta(SlotLocation),
     TruncateFrom(Index),
     TrimBefore(Index, Option<EntryId>),
     Reset(Index, Option<EntryId>),
@@ -209,7 +209,7 @@ pub(crate) enum Section<'a> {
         body: std::ops::Range<usize>,
     },
     /// The state without its slots, and where those lie.
-    State(Box<(LogState, Vec<SlotAt>)>),
+    State(Box<(LogState, Vec<SlotLocation>)>),
     AcknowledgeLoss,
     /// Of a kind that this version may skip.
     Unknown,
@@ -230,7 +230,7 @@ impl Section<'_> {
 
 /// The sections of a batch whose head CRC was checked, in order.
 ///
-/// Yields `Err(Flaw::Meaning)` once and ends where they say what no writer writes.
+/// Yields `Err(DecodeError::Meaning)` once and ends where they say what no writer writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Sections<'a> {
     sections: &'a [u8],
@@ -242,9 +242,9 @@ pub(crate) struct Sections<'a> {
 
 impl<'a> Sections<'a> {
     /// Of the batch whose head and sections are at the start of `bytes`.
-    pub(crate) fn of(head: &Head, bytes: &'a [u8]) -> Self {
-        let sections = bytes.get(HEAD_LEN..head.head_len()).unwrap_or_default();
-        Self { sections, body: head.head_len(), end: head.content_len() }
+    pub(crate) fn of(head: &BatchHeader, bytes: &'a [u8]) -> Self {
+        let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len()).unwrap_or_default();
+        Self { sections, body: head.metadata_len(), end: head.content_len() }
     }
 
     /// Whether all sections were yielded, and their bodies are all there are.
@@ -253,7 +253,7 @@ impl<'a> Sections<'a> {
     }
 
     /// Bytes of the sections that have not been yielded yet.
-    pub(crate) const fn left(&self) -> usize {
+    pub(crate) const fn remaining_len(&self) -> usize {
         self.sections.len()
     }
 
@@ -270,25 +270,25 @@ impl<'a> Sections<'a> {
 }
 
 impl<'a> Iterator for Sections<'a> {
-    type Item = Result<Section<'a>, Flaw>;
+    type Item = Result<Section<'a>, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.sections.is_empty() {
             let whole = self.body == self.end;
             self.end = self.body;
-            return (!whole).then_some(Err(Flaw::Meaning));
+            return (!whole).then_some(Err(DecodeError::Malformed));
         }
         Some(self.step().ok_or_else(|| {
             self.sections = &[];
             self.end = self.body;
-            Flaw::Meaning
+            DecodeError::Malformed
         }))
     }
 }
 
 /// The first section: its kind, the last eight bytes of its head, its content; and what follows it.
 pub(super) fn split(sections: &[u8]) -> Option<(u16, u64, &[u8], &[u8])> {
-    let (head, rest) = sections.split_at_checked(SECTION_LEN)?;
+    let (head, rest) = sections.split_at_checked(SECTION_HEADER_LEN)?;
     let (kind, flags) = (LE::read_u16(&head[0..2]), LE::read_u16(&head[2..4]));
     let (content, rest) = rest.split_at_checked(LE::read_u32(&head[4..8]) as usize)?;
     (flags == 0).then_some((kind, LE::read_u64(&head[8..16]), content, rest))
@@ -296,7 +296,7 @@ pub(super) fn split(sections: &[u8]) -> Option<(u16, u64, &[u8], &[u8])> {
 
 /// A section whose bodies begin at `body`.
 pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_>> {
-    let mut at = Fields::of(content);
+    let mut at = FieldReader::of(content);
     let section = match kind {
         kind::ENTRIES => Section::Entries(at.run(body)?),
         kind::HARD_STATE => Section::HardState(at.hard_state()?),
@@ -318,11 +318,11 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
 }
 
 /// Takes fields off the front of a section.
-pub(super) struct Fields<'a> {
+pub(super) struct FieldReader<'a> {
     content: &'a [u8],
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     pub(super) const fn of(content: &'a [u8]) -> Self {
         Self { content }
     }
@@ -357,12 +357,12 @@ impl<'a> Fields<'a> {
         Some(EntryId { index: self.index()?, term: self.u64()?, tag: self.u64()? })
     }
 
-    pub(super) fn run(&mut self, body: usize) -> Option<Run<'a>> {
+    pub(super) fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
         let (first, count, codec) = (self.id()?, self.u32()?, self.u32()?);
         let table = self.take((count as usize).checked_mul(8)?)?;
         let fits =
             count > 0 && codec == 0 && first.index.checked_add(u64::from(count) - 1)? <= INDEX_MAX;
-        fits.then_some(Run { first, count, table, body })
+        fits.then_some(EntryRun { first, count, table, body })
     }
 
     fn hard_state(&mut self) -> Option<HardState> {
@@ -382,7 +382,7 @@ impl<'a> Fields<'a> {
         (self.u32()? == 0).then_some(mark)
     }
 
-    fn slot(&mut self, body: usize) -> Option<SlotAt> {
+    fn slot(&mut self, body: usize) -> Option<SlotLocation> {
         let (key, class, crc, len) = (self.u64()?, self.u32()?, self.u32()?, self.u32()? as usize);
         let class = match class {
             0 => Class::Ordered,
@@ -390,10 +390,10 @@ impl<'a> Fields<'a> {
             _ => return None,
         };
         let fits = self.u32()? == 0 && len <= META_LEN_MAX;
-        fits.then_some(SlotAt { key, class, crc, body: body..body.checked_add(len)? })
+        fits.then_some(SlotLocation { key, class, crc, body: body..body.checked_add(len)? })
     }
 
-    fn state(&mut self, body: usize) -> Option<(LogState, Vec<SlotAt>)> {
+    fn state(&mut self, body: usize) -> Option<(LogState, Vec<SlotLocation>)> {
         let present = self.u64().filter(|&bits| bits < 1 << 5)?;
         let has = |bit: u32| present >> bit & 1 == 1;
         let first = self.u64()?;
@@ -445,7 +445,7 @@ fn before(first: Index, present: bool, term: Term, tag: u64) -> Option<Option<En
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BadPayload {
     /// Of the group whose entry it is.
-    pub(crate) number: Number,
+    pub(crate) number: GroupNumber,
     pub(crate) id: EntryId,
     pub(crate) stored: u32,
     pub(crate) computed: u32,
@@ -455,8 +455,11 @@ pub(crate) struct BadPayload {
 /// head CRC checked.
 ///
 /// # Errors
-/// `Flaw::Meaning` where the sections say what no writer writes.
-pub(crate) fn bad_payloads(head: &Head, bytes: &[u8]) -> Result<(Vec<BadPayload>, bool), Flaw> {
+/// `DecodeError::Meaning` where the sections say what no writer writes.
+pub(crate) fn bad_payloads(
+    head: &BatchHeader,
+    bytes: &[u8],
+) -> Result<(Vec<BadPayload>, bool), DecodeError> {
     let (mut bad, mut others) = (Vec::new(), true);
     for section in Sections::of(head, bytes) {
         others &= check_bodies(&section?, bytes, &mut |payload| bad.push(payload));
@@ -471,7 +474,7 @@ pub(super) fn check_bodies(
     bad: &mut impl FnMut(BadPayload),
 ) -> bool {
     let sum = |body: &std::ops::Range<usize>| bytes.get(body.clone()).map(crc::hash);
-    let slot_checks = |slot: &SlotAt| sum(&slot.body) == Some(slot.crc);
+    let slot_checks = |slot: &SlotLocation| sum(&slot.body) == Some(slot.crc);
     let mut check = |id, (body, stored)| {
         let computed = sum(&body);
         if computed != Some(stored) {
@@ -497,7 +500,10 @@ pub(super) fn check_bodies(
 
 /// Whether all bodies of a batch check, as for [`bad_payloads`]. Where it is nothing but one run of
 /// entries, as nearly all are, it says which: nobody need parse it again.
-pub(crate) fn bodies_check(head: &Head, bytes: &[u8]) -> Result<Option<Appended>, Flaw> {
+pub(crate) fn verify_bodies(
+    head: &BatchHeader,
+    bytes: &[u8],
+) -> Result<Option<AppendedRun>, DecodeError> {
     let mut sections = Sections::of(head, bytes);
     let first = sections.next().transpose()?;
     let only = match first {
@@ -505,12 +511,16 @@ pub(crate) fn bodies_check(head: &Head, bytes: &[u8]) -> Result<Option<Appended>
         _ => None,
     };
     let sound = if let Some(run) = &only {
-        run.checks(bytes)
+        run.are_payloads_valid(bytes)
     } else {
         let (bad, others) = bad_payloads(head, bytes)?;
         bad.is_empty() && others
     };
     // The padding is part of the batch: it was written as zeros with it.
     let padding = bytes.get(head.content_len()..head.len()).is_some_and(is_zero);
-    if sound && padding { Ok(only.map(|run| run.appended())) } else { Err(Flaw::Body) }
+    if sound && padding {
+        Ok(only.map(|run| run.appended()))
+    } else {
+        Err(DecodeError::BodyChecksum)
+    }
 }

@@ -4,10 +4,11 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    Class, HEAD_LEN, MARKER, Op, PAGE, SECTION_LEN, Seal, Slot, SnapshotMark, crc,
-    end_mark::TAIL_LEN,
-    filled_end, kind, magic_at, pad8,
-    pieces::{Encoded, is_long},
+    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, PAGE, SECTION_HEADER_LEN, Slot,
+    SnapshotMark, crc,
+    end_mark::END_TRAILER_LEN,
+    kind, magic_at, pad8, padded_end,
+    vectored::{EncodedBatch, is_large_payload},
 };
 use crate::{
     batch::state::LogState,
@@ -18,49 +19,49 @@ use crate::{
 
 /// A batch of this length or more is written from where it is, a shorter one from a copy. Neither are
 /// payloads of this length copied.
-pub(crate) const LARGE: usize = 16 << 10;
+pub(crate) const LARGE_BATCH_LEN: usize = 16 << 10;
 /// Bytes of a section of entries without its table.
-const RUN_LEN: u64 = SECTION_LEN as u64 + 32;
+const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
 /// Head and padding of a batch.
-const FIXED: u64 = HEAD_LEN as u64 + 8;
+const FIXED: u64 = BATCH_HEADER_LEN as u64 + 8;
 /// What a batch of entries of one term and tag takes besides them, at most.
-pub(crate) const AROUND_RUN: u64 = FIXED + RUN_LEN;
+pub(crate) const RUN_OVERHEAD_MAX: u64 = FIXED + RUN_LEN;
 
 /// Encodes `ops` with an empty head, which [`seal`] fills in once the place is known.
 ///
 /// # Errors
 /// `TooLarge` when the batch would be longer than `max` bytes.
 pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>> {
-    draft(ops, max).map(Encoded::into_vec)
+    encode_vectored(ops, max).map(EncodedBatch::into_vec)
 }
 
 /// As [`encode`], and leaves long payloads where they are. There is room for what is written behind the
-/// batch: a zero head, an end mark, and where it is [`LARGE`] the rest of a page.
+/// batch: a zero head, an end mark, and where it is [`LARGE_BATCH_LEN`] the rest of a page.
 ///
 /// # Errors
 /// As [`encode`].
-pub(crate) fn draft(ops: &[Op<'_>], max: u64) -> Result<Encoded> {
+pub(crate) fn encode_vectored(ops: &[Op<'_>], max: u64) -> Result<EncodedBatch> {
     let len = ops.iter().map(op_len).sum();
-    draft_with((len, max), ops.iter().flat_map(bodies), |out| ops.iter().for_each(|op| out.op(op)))
+    encode_with((len, max), ops.iter().flat_map(bodies), |out| ops.iter().for_each(|op| out.op(op)))
 }
 
 /// A batch of the sections that `write` gives, `len` bytes with their `bodies`.
 ///
 /// # Errors
 /// As [`encode`].
-pub(super) fn draft_with<'a>(
+pub(super) fn encode_with<'a>(
     (len, max): (u64, u64),
     bodies: impl Iterator<Item = &'a Bytes> + Clone,
     write: impl FnOnce(&mut Encoder),
-) -> Result<Encoded> {
-    let len = (HEAD_LEN as u64 + len).next_multiple_of(8);
+) -> Result<EncodedBatch> {
+    let len = (BATCH_HEADER_LEN as u64 + len).next_multiple_of(8);
     if len > max {
         return Err(Error::TooLarge { len, max });
     }
     let len = usize::try_from(len).expect("bounded by max");
-    let page = if len >= LARGE { usize::try_from(PAGE).expect("4096") } else { 0 };
-    let apart: usize = bodies.clone().filter(|body| is_long(body)).map(Bytes::len).sum();
-    let mut out = Encoder::with_capacity(len - apart + TAIL_LEN + page);
+    let page = if len >= LARGE_BATCH_LEN { usize::try_from(PAGE).expect("4096") } else { 0 };
+    let apart: usize = bodies.clone().filter(|body| is_large_payload(body)).map(Bytes::len).sum();
+    let mut out = Encoder::with_capacity(len - apart + END_TRAILER_LEN + page);
     write(&mut out);
     Ok(out.finish(bodies))
 }
@@ -89,47 +90,49 @@ pub(crate) fn encode_state(state: &LogState) -> Vec<u8> {
 }
 
 /// The ops of a marker: hard state and all promise slots.
-pub(crate) fn promises(state: &LogState) -> Vec<Op<'static>> {
+pub(crate) fn hard_state_ops(state: &LogState) -> Vec<Op<'static>> {
     let slot = |(key, Slot { class, value }): (u64, &Slot)| Op::Meta {
         key,
         class: *class,
         value: value.clone(),
     };
-    std::iter::once(Op::HardState(state.hard_state)).chain(state.vows().map(slot)).collect()
+    std::iter::once(Op::HardState(state.hard_state))
+        .chain(state.promise_slots().map(slot))
+        .collect()
 }
 
-/// Makes a marker that is to stand at `at` end at [`filled_end`], by a section that readers skip.
-pub(crate) fn fill_block(marker: &mut Vec<u8>, at: u64, block: u64) {
+/// Makes a marker that is to stand at `at` end at [`padded_end`], by a section that readers skip.
+pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
     let len = marker.len() as u64;
-    let more = usize::try_from(filled_end(at, len, block) - at - len).expect("less than a block");
+    let more = usize::try_from(padded_end(at, len, block) - at - len).expect("less than a block");
     if more == 0 {
         return;
     }
     let u32_of = |len: usize| u32::try_from(len).expect("less than a block");
     let mut filler = vec![0; more];
     LE::write_u16(&mut filler[..2], kind::FILLER);
-    LE::write_u32(&mut filler[4..8], u32_of(more - SECTION_LEN));
+    LE::write_u32(&mut filler[4..8], u32_of(more - SECTION_HEADER_LEN));
     // Behind the other sections, before the bodies.
     let sections = LE::read_u32(&marker[8..12]);
-    let place = HEAD_LEN + sections as usize;
+    let place = BATCH_HEADER_LEN + sections as usize;
     marker.splice(place..place, filler);
     LE::write_u32(&mut marker[8..12], sections + u32_of(more));
 }
 
 /// Fills in the head of an encoded batch for its place. Can be repeated for another place.
-pub(crate) fn seal(buf: &mut [u8], seal: Seal) {
-    let Seal { salt, offset, seq, durable, marker } = seal;
+pub(crate) fn seal(buf: &mut [u8], seal: HeaderParams) {
+    let HeaderParams { salt, offset, seq, durable, marker } = seal;
     LE::write_u32(&mut buf[0..4], magic_at(salt, offset));
     LE::write_u64(&mut buf[16..24], seq);
     LE::write_u64(&mut buf[24..32], durable);
     LE::write_u64(&mut buf[32..40], if marker { MARKER } else { 0 });
     let sections_len = LE::read_u32(&buf[8..12]) as usize;
-    let crc = head_crc(salt, offset, &buf[8..HEAD_LEN + sections_len]);
+    let crc = header_crc(salt, offset, &buf[8..BATCH_HEADER_LEN + sections_len]);
     LE::write_u32(&mut buf[4..8], crc);
 }
 
 /// CRC of a head: salt and offset, then `rest`, the bytes from 8 to the end of the sections.
-pub(super) fn head_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
+pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
     const SEED: usize = 16;
     let mut buf = [0; 256];
     LE::write_u64(&mut buf[..8], salt);
@@ -140,7 +143,7 @@ pub(super) fn head_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
         tail.copy_from_slice(rest);
         return crc::hash(&buf[..SEED + rest.len()]);
     }
-    let mut hasher = crc::begin();
+    let mut hasher = crc::new_hasher();
     hasher.update(&buf[..SEED]);
     hasher.update(rest);
     hasher.finalize()
@@ -157,7 +160,7 @@ pub(super) fn op_len(op: &Op<'_>) -> u64 {
         Op::Refill(entry) => 32 + entry.payload.len() as u64,
         Op::AcknowledgeLoss => 0,
     };
-    SECTION_LEN as u64 + content
+    SECTION_HEADER_LEN as u64 + content
 }
 
 /// Bytes that each entry adds to a batch. Entries of one term and tag share a section.
@@ -180,8 +183,8 @@ pub(crate) fn entry_len(entry: &Entry) -> u64 {
 ///
 /// # Errors
 /// `TooLarge` where one entry fits none.
-pub(crate) fn fitting(entries: &[Entry], max: u64) -> Result<impl Iterator<Item = &[Entry]>> {
-    let mut alone = entries.iter().map(|entry| AROUND_RUN + entry_len(entry));
+pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<Item = &[Entry]>> {
+    let mut alone = entries.iter().map(|entry| RUN_OVERHEAD_MAX + entry_len(entry));
     if let Some(len) = alone.find(|&len| len > max) {
         return Err(Error::TooLarge { len, max });
     }
@@ -209,19 +212,19 @@ impl Encoder {
     #[inline]
     pub(super) fn with_capacity(len: usize) -> Self {
         let mut buf = Vec::with_capacity(len);
-        buf.resize(HEAD_LEN, 0);
+        buf.resize(BATCH_HEADER_LEN, 0);
         Self { buf, group: 0 }
     }
 
     /// The batch, with `bodies` behind the sections and its lengths in the head.
-    pub(super) fn finish<'a>(self, bodies: impl Iterator<Item = &'a Bytes>) -> Encoded {
-        let mut out = Encoded::from(self.buf);
+    pub(super) fn finish<'a>(self, bodies: impl Iterator<Item = &'a Bytes>) -> EncodedBatch {
+        let mut out = EncodedBatch::from(self.buf);
         let end = out.len();
         bodies.for_each(|body| out.payload(body));
-        let (sections, body) = (end - HEAD_LEN, out.len() - end);
+        let (sections, body) = (end - BATCH_HEADER_LEN, out.len() - end);
         let fits = "bounded by the limit of a batch";
-        LE::write_u32(&mut out.head_mut()[8..12], u32::try_from(sections).expect(fits));
-        LE::write_u32(&mut out.head_mut()[12..16], u32::try_from(body).expect(fits));
+        LE::write_u32(&mut out.prefix_mut()[8..12], u32::try_from(sections).expect(fits));
+        LE::write_u32(&mut out.prefix_mut()[12..16], u32::try_from(body).expect(fits));
         out.fill_to(pad8(out.len()));
         out
     }
@@ -273,10 +276,10 @@ impl Encoder {
         }
     }
 
-    /// The sections of [`promises`].
-    pub(super) fn promises(&mut self, state: &LogState) {
+    /// The sections of [`hard_state_ops`].
+    pub(super) fn hard_state_sections(&mut self, state: &LogState) {
         self.hard_state(&state.hard_state);
-        for (key, slot) in state.vows() {
+        for (key, slot) in state.promise_slots() {
             self.section(kind::META, 24);
             self.slot(key, slot.class, &slot.value);
         }

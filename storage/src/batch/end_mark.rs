@@ -12,12 +12,12 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{HEAD_LEN, PAGE, encode::head_crc, magic_at};
+use super::{BATCH_HEADER_LEN, PAGE, encode::header_crc, magic_at};
 
 /// Bytes of an end mark.
 pub(crate) const END_MARK_LEN: usize = 24;
 /// The zero head and the mark: what a batch in a used file needs behind it.
-pub(crate) const TAIL_LEN: usize = HEAD_LEN + END_MARK_LEN;
+pub(crate) const END_TRAILER_LEN: usize = BATCH_HEADER_LEN + END_MARK_LEN;
 
 /// What a mark says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct EndMark {
     /// Sequence of the last batch.
     pub(crate) seq: u64,
     /// The sum of the pages behind the one in which the mark ends; 0 where the writer did not know it.
-    pub(crate) rest: u32,
+    pub(crate) tail_checksum: u32,
 }
 
 impl EndMark {
@@ -34,8 +34,8 @@ impl EndMark {
         let mut out = [0; END_MARK_LEN];
         LE::write_u32(&mut out[..4], !magic_at(salt, offset));
         LE::write_u64(&mut out[8..16], self.seq);
-        LE::write_u32(&mut out[16..20], self.rest);
-        let crc = head_crc(salt, offset, &out[8..]);
+        LE::write_u32(&mut out[16..20], self.tail_checksum);
+        let crc = header_crc(salt, offset, &out[8..]);
         LE::write_u32(&mut out[4..8], crc);
         out
     }
@@ -46,15 +46,16 @@ impl EndMark {
         if LE::read_u32(&bytes[..4]) != !magic_at(salt, offset) {
             return None;
         }
-        let mark = Self { seq: LE::read_u64(&bytes[8..16]), rest: LE::read_u32(&bytes[16..20]) };
-        let is_sound = LE::read_u32(&bytes[4..8]) == head_crc(salt, offset, &bytes[8..]);
+        let mark =
+            Self { seq: LE::read_u64(&bytes[8..16]), tail_checksum: LE::read_u32(&bytes[16..20]) };
+        let is_sound = LE::read_u32(&bytes[4..8]) == header_crc(salt, offset, &bytes[8..]);
         is_sound.then_some(mark)
     }
 }
 
 /// Where the first page begins that a write does not touch whose last batch ends at `end`.
 pub(crate) const fn untouched_from(end: u64) -> u64 {
-    (end + TAIL_LEN as u64).next_multiple_of(PAGE)
+    (end + END_TRAILER_LEN as u64).next_multiple_of(PAGE)
 }
 
 #[cfg(test)]
@@ -63,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_mark_is_valid_in_one_place_of_one_file_and_each_flipped_bit_is_noticed() {
-        let mark = EndMark { seq: 7, rest: 0xdead_beef };
+        let mark = EndMark { seq: 7, tail_checksum: 0xdead_beef };
         let bytes = mark.encode(11, 12_416);
         assert_eq!(EndMark::decode(&bytes, 11, 12_416), Some(mark));
         assert_eq!(EndMark::decode(&bytes, 12, 12_416), None);

@@ -23,21 +23,22 @@ mod decode;
 mod encode;
 pub(crate) mod end_mark;
 pub(crate) mod groups;
-pub(crate) mod pieces;
-pub(crate) mod promises;
+pub(crate) mod hard_state;
 pub(crate) mod state;
 pub(crate) mod validate;
+pub(crate) mod vectored;
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
 pub(crate) use decode::{
-    BadPayload, Flaw, Head, Run, Section, Sections, bad_payloads, bodies_check, is_rewrite,
-    is_state, is_zero,
+    BadPayload, BatchHeader, DecodeError, EntryRun, Section, Sections, bad_payloads, is_rewrite,
+    is_state, is_zero, verify_bodies,
 };
 pub(crate) use encode::{
-    AROUND_RUN, LARGE, draft, encode, encode_state, entry_len, fill_block, fitting, promises, seal,
+    LARGE_BATCH_LEN, RUN_OVERHEAD_MAX, encode, encode_state, encode_vectored, entry_len,
+    hard_state_ops, pad_to_block, seal, split_to_fit,
 };
 
 use crate::{
@@ -46,9 +47,9 @@ use crate::{
 };
 
 /// Bytes of a batch's fixed head.
-pub(crate) const HEAD_LEN: usize = 40;
+pub(crate) const BATCH_HEADER_LEN: usize = 40;
 /// Bytes of a section's fixed head.
-pub(crate) const SECTION_LEN: usize = 16;
+pub(crate) const SECTION_HEADER_LEN: usize = 16;
 /// Markers begin at its multiples; and a failed writeback may harm this many bytes at once, or the
 /// block of the file system, where that is larger (`Fs::block`).
 pub(crate) const PAGE: u64 = 4096;
@@ -78,8 +79,8 @@ pub(crate) mod kind {
     // In directories with groups alone: see `groups`.
     pub(crate) const CREATE: u16 = 11;
     pub(crate) const DESTROY: u16 = 12;
-    pub(crate) const CARRY: u16 = 13;
-    pub(crate) const CARRY_LOST: u16 = 14;
+    pub(crate) const REWRITE: u16 = 13;
+    pub(crate) const REWRITE_LOST: u16 = 14;
     pub(crate) const SUMMARY: u16 = 15;
     pub(crate) const SKIPPABLE: u16 = 1 << 15;
     /// Zeros, so that a marker ends where a block ends.
@@ -244,7 +245,7 @@ impl Batch {
 
 /// What a head says besides its lengths, and where it stands.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seal {
+pub(crate) struct HeaderParams {
     pub(crate) salt: u64,
     pub(crate) offset: u64,
     pub(crate) seq: u64,
@@ -259,21 +260,25 @@ pub(crate) const fn pad8(len: usize) -> usize {
 
 /// Where a marker begins after a batch that ends at `end`: never in a page that the batch touches,
 /// and never over its zero head. Writer and reader both ask here.
-pub(crate) const fn marker_at(end: u64) -> u64 {
-    if end.is_multiple_of(PAGE) { end } else { (end + HEAD_LEN as u64).next_multiple_of(PAGE) }
+pub(crate) const fn marker_offset(end: u64) -> u64 {
+    if end.is_multiple_of(PAGE) {
+        end
+    } else {
+        (end + BATCH_HEADER_LEN as u64).next_multiple_of(PAGE)
+    }
 }
 
 /// Where a marker of `len` bytes at `at` ends: where a block of the file system does, if blocks are
 /// larger than a page. What is written behind it then touches no block that holds a promise. Who writes
-/// a marker that must outlive the next write asks here, and calls [`fill_block`].
-pub(crate) const fn filled_end(at: u64, len: u64, block: u64) -> u64 {
+/// a marker that must outlive the next write asks here, and calls [`pad_to_block`].
+pub(crate) const fn padded_end(at: u64, len: u64, block: u64) -> u64 {
     let end = at + len;
-    if block <= PAGE { end } else { (end + SECTION_LEN as u64).next_multiple_of(block) }
+    if block <= PAGE { end } else { (end + SECTION_HEADER_LEN as u64).next_multiple_of(block) }
 }
 
 /// Where the block begins that `offset` lies in. A failed writeback of a byte may harm all of its
 /// block: whoever looks for what is still sure to be durable asks here.
-pub(crate) const fn block_begin(offset: u64, block: u64) -> u64 {
+pub(crate) const fn block_start(offset: u64, block: u64) -> u64 {
     offset / block * block
 }
 

@@ -6,7 +6,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    batch::{Class, Flaw, Head, Section, Sections, Slot, SnapshotMark, change::Change},
+    batch::{
+        BatchHeader, Class, DecodeError, Section, Sections, Slot, SnapshotMark, change::Change,
+    },
     entry::{EntryId, Index, Term},
     error::Result,
     hard_state::HardState,
@@ -63,7 +65,7 @@ impl LogState {
     }
 
     /// Says that bytes at the end of the log are lost, and nothing proves that they were not durable.
-    pub(crate) fn lose_end(&mut self) {
+    pub(crate) fn mark_tail_lost(&mut self) {
         let low = self.first_uncommitted();
         self.maybe_lost = Some(self.maybe_lost.map_or(low, |older| older.min(low)));
     }
@@ -111,21 +113,22 @@ impl LogState {
     }
 
     /// The slots that are promises.
-    pub(crate) fn vows(&self) -> impl Iterator<Item = (u64, &Slot)> {
+    pub(crate) fn promise_slots(&self) -> impl Iterator<Item = (u64, &Slot)> {
         let slots = self.slots.iter().map(|(&key, slot)| (key, slot));
         slots.filter(|(_, slot)| slot.class == Class::Promise)
     }
 
     /// Whether the promises of the two are the same.
     #[inline(always)]
-    pub(crate) fn same_promises(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_hard_state(&self, other: &Self) -> bool {
         self.hard_state.same_promise(&other.hard_state)
-            && (Arc::ptr_eq(&self.slots, &other.slots) || self.vows().eq(other.vows()))
+            && (Arc::ptr_eq(&self.slots, &other.slots)
+                || self.promise_slots().eq(other.promise_slots()))
     }
 }
 
 /// The state that a State batch holds whose head checks, without the slots whose values do not.
-pub(crate) fn sound_state_of_batch(head: &Head, bytes: &[u8]) -> Option<LogState> {
+pub(crate) fn decode_state_lossy(head: &BatchHeader, bytes: &[u8]) -> Option<LogState> {
     let Section::State(said) = Sections::of(head, bytes).next()?.ok()? else { return None };
     let (mut state, slots) = *said;
     for slot in slots {
@@ -140,8 +143,11 @@ pub(crate) fn sound_state_of_batch(head: &Head, bytes: &[u8]) -> Option<LogState
 /// The state that a State batch holds; None if its first section is none.
 ///
 /// # Errors
-/// `Flaw::Meaning` where a slot has no value.
-pub(crate) fn state_of_batch(head: &Head, bytes: &[u8]) -> Result<Option<LogState>, Flaw> {
+/// `DecodeError::Meaning` where a slot has no value.
+pub(crate) fn decode_state(
+    head: &BatchHeader,
+    bytes: &[u8],
+) -> Result<Option<LogState>, DecodeError> {
     let Some(Section::State(said)) = Sections::of(head, bytes).next().transpose()? else {
         return Ok(None);
     };

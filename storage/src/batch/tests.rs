@@ -10,14 +10,15 @@ use super::*;
 use crate::{
     batch::{
         change::{changes_of_batch, changes_of_ops},
-        state::{LogState, state_of_batch},
+        state::{LogState, decode_state},
     },
     entry::INDEX_MAX,
     error::Error,
 };
 
 const MAX: u64 = 1 << 20;
-const PLACE: Seal = Seal { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
+const PLACE: HeaderParams =
+    HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
 fn sealed(ops: &[Op<'_>]) -> Vec<u8> {
     let mut bytes = encode(ops, MAX).expect("fits");
@@ -26,11 +27,11 @@ fn sealed(ops: &[Op<'_>]) -> Vec<u8> {
 }
 
 /// What a reader makes of `bytes` at the place of [`PLACE`]: the head, if all of it is valid.
-fn read(bytes: &[u8]) -> Option<Head> {
-    let head = Head::peek(bytes, PLACE.salt, PLACE.offset)?;
-    let sections = bytes.get(HEAD_LEN..head.head_len())?;
+fn read(bytes: &[u8]) -> Option<BatchHeader> {
+    let head = BatchHeader::peek(bytes, PLACE.salt, PLACE.offset)?;
+    let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len())?;
     let fits = head.len() <= bytes.len() && head.is_plausible(sections);
-    (fits && head.check(bytes, PLACE.salt, PLACE.offset)).then_some(head)
+    (fits && head.is_crc_valid(bytes, PLACE.salt, PLACE.offset)).then_some(head)
 }
 
 fn id(index: u64, term: u64, tag: u64) -> EntryId {
@@ -69,7 +70,7 @@ fn one_of_each() -> Vec<Op<'static>> {
     ]
 }
 
-fn payloads(head: &Head, bytes: &[u8]) -> Vec<(EntryId, Vec<u8>)> {
+fn payloads(head: &BatchHeader, bytes: &[u8]) -> Vec<(EntryId, Vec<u8>)> {
     let mut found = Vec::new();
     for section in Sections::of(head, bytes) {
         match section.expect("well-formed") {
@@ -99,7 +100,7 @@ fn round_trip(ops: &[Op<'_>]) {
     let head = read(&bytes).expect("valid");
     assert_eq!((head.len(), bytes.len() % 8), (bytes.len(), 0));
     assert_eq!((head.seq, head.durable, head.is_marker()), (9, 8, false));
-    assert!(bodies_check(&head, &bytes).is_ok());
+    assert!(verify_bodies(&head, &bytes).is_ok());
     assert_eq!(*changes_of_batch(&head, &bytes).expect("known"), *changes_of_ops(ops));
     assert_eq!(payloads(&head, &bytes), payloads_of_ops(ops));
 }
@@ -131,11 +132,11 @@ fn a_state_comes_back_at_its_extremes() {
     };
     for state in [full, LogState::new(0), LogState::new(end)] {
         let mut bytes = encode_state(&state);
-        seal(&mut bytes, Seal { durable: 9, ..PLACE });
+        seal(&mut bytes, HeaderParams { durable: 9, ..PLACE });
         let head = read(&bytes).expect("valid: durable may equal the sequence in State");
-        assert!(is_state(&bytes[HEAD_LEN..]));
-        assert!(bodies_check(&head, &bytes).is_ok());
-        assert_eq!(state_of_batch(&head, &bytes).expect("known"), Some(state));
+        assert!(is_state(&bytes[BATCH_HEADER_LEN..]));
+        assert!(verify_bodies(&head, &bytes).is_ok());
+        assert_eq!(decode_state(&head, &bytes).expect("known"), Some(state));
     }
 }
 
@@ -146,16 +147,20 @@ fn each_flipped_bit_of_a_batch_is_noticed() {
         Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "payload"), Entry::new(2, 1, "")])),
     ]);
     let head = read(&bytes).expect("valid");
-    let len = head.head_len() + head.body_len as usize;
+    let len = head.metadata_len() + head.body_len as usize;
     assert!(len < bytes.len(), "this batch has padding, which is checked too");
     for bit in 0..bytes.len() * 8 {
         let mut bent = bytes.clone();
         bent[bit / 8] ^= 1 << (bit % 8);
         match read(&bent) {
-            None => assert!(bit / 8 < head.head_len(), "bit {bit}: the head is whole"),
+            None => assert!(bit / 8 < head.metadata_len(), "bit {bit}: the head is whole"),
             Some(bent_head) => {
-                assert!(bit / 8 >= head.head_len(), "bit {bit} of the head passed");
-                assert_eq!(bodies_check(&bent_head, &bent), Err(Flaw::Body), "bit {bit}");
+                assert!(bit / 8 >= head.metadata_len(), "bit {bit} of the head passed");
+                assert_eq!(
+                    verify_bodies(&bent_head, &bent),
+                    Err(DecodeError::BodyChecksum),
+                    "bit {bit}"
+                );
             }
         }
     }
@@ -177,10 +182,10 @@ fn lengths_that_no_memory_holds_are_no_batch() {
     for (sections, bodies) in [(u32::MAX, u32::MAX), (u32::MAX - 46, 6), (sections, u32::MAX)] {
         LE::write_u32(&mut bytes[8..12], sections);
         LE::write_u32(&mut bytes[12..16], bodies);
-        let head = Head::peek_any(&bytes).expect("a whole head");
+        let head = BatchHeader::peek_any(&bytes).expect("a whole head");
         assert!(head.len() as u64 >= u64::from(u32::MAX - 7), "shorter than it says");
-        assert!(head.head_len() <= head.content_len() && head.content_len() <= head.len());
-        assert!(bodies_check(&head, &bytes).is_err());
+        assert!(head.metadata_len() <= head.content_len() && head.content_len() <= head.len());
+        assert!(verify_bodies(&head, &bytes).is_err());
     }
     LE::write_u32(&mut bytes[12..16], bodies);
     assert!(read(&bytes).is_some(), "with its own lengths it is a batch");
@@ -190,7 +195,8 @@ fn lengths_that_no_memory_holds_are_no_batch() {
 fn a_batch_is_valid_in_one_place_of_one_file() {
     let bytes = sealed(&one_of_each());
     let valid = |salt, offset| {
-        Head::peek(&bytes, salt, offset).is_some_and(|head| head.check(&bytes, salt, offset))
+        BatchHeader::peek(&bytes, salt, offset)
+            .is_some_and(|head| head.is_crc_valid(&bytes, salt, offset))
     };
     assert!(valid(77, 8416));
     for shift in 0..64 {
@@ -214,7 +220,7 @@ fn the_limit_is_exact_and_known_before_anything_is_encoded() {
 fn durable_is_below_the_sequence_but_in_markers_and_state() {
     let mut bytes = encode(&[Op::AcknowledgeLoss], MAX).expect("fits");
     let mut valid = |durable, marker| {
-        seal(&mut bytes, Seal { durable, marker, ..PLACE });
+        seal(&mut bytes, HeaderParams { durable, marker, ..PLACE });
         read(&bytes).is_some()
     };
     assert!(valid(8, false) && valid(9, true));
@@ -222,12 +228,12 @@ fn durable_is_below_the_sequence_but_in_markers_and_state() {
 }
 
 /// Bends one field of a section, with a checksum that fits: only the meaning is wrong then.
-fn bent(ops: &[Op<'_>], at: usize, bend: impl FnOnce(&mut [u8])) -> Option<Flaw> {
+fn bent(ops: &[Op<'_>], at: usize, bend: impl FnOnce(&mut [u8])) -> Option<DecodeError> {
     let mut bytes = sealed(ops);
     bend(&mut bytes[at..]);
     seal(&mut bytes, PLACE);
-    let head = Head::peek(&bytes, PLACE.salt, PLACE.offset)?;
-    bodies_check(&head, &bytes).err()
+    let head = BatchHeader::peek(&bytes, PLACE.salt, PLACE.offset)?;
+    verify_bodies(&head, &bytes).err()
 }
 
 #[test]
@@ -235,9 +241,9 @@ fn lengths_that_lie_under_a_good_checksum_are_no_meaning() {
     let entries = [Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "abc"), Entry::new(2, 1, "d")]))];
     let meta = [Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") }];
     let refill = [Op::Refill(Entry::new(1, 1, "abc"))];
-    let (section, content) = (HEAD_LEN, HEAD_LEN + SECTION_LEN);
+    let (section, content) = (BATCH_HEADER_LEN, BATCH_HEADER_LEN + SECTION_HEADER_LEN);
     let u32_at = |value: u32| move |bytes: &mut [u8]| LE::write_u32(bytes, value);
-    let all: Vec<(&str, Option<Flaw>)> = vec![
+    let all: Vec<(&str, Option<DecodeError>)> = vec![
         ("a section longer than the rest", bent(&entries, section + 4, u32_at(u32::MAX))),
         ("a section of no length", bent(&entries, section + 4, u32_at(0))),
         ("flags", bent(&entries, section, u32_at(1 | 1 << 16))),
@@ -262,7 +268,7 @@ fn lengths_that_lie_under_a_good_checksum_are_no_meaning() {
         ("a refill beyond the bodies", bent(&refill, content + 28, u32_at(u32::MAX))),
     ];
     for (what, flaw) in all {
-        assert_eq!(flaw, Some(Flaw::Meaning), "{what}");
+        assert_eq!(flaw, Some(DecodeError::Malformed), "{what}");
     }
 }
 
@@ -273,20 +279,21 @@ fn a_slot_longer_than_its_limit_is_no_meaning_even_if_it_is_there() {
         bent(&[Op::Meta { key: 1, class: Class::Ordered, value }], 0, |_| {})
     };
     assert_eq!(of_len(META_LEN_MAX), None);
-    assert_eq!(of_len(META_LEN_MAX + 1), Some(Flaw::Meaning));
+    assert_eq!(of_len(META_LEN_MAX + 1), Some(DecodeError::Malformed));
 }
 
 #[test]
 fn a_section_of_an_unknown_kind_is_skipped_only_where_it_says_so() {
-    let with_kind = |kind: u16| bent(&[Op::AcknowledgeLoss], HEAD_LEN, |b| LE::write_u16(b, kind));
+    let with_kind =
+        |kind: u16| bent(&[Op::AcknowledgeLoss], BATCH_HEADER_LEN, |b| LE::write_u16(b, kind));
     assert_eq!(with_kind(kind::SKIPPABLE | 99), None);
-    assert_eq!(with_kind(99), Some(Flaw::Meaning));
+    assert_eq!(with_kind(99), Some(DecodeError::Malformed));
 }
 
 #[test]
 fn markers_stand_in_a_page_of_their_own() {
     for end in 8192..8192 + 3 * PAGE {
-        let at = marker_at(end);
+        let at = marker_offset(end);
         assert!(at.is_multiple_of(PAGE) && at >= end, "{end}");
         assert!(at == end || at >= end + 40, "{end}: over the zero head");
         assert!(at < end + PAGE + 40, "{end}: further away than it must be");
@@ -303,21 +310,21 @@ fn a_marker_that_fills_its_block_says_the_same() {
             let value = Bytes::from(vec![9; META_LEN_MAX]);
             Arc::make_mut(&mut state.slots).insert(key, Slot { class: Class::Promise, value });
         }
-        let plain = encode(&promises(&state), MAX).expect("fits");
+        let plain = encode(&hard_state_ops(&state), MAX).expect("fits");
         for at in (8192..8192 + BLOCK_MAX).step_by(4096) {
             let mut bytes = plain.clone();
-            fill_block(&mut bytes, at, block);
+            pad_to_block(&mut bytes, at, block);
             let end = at + bytes.len() as u64;
-            assert_eq!(end, filled_end(at, plain.len() as u64, block));
+            assert_eq!(end, padded_end(at, plain.len() as u64, block));
             assert_eq!(bytes == plain, block == PAGE, "{at}: a page needs no filling");
             assert!(block == PAGE || end.is_multiple_of(block), "{at}: ends at {end}");
-            let len = plain.len() as u64 + SECTION_LEN as u64 + block;
+            let len = plain.len() as u64 + SECTION_HEADER_LEN as u64 + block;
             assert!(bytes.len() as u64 <= len, "{at}: more than one block longer");
-            seal(&mut bytes, Seal { marker: true, ..PLACE });
+            seal(&mut bytes, HeaderParams { marker: true, ..PLACE });
             let head = read(&bytes).expect("valid");
-            assert!(bodies_check(&head, &bytes).is_ok());
+            assert!(verify_bodies(&head, &bytes).is_ok());
             let changes = changes_of_batch(&head, &bytes).expect("known");
-            assert_eq!(*changes, *changes_of_ops(&promises(&state)));
+            assert_eq!(*changes, *changes_of_ops(&hard_state_ops(&state)));
         }
     }
 }
@@ -328,9 +335,9 @@ pub(super) fn with_sections(
     mut bytes: Vec<u8>,
     kinds: &[(usize, u16, u32)],
     lens: (u32, u32),
-) -> (Head, Vec<u8>) {
+) -> (BatchHeader, Vec<u8>) {
     for &(at, kind, len) in kinds {
-        if let Some(head) = bytes.get_mut(at..at + SECTION_LEN) {
+        if let Some(head) = bytes.get_mut(at..at + SECTION_HEADER_LEN) {
             head.fill(0);
             LE::write_u16(&mut head[..2], kind);
             LE::write_u32(&mut head[4..8], len);
@@ -338,7 +345,7 @@ pub(super) fn with_sections(
     }
     LE::write_u32(&mut bytes[8..12], lens.0);
     LE::write_u32(&mut bytes[12..16], lens.1);
-    (Head::peek_any(&bytes).expect("40 bytes"), bytes)
+    (BatchHeader::peek_any(&bytes).expect("40 bytes"), bytes)
 }
 
 proptest! {
@@ -361,9 +368,9 @@ proptest! {
         lens in (0..700u32, 0..700u32),
     ) {
         let (head, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = bodies_check(&head, &bytes);
+        let _ = verify_bodies(&head, &bytes);
         let _ = changes_of_batch(&head, &bytes);
-        let _ = state_of_batch(&head, &bytes);
-        prop_assert!(Sections::of(&head, &bytes).count() <= bytes.len() / SECTION_LEN + 1);
+        let _ = decode_state(&head, &bytes);
+        prop_assert!(Sections::of(&head, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }

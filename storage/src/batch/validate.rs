@@ -3,14 +3,14 @@
 //! A batch with a valid checksum that the reader rejects makes the whole directory unreadable, so
 //! the writer must refuse it first. Pure.
 
-use super::{Head, Sections, groups::read::Tellings};
+use super::{BatchHeader, Sections, groups::read::GroupSections};
 
 /// Whether the reader accepts the sections of `batch`. Payloads need not be present.
 ///
 /// `groups` selects the format in which each section names its group.
 pub(crate) fn is_decodable(batch: &[u8], groups: bool) -> bool {
-    Head::peek_any(batch).is_some_and(|head| match groups {
-        true => Tellings::of(&head, batch).all(|section| section.is_ok()),
+    BatchHeader::peek_any(batch).is_some_and(|head| match groups {
+        true => GroupSections::of(&head, batch).all(|section| section.is_ok()),
         false => Sections::of(&head, batch).all(|section| section.is_ok()),
     })
 }

@@ -98,7 +98,7 @@ mod tests {
 
     fn damage() -> Error {
         Error::corrupt("n1/7.wal", 8192, Reason::Payload, Evidence::SealedEnd(9000))
-            .of_entries(Some((3, 4)))
+            .with_entries(Some((3, 4)))
     }
 
     /// An error of a library that names ours as its source.

@@ -265,7 +265,7 @@ pub struct Damage {
     /// directory has, or all groups.
     pub group: Option<u64>,
     /// It stops all groups, since nothing tells whose the lost batches were.
-    pub(crate) is_untold: bool,
+    pub(crate) is_unattributed: bool,
 }
 
 /// What is wrong with damaged bytes.
@@ -363,7 +363,7 @@ impl std::fmt::Display for Damage {
         if f.alternate() {
             return Ok(());
         }
-        if self.is_untold {
+        if self.is_unattributed {
             write!(f, "; nothing tells which groups lost something, so none opens")?;
         }
         if group.is_some() {
@@ -406,7 +406,7 @@ impl Error {
         }
     }
 
-    /// Damage of which no index is known: see [`Self::of_entries`].
+    /// Damage of which no index is known: see [`Self::with_entries`].
     pub(crate) fn corrupt(
         file: impl Into<PathBuf>,
         offset: u64,
@@ -420,12 +420,12 @@ impl Error {
             reason,
             evidence,
             group: None,
-            is_untold: false,
+            is_unattributed: false,
         }))
     }
 
     /// Says which entries the damage concerns, first and last.
-    pub(crate) fn of_entries(mut self, indexes: Option<(Index, Index)>) -> Self {
+    pub(crate) fn with_entries(mut self, indexes: Option<(Index, Index)>) -> Self {
         if let Self::Corrupt(damage) = &mut self {
             damage.indexes = indexes;
         }
@@ -433,9 +433,9 @@ impl Error {
     }
 
     /// Says that nothing tells which groups it concerns.
-    pub(crate) fn untold(mut self) -> Self {
+    pub(crate) fn unattributed(mut self) -> Self {
         if let Self::Corrupt(damage) = &mut self {
-            damage.is_untold = true;
+            damage.is_unattributed = true;
         }
         self
     }

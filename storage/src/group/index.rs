@@ -8,18 +8,18 @@
 //!
 //! Above: `log` (writes) and `read` (looks up). Below: memory; `file` is the `.idx` codec, and
 //! `stored` has the rows of segments sealed before an open, loaded when somebody looks there. A
-//! [`Map`] is cheap to clone, and a clone never changes: that is how a reader keeps one version of
+//! [`EntryIndex`] is cheap to clone, and a clone never changes: that is how a reader keeps one version of
 //! the log while the writer goes on.
 //!
 //! INVARIANT: within one row's stretch of the file no truncation begins, so the first batch there
 //! that holds index i is the one that counts. Truncation replaces what it cuts, it never edits it.
 
 pub(crate) mod build;
-pub(crate) mod carried;
 pub(crate) mod file;
 pub(crate) mod groups;
+pub(crate) mod lazy_rows;
 pub(crate) mod load;
-pub(crate) mod stored;
+pub(crate) mod rewritten;
 
 use std::{
     collections::BTreeMap,
@@ -27,12 +27,12 @@ use std::{
 };
 
 use crate::{
-    batch::change::Appended,
+    batch::change::AppendedRun,
     entry::{EntryId, Index, Term},
     error::Result,
     group::index::{
-        carried::{Carried, Moved},
-        stored::Stored,
+        lazy_rows::LazyRows,
+        rewritten::{RewrittenRun, RewrittenRuns},
     },
     layout::SegmentId,
     segment::Segment,
@@ -45,7 +45,7 @@ const CUT: u32 = u32::MAX;
 
 /// Where a stretch of entries begins in its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct IndexRow {
     /// First index of the stretch.
     pub(crate) first: Index,
     /// Offset of the batch that holds it.
@@ -54,9 +54,9 @@ pub(crate) struct Row {
     pub(crate) bytes: u32,
 }
 
-impl Row {
+impl IndexRow {
     /// A row of which only the beginning is known.
-    pub(crate) const fn cut(first: Index, offset: u32) -> Self {
+    pub(crate) const fn truncated(first: Index, offset: u32) -> Self {
         Self { first, offset, bytes: CUT }
     }
 
@@ -88,9 +88,9 @@ impl TermRun {
 
 /// Where to look for an index: a stretch of one segment's file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stretch<'a> {
+pub(crate) struct RowLocation<'a> {
     pub(crate) segment: &'a Arc<Segment>,
-    pub(crate) row: Row,
+    pub(crate) row: IndexRow,
     /// Where the next row begins, if there is one.
     pub(crate) end: Option<u32>,
     /// One past the last index that counts here.
@@ -98,15 +98,15 @@ pub(crate) struct Stretch<'a> {
     /// Nothing of this segment changes any more.
     pub(crate) sealed: bool,
     /// The entries were carried here, and stand in the batch with which the row begins.
-    pub(crate) carried: bool,
+    pub(crate) is_rewritten: bool,
 }
 
-impl Stretch<'_> {
+impl RowLocation<'_> {
     /// Where a reader of a version with the sequence `seq` finds it in memory: between which offsets, and up
     /// to which sequence.
     pub(crate) fn in_memory(&self, seq: u64) -> ((u64, u64), u64) {
         let from = u64::from(self.row.offset);
-        if self.carried {
+        if self.is_rewritten {
             // What carries does not count as written by the group.
             return ((from, from + 1), u64::MAX);
         }
@@ -116,22 +116,22 @@ impl Stretch<'_> {
 
 /// The rows of the active segment: all versions share them, and each sees those that it had.
 #[derive(Clone, Debug, Default)]
-struct Growing {
+struct ActiveRows {
     /// First index of the first row.
     lo: Option<Index>,
-    rows: Arc<RwLock<Vec<Row>>>,
+    rows: Arc<RwLock<Vec<IndexRow>>>,
     len: usize,
 }
 
-impl Growing {
-    fn with<T>(&self, f: impl FnOnce(&[Row]) -> T) -> T {
+impl ActiveRows {
+    fn with<T>(&self, f: impl FnOnce(&[IndexRow]) -> T) -> T {
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
         f(rows.get(..self.len).unwrap_or(&rows))
     }
 
     /// Puts `row` behind the last one if `begins` says so of that, else adds its bytes to it. True
     /// where it was put.
-    fn add(&mut self, row: Row, begins: impl FnOnce(Option<&Row>) -> bool) -> bool {
+    fn add(&mut self, row: IndexRow, begins: impl FnOnce(Option<&IndexRow>) -> bool) -> bool {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         let begins = begins(rows.get(..self.len).unwrap_or(&rows).last());
         self.lo.get_or_insert(row.first);
@@ -146,7 +146,7 @@ impl Growing {
 
     /// A copy without everything from `from` on: older versions keep what they have.
     fn truncated(&self, from: Index) -> Self {
-        let mut rows = self.with(<[Row]>::to_vec);
+        let mut rows = self.with(<[IndexRow]>::to_vec);
         rows.truncate(rows.partition_point(|row| row.first < from));
         if let Some(last) = rows.last_mut() {
             last.bytes = CUT;
@@ -157,7 +157,7 @@ impl Growing {
 }
 
 /// The row of `index` and the one after it.
-fn find(rows: &[Row], index: Index) -> Option<(Row, Option<Row>)> {
+fn find(rows: &[IndexRow], index: Index) -> Option<(IndexRow, Option<IndexRow>)> {
     let at = row_of(rows, index)?;
     Some((rows[at], rows.get(at + 1).copied()))
 }
@@ -167,7 +167,7 @@ fn find(rows: &[Row], index: Index) -> Option<(Row, Option<Row>)> {
 /// Entries of one log are mostly of one size, so the row is near where the index stands between
 /// first and last: looked for from there in growing steps, it is found in two or three cache misses
 /// and not in a dozen.
-fn row_of(rows: &[Row], index: Index) -> Option<usize> {
+fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
     let (first, last) = (rows.first()?.first, rows.last()?.first);
     let before = |at: usize| rows[at].first <= index;
     let part = u128::from(index.min(last).checked_sub(first)?) * (rows.len() as u128 - 1);
@@ -189,41 +189,41 @@ fn row_of(rows: &[Row], index: Index) -> Option<usize> {
 
 /// The part of the window that a sealed segment holds.
 #[derive(Clone, Debug)]
-struct Span {
+struct SealedSpan {
     segment: Arc<Segment>,
     /// One past the last index that counts here.
     hi: Index,
     /// Also of what a newer segment truncated.
-    rows: Arc<Stored>,
+    rows: Arc<LazyRows>,
 }
 
 /// What a segment contributes: the content of its `.idx` file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Summary {
+pub(crate) struct SegmentIndex {
     /// Rows of the entries that stand in this segment and were valid at its end.
-    pub(crate) rows: Vec<Row>,
+    pub(crate) rows: Vec<IndexRow>,
     /// Term runs of those entries; the first begins with the first row.
     pub(crate) runs: Vec<TermRun>,
     /// One past the last of those entries.
     pub(crate) next: Index,
     /// Lowest index from which a truncation in this segment dropped entries; a Reset is 0.
-    pub(crate) lowest_cut: Option<Index>,
+    pub(crate) lowest_truncation: Option<Index>,
     /// Refilled entries and the offsets of the batches that hold them.
     pub(crate) refills: Vec<(Index, u32)>,
     /// Entries of older segments that were carried here.
-    pub(crate) carried: Vec<Moved>,
+    pub(crate) rewritten: Vec<RewrittenRun>,
 }
 
 /// Where everything in the window lies. Cloning takes a version that never changes.
 #[derive(Clone, Debug)]
-pub(crate) struct Map {
+pub(crate) struct EntryIndex {
     pub(crate) runs: Arc<Vec<TermRun>>,
-    sealed: Arc<Vec<Span>>,
+    sealed: Arc<Vec<SealedSpan>>,
     /// Where the next entries stand. Where there are many groups it may have a successor by now: the group
     /// finds that when it writes, or when the keeper comes to it.
     active: Arc<Segment>,
     /// Of the entries that count in the active segment.
-    active_rows: Growing,
+    active_rows: ActiveRows,
     active_cut: Option<Index>,
     /// Something was dropped since the last row began: the next batch with entries begins one.
     row_due: bool,
@@ -234,36 +234,36 @@ pub(crate) struct Map {
     stale: Option<u32>,
     refills: Arc<BTreeMap<Index, (Arc<Segment>, u32)>>,
     /// Only where there are many groups.
-    carried: Carried,
+    rewritten: RewrittenRuns,
 }
 
-impl Map {
+impl EntryIndex {
     /// The map of a log whose only segment is `active`, without entries.
     pub(crate) fn new(active: Arc<Segment>) -> Self {
         Self {
             runs: Arc::default(),
             sealed: Arc::default(),
             active,
-            active_rows: Growing::default(),
+            active_rows: ActiveRows::default(),
             active_cut: None,
             row_due: false,
             own: None,
             stale: None,
             refills: Arc::default(),
-            carried: Carried::default(),
+            rewritten: RewrittenRuns::default(),
         }
     }
 
     /// The map of a damaged log: `held` can be read, each row up to an index; `runs` say which ids are known.
     /// Nothing is written to the segment `active`.
-    pub(crate) fn of_pieces(
-        held: Vec<(Arc<Segment>, Row, Index)>,
+    pub(crate) fn from_salvaged(
+        held: Vec<(Arc<Segment>, IndexRow, Index)>,
         runs: Vec<TermRun>,
         refills: BTreeMap<Index, (Arc<Segment>, u32)>,
         active: Arc<Segment>,
     ) -> Self {
         let spans = held.into_iter().filter_map(|(segment, row, hi)| {
-            Some(Span { segment, hi, rows: Stored::in_memory(vec![row], hi)? })
+            Some(SealedSpan { segment, hi, rows: LazyRows::in_memory(vec![row], hi)? })
         });
         let mut map = Self::new(active);
         map.sealed = Arc::new(spans.collect());
@@ -275,7 +275,7 @@ impl Map {
     pub(crate) fn covers(&self, first: Index, next: Index) -> bool {
         let mut at = first;
         while at < next && !self.in_active(at) {
-            let carried = self.carried.at(at).map(|(_, moved)| moved.next);
+            let carried = self.rewritten.at(at).map(|(_, moved)| moved.next);
             match carried.or_else(|| self.sealed_span(at).map(|span| span.hi)) {
                 Some(behind) => at = behind,
                 None => return false,
@@ -288,17 +288,17 @@ impl Map {
     ///
     /// # Errors
     /// `Io`, `Corrupt` where the rows of its segment are to be loaded.
-    pub(crate) fn find(&self, index: Index, next: Index) -> Result<Option<Stretch<'_>>> {
-        if let Some((segment, moved)) = self.carried.at(index) {
-            let row = Row::cut(moved.first.index, moved.offset);
+    pub(crate) fn find(&self, index: Index, next: Index) -> Result<Option<RowLocation<'_>>> {
+        if let Some((segment, moved)) = self.rewritten.at(index) {
+            let row = IndexRow::truncated(moved.first.index, moved.offset);
             let sealed = segment.id() != self.active.id();
-            return Ok(Some(Stretch {
+            return Ok(Some(RowLocation {
                 segment,
                 row,
                 end: None,
                 next: moved.next,
                 sealed,
-                carried: true,
+                is_rewritten: true,
             }));
         }
         let (segment, sealed, hi, found) = if self.in_active(index) {
@@ -307,27 +307,29 @@ impl Map {
             let Some(span) = self.sealed_span(index) else { return Ok(None) };
             let mut found = find(span.rows.rows()?, index);
             if let Some((row, after)) = &mut found
-                && after.map_or(span.rows.about.next, |after| after.first) > span.hi
+                && after.map_or(span.rows.info.next, |after| after.first) > span.hi
             {
                 // A truncation in a newer segment cut it.
                 row.bytes = CUT;
             }
             (&span.segment, true, span.hi, found)
         };
-        Ok(found.map(|(row, after)| Stretch {
+        Ok(found.map(|(row, after)| RowLocation {
             segment,
             row,
             end: after.map(|row| row.offset),
-            next: after.map_or(hi, |row| row.first.min(hi)).min(self.carried.begins_behind(index)),
+            next: after
+                .map_or(hi, |row| row.first.min(hi))
+                .min(self.rewritten.next_start_after(index)),
             sealed,
-            carried: false,
+            is_rewritten: false,
         }))
     }
 
     /// The sealed segment that holds `index`, which lies in the window, if it is one.
     pub(crate) fn sealed_at(&self, index: Index) -> Option<&Arc<Segment>> {
         // A segment may hold an index as carried and, behind a truncation, as appended: two places.
-        if self.in_active(index) || self.carried.at(index).is_some() {
+        if self.in_active(index) || self.rewritten.at(index).is_some() {
             return None;
         }
         self.sealed_span(index).map(|span| &span.segment)
@@ -337,9 +339,9 @@ impl Map {
         self.active_rows.lo.is_some_and(|lo| lo <= index)
     }
 
-    fn sealed_span(&self, index: Index) -> Option<&Span> {
+    fn sealed_span(&self, index: Index) -> Option<&SealedSpan> {
         let at =
-            self.sealed.partition_point(|span| span.rows.about.first <= index).checked_sub(1)?;
+            self.sealed.partition_point(|span| span.rows.info.first <= index).checked_sub(1)?;
         self.sealed.get(at).filter(|span| index < span.hi)
     }
 
@@ -349,14 +351,14 @@ impl Map {
     }
 
     /// Where the bytes of a refilled entry lie.
-    pub(crate) fn refilled(&self, index: Index) -> Option<(&Arc<Segment>, u32)> {
+    pub(crate) fn refill_location(&self, index: Index) -> Option<(&Arc<Segment>, u32)> {
         self.refills.get(&index).map(|(segment, offset)| (segment, *offset))
     }
 
     /// The entries of the window `first..` that a sealed segment holds: the first, and one past the last.
     pub(crate) fn span(&self, segment: SegmentId, first: Index) -> Option<(Index, Index)> {
         let span = self.sealed.iter().find(|span| span.segment.id() == segment)?;
-        Some((span.rows.about.first.max(first), span.hi))
+        Some((span.rows.info.first.max(first), span.hi))
     }
 
     /// Term and tag of `index`, which lies in the window.
@@ -367,8 +369,8 @@ impl Map {
     }
 
     /// The active segment and its summary so far, for its `.idx` file.
-    pub(crate) fn active_summary(&self, next: Index) -> Summary {
-        let rows = self.active_rows.with(<[Row]>::to_vec);
+    pub(crate) fn active_index(&self, next: Index) -> SegmentIndex {
+        let rows = self.active_rows.with(<[IndexRow]>::to_vec);
         let lo = rows.first().map_or(next, |row| row.first);
         let at = self.runs.partition_point(|run| run.first <= lo).saturating_sub(1);
         let mut runs = if rows.is_empty() { Vec::new() } else { self.runs[at..].to_vec() };
@@ -377,22 +379,29 @@ impl Map {
         }
         let here = self.refills.iter().filter(|(_, place)| place.0.id() == self.active.id());
         let refills = here.map(|(&index, &(_, offset))| (index, offset)).collect();
-        let carried = self.carried.of(self.active.id()).copied().collect();
-        Summary { rows, runs, next, lowest_cut: self.active_cut, refills, carried }
+        let carried = self.rewritten.in_segment(self.active.id()).copied().collect();
+        SegmentIndex {
+            rows,
+            runs,
+            next,
+            lowest_truncation: self.active_cut,
+            refills,
+            rewritten: carried,
+        }
     }
 
     /// Whether `segment` is the active one.
     #[inline(always)]
-    pub(crate) fn is_in(&self, segment: &Arc<Segment>) -> bool {
+    pub(crate) fn is_active(&self, segment: &Arc<Segment>) -> bool {
         Arc::ptr_eq(&self.active, segment)
     }
 
     /// Seals the active segment and goes on in `successor`.
     pub(crate) fn rotate(&mut self, next: Index, successor: Arc<Segment>) {
         let segment = std::mem::replace(&mut self.active, successor);
-        let rows = std::mem::take(&mut self.active_rows).with(<[Row]>::to_vec);
-        if let Some(rows) = Stored::in_memory(rows, next) {
-            Arc::make_mut(&mut self.sealed).push(Span { segment, hi: next, rows });
+        let rows = std::mem::take(&mut self.active_rows).with(<[IndexRow]>::to_vec);
+        if let Some(rows) = LazyRows::in_memory(rows, next) {
+            Arc::make_mut(&mut self.sealed).push(SealedSpan { segment, hi: next, rows });
         }
         self.active_cut = None;
         self.row_due = false;
@@ -400,8 +409,8 @@ impl Map {
     }
 
     /// Entries were appended in the batch at `offset` of the active segment.
-    pub(crate) fn append(&mut self, entries: &Appended, offset: u64) {
-        let Appended { first, bytes, .. } = *entries;
+    pub(crate) fn append(&mut self, entries: &AppendedRun, offset: u64) {
+        let AppendedRun { first, bytes, .. } = *entries;
         let offset = u32::try_from(offset).expect("a segment is at most 1 GiB and a window long");
         // A batch that dropped a part of what it brought itself stays in the row it stands in.
         let goes_on = self.own.is_some_and(|(at, first)| at == offset && first.is_some());
@@ -409,7 +418,7 @@ impl Map {
             self.own = Some((offset, Some(first.index)));
         }
         let row_due = self.row_due && !goes_on;
-        let row = Row { first: first.index, offset, bytes: capped(bytes) };
+        let row = IndexRow { first: first.index, offset, bytes: capped(bytes) };
         let begun = self.active_rows.add(row, |last| {
             last.is_none_or(|row| {
                 (row_due && row.offset < offset) || offset - row.offset >= ROW_BYTES
@@ -438,7 +447,7 @@ impl Map {
         }
         if self.sealed.last().is_some_and(|span| span.hi > from) {
             let sealed = Arc::make_mut(&mut self.sealed);
-            sealed.truncate(sealed.partition_point(|span| span.rows.about.first < from));
+            sealed.truncate(sealed.partition_point(|span| span.rows.info.first < from));
             if let Some(span) = sealed.last_mut().filter(|span| span.hi > from) {
                 span.hi = from;
             }
@@ -450,7 +459,7 @@ impl Map {
         if self.refills.last_key_value().is_some_and(|(&index, _)| index >= from) {
             drop(Arc::make_mut(&mut self.refills).split_off(&from));
         }
-        self.carried.truncate(from);
+        self.rewritten.truncate(from);
     }
 
     /// Whether a trim to `first` drops all entries of the oldest sealed segment.
@@ -471,15 +480,15 @@ impl Map {
             let refills = Arc::make_mut(&mut self.refills);
             *refills = refills.split_off(&first);
         }
-        self.carried.trim(first);
-        self.drop_spent(first);
+        self.rewritten.trim(first);
+        self.release_rewritten(first);
     }
 
     /// Everything in the window is gone, since it now begins beyond the end; no truncation.
     pub(crate) fn trim_all(&mut self, first: Index) {
         self.trim(first);
         self.runs = Arc::default();
-        self.active_rows = Growing::default();
+        self.active_rows = ActiveRows::default();
         if let Some((_, first)) = &mut self.own {
             *first = None;
         }
@@ -496,7 +505,7 @@ impl Map {
     ///
     /// # Errors
     /// As [`Self::find`].
-    pub(crate) fn stretches(&self, first: Index, next: Index) -> Result<Vec<Stretch<'_>>> {
+    pub(crate) fn row_locations(&self, first: Index, next: Index) -> Result<Vec<RowLocation<'_>>> {
         let mut out = Vec::new();
         let mut at = first;
         while at < next {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     entry::{EntryId, Index},
     layout::SegmentId,
     segment::Segment,
@@ -21,13 +21,13 @@ pub(crate) enum Release {
     /// A single log now starts at this index. With groups, State names the oldest segment instead.
     Trim(Index),
     /// A group has marked this snapshot.
-    Mark(Number, EntryId),
+    Mark(GroupNumber, EntryId),
     /// A group was removed.
-    Removal(Number),
+    Removal(GroupNumber),
 }
 
 /// For each group, the mark before which snapshots are obsolete; None if all of them are.
-pub(crate) type ObsoleteSnapshots = BTreeMap<Number, Option<EntryId>>;
+pub(crate) type ObsoleteSnapshots = BTreeMap<GroupNumber, Option<EntryId>>;
 
 #[derive(Debug)]
 pub(crate) struct Retention {
@@ -106,7 +106,7 @@ impl Retention {
 /// The oldest segment that a single log needs if it starts at `first`.
 fn oldest(chain: &[Arc<Segment>], first: Index) -> SegmentId {
     // Truncations are ignored, so this never frees a segment that an open would look for.
-    let needed = chain.iter().rfind(|segment| !needs_older(segment.older, first, None));
+    let needed = chain.iter().rfind(|segment| !needs_older(segment.older_end, first, None));
     needed.map_or(0, |segment| segment.id())
 }
 
@@ -122,7 +122,7 @@ mod tests {
     use crate::{
         entry::{EntryId, LogId},
         fs::{Dir, Fs, sim::SimFs},
-        segment::header::Header,
+        segment::header::SegmentHeader,
     };
 
     /// Segments that begin with entries up to these; 0 for an empty window.
@@ -130,15 +130,15 @@ mod tests {
         let fs = SimFs::new(1);
         let segment = |(id, &next): (u64, &Index)| {
             let file = fs.create(Dir::Tmp, &id.to_string()).expect("creates");
-            let header = Header {
+            let header = SegmentHeader {
                 log_id: LogId([7; 16]),
                 id,
                 salt: 1,
                 created: 0,
                 batch_max: 4096,
                 predecessor: None,
-                born_end: 8192,
-                reused: false,
+                initial_synced_len: 8192,
+                recycled: false,
                 groups: false,
             };
             Arc::new(Segment::new(header, (file, "x".into()), next, 0))

@@ -1,7 +1,7 @@
 //! Which batches fit a log, and what they make of it.
 //!
 //! [`plan`] says what the state will be, or why the batch does not fit, before a byte is written;
-//! [`place`] then records where its entries lie. Recovery runs the very same two, so the live log
+//! [`index_changes`] then records where its entries lie. Recovery runs the very same two, so the live log
 //! and a recovered one cannot disagree about what a batch means. Pure but for the map it fills.
 
 use std::borrow::Cow;
@@ -9,12 +9,12 @@ use std::borrow::Cow;
 use crate::{
     batch::{
         META_LEN_MAX, META_SLOTS_MAX, Op, Slot,
-        change::{Appended, Change, changes_of_ops},
+        change::{AppendedRun, Change, changes_of_ops},
         state::LogState,
     },
     entry::{EntryId, INDEX_MAX, Index},
     error::{Error, Misfit, Result},
-    group::{Version, index::Map},
+    group::{Version, index::EntryIndex},
 };
 
 /// What `changes` make of the state `before`.
@@ -24,7 +24,7 @@ use crate::{
 /// # Errors
 /// The first change that does not fit.
 pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result<LogState> {
-    let Version { state, map, .. } = before;
+    let Version { state, index: map, .. } = before;
     let mut planner = Planner { state: state.clone(), strict, brought: Vec::new(), map };
     for change in changes {
         planner.change(change)?;
@@ -36,8 +36,8 @@ struct Planner<'a> {
     state: LogState,
     strict: bool,
     /// Runs of entries that this batch brought, which `map` does not know yet.
-    brought: Vec<Appended>,
-    map: &'a Map,
+    brought: Vec<AppendedRun>,
+    map: &'a EntryIndex,
 }
 
 impl Planner<'_> {
@@ -65,8 +65,8 @@ impl Planner<'_> {
         own.map(|run| EntryId { index, ..run.first }).or_else(|| self.map.id(index))
     }
 
-    fn entries(&mut self, run: &Appended) -> Result<()> {
-        goes_on(&self.state, run)?;
+    fn entries(&mut self, run: &AppendedRun) -> Result<()> {
+        can_follow(&self.state, run)?;
         let before = self.state.last_term();
         if self.strict && run.first.term < before {
             return misfit(Misfit::TermWentBack { before, found: run.first.term });
@@ -142,7 +142,7 @@ impl Planner<'_> {
 }
 
 /// Whether the entries of `run` may stand behind those of `state`.
-pub(super) fn goes_on(state: &LogState, run: &Appended) -> Result<()> {
+pub(super) fn can_follow(state: &LogState, run: &AppendedRun) -> Result<()> {
     let (found, expected) = (run.first.index, state.next);
     if found != expected {
         return misfit(Misfit::Gap { found, expected });
@@ -176,7 +176,12 @@ pub(super) fn resolve_trims<'a, 'b>(
 
 /// Records where the entries of a batch lie that stands at `offset` of the active segment.
 /// `before` is the state before the batch; [`plan`] has accepted the changes.
-pub(super) fn place(map: &mut Map, before: &LogState, changes: &[Change], offset: u64) {
+pub(super) fn index_changes(
+    map: &mut EntryIndex,
+    before: &LogState,
+    changes: &[Change],
+    offset: u64,
+) {
     let (mut first, mut next) = (before.first, before.next);
     for change in changes {
         match change {

@@ -9,22 +9,22 @@
 use std::{collections::BTreeMap, path::Path};
 
 use crate::{
-    batch::HEAD_LEN,
+    batch::BATCH_HEADER_LEN,
     directory::Inventory,
     entry::Index,
     error::Error,
     fs::{Access, Dir, Fs},
-    group::{index::file::Identity, retention},
+    group::{index::file::SegmentIdentity, retention},
     inspect::{
-        ahead::{Got, Job, Member, with_ahead},
-        brought::Brought,
+        contribution::Contribution,
         finding::{Code, Finding, Severity, Trouble},
         indexed::identity_of,
+        prefetch::{ScanJob, ScanResult, ScannedSegment, with_prefetch},
     },
     layout::{SegmentId, index_name},
     segment::{
         file::SegmentFile,
-        header::{Header, Predecessor},
+        header::{Predecessor, SegmentHeader},
         segment_path,
     },
 };
@@ -32,15 +32,15 @@ use crate::{
 /// The headers of all segments, and the findings about them, by segment: they count only where the
 /// chain needs the segment.
 #[derive(Default)]
-pub(crate) struct Headers {
-    pub(crate) sound: BTreeMap<SegmentId, (Header, u64)>,
+pub(crate) struct SegmentHeaders {
+    pub(crate) valid: BTreeMap<SegmentId, (SegmentHeader, u64)>,
     pub(crate) findings: BTreeMap<SegmentId, Finding>,
     pub(crate) troubles: Vec<Trouble>,
     /// The newest segment there is, readable or not.
     pub(crate) newest: SegmentId,
 }
 
-impl Headers {
+impl SegmentHeaders {
     pub(crate) fn read(fs: &dyn Fs, found: &Inventory) -> Self {
         let newest = found.segments.keys().next_back().copied().unwrap_or(0);
         let mut headers = Self { newest, ..Self::default() };
@@ -48,18 +48,18 @@ impl Headers {
             let path = segment_path(fs, id);
             match SegmentFile::open_any(fs, id) {
                 Ok(SegmentFile { header, len, copies, .. }) => {
-                    headers.sound.insert(id, (header, len));
+                    headers.valid.insert(id, (header, len));
                     if let Some(bad) = copies.iter().position(|sound| !sound) {
                         let offset = bad as u64 * crate::batch::PAGE;
                         let finding = Finding::new(Code::W304, Severity::Warning, path)
-                            .at(offset, HEAD_LEN as u64)
-                            .says("one of the two copies is bad; the other one serves");
+                            .at(offset, BATCH_HEADER_LEN as u64)
+                            .with_detail("one of the two copies is bad; the other one serves");
                         headers.findings.insert(id, finding);
                     }
                 }
                 Err(Error::Corrupt(damage)) => {
                     let finding = Finding::new(Code::W304, Severity::Error, path)
-                        .says(damage.reason.to_string());
+                        .with_detail(damage.reason.to_string());
                     headers.findings.insert(id, finding);
                 }
                 // Removed since the directory was listed: if the chain needs it, it is missing.
@@ -71,12 +71,12 @@ impl Headers {
     }
 
     /// The segments that a walk will want if nothing is wrong, in its order.
-    fn expected(&self) -> Vec<Job> {
+    fn expected(&self) -> Vec<ScanJob> {
         let mut jobs = Vec::new();
-        let mut next = self.sound.keys().next_back().map(|&top| (top, None));
+        let mut next = self.valid.keys().next_back().map(|&top| (top, None));
         while let Some((id, sealed)) = next.take() {
-            let Some(&(header, _)) = self.sound.get(&id) else { break };
-            jobs.push(Job { header, sealed });
+            let Some(&(header, _)) = self.valid.get(&id) else { break };
+            jobs.push(ScanJob { header, sealed });
             next = header.predecessor.filter(|p| p.id < id).map(|p| (p.id, Some(p)));
         }
         jobs
@@ -84,74 +84,80 @@ impl Headers {
 }
 
 /// The walk along the chain.
-pub(crate) struct Chain<'a> {
+pub(crate) struct ChainScan<'a> {
     fs: &'a dyn Fs,
-    headers: &'a Headers,
+    headers: &'a SegmentHeaders,
     /// Newest first.
-    pub(crate) members: Vec<Member>,
+    pub(crate) segments: Vec<ScannedSegment>,
     pub(crate) findings: Vec<Finding>,
     pub(crate) troubles: Vec<Trouble>,
 }
 
-impl<'a> Chain<'a> {
+impl<'a> ChainScan<'a> {
     /// Walks from the newest sound segment on. With `quick` index files are believed; else so many
     /// `threads` read. `read` hears of each segment that was read.
     pub(crate) fn walk(
         fs: &'a dyn Fs,
-        headers: &'a Headers,
+        headers: &'a SegmentHeaders,
         (quick, threads): (bool, usize),
         read: &mut dyn FnMut(&Path, u64),
     ) -> Self {
         let (members, findings, troubles) = (Vec::new(), Vec::new(), Vec::new());
-        let mut chain = Self { fs, headers, members, findings, troubles };
+        let mut chain = Self { fs, headers, segments: members, findings, troubles };
         let jobs = headers.expected();
         let threads = if quick { 1 } else { threads };
-        with_ahead(fs, (&jobs, quick), threads, |ahead| chain.follow(ahead, read));
+        with_prefetch(fs, (&jobs, quick), threads, |ahead| chain.follow(ahead, read));
         chain
     }
 
-    fn follow(&mut self, ahead: &mut dyn FnMut(Job) -> Got, read: &mut dyn FnMut(&Path, u64)) {
-        let mut next = self.headers.sound.keys().next_back().map(|&top| (top, None));
+    fn follow(
+        &mut self,
+        ahead: &mut dyn FnMut(ScanJob) -> ScanResult,
+        read: &mut dyn FnMut(&Path, u64),
+    ) {
+        let mut next = self.headers.valid.keys().next_back().map(|&top| (top, None));
         let mut reaches = None;
         while let Some((id, sealed)) = next.take() {
-            let Some(&(header, len)) = self.headers.sound.get(&id) else { return };
-            let got = ahead(Job { header, sealed });
+            let Some(&(header, len)) = self.headers.valid.get(&id) else { return };
+            let got = ahead(ScanJob { header, sealed });
             self.findings.extend(got.finding);
             self.troubles.extend(got.trouble);
-            let member = got.member;
+            let member = got.segment;
             self.check_index(&member);
             read(&segment_path(self.fs, id), len);
-            let reaches = reaches.get_or_insert_with(|| Reaches::of(&member));
+            let reaches = reaches.get_or_insert_with(|| ChainExtent::of(&member));
             if reaches.beyond(&member)
                 && let Some(predecessor) = header.predecessor
             {
                 next = self.older(&header, predecessor, &member);
             }
-            self.members.push(member);
+            self.segments.push(member);
         }
     }
 
     /// The segment to read next, and what is known of its end.
     fn older(
         &mut self,
-        header: &Header,
+        header: &SegmentHeader,
         named: Predecessor,
-        newer: &Member,
+        newer: &ScannedSegment,
     ) -> Option<(SegmentId, Option<Predecessor>)> {
         if self.fs.is_part() {
             return None;
         }
         let path = segment_path(self.fs, named.id);
-        let older = self.headers.sound.range(..header.id);
-        let same = |(_, (found, _)): &(&SegmentId, &(Header, u64))| found.log_id == header.log_id;
+        let older = self.headers.valid.range(..header.id);
+        let same =
+            |(_, (found, _)): &(&SegmentId, &(SegmentHeader, u64))| found.log_id == header.log_id;
         let stand_in = older.rev().find(same).map(|(&id, _)| (id, None));
-        let Some(&(found, len)) = self.headers.sound.get(&named.id) else {
+        let Some(&(found, len)) = self.headers.valid.get(&named.id) else {
             let known = self.headers.findings.contains_key(&named.id)
                 || self.headers.troubles.iter().any(|trouble| trouble.concerns(&path));
             if !known {
-                let own = newer.own().filter(|_| !header.groups);
-                let last = own.and_then(|own| own.begins).and_then(|(_, next)| next.checked_sub(1));
-                let finding = Finding::new(Code::W301, Severity::Error, path).says(format!(
+                let own = newer.group0().filter(|_| !header.groups);
+                let last =
+                    own.and_then(|own| own.initial_range).and_then(|(_, next)| next.checked_sub(1));
+                let finding = Finding::new(Code::W301, Severity::Error, path).with_detail(format!(
                     "segment {} names it as the one before, and counts on it{}",
                     header.id,
                     last.map_or(String::new(), |last| format!(" for entries up to {last}"))
@@ -162,27 +168,27 @@ impl<'a> Chain<'a> {
         };
         if found.log_id != header.log_id {
             let says = format!("log {} where {} was expected", found.log_id, header.log_id);
-            self.findings.push(Finding::new(Code::W303, Severity::Error, path).says(says));
+            self.findings.push(Finding::new(Code::W303, Severity::Error, path).with_detail(says));
             return stand_in;
         }
         if found.salt != named.salt || named.id >= header.id {
             let says = format!("not the file that segment {} names as the one before", header.id);
-            self.findings.push(Finding::new(Code::W302, Severity::Error, path).says(says));
+            self.findings.push(Finding::new(Code::W302, Severity::Error, path).with_detail(says));
             return stand_in.filter(|_| named.id < header.id);
         }
-        if len < named.end {
+        if len < named.sealed_len {
             let says = format!(
                 "{len} bytes, where segment {} states that {} were durable",
-                header.id, named.end
+                header.id, named.sealed_len
             );
             let finding = Finding::new(Code::W302, Severity::Error, path);
-            self.findings.push(finding.at(len, named.end - len).says(says));
+            self.findings.push(finding.at(len, named.sealed_len - len).with_detail(says));
         }
         Some((named.id, Some(named)))
     }
 
     /// The index file beside a segment: needed by nobody, made again by an open.
-    fn check_index(&mut self, member: &Member) {
+    fn check_index(&mut self, member: &ScannedSegment) {
         let id = member.header.id;
         let path = self.fs.root().join(index_name(id));
         let there = self.fs.open(Dir::Root, &index_name(id), Access::Read).is_ok();
@@ -195,68 +201,68 @@ impl<'a> Chain<'a> {
             (false, _, true) => return self.check_sealed_top(member, &path),
         };
         let finding = Finding::new(Code::W104, Severity::Warning, path)
-            .says(format!("{says}: an open scans the segment and makes it again"));
+            .with_detail(format!("{says}: an open scans the segment and makes it again"));
         self.findings.push(finding);
     }
 
     /// An index file of the newest segment says that it was sealed: then its successor is missing.
-    fn check_sealed_top(&mut self, member: &Member, path: &Path) {
+    fn check_sealed_top(&mut self, member: &ScannedSegment, path: &Path) {
         let id = member.header.id;
         let finding = if indexed_end(self.fs, &member.header).is_some() {
             let successor = segment_path(self.fs, id.saturating_add(1));
-            Finding::new(Code::W301, Severity::Error, successor).says(format!(
+            Finding::new(Code::W301, Severity::Error, successor).with_detail(format!(
                 "the index file {} says that segment {id} was sealed, so a newer one existed",
                 index_name(id)
             ))
         } else {
             Finding::new(Code::W104, Severity::Warning, path)
-                .says("it belongs to no sealed segment: it is made again or goes")
+                .with_detail("it belongs to no sealed segment: it is made again or goes")
         };
         self.findings.push(finding);
     }
 }
 
 /// Whether the index file says that payloads are bad in its segment, which is read whole then.
-fn says_damaged(fs: &dyn Fs, member: &Member) -> bool {
-    let sealed = member.sealed.map(|sealed| (sealed.end, sealed.last_seq));
-    let identity = sealed.map(|sealed| Identity::of(&member.header, sealed).damaged());
+fn says_damaged(fs: &dyn Fs, member: &ScannedSegment) -> bool {
+    let sealed = member.sealed.map(|sealed| (sealed.sealed_len, sealed.last_seq));
+    let identity = sealed.map(|sealed| SegmentIdentity::of(&member.header, sealed).damaged());
     identity.is_some() && identity_of(fs, &member.header) == identity
 }
 
 /// The end of a segment as its index file states it. Where no successor does, that one is gone.
-pub(crate) fn indexed_end(fs: &dyn Fs, header: &Header) -> Option<Predecessor> {
+pub(crate) fn indexed_end(fs: &dyn Fs, header: &SegmentHeader) -> Option<Predecessor> {
     let found = identity_of(fs, header)?;
     let is_same = (found.log_id, found.salt) == (header.log_id, header.salt);
-    let Identity { id, salt, end, last_seq, .. } = found;
-    is_same.then_some(Predecessor { id, salt, end, last_seq })
+    let SegmentIdentity { id, salt, end, last_seq, .. } = found;
+    is_same.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
 }
 
 /// How far back the chain reaches, by the rules of an open.
 #[derive(Clone, Copy)]
-enum Reaches {
+enum ChainExtent {
     /// As long as an older segment may hold entries from this one on; where damage hides the first, all may.
     Entry(Option<Index>),
     /// To the segment that the newest names as the oldest of many groups.
     Segment(SegmentId),
 }
 
-impl Reaches {
-    fn of(top: &Member) -> Self {
-        let tally = top.tally.as_ref();
+impl ChainExtent {
+    fn of(top: &ScannedSegment) -> Self {
+        let tally = top.scan.as_ref();
         if top.header.groups {
-            return Self::Segment(tally.map_or(0, |tally| tally.heard.shared.oldest));
+            return Self::Segment(tally.map_or(0, |tally| tally.hard_states.shared.oldest_segment));
         }
-        let own = tally.and_then(|tally| tally.logs.get(&0)).filter(|own| own.begins.is_some());
-        Self::Entry(own.map(|own| own.now.first))
+        let own = tally.and_then(|tally| tally.logs.get(&0)).filter(|own| own.initial.is_some());
+        Self::Entry(own.map(|own| own.current.first))
     }
 
     /// Whether it goes on behind `member`.
-    fn beyond(self, member: &Member) -> bool {
-        let own = member.own();
-        match (self, own.and_then(Brought::older)) {
+    fn beyond(self, member: &ScannedSegment) -> bool {
+        let own = member.group0();
+        match (self, own.and_then(Contribution::older_end)) {
             (Self::Segment(oldest), _) => member.header.id > oldest,
             (Self::Entry(Some(first)), Some(older)) => {
-                retention::needs_older(older, first, own.and_then(|own| own.cut))
+                retention::needs_older(older, first, own.and_then(|own| own.lowest_truncation))
             }
             (Self::Entry(_), _) => true,
         }

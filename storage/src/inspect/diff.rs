@@ -33,8 +33,8 @@ use crate::{
     fs::Fs,
     inspect::{
         finding::{Code, Finding, Severity},
+        live_entries::{Live, Window},
         report::{Outcome, VerifyReport},
-        window::{Live, Window},
     },
 };
 
@@ -163,20 +163,20 @@ pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> 
 
 /// An entry as far as it is compared.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct ComparedEntry {
     id: EntryId,
     /// Length and CRC of its bytes; None where only the id is known.
     sum: Option<(u64, u32)>,
 }
 
 /// Sends what a window holds; returns how many entries could not be read.
-fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<Seen>>) -> Result<u64> {
+fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
     let (mut piece, mut missing) = (Vec::with_capacity(PIECE), 0_u64);
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             Live::Entry(entry) => {
                 let sum = Some((entry.payload.len() as u64, entry.crc));
-                piece.push(Seen { id: entry.id, sum });
+                piece.push(ComparedEntry { id: entry.id, sum });
             }
             Live::Missing((first, last), _) => missing += last - first + 1,
         }
@@ -194,14 +194,14 @@ fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<Seen>>) -> Result<u64>
 }
 
 /// The entries of one replica as they come.
-type Stream = Peekable<Flatten<mpsc::IntoIter<Vec<Seen>>>>;
+type EntryStream = Peekable<Flatten<mpsc::IntoIter<Vec<ComparedEntry>>>>;
 
 struct Comparison {
     replicas: Vec<Replica>,
     /// Which of them have no damage.
     whole: Vec<bool>,
     /// Ids that are known without an entry: before the window, and of the newest mark.
-    extras: Vec<BTreeMap<Index, Seen>>,
+    extras: Vec<BTreeMap<Index, ComparedEntry>>,
     differences: BTreeMap<(usize, usize), Difference>,
     compared: u64,
     /// The lowest index that at least two hold.
@@ -218,7 +218,7 @@ impl Comparison {
         let extras = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known.map(|id| (id.index, Seen { id, sum: None })).collect()
+            known.map(|id| (id.index, ComparedEntry { id, sum: None })).collect()
         });
         let is_whole = |window: &Window| window.report().outcome().code() <= Outcome::Heals.code();
         Self {
@@ -231,13 +231,13 @@ impl Comparison {
         }
     }
 
-    fn run(&mut self, streams: &mut [Stream]) {
+    fn run(&mut self, streams: &mut [EntryStream]) {
         loop {
             let heads = streams.iter_mut().filter_map(|stream| stream.peek());
             let heads = heads.map(|seen| seen.id.index);
             let known = self.extras.iter().filter_map(|extra| extra.keys().next().copied());
             let Some(index) = heads.chain(known).min() else { return };
-            let row: Vec<Option<Seen>> = streams
+            let row: Vec<Option<ComparedEntry>> = streams
                 .iter_mut()
                 .zip(&mut self.extras)
                 .map(|(stream, extra)| {
@@ -249,7 +249,7 @@ impl Comparison {
         }
     }
 
-    fn row(&mut self, index: Index, row: &[Option<Seen>]) {
+    fn row(&mut self, index: Index, row: &[Option<ComparedEntry>]) {
         let mut present = 0;
         for (b, right) in row.iter().enumerate() {
             let Some(right) = right else { continue };
@@ -266,7 +266,12 @@ impl Comparison {
         }
     }
 
-    fn pair(&mut self, replicas: (usize, usize), index: Index, (left, right): (&Seen, &Seen)) {
+    fn pair(
+        &mut self,
+        replicas: (usize, usize),
+        index: Index,
+        (left, right): (&ComparedEntry, &ComparedEntry),
+    ) {
         let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
         let other_bytes = left.sum.zip(right.sum).is_some_and(|(left, right)| left != right);
         let are_whole = self.whole[replicas.0] && self.whole[replicas.1];
@@ -336,7 +341,7 @@ fn finding(
     };
     Finding::new(code, severity, file)
         .entries(Some((difference.index, difference.last)), Some(right.term))
-        .says(says)
+        .with_detail(says)
 }
 
 impl std::fmt::Display for Broken {

@@ -22,7 +22,7 @@ pub use follow::follow;
 use crate::{
     batch::{
         Section, SnapshotMark,
-        groups::{Created, Number, read::What},
+        groups::{GroupNumber, NewGroup, read::SectionBody},
         state::LogState,
     },
     entry::{EntryId, Index, Term},
@@ -31,16 +31,16 @@ use crate::{
     hard_state::HardState,
     inspect::{
         finding::{Code, Finding, Severity, Trouble},
+        group_filter::{concerns, sections},
         report::{Role, SegmentReport, VerifyReport},
-        said::{concerns, sections},
         verify::{VerifyOptions, verify},
     },
     layout::SegmentId,
     segment::{
         file::SegmentFile,
-        scan::{Frame, HeadAt},
+        scan::{FoundBatch, ReadContext},
         verdict::Verdict,
-        walk::{BadBody, Met},
+        walk::{BadBody, WalkEvent},
     },
 };
 
@@ -194,7 +194,7 @@ fn dump_to(
     fs: &dyn Fs,
     options: &DumpOptions,
     each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
-) -> Result<(VerifyReport, Option<Position>)> {
+) -> Result<(VerifyReport, Option<ResumePoint>)> {
     /// Findings kept of a dump.
     const KEPT_MAX: usize = 1000;
     let mut position = None;
@@ -222,7 +222,7 @@ fn dump_to(
         }
         let live = report.lock.may_be_live();
         let (options, id) = (&options, segment.id);
-        let mut show = Show { options, group, segment: id, fs, each, met: &mut met, live };
+        let mut show = RowEmitter { options, group, segment: id, fs, each, met: &mut met, live };
         match show.segment(segment) {
             Ok((next, stopped)) => (flow, position) = (next, stopped),
             Err(e) => troubles.push(Trouble::new(segment.file.clone(), e)),
@@ -266,16 +266,16 @@ fn chosen<'a>(report: &'a VerifyReport, options: &DumpOptions) -> Vec<&'a Segmen
 
 /// Where to go on: behind the batch of sequence `seq`.
 #[derive(Clone, Copy, Debug)]
-struct Position {
+struct ResumePoint {
     segment: SegmentId,
     offset: u64,
     seq: u64,
 }
 
 /// Turns the events of one segment into rows.
-struct Show<'a, 'e> {
+struct RowEmitter<'a, 'e> {
     options: &'a DumpOptions,
-    group: Number,
+    group: GroupNumber,
     segment: SegmentId,
     fs: &'a dyn Fs,
     each: &'e mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
@@ -283,8 +283,8 @@ struct Show<'a, 'e> {
     live: bool,
 }
 
-impl Show<'_, '_> {
-    fn segment(&mut self, row: &SegmentReport) -> Result<(ControlFlow<()>, Option<Position>)> {
+impl RowEmitter<'_, '_> {
+    fn segment(&mut self, row: &SegmentReport) -> Result<(ControlFlow<()>, Option<ResumePoint>)> {
         let found = match SegmentFile::open_any(self.fs, row.id) {
             // Trimmed since the directory was listed.
             Err(e) if e.is_not_found() => {
@@ -299,18 +299,18 @@ impl Show<'_, '_> {
             flow = self.met((&found.path, &frame), met);
             flow
         })?;
-        let stopped = Position { segment: row.id, offset: ending.x, seq: ending.seq };
+        let stopped = ResumePoint { segment: row.id, offset: ending.valid_end, seq: ending.seq };
         if flow.is_continue() && ending.verdict == Verdict::Unproven {
             let severity = if self.live { Severity::Note } else { Severity::Warning };
-            let says = if found.header.reused && ending.dropped == 0 {
+            let says = if found.header.recycled && ending.dropped == 0 {
                 "the file was used before: behind its end stand bytes of an older segment"
             } else {
                 "nothing later states that it was durable"
             };
             let finding = Finding::new(Code::W101, severity, found.path)
-                .at(ending.x, ending.dropped)
-                .judged(ending.verdict, ending.evidence)
-                .says(says);
+                .at(ending.valid_end, ending.dropped)
+                .with_verdict(ending.verdict, ending.evidence)
+                .with_detail(says);
             return Ok((self.damage(finding), Some(stopped)));
         }
         Ok((flow, Some(stopped)))
@@ -321,20 +321,29 @@ impl Show<'_, '_> {
         (self.each)(Row::Damage(finding))
     }
 
-    fn met(&mut self, (path, frame): (&Path, &Frame), met: Met<'_>) -> ControlFlow<()> {
+    fn met(&mut self, (path, frame): (&Path, &ReadContext), met: WalkEvent<'_>) -> ControlFlow<()> {
         match met {
-            Met::State(at, stated) => {
+            WalkEvent::State(at, stated) => {
                 let row = stated.rows.into_iter().find(|row| row.number == self.group);
                 let Some(row) = row else { return ControlFlow::Continue(()) };
                 self.batch(at)?;
                 self.state(at, &row.state)
             }
-            Met::Batch(_, _, deeds) if !concerns(&deeds, self.group) => ControlFlow::Continue(()),
-            Met::Batch(at, bytes, _) => {
+            WalkEvent::Batch(_, _, deeds) if !concerns(&deeds, self.group) => {
+                ControlFlow::Continue(())
+            }
+            WalkEvent::Batch(at, bytes, _) => {
                 self.batch(at)?;
                 self.sections(frame, (at, bytes), &[])
             }
-            Met::BadBody(BadBody { at, bytes, payloads, is_known, evidence, .. }) => {
+            WalkEvent::BadBody(BadBody {
+                at,
+                bytes,
+                payloads,
+                only_payloads_bad: is_known,
+                evidence,
+                ..
+            }) => {
                 let ours = payloads.iter().filter(|payload| payload.number == self.group);
                 let bad: Vec<EntryId> =
                     ours.filter(|_| is_known).map(|payload| payload.id).collect();
@@ -349,23 +358,23 @@ impl Show<'_, '_> {
                 let finding = Finding::new(code, Severity::Error, path)
                     .at(at.offset, at.end() - at.offset)
                     .entries(ends.map(|(a, b)| (a.index, b.index)), ends.map(|(a, _)| a.term))
-                    .judged(Verdict::Corrupt, evidence)
-                    .says(format!("{} bad payloads", bad.len()));
+                    .with_verdict(Verdict::Corrupt, evidence)
+                    .with_detail(format!("{} bad payloads", bad.len()));
                 self.damage(finding)
             }
-            Met::Gap(gap) => self.damage(Finding::gap(path, &gap)),
-            Met::MarkersMissing { from, to, evidence } => {
+            WalkEvent::Gap(gap) => self.damage(Finding::gap(path, &gap)),
+            WalkEvent::MarkersMissing { from, to, evidence } => {
                 self.damage(Finding::markers_missing(path, (from, to), evidence))
             }
-            Met::NotZero { from, to } => self.damage(Finding::not_zero(path, from, to)),
+            WalkEvent::NotZero { from, to } => self.damage(Finding::not_zero(path, from, to)),
         }
     }
 
-    fn batch(&mut self, at: &HeadAt) -> ControlFlow<()> {
+    fn batch(&mut self, at: &FoundBatch) -> ControlFlow<()> {
         if self.options.is_filtered() {
             return ControlFlow::Continue(());
         }
-        let kind = match (at.state, at.head.is_marker()) {
+        let kind = match (at.state, at.header.is_marker()) {
             (true, _) => BatchKind::State,
             (false, true) => BatchKind::Marker,
             (false, false) => BatchKind::Batch,
@@ -375,20 +384,20 @@ impl Show<'_, '_> {
             segment: self.segment,
             offset: at.offset,
             len: at.end() - at.offset,
-            sequence: at.head.seq,
-            durable: at.head.durable,
+            sequence: at.header.seq,
+            durable: at.header.durable,
             sound: at.bodies.is_ok(),
         }))
     }
 
-    fn change(&mut self, at: &HeadAt, change: ChangeRow) -> ControlFlow<()> {
+    fn change(&mut self, at: &FoundBatch, change: ChangeRow) -> ControlFlow<()> {
         if self.options.is_filtered() {
             return ControlFlow::Continue(());
         }
         (self.each)(Row::Change(self.segment, at.offset, change))
     }
 
-    fn state(&mut self, at: &HeadAt, state: &LogState) -> ControlFlow<()> {
+    fn state(&mut self, at: &FoundBatch, state: &LogState) -> ControlFlow<()> {
         self.change(at, ChangeRow::HardState(state.hard_state))?;
         match state.mark {
             Some(mark) => self.change(at, ChangeRow::SnapshotMark(mark)),
@@ -398,30 +407,30 @@ impl Show<'_, '_> {
 
     fn sections(
         &mut self,
-        frame: &Frame,
-        (at, bytes): (&HeadAt, &[u8]),
+        frame: &ReadContext,
+        (at, bytes): (&FoundBatch, &[u8]),
         bad: &[EntryId],
     ) -> ControlFlow<()> {
-        for what in sections(frame, self.group, (&at.head, bytes)) {
+        for what in sections(frame, self.group, (&at.header, bytes)) {
             let section = match what {
-                What::Own(section) => section,
-                What::Create(Created { first, .. }) => {
+                SectionBody::Log(section) => section,
+                SectionBody::Create(NewGroup { first, .. }) => {
                     self.change(at, ChangeRow::Created(first))?;
                     continue;
                 }
-                What::Destroy => {
+                SectionBody::Destroy => {
                     self.change(at, ChangeRow::Destroyed)?;
                     continue;
                 }
-                What::Carry(run) => {
+                SectionBody::Rewrite(run) => {
                     self.change(at, ChangeRow::Carried(run.first.index, run.last()))?;
                     continue;
                 }
-                What::CarryLost(id, _) => {
+                SectionBody::RewriteLost(id, _) => {
                     self.change(at, ChangeRow::Carried(id.index, id.index))?;
                     continue;
                 }
-                What::Row(..) | What::Summary(_) => continue,
+                SectionBody::StateRow(..) | SectionBody::Summary(_) => continue,
             };
             let change = match section {
                 Section::Entries(run) => {

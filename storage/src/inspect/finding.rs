@@ -9,12 +9,12 @@ use std::{
 };
 
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     entry::{Index, Term},
     error::{Error, Evidence},
     segment::{
         verdict::Verdict,
-        walk::{Gap, Why},
+        walk::{Gap, GapCause},
     },
 };
 
@@ -139,7 +139,7 @@ pub struct Finding {
     /// the log that every directory has.
     pub groups: Vec<Option<u64>>,
     /// The same by number, of a single log too.
-    pub(crate) numbers: Vec<Number>,
+    pub(crate) numbers: Vec<GroupNumber>,
 }
 
 /// What is said of bytes where only zeros are written.
@@ -148,7 +148,7 @@ const NOT_ZERO: &str = "other bytes where only zeros are written; nothing that c
 impl Finding {
     /// Bytes that nobody reads, and that are not as they were written.
     pub(crate) fn not_zero(file: impl Into<PathBuf>, from: u64, to: u64) -> Self {
-        Self::new(Code::W105, Severity::Warning, file).at(from, to - from).says(NOT_ZERO)
+        Self::new(Code::W105, Severity::Warning, file).at(from, to - from).with_detail(NOT_ZERO)
     }
 
     /// Whether it is of that sort: there is nothing to repair.
@@ -158,28 +158,28 @@ impl Finding {
 
     /// Bytes that were durable and hold no batch.
     pub(crate) fn gap(file: impl Into<PathBuf>, gap: &Gap) -> Self {
-        let (code, says) = match gap.why {
-            Why::Meaning => {
+        let (code, says) = match gap.cause {
+            GapCause::Malformed => {
                 (Code::W204, "a valid batch says what no version of this log writes".to_owned())
             }
-            Why::NoState => {
+            GapCause::NoState => {
                 (Code::W204, "the segment does not begin with a State batch".to_owned())
             }
-            Why::Sequence(found) => {
+            GapCause::Sequence(found) => {
                 (Code::W205, format!("sequence {found} where {} was expected", gap.seq))
             }
-            Why::Zeros => (Code::W201, "zeros where a batch was".to_owned()),
-            Why::NoHead => (Code::W201, "no head of this place".to_owned()),
-            Why::Length(len) => (Code::W203, format!("a length of {len} bytes")),
-            Why::Checksum(stored, computed) => {
+            GapCause::Zeros => (Code::W201, "zeros where a batch was".to_owned()),
+            GapCause::NoHeader => (Code::W201, "no head of this place".to_owned()),
+            GapCause::Length(len) => (Code::W203, format!("a length of {len} bytes")),
+            GapCause::Checksum(stored, computed) => {
                 (Code::W201, format!("stored {stored:08x} computed {computed:08x}"))
             }
-            Why::Numbers => (Code::W201, "numbers that no writer writes".to_owned()),
+            GapCause::Numbers => (Code::W201, "numbers that no writer writes".to_owned()),
         };
         Self::new(code, Severity::Error, file)
             .at(gap.from, gap.to - gap.from)
-            .judged(Verdict::Corrupt, gap.evidence)
-            .says(says)
+            .with_verdict(Verdict::Corrupt, gap.evidence)
+            .with_detail(says)
     }
 
     /// A place where nothing but markers is missing.
@@ -190,11 +190,11 @@ impl Finding {
     ) -> Self {
         Self::new(Code::W102, Severity::Warning, file)
             .at(from, to.saturating_sub(from))
-            .judged(Verdict::MarkersMissing, evidence)
+            .with_verdict(Verdict::MarkersMissing, evidence)
     }
 
     /// The same damage, of something that was truncated, trimmed or refilled since.
-    pub(crate) fn counts_no_longer(self) -> Self {
+    pub(crate) fn into_obsolete(self) -> Self {
         Self { code: Code::W105, severity: Severity::Warning, ..self }
     }
 
@@ -217,13 +217,13 @@ impl Finding {
     }
 
     /// It touches the log of this group.
-    pub(crate) fn of(mut self, number: Number) -> Self {
+    pub(crate) fn for_group(mut self, number: GroupNumber) -> Self {
         self.numbers.push(number);
         self
     }
 
     /// It hides these entries of a group. Those of one group alone can be named.
-    pub(crate) fn hides(&mut self, number: Number, indexes: (Index, Index)) {
+    pub(crate) fn affects_entries(&mut self, number: GroupNumber, indexes: (Index, Index)) {
         let others = self.numbers.iter().any(|other| *other != number);
         self.indexes = Some(indexes).filter(|_| !others);
         if !self.numbers.contains(&number) {
@@ -236,12 +236,12 @@ impl Finding {
         self
     }
 
-    pub(crate) fn says(mut self, detail: impl Into<String>) -> Self {
+    pub(crate) fn with_detail(mut self, detail: impl Into<String>) -> Self {
         self.detail = detail.into();
         self
     }
 
-    pub(crate) fn judged(mut self, verdict: Verdict, evidence: Evidence) -> Self {
+    pub(crate) fn with_verdict(mut self, verdict: Verdict, evidence: Evidence) -> Self {
         (self.verdict, self.evidence) = (Some(verdict), Some(evidence));
         self
     }

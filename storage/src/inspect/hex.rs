@@ -19,9 +19,9 @@ use crate::{
     layout::{SegmentId, segment_name},
     segment::{
         file::SegmentFile,
-        header::{BATCHES_AT, HEADER_LEN, SEGMENT_MAGIC},
+        header::{BATCHES_OFFSET, HEADER_LEN, SEGMENT_MAGIC},
         segment_path,
-        walk::Met,
+        walk::WalkEvent,
     },
 };
 
@@ -74,10 +74,10 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
     };
     let name = segment_name(segment);
     let file = fs.open(Dir::Root, &name, Access::Read).map_err(io("open"))?;
-    let mut front = vec![0; usize::try_from(BATCHES_AT).expect("8192")];
+    let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192")];
     let got = read_full(&*file, &mut front, 0).map_err(io("read"))?;
     front.truncate(got);
-    let Some(offset) = offset.filter(|offset| *offset >= BATCHES_AT) else {
+    let Some(offset) = offset.filter(|offset| *offset >= BATCHES_OFFSET) else {
         let second = usize::try_from(PAGE).expect("4096");
         let mut fields = header(&front, 0);
         fields.extend(header(front.get(second..).unwrap_or_default(), PAGE));
@@ -89,7 +89,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
     };
     let mut at = offset & !7;
     found.walk(None, true, |met| {
-        let (Met::State(head, _) | Met::Batch(head, ..)) = &met else {
+        let (WalkEvent::State(head, _) | WalkEvent::Batch(head, ..)) = &met else {
             return std::ops::ControlFlow::Continue(());
         };
         if (head.offset..head.end()).contains(&offset) {
@@ -106,7 +106,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
 
 /// The fields of one copy of a header.
 fn header(copy: &[u8], base: u64) -> Vec<Field> {
-    let mut at = Taker { bytes: copy, offset: base, out: Vec::new() };
+    let mut at = FieldCollector { bytes: copy, offset: base, out: Vec::new() };
     at.out.push(Field::title(base, format!("segment header, copy {}", base / PAGE + 1)));
     let sound = copy.get(..HEADER_LEN).map(|copy| crc32fast::hash(&copy[..128]));
     let magic = copy.get(..8) == Some(&SEGMENT_MAGIC);
@@ -134,13 +134,13 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
 }
 
 /// Takes fields off the front of some bytes.
-struct Taker<'a> {
+struct FieldCollector<'a> {
     bytes: &'a [u8],
     offset: u64,
     out: Vec<Field>,
 }
 
-impl<'a> Taker<'a> {
+impl<'a> FieldCollector<'a> {
     fn take(&mut self, len: usize) -> &'a [u8] {
         let (front, rest) = self.bytes.split_at(len.min(self.bytes.len()));
         self.bytes = rest;

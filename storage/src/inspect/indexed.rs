@@ -5,37 +5,37 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     fs::{Access, Dir, Fs, read_full},
     group::index::{
-        Summary,
-        file::Identity,
-        groups::{Front, Listed},
-        load::{read_front, read_index},
+        SegmentIndex,
+        file::SegmentIdentity,
+        groups::{GroupListing, IndexPrefix},
+        load::{read_index, read_prefix},
     },
-    inspect::{brought::Brought, report::Contents},
+    inspect::{contribution::Contribution, report::Contents},
     layout::index_name,
     open::tail::ends_early,
     segment::{
         file::SegmentFile,
-        header::{BATCHES_AT, Header, Predecessor},
+        header::{BATCHES_OFFSET, Predecessor, SegmentHeader},
     },
 };
 
 /// What a good index file says.
-pub(crate) struct Indexed {
-    pub(crate) logs: BTreeMap<Number, Brought>,
+pub(crate) struct IndexFileContents {
+    pub(crate) logs: BTreeMap<GroupNumber, Contribution>,
     /// Offset of the last batch that it names; 0 where it names none.
     last: u64,
 }
 
-impl Indexed {
+impl IndexFileContents {
     /// Whether the batches go on from there to the end that the successor states. An open scans a segment that
     /// ends early.
-    pub(crate) fn is_whole(&self, fs: &dyn Fs, sealed: &Predecessor) -> bool {
+    pub(crate) fn reaches_sealed_end(&self, fs: &dyn Fs, sealed: &Predecessor) -> bool {
         // What cannot be read now is an error for whoever reads it.
         let found = SegmentFile::open_any(fs, sealed.id).ok();
-        let early = found.map(|found| ends_early(&found, self.last.max(BATCHES_AT), sealed));
+        let early = found.map(|found| ends_early(&found, self.last.max(BATCHES_OFFSET), sealed));
         !early.is_some_and(|early| early.unwrap_or(false))
     }
 }
@@ -44,31 +44,32 @@ impl Indexed {
 /// rows of all groups are read too, which an open leaves until somebody looks there.
 pub(crate) fn read_indexed(
     fs: &dyn Fs,
-    header: &Header,
+    header: &SegmentHeader,
     sealed: &Predecessor,
     whole: bool,
-) -> Option<Indexed> {
-    let identity = Identity::of(header, (sealed.end, sealed.last_seq));
+) -> Option<IndexFileContents> {
+    let identity = SegmentIdentity::of(header, (sealed.sealed_len, sealed.last_seq));
     if header.groups {
-        let front = read_front(fs, header.id).filter(|front| front.identity == identity)?;
+        let front = read_prefix(fs, header.id).filter(|front| front.identity == identity)?;
         let fits = !whole || rows_check(fs, header, &front);
-        let logs = front.groups.into_iter().map(|listed| (listed.number, Brought::listed(listed)));
-        return fits.then(|| Indexed { logs: logs.collect(), last: front.last });
+        let logs =
+            front.groups.into_iter().map(|listed| (listed.number, Contribution::listed(listed)));
+        return fits.then(|| IndexFileContents { logs: logs.collect(), last: front.last });
     }
     let (_, summary) = read_index(fs, header.id).filter(|(found, _)| *found == identity)?;
     let last = summary.rows.last().map_or(0, |row| row.offset.into());
-    Some(Indexed { logs: BTreeMap::from([(0, Brought::of(summary))]), last })
+    Some(IndexFileContents { logs: BTreeMap::from([(0, Contribution::of(summary))]), last })
 }
 
 /// Which segment its index file speaks of, if that checks.
-pub(crate) fn identity_of(fs: &dyn Fs, header: &Header) -> Option<Identity> {
+pub(crate) fn identity_of(fs: &dyn Fs, header: &SegmentHeader) -> Option<SegmentIdentity> {
     if header.groups {
-        return read_front(fs, header.id).map(|front| front.identity);
+        return read_prefix(fs, header.id).map(|front| front.identity);
     }
     read_index(fs, header.id).map(|(identity, _)| identity)
 }
 
-fn rows_check(fs: &dyn Fs, header: &Header, front: &Front) -> bool {
+fn rows_check(fs: &dyn Fs, header: &SegmentHeader, front: &IndexPrefix) -> bool {
     let read = || {
         let file = fs.open(Dir::Root, &index_name(header.id), Access::Read).ok()?;
         // The front fits the length, which is bounded.
@@ -79,30 +80,34 @@ fn rows_check(fs: &dyn Fs, header: &Header, front: &Front) -> bool {
     };
     let Some(bytes) = read() else { return false };
     front.groups.iter().all(|listed| {
-        let place = listed.rows.place();
+        let place = listed.rows.byte_range();
         let place = usize::try_from(place.start).ok().zip(usize::try_from(place.end).ok());
         let rows = place.and_then(|(from, to)| bytes.get(from..to));
         rows.is_some_and(|rows| listed.rows.read(rows).is_some())
     })
 }
 
-impl Brought {
-    fn of(summary: Summary) -> Self {
+impl Contribution {
+    fn of(summary: SegmentIndex) -> Self {
         Self {
-            cut: summary.lowest_cut,
+            lowest_truncation: summary.lowest_truncation,
             next: Some(summary.next),
             refills: summary.refills.iter().map(|&(i, offset)| (i, offset.into())).collect(),
-            carried: summary.carried,
+            rewritten: summary.rewritten,
             ..Self::default()
         }
     }
 
-    fn listed(Listed { summary, rows, .. }: Listed) -> Self {
+    fn listed(GroupListing { index: summary, rows, .. }: GroupListing) -> Self {
         let has_rows = rows.first < rows.next;
         let (entries, indexes) =
             (rows.next - rows.first, (rows.first, rows.next.saturating_sub(1)));
         let indexes = has_rows.then_some(indexes);
         let contents = Contents { entries, bytes: rows.bytes, indexes, ..Contents::default() };
-        Self { begins: has_rows.then_some((rows.first, rows.first)), contents, ..Self::of(summary) }
+        Self {
+            initial_range: has_rows.then_some((rows.first, rows.first)),
+            contents,
+            ..Self::of(summary)
+        }
     }
 }

@@ -20,25 +20,25 @@
 //! What it does not do: repair. On a live log it cannot see one instant of all files: what looks wrong
 //! there is looked at again before it is called wrong.
 
-pub(crate) mod ahead;
-mod brought;
+mod analyze;
 pub(crate) mod chain;
+mod contribution;
 mod diff;
 mod dump;
 mod finding;
+mod group_filter;
 mod hex;
 mod indexed;
-mod judge;
-mod lone;
+mod live_entries;
+pub(crate) mod prefetch;
 mod report;
-mod said;
+mod scan;
+mod single_file;
 mod snapshots;
 mod stats;
-mod tally;
 #[cfg(test)]
 mod tests;
 mod verify;
-mod window;
 
 pub use crate::directory::{Inventory, look};
 
@@ -47,12 +47,12 @@ pub use self::{
     dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, EntryRow, Row, dump, follow},
     finding::{Code, Finding, Severity, Trouble},
     hex::{Field, Good, hex},
-    lone::LoneFile,
+    live_entries::{Live, LiveEntry, Window},
     report::{
         Condition, Contents, GroupSummary, Outcome, Role, SegmentReport, SnapshotReport, Summary,
         VerifyReport,
     },
+    single_file::LoneFile,
     stats::{Count, Stats, stats, stats_of_group},
     verify::{Progress, VerifyOptions, verify},
-    window::{Live, LiveEntry, Window},
 };

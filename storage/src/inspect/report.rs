@@ -7,7 +7,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, SnapshotMark, groups::Number},
+    batch::{Class, SnapshotMark, groups::GroupNumber},
     entry::{EntryId, Index, LogId, Term},
     fs::LockState,
     hard_state::HardState,
@@ -268,7 +268,7 @@ impl VerifyReport {
     }
 
     /// Number of the group with this key; None stands for the log that every directory has.
-    pub(crate) fn number_of(&self, key: Option<u64>) -> Number {
+    pub(crate) fn number_of(&self, key: Option<u64>) -> GroupNumber {
         let found = self.groups.iter().find(|group| group.key == key);
         found.map_or(0, |group| group.number)
     }

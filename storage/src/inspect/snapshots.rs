@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     directory::Inventory,
     entry::{EntryId, Index, LogId, Term},
     error::{Damage, Error, Reason},
@@ -15,7 +15,7 @@ use crate::{
         report::{SnapshotReport, VerifyReport},
     },
     layout::group_snapshot_name,
-    snapshot::{SnapshotReader, format::HEAD_LEN},
+    snapshot::{SnapshotReader, format::HEADER_LEN},
 };
 
 /// Reads all snapshot files, heads and trailers only if `quick`, and adds what it finds to `all`.
@@ -50,16 +50,16 @@ pub(crate) fn check(
         if !is_there {
             let says = "the log counts on this snapshot: an open refuses without it";
             let finding = Finding::new(Code::W502, Severity::Error, path(fs, &name(place)));
-            all.findings.push(finding.of(number).says(says));
+            all.findings.push(finding.for_group(number).with_detail(says));
         }
     }
 }
 
 /// Group, index and term.
-type Place = (Number, Index, Term);
+type SnapshotKey = (GroupNumber, Index, Term);
 
 /// A log as far as its snapshots ask.
-struct Log {
+struct GroupSnapshots {
     key: Option<u64>,
     id: LogId,
     /// Index and term of its newest mark.
@@ -67,19 +67,19 @@ struct Log {
 }
 
 /// None where the group is gone.
-fn log_of(all: &VerifyReport, number: Number) -> Option<Log> {
+fn log_of(all: &VerifyReport, number: GroupNumber) -> Option<GroupSnapshots> {
     let at = all.groups.binary_search_by_key(&number, |group| group.number);
     let group = at.ok().map(|at| &all.groups[at]);
     let single = Some(&all.summary).filter(|_| number == 0);
     let summary = group.map(|group| &group.log).or(single)?;
-    Some(Log {
+    Some(GroupSnapshots {
         key: group.and_then(|group| group.key),
         id: summary.log_id.unwrap_or_default(),
         newest: summary.mark.map(|mark| (mark.id.index, mark.id.term)),
     })
 }
 
-fn name((number, index, term): Place) -> String {
+fn name((number, index, term): SnapshotKey) -> String {
     group_snapshot_name(number, index, term)
 }
 
@@ -87,10 +87,10 @@ fn path(fs: &dyn Fs, name: &str) -> PathBuf {
     fs.root().join(Dir::Snapshots.name()).join(name)
 }
 
-fn gone(fs: &dyn Fs, place: Place, file_len: u64, all: &mut VerifyReport) {
+fn gone(fs: &dyn Fs, place: SnapshotKey, file_len: u64, all: &mut VerifyReport) {
     let name = name(place);
     let says = "its group is gone: it goes with the next file";
-    all.findings.push(Finding::new(Code::W103, Severity::Note, path(fs, &name)).says(says));
+    all.findings.push(Finding::new(Code::W103, Severity::Note, path(fs, &name)).with_detail(says));
     let id = EntryId::new(place.1, place.2);
     let (group, len, marked, sound) = (None, None, false, false);
     all.snapshots.push(SnapshotReport { name, group, id, file_len, len, marked, sound });
@@ -98,8 +98,8 @@ fn gone(fs: &dyn Fs, place: Place, file_len: u64, all: &mut VerifyReport) {
 
 fn one(
     fs: &dyn Fs,
-    log: &Log,
-    (place, file_len): (Place, u64),
+    log: &GroupSnapshots,
+    (place, file_len): (SnapshotKey, u64),
     all: &mut VerifyReport,
     quick: bool,
 ) {
@@ -124,7 +124,7 @@ fn one(
     match checked {
         Ok(()) => report.sound = true,
         Err(Error::Corrupt(damage)) => {
-            all.findings.push(damaged(&damage, has_trailer, marked).of(number));
+            all.findings.push(damaged(&damage, has_trailer, marked).for_group(number));
         }
         // Removed since the directory was listed.
         Err(e) if e.is_not_found() && !marked => {}
@@ -133,7 +133,7 @@ fn one(
     if !marked && log.newest.is_none_or(|newest| newest < (index, term)) && report.sound {
         let says = "newer than the newest mark: an install or a snapshot that was not finished";
         let finding = Finding::new(Code::W103, Severity::Note, path(fs, &name));
-        all.findings.push(finding.of(number).says(says));
+        all.findings.push(finding.for_group(number).with_detail(says));
     }
     all.snapshots.push(report);
 }
@@ -141,11 +141,11 @@ fn one(
 fn damaged(damage: &Damage, has_trailer: bool, marked: bool) -> Finding {
     let code = match damage.reason {
         Reason::ForeignLog => Code::W303,
-        _ if !has_trailer && damage.offset > HEAD_LEN as u64 => Code::W503,
+        _ if !has_trailer && damage.offset > HEADER_LEN as u64 => Code::W503,
         _ => Code::W501,
     };
     let (severity, counts) =
         if marked { (Severity::Error, "counts") } else { (Severity::Warning, "does not count") };
     let says = format!("{}; the log {counts} on this snapshot", damage.reason);
-    Finding::new(code, severity, &damage.file).at(damage.offset, 0).says(says)
+    Finding::new(code, severity, &damage.file).at(damage.offset, 0).with_detail(says)
 }

@@ -13,10 +13,10 @@ use crate::{
     error::Result,
     fs::Fs,
     inspect::{
-        ahead::Member,
-        chain::{Chain, Headers},
+        analyze::Analyzer,
+        chain::{ChainScan, SegmentHeaders},
         finding::{Severity, Trouble},
-        judge::Judge,
+        prefetch::ScannedSegment,
         report::{Summary, VerifyReport},
         snapshots,
     },
@@ -123,15 +123,15 @@ pub fn verify(
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<VerifyReport> {
-    verify_members(fs, options, progress).map(|(report, _)| report)
+    verify_with_segments(fs, options, progress).map(|(report, _)| report)
 }
 
 /// As [`verify`], with what was read of each segment of the chain, newest first.
-pub(crate) fn verify_members(
+pub(crate) fn verify_with_segments(
     fs: &dyn Fs,
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress<'_>),
-) -> Result<(VerifyReport, Vec<Member>)> {
+) -> Result<(VerifyReport, Vec<ScannedSegment>)> {
     let started = Instant::now();
     let (mut report, mut members) = look_once(fs, options, progress)?;
     for _ in 1..LOOKS {
@@ -167,7 +167,7 @@ fn look_once(
     fs: &dyn Fs,
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress<'_>),
-) -> Result<(VerifyReport, Vec<Member>)> {
+) -> Result<(VerifyReport, Vec<ScannedSegment>)> {
     let found = look(fs)?;
     let total = found.bytes();
     let mut done = 0;
@@ -175,10 +175,10 @@ fn look_once(
         done += len;
         progress(Progress { file, done, total });
     };
-    let headers = Headers::read(fs, &found);
+    let headers = SegmentHeaders::read(fs, &found);
     let how = (options.quick, options.thread_count());
-    let Chain { members, findings, troubles, .. } =
-        Chain::walk(fs, &headers, how, &mut |path, len| {
+    let ChainScan { segments: members, findings, troubles, .. } =
+        ChainScan::walk(fs, &headers, how, &mut |path, len| {
             read(&path.file_name().unwrap_or_default().to_string_lossy(), len);
         });
     let live = found.lock.may_be_live();
@@ -198,11 +198,11 @@ fn look_once(
         took: Duration::ZERO,
     };
     let group = options.group;
-    let mut judge = Judge { fs, live, found: &found, headers: &headers, group, report };
-    judge.judge(&members)?;
+    let mut judge = Analyzer { fs, live, inventory: &found, headers: &headers, group, report };
+    judge.analyze(&members)?;
     let ends_only = options.quick && !options.whole_snapshots;
     snapshots::check(fs, &found, &mut judge.report, ends_only, &mut read);
-    let mut report = judge.settle();
+    let mut report = judge.finish();
     let after = fs.lock_state();
     if after.may_be_live() {
         report.lock = after;

@@ -11,11 +11,11 @@ use bytes::Bytes;
 
 use super::Log;
 use crate::{
-    batch::{AROUND_RUN, entry_len},
+    batch::{RUN_OVERHEAD_MAX, entry_len},
     entry::{Entry, EntryId, Term},
     error::{Error, Result},
-    read::published::Published,
-    stream::rounds::Rounds,
+    read::published::PublishedLog,
+    stream::write_queue::WriteQueue,
     write::Wal,
 };
 
@@ -82,17 +82,17 @@ use crate::{
 /// After an error other than `TooLarge` and `Invalid` the entry may be in the log or not, as after any
 /// failed write.
 #[derive(Clone, Debug)]
-pub struct Appender(Arc<Shared>);
+pub struct Appender(Arc<AppenderInner>);
 
 #[derive(Debug)]
-struct Shared {
+struct AppenderInner {
     wal: Arc<Wal>,
-    log: Arc<Published>,
+    log: Arc<PublishedLog>,
     /// The log's handle.
     owner: Weak<()>,
     term: Term,
     /// Each round is told the id of its first entry.
-    rounds: Rounds<Entry, EntryId>,
+    rounds: WriteQueue<Entry, EntryId>,
 }
 
 impl Log {
@@ -101,10 +101,10 @@ impl Log {
     pub fn appender(&self) -> Appender {
         let last = self.last_id().map_or(0, |id| id.term);
         let term = self.hard_state().term.max(last);
-        let rounds = Rounds::new(self.batch_max() - AROUND_RUN);
+        let rounds = WriteQueue::new(self.batch_max() - RUN_OVERHEAD_MAX);
         let (wal, log) = (Arc::clone(self.wal()), Arc::clone(&self.reader.published));
         let owner = Arc::downgrade(&self.owner);
-        Appender(Arc::new(Shared { wal, log, owner, term, rounds }))
+        Appender(Arc::new(AppenderInner { wal, log, owner, term, rounds }))
     }
 }
 
@@ -115,10 +115,10 @@ impl Appender {
     /// `TooLarge` for an entry that fits no batch, `Invalid` once the log is in a later term: nothing was
     /// written. `Full`, `Io`, `Poisoned`: whether the entry survives is unknown.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
-        let Shared { wal, log, owner, term, rounds } = &*self.0;
+        let AppenderInner { wal, log, owner, term, rounds } = &*self.0;
         let entry = Entry::new(0, *term, payload); // it gets its index when the round is written
         let size = entry_len(&entry);
-        let (len, max) = (AROUND_RUN + size, wal.options.batch_max);
+        let (len, max) = (RUN_OVERHEAD_MAX + size, wal.options.batch_max);
         if len > max {
             return Err(Error::TooLarge { len, max });
         }
@@ -138,8 +138,12 @@ impl Appender {
 }
 
 /// Makes a round durable; returns the id of its first entry.
-fn write(wal: &Wal, to: (&Arc<Published>, &Weak<()>), mut entries: Vec<Entry>) -> Result<EntryId> {
-    let unfinished = Unfinished(wal);
+fn write(
+    wal: &Wal,
+    to: (&Arc<PublishedLog>, &Weak<()>),
+    mut entries: Vec<Entry>,
+) -> Result<EntryId> {
+    let unfinished = PoisonOnPanic(wal);
     let written = wal.write_next(to, &mut entries).and_then(|seq| match wal.sync() {
         // The log was closed meanwhile, and its last sync took the round along.
         Err(_) if wal.watermark.durable() >= seq => Ok(()),
@@ -150,9 +154,9 @@ fn write(wal: &Wal, to: (&Arc<Published>, &Weak<()>), mut entries: Vec<Entry>) -
 }
 
 /// Stops the log, should the thread that writes panic: nobody knows how far it came.
-struct Unfinished<'a>(&'a Wal);
+struct PoisonOnPanic<'a>(&'a Wal);
 
-impl Drop for Unfinished<'_> {
+impl Drop for PoisonOnPanic<'_> {
     fn drop(&mut self) {
         let mut writer = self.0.writer();
         self.0.poison(&mut writer, "a thread panicked while it wrote".to_owned());

@@ -46,7 +46,7 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        self.wal.shut();
+        self.wal.shut_down();
         self.monitor_wake.stop();
         for thread in self.threads.drain(..) {
             // A thread that panicked has said so on stderr; nothing of the log depends on it.

@@ -12,7 +12,7 @@ use super::{Log, Ticket, checked, engine::Engine, open_or_create};
 use crate::{
     batch::{
         Batch, Op,
-        groups::{Created, Number, write::Part},
+        groups::{GroupNumber, NewGroup, write::GroupOps},
     },
     entry::Index,
     error::{Damage, Error, GroupError, Misfit, Result},
@@ -21,10 +21,10 @@ use crate::{
     layout::SegmentId,
     open::{self, Opened, report::RecoveryReport},
     options::{OnDamage, Options},
-    read::published::Published,
+    read::published::PublishedLog,
     write::{
-        members::Living,
-        put::{Share, share},
+        append::{GroupWrite, group_write},
+        registry::RegisteredGroup,
     },
 };
 
@@ -57,7 +57,7 @@ pub struct Groups {
     /// Groups come and go one after the other.
     changing: Mutex<()>,
     /// Groups that were there at the open, and whose handle nobody had yet.
-    unread: Mutex<BTreeSet<Number>>,
+    unread: Mutex<BTreeSet<GroupNumber>>,
 }
 
 /// Keeps the files of a directory: see [`Groups::hold`].
@@ -123,7 +123,7 @@ impl Groups {
 
     fn start(opened: Opened) -> (Self, RecoveryReport) {
         let (engine, report) = Engine::start(opened);
-        let numbers = engine.wal().writer().members.logs().map(|log| log.number).collect();
+        let numbers = engine.wal().writer().groups.logs().map(|log| log.number).collect();
         (Self { engine, changing: Mutex::new(()), unread: Mutex::new(numbers) }, report)
     }
 
@@ -158,26 +158,26 @@ impl Groups {
             return Ok(Vec::new());
         }
         let wal = self.engine.wal();
-        wal.become_many()?;
+        wal.enable_groups()?;
         let first = wal.options.first_index;
         let (number, map) = {
             let mut writer = wal.writer();
-            let number = writer.members.number(keys.len());
+            let number = writer.groups.allocate_numbers(keys.len());
             let spent = Error::Options { what: "the numbers of groups are exhausted" };
             (number.ok_or(spent)?, writer.stream.active().clone())
         };
         let log = |number| {
             let version = Arc::new(Version::empty(first, Arc::clone(&map)));
-            Arc::new(Published::new(number, Arc::clone(&wal.memory), version))
+            Arc::new(PublishedLog::new(number, Arc::clone(&wal.read_shared), version))
         };
         let logs: Vec<_> = (number..).take(keys.len()).map(log).collect();
         let created = |(log, &key)| {
-            let (log, part) = share(log, &[]);
-            (log, Part { created: Some(Created { key, first }), ..part })
+            let (log, part) = group_write(log, &[]);
+            (log, GroupOps { created: Some(NewGroup { key, first }), ..part })
         };
-        let shares: Vec<Share<'_>> = logs.iter().zip(&keys).map(created).collect();
+        let shares: Vec<GroupWrite<'_>> = logs.iter().zip(&keys).map(created).collect();
         self.settle(&shares)?;
-        let handle = |(log, &key): (&Arc<Published>, _)| self.handle(key, log.number);
+        let handle = |(log, &key): (&Arc<PublishedLog>, _)| self.handle(key, log.number);
         logs.iter().zip(&keys).map(handle).collect()
     }
 
@@ -208,8 +208,8 @@ impl Groups {
         let number = self.find(key)?;
         let in_use = Error::Group { key, why: GroupError::InUse };
         let log = Log::of(&self.engine, number).ok_or(in_use)?;
-        let (published, part) = share(&log.reader.published, &[]);
-        self.settle(&[(published, Part { is_destroyed: true, ..part })])
+        let (published, part) = group_write(&log.reader.published, &[]);
+        self.settle(&[(published, GroupOps { is_destroyed: true, ..part })])
     }
 
     /// Writes batches to several groups: all of them or none, also after a crash. Visible at once, durable
@@ -222,19 +222,19 @@ impl Groups {
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
         let parts: Vec<_> = parts.into_iter().filter(|(_, batch)| !batch.is_empty()).collect();
-        let mut shares: Vec<Share<'_>> = Vec::with_capacity(parts.len());
+        let mut shares: Vec<GroupWrite<'_>> = Vec::with_capacity(parts.len());
         for (log, batch) in &parts {
             if !Arc::ptr_eq(&log.engine, &self.engine) {
                 return Err(Error::Invalid(Misfit::OtherDirectory));
             }
             log.check_refills(&batch.ops)?;
-            shares.push(share(&log.reader.published, &batch.ops));
+            shares.push(group_write(&log.reader.published, &batch.ops));
         }
         let wal = self.engine.wal();
         if shares.is_empty() {
-            return Ok(Ticket(wal.writer().stream.reach().seq()));
+            return Ok(Ticket(wal.writer().stream.offsets().seq()));
         }
-        wal.write_together(&shares, true).map(Ticket)
+        wal.write_groups(&shares, true).map(Ticket)
     }
 
     /// Takes note of [`Log::maybe_lost`] in all groups that say it, with one batch and one sync.
@@ -244,16 +244,16 @@ impl Groups {
     pub fn acknowledge_loss(&self) -> Result<()> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let wal = self.engine.wal();
-        let is_told = |living: &&Living| {
-            living.harm.is_none() && living.log.version().state.maybe_lost.is_some()
+        let is_told = |living: &&RegisteredGroup| {
+            living.corruption.is_none() && living.log.version().state.maybe_lost.is_some()
         };
         let told: Vec<_> =
-            wal.writer().members.all().filter(is_told).map(|l| Arc::clone(&l.log)).collect();
+            wal.writer().groups.all().filter(is_told).map(|l| Arc::clone(&l.log)).collect();
         // Each takes the head of a section. Tens of thousands may need a second batch.
         let most = usize::try_from(wal.options.batch_max / 32).unwrap_or(usize::MAX);
         for logs in told.chunks(most.max(1)) {
             let shares: Vec<_> =
-                logs.iter().map(|log| share(log, &[Op::AcknowledgeLoss])).collect();
+                logs.iter().map(|log| group_write(log, &[Op::AcknowledgeLoss])).collect();
             self.settle(&shares)?;
         }
         Ok(())
@@ -272,9 +272,10 @@ impl Groups {
     #[doc(hidden)]
     pub fn carry_now(&self) -> Result<()> {
         let wal = self.engine.wal();
-        let oldest = wal.writer().members.logs().filter_map(|log| log.version().map.oldest()).min();
+        let oldest =
+            wal.writer().groups.logs().filter_map(|log| log.version().index.oldest()).min();
         if let Some(oldest) = oldest {
-            while wal.carry(oldest)? > 0 {}
+            while wal.try_rewrite_batch(oldest)? > 0 {}
         }
         Ok(())
     }
@@ -284,10 +285,10 @@ impl Groups {
     pub fn list(&self) -> Vec<GroupInfo> {
         let root = self.engine.wal().root();
         let writer = self.engine.wal().writer();
-        let added = writer.members.all().filter(|living| living.log.number != 0);
-        let info = |Living { key, log, .. }: &Living| {
-            let Version { state, map, .. } = &*log.version();
-            let damage = writer.members.damage(log.number, (&root, writer.stream.chain()));
+        let added = writer.groups.all().filter(|living| living.log.number != 0);
+        let info = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
+            let Version { state, index: map, .. } = &*log.version();
+            let damage = writer.groups.damage(log.number, (&root, writer.stream.chain()));
             GroupInfo { key: *key, window: (state.first, state.next), oldest: map.oldest(), damage }
         };
         added.map(info).collect()
@@ -303,24 +304,24 @@ impl Groups {
         wal.mark_damaged();
         let settled = wal.settle_for_good();
         wal.delete_snapshots();
-        wal.shut();
+        wal.shut_down();
         settled
     }
 
-    fn find(&self, key: u64) -> Result<Number> {
-        let number = self.engine.wal().writer().members.find(key);
+    fn find(&self, key: u64) -> Result<GroupNumber> {
+        let number = self.engine.wal().writer().groups.find(key);
         number.ok_or(Error::Group { key, why: GroupError::Unknown })
     }
 
     /// Refuses a group that is corrupt.
-    fn check(&self, number: Number) -> Result<()> {
+    fn check(&self, number: GroupNumber) -> Result<()> {
         let root = self.engine.wal().root();
         let writer = self.engine.wal().writer();
-        let damage = writer.members.damage(number, (&root, writer.stream.chain()));
+        let damage = writer.groups.damage(number, (&root, writer.stream.chain()));
         damage.map_or(Ok(()), |damage| Err(Error::Corrupt(Box::new(damage))))
     }
 
-    fn handle(&self, key: u64, number: Number) -> Result<Log> {
+    fn handle(&self, key: u64, number: GroupNumber) -> Result<Log> {
         self.check(number)?;
         let log = Log::of(&self.engine, number);
         let log = log.ok_or(Error::Group { key, why: GroupError::InUse })?;
@@ -332,9 +333,9 @@ impl Groups {
     }
 
     /// Writes a batch and makes it durable.
-    fn settle(&self, shares: &[Share<'_>]) -> Result<()> {
+    fn settle(&self, shares: &[GroupWrite<'_>]) -> Result<()> {
         let wal = self.engine.wal();
-        let seq = wal.write_together(shares, true)?;
+        let seq = wal.write_groups(shares, true)?;
         wal.watermark.wait(seq, &|| wal.sync())
     }
 }

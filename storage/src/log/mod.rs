@@ -5,8 +5,8 @@
 //! for a [`Ticket`] through a [`Syncer`].
 
 mod appender;
-mod awaited;
 mod engine;
+mod future;
 pub(crate) mod groups;
 mod monitor;
 mod raft;
@@ -16,19 +16,19 @@ use std::{borrow::Cow, ops::Range, path::Path, sync::Arc};
 use bytes::Bytes;
 
 use self::engine::{Engine, spawn};
-pub use self::{appender::Appender, awaited::Durable};
+pub use self::{appender::Appender, future::Durable};
 use crate::{
-    batch::{Batch, Class, Op, SnapshotMark, fitting, groups::Number},
+    batch::{Batch, Class, Op, SnapshotMark, groups::GroupNumber, split_to_fit},
     entry::{Entry, EntryId, Index, Lack, LogId, Term},
     error::{Error, Result},
     fs::{Fs, disk::DiskFs},
-    group::Need,
+    group::SpaceClass,
     hard_state::HardState,
     open::{self, Opened, report::RecoveryReport},
     options::Options,
     read::{Entries, LogReader},
     snapshot::SnapshotStore,
-    write::{Wal, members::Owner},
+    write::{Wal, registry::HandleToken},
 };
 
 /// Names a write. Tickets rise; a ticket at or below [`Log::durable`] survives a crash.
@@ -74,7 +74,7 @@ pub struct Log {
     reader: LogReader,
     engine: Arc<Engine>,
     /// There is one handle of a log.
-    owner: Owner,
+    owner: HandleToken,
 }
 
 impl Log {
@@ -122,8 +122,8 @@ impl Log {
     }
 
     /// The handle of a group that lives. None while somebody has one.
-    fn of(engine: &Arc<Engine>, number: Number) -> Option<Self> {
-        let (published, owner) = engine.wal().writer().members.own(number)?;
+    fn of(engine: &Arc<Engine>, number: GroupNumber) -> Option<Self> {
+        let (published, owner) = engine.wal().writer().groups.acquire(number)?;
         Some(Self { reader: LogReader { published }, engine: Arc::clone(engine), owner })
     }
 
@@ -283,7 +283,7 @@ impl Log {
     /// was written.
     pub fn append(&mut self, entries: &[Entry]) -> Result<Ticket> {
         let mut ticket = None;
-        for part in fitting(entries, self.batch_max())? {
+        for part in split_to_fit(entries, self.batch_max())? {
             ticket = Some(self.put(&[Op::Entries(Cow::Borrowed(part))])?);
         }
         Ok(ticket.unwrap_or_else(|| self.written()))
@@ -422,7 +422,7 @@ impl Log {
     /// `Io`, `Full`, `Poisoned`.
     #[doc(hidden)]
     pub fn rotate_now(&mut self) -> Result<()> {
-        self.wal().rotate(Need::Entries)
+        self.wal().rotate(SpaceClass::Entries)
     }
 
     /// Syncs, writes a last marker so that even the last batch is provable, syncs that, and ends.
@@ -449,7 +449,7 @@ impl Wal {
         let stated = {
             let mut writer = self.writer();
             writer.stream.check_poison()?;
-            writer.stream.reach().stated() >= writer.stream.reach().seq()
+            writer.stream.offsets().synced_marker_seq() >= writer.stream.offsets().seq()
                 || !self.marker(&mut writer)?
         };
         // DURABILITY: the marker itself, so that the last batch stays provable.
@@ -488,11 +488,11 @@ impl Syncer {
     /// # Errors
     /// `Io`, `Full`, `Poisoned`: whether the write survives is unknown.
     pub fn wait(&self, ticket: Ticket) -> Result<()> {
-        if self.wal.watermark.misses_helper() && self.wal.options.background {
-            self.wal.helper.call_once(|| {
+        if self.wal.watermark.needs_flusher() && self.wal.options.background {
+            self.wal.flusher.call_once(|| {
                 let wal = Arc::clone(&self.wal);
                 // Not joined: it ends once the log is closed.
-                drop(spawn("hardlog-crowd", move || wal.watermark.help(&|| wal.sync())));
+                drop(spawn("hardlog-crowd", move || wal.watermark.run_flusher(&|| wal.sync())));
             });
         }
         self.wal.watermark.wait(ticket.0, &|| self.wal.sync())
@@ -537,7 +537,9 @@ impl Syncer {
         } else if needs_thread {
             let wal = Arc::clone(&self.wal);
             // Not joined: it exits once the log is closed and the last callback has run.
-            if spawn("hardlog-sync", move || wal.watermark.serve(&|| wal.sync())).is_none() {
+            if spawn("hardlog-sync", move || wal.watermark.run_callback_thread(&|| wal.sync()))
+                .is_none()
+            {
                 watermark.cancel_callback_thread();
                 // A sync error that stops the log reaches the callbacks through the watermark.
                 let _ = self.wal.sync();

@@ -19,7 +19,7 @@ pub(super) fn run(wal: &Wal, wake: &Wake) {
     let (mut threshold, mut previous) = (STALL, Duration::ZERO);
     metrics::oldest_pending_io(previous);
     while wake.wait(INTERVAL) {
-        let age = wal.memory.pending_io.oldest().unwrap_or_default();
+        let age = wal.read_shared.pending_io.oldest().unwrap_or_default();
         // An idle log must not overwrite the value of a stalled log in the same process.
         if age != previous {
             metrics::oldest_pending_io(age);
@@ -50,7 +50,7 @@ impl Syncer {
     /// See [`LogReader::oldest_pending_io`](crate::LogReader::oldest_pending_io).
     #[must_use]
     pub fn oldest_pending_io(&self) -> Option<Duration> {
-        self.wal.memory.pending_io.oldest()
+        self.wal.read_shared.pending_io.oldest()
     }
 }
 
@@ -58,7 +58,7 @@ impl Groups {
     /// See [`LogReader::oldest_pending_io`](crate::LogReader::oldest_pending_io).
     #[must_use]
     pub fn oldest_pending_io(&self) -> Option<Duration> {
-        self.engine.wal().memory.pending_io.oldest()
+        self.engine.wal().read_shared.pending_io.oldest()
     }
 }
 

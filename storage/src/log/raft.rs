@@ -158,7 +158,7 @@ impl Log {
     /// `Full`, `Io`, `Poisoned`.
     pub fn refill(&mut self, entry: &Entry) -> Result<Ticket> {
         let index = entry.id.index;
-        match self.reader.published.lack(index) {
+        match self.reader.published.faulty_entry(index) {
             Some(lack) if lack.fits(entry) => self.put(&[Op::Refill(entry.clone())]),
             Some(lack) if lack.id == entry.id => Err(Error::Invalid(Misfit::OtherBytes(index))),
             _ => Err(Error::Invalid(Misfit::NotFaulty(index))),
@@ -170,7 +170,7 @@ impl Log {
         for op in ops {
             let Op::Refill(entry) = op else { continue };
             let index = entry.id.index;
-            let lack = self.reader.published.lack(index);
+            let lack = self.reader.published.faulty_entry(index);
             let is_other = match lack {
                 Some(lack) => lack.id == entry.id && !lack.fits(entry),
                 None => self.at(index).is_ok_and(|found| found.id == entry.id && found != *entry),

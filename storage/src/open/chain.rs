@@ -16,9 +16,9 @@ use crate::{
     batch::{
         change::Change,
         groups::{
-            Number,
-            harm::{Harm, Harms},
-            whose::{Fate, Missing},
+            GroupNumber,
+            attribution::{GapImpact, LostRange},
+            corruption::{CorruptGroups, GroupCorruption},
         },
     },
     entry::{Index, LogId},
@@ -26,61 +26,61 @@ use crate::{
     fs::Fs,
     group::{
         index::{
-            Row, Summary,
-            file::{Checked, Identity},
-            groups::{Listed, Rows},
-            load::{read_front, read_index, read_index_into, read_rows},
-            stored::{Load, Stored},
+            IndexRow, SegmentIndex,
+            file::{SegmentIdentity, VerifiedIndexFile},
+            groups::{GroupListing, RowsInfo},
+            lazy_rows::{LazyRows, LoadRows},
+            load::{read_index, read_index_into, read_prefix, read_rows},
         },
         retention::needs_older,
     },
     layout::SegmentId,
     open::{
-        living::Living,
-        maps::{Maps, Rowed},
-        outline::{BadBatch, Outline, read_segment},
+        index_builders::{IndexBuilders, IndexWithRows},
+        outline::{BadBatch, SegmentOutline, read_segment},
+        replay::ReplayState,
         report::MissingMarkers,
         tail::ends_early,
     },
     segment::{
         Segment,
         file::SegmentFile,
-        header::{BATCHES_AT, Header, Predecessor},
+        header::{BATCHES_OFFSET, Predecessor, SegmentHeader},
         segment_path,
-        walk::Met,
+        walk::WalkEvent,
     },
 };
 
 /// A sealed segment of the chain.
-pub(crate) struct Link {
+pub(crate) struct ChainSegment {
     pub(crate) segment: Arc<Segment>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: SegmentIdentity,
     /// What its index file should say, where it was scanned, since that was missing or bad.
-    pub(crate) scanned: Option<Vec<(Number, Summary)>>,
+    pub(crate) scanned: Option<Vec<(GroupNumber, SegmentIndex)>>,
     pub(crate) bad: Vec<BadBatch>,
     pub(crate) missing_markers: Vec<MissingMarkers>,
     /// Groups that lost something there.
-    pub(crate) harms: Harms,
+    pub(crate) corrupt_groups: CorruptGroups,
 }
 
 /// The sealed segments that the logs need, newest first.
 pub(crate) struct Chain {
-    pub(crate) links: Vec<Link>,
+    pub(crate) links: Vec<ChainSegment>,
     /// Where there are many groups: segments that are missing or cannot be read at all.
-    pub(crate) breaks: Vec<Break>,
+    pub(crate) breaks: Vec<ChainBreak>,
 }
 
 /// A segment that is missing in a chain.
-pub(crate) struct Break {
-    pub(crate) harm: Harm,
+pub(crate) struct ChainBreak {
+    pub(crate) corruption: GroupCorruption,
     /// Groups that wrote there; None where nothing tells.
-    pub(crate) hits: Option<BTreeSet<Number>>,
+    pub(crate) affected_groups: Option<BTreeSet<GroupNumber>>,
 }
 
 /// What the active segment says of the window: its first index now, and the lowest cut it makes.
-fn window_of(outline: &Outline) -> (Index, Option<Index>) {
-    let (mut first, mut cut) = (outline.own.state.first, None);
-    for change in outline.items.of_own() {
+fn window_of(outline: &SegmentOutline) -> (Index, Option<Index>) {
+    let (mut first, mut cut) = (outline.group0.state.first, None);
+    for change in outline.batches.group0_changes() {
         match *change {
             Change::Trim(to, _) => first = to,
             Change::Reset(to, _) => (first, cut) = (to, Some(0)),
@@ -99,34 +99,36 @@ fn window_of(outline: &Outline) -> (Index, Option<Index>) {
 pub(crate) fn follow_chain(
     fs: &Arc<dyn Fs>,
     segments: &BTreeMap<SegmentId, u64>,
-    top: &Header,
-    outline: &Outline,
-) -> Result<(Chain, Maps)> {
+    top: &SegmentHeader,
+    outline: &SegmentOutline,
+) -> Result<(Chain, IndexBuilders)> {
     let (first, mut cut) = window_of(outline);
     let (mut links, mut breaks, mut buf) = (Vec::new(), Vec::new(), Vec::new());
-    let mut maps = Maps::of(outline);
-    let (mut id, mut next, mut older) = (top.id, top.predecessor, outline.own.state.end());
-    let (oldest, stopped) = (outline.heard.shared.oldest, outline.all_harms());
+    let mut maps = IndexBuilders::of(outline);
+    let (mut id, mut next, mut older) = (top.id, top.predecessor, outline.group0.state.end());
+    let (oldest, stopped) =
+        (outline.hard_states.shared.oldest_segment, outline.all_corrupt_groups());
     while if top.groups { id > oldest } else { needs_older(older, first, cut) } {
         let Some(predecessor) = next else { break };
-        let successor = Successor { id, log_id: top.log_id, stopped: &stopped };
+        let successor = SuccessorInfo { id, log_id: top.log_id, stopped: &stopped };
         match link(fs, &successor, &predecessor, &mut buf) {
             Err(Error::Corrupt(damage)) if top.groups && is_whole_file(damage.reason) => {
                 let segment = predecessor.id;
                 next = vouched(&**fs, segments, (top.log_id, segment));
                 let hits = stated(&**fs, id).zip(next).map(|(rows, before)| {
-                    let wrote_there = |(_, wrote): &(Number, u64)| *wrote > before.last_seq;
+                    let wrote_there = |(_, wrote): &(GroupNumber, u64)| *wrote > before.last_seq;
                     rows.into_iter().filter(wrote_there).map(|(number, _)| number).collect()
                 });
-                let harm = Harm { segment, offset: damage.offset, reason: damage.reason };
-                breaks.push(Break { harm, hits });
+                let harm =
+                    GroupCorruption { segment, offset: damage.offset, reason: damage.reason };
+                breaks.push(ChainBreak { corruption: harm, affected_groups: hits });
                 id = segment;
             }
             link => {
                 let (link, brought) = link?;
-                cut = brought.first().and_then(|(_, (own, _))| own.lowest_cut);
+                cut = brought.first().and_then(|(_, (own, _))| own.lowest_truncation);
                 let segment = &link.segment;
-                (id, next, older) = (segment.id(), segment.header.predecessor, segment.older);
+                (id, next, older) = (segment.id(), segment.header.predecessor, segment.older_end);
                 maps.add(segment, brought);
                 links.push(link);
             }
@@ -150,23 +152,23 @@ fn vouched(
     (log_id, missing): (LogId, SegmentId),
 ) -> Option<Predecessor> {
     let sealed = |id: SegmentId| {
-        let identity = read_front(fs, id).map(|front| front.identity);
+        let identity = read_prefix(fs, id).map(|front| front.identity);
         let identity = identity.or_else(|| read_index(fs, id).map(|(identity, _)| identity));
-        let Identity { salt, end, last_seq, .. } = identity?;
+        let SegmentIdentity { salt, end, last_seq, .. } = identity?;
         let header = SegmentFile::open_any(fs, id).ok()?.header;
         // The index file of a segment with bad payloads does not say where that ends.
         let is_its = (header.log_id, header.salt) == (log_id, salt) && last_seq > 0;
-        is_its.then_some(Predecessor { id, salt, end, last_seq })
+        is_its.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
     };
     segments.range(..missing).rev().find_map(|(&id, _)| sealed(id))
 }
 
 /// When each group wrote last as of the beginning of a segment. None where a part of its State is bad.
-fn stated(fs: &dyn Fs, id: SegmentId) -> Option<Vec<(Number, u64)>> {
+fn stated(fs: &dyn Fs, id: SegmentId) -> Option<Vec<(GroupNumber, u64)>> {
     let (mut rows, mut is_whole) = (Vec::new(), false);
     let read = SegmentFile::open_any(fs, id).ok()?.walk(None, false, |met| {
-        let Met::State(_, stated) = met else { return ControlFlow::Break(()) };
-        rows.extend(stated.rows.iter().map(|row| (row.number, row.wrote)));
+        let WalkEvent::State(_, stated) = met else { return ControlFlow::Break(()) };
+        rows.extend(stated.rows.iter().map(|row| (row.number, row.last_write_seq)));
         is_whole = stated.shared.is_some();
         if is_whole { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
@@ -174,19 +176,19 @@ fn stated(fs: &dyn Fs, id: SegmentId) -> Option<Vec<(Number, u64)>> {
 }
 
 /// What reading a sealed segment has to know of the one behind it, and of the log.
-struct Successor<'a> {
+struct SuccessorInfo<'a> {
     id: SegmentId,
     log_id: LogId,
     /// Groups that are corrupt today.
-    stopped: &'a Harms,
+    stopped: &'a CorruptGroups,
 }
 
 fn link(
     fs: &Arc<dyn Fs>,
-    successor: &Successor<'_>,
+    successor: &SuccessorInfo<'_>,
     predecessor: &Predecessor,
     buf: &mut Vec<u8>,
-) -> Result<(Link, Vec<(Number, Rowed)>)> {
+) -> Result<(ChainSegment, Vec<(GroupNumber, IndexWithRows)>)> {
     let path = segment_path(&**fs, predecessor.id);
     let missing = |reason| Error::corrupt(&path, 0, reason, Evidence::Chain);
     let found = match SegmentFile::open_any(&**fs, predecessor.id) {
@@ -198,13 +200,13 @@ fn link(
         return Err(missing(Reason::ForeignLog));
     }
     // What a shorter file has of many groups is read.
-    if header.salt != predecessor.salt || (!header.groups && found.len < predecessor.end) {
+    if header.salt != predecessor.salt || (!header.groups && found.len < predecessor.sealed_len) {
         return Err(missing(Reason::MissingSegment));
     }
-    let identity = Identity::of(&header, (predecessor.end, predecessor.last_seq));
-    let here = |harm: &Harm| harm.segment == header.id;
+    let identity = SegmentIdentity::of(&header, (predecessor.sealed_len, predecessor.last_seq));
+    let here = |harm: &GroupCorruption| harm.segment == header.id;
     let stopped = successor.stopped.iter().filter(|(_, harm)| here(harm));
-    let sealed = Arc::new(Sealed {
+    let sealed = Arc::new(SealedSegment {
         fs: Arc::clone(fs),
         found,
         predecessor: *predecessor,
@@ -214,99 +216,102 @@ fn link(
     });
     let indexed = if header.groups { sealed.front() } else { sealed.index(buf)? };
     let is_scanned = indexed.is_none();
-    let Brought { end, logs, bad, missing_markers, harms } =
+    let SealedContents { end, logs, bad, missing_markers, corrupt_groups: harms } =
         indexed.map_or_else(|| sealed.scanned(), Ok)?;
     let summaries = || logs.iter().map(|(number, (summary, _))| (*number, summary.clone()));
     let scanned = is_scanned.then(|| summaries().collect());
     let file = (Arc::clone(&sealed.found.file), path);
     let segment = Segment::new(header, file, end, sealed.found.len);
-    segment.seal(predecessor.end, predecessor.last_seq);
+    segment.seal(predecessor.sealed_len, predecessor.last_seq);
     let segment = Arc::new(segment);
-    Ok((Link { segment, identity, scanned, bad, missing_markers, harms }, logs))
+    Ok((
+        ChainSegment { segment, identity, scanned, bad, missing_markers, corrupt_groups: harms },
+        logs,
+    ))
 }
 
 /// A sealed segment whose header fits what its successor says.
-struct Sealed {
+struct SealedSegment {
     fs: Arc<dyn Fs>,
     found: SegmentFile,
     predecessor: Predecessor,
-    identity: Identity,
+    identity: SegmentIdentity,
     successor: SegmentId,
     /// Groups that are corrupt since this segment.
-    stopped: Harms,
+    stopped: CorruptGroups,
 }
 
 /// What a sealed segment says.
-struct Brought {
+struct SealedContents {
     /// One past the last entry of group 0 that stands in older segments.
     end: Index,
     /// What it brought to each group, that of group 0 first.
-    logs: Vec<(Number, Rowed)>,
+    logs: Vec<(GroupNumber, IndexWithRows)>,
     bad: Vec<BadBatch>,
     missing_markers: Vec<MissingMarkers>,
-    harms: Harms,
+    corrupt_groups: CorruptGroups,
 }
 
-impl Load for Sealed {
-    fn load(&self, number: Number, about: &Rows) -> Result<Vec<Row>> {
+impl LoadRows for SealedSegment {
+    fn load(&self, number: GroupNumber, about: &RowsInfo) -> Result<Vec<IndexRow>> {
         if self.found.header.groups { self.rows_of(number, about) } else { self.rows() }
     }
 }
 
-impl Sealed {
+impl SealedSegment {
     /// What its index file says, if that is of this state of the segment.
-    fn index(self: &Arc<Self>, buf: &mut Vec<u8>) -> Result<Option<Brought>> {
+    fn index(self: &Arc<Self>, buf: &mut Vec<u8>) -> Result<Option<SealedContents>> {
         let found = read_index_into(&*self.fs, self.identity.id, buf);
-        let fits = |index: &Checked<'_>| {
+        let fits = |index: &VerifiedIndexFile<'_>| {
             index.identity == self.identity && self.is_whole(index.last_offset())
         };
         let Some(checked) = found.filter(fits) else { return Ok(None) };
         // Payloads are nearly all that stands in a segment of one log.
-        let rows = checked.entries().map(|entries| Rows::of_log(entries, self.identity.end));
+        let rows = checked.entries().map(|entries| RowsInfo::of_log(entries, self.identity.end));
         let end = self.found.state(Some(self.identity.end))?.end();
-        Ok(Some(Brought {
+        Ok(Some(SealedContents {
             end,
             logs: vec![(0, (checked.without_rows(), rows.map(|rows| self.stored(0, rows))))],
             bad: Vec::new(),
             missing_markers: Vec::new(),
-            harms: Harms::new(),
+            corrupt_groups: CorruptGroups::new(),
         }))
     }
 
     /// The same of a segment in which many groups wrote.
-    fn front(self: &Arc<Self>) -> Option<Brought> {
-        let front = read_front(&*self.fs, self.identity.id)?;
+    fn front(self: &Arc<Self>) -> Option<SealedContents> {
+        let front = read_prefix(&*self.fs, self.identity.id)?;
         let last = Some(front.last).filter(|&last| last > 0);
         if front.identity != self.identity || !self.is_whole(last) {
             return None;
         }
-        let rowed = |Listed { number, summary, rows }| {
+        let rowed = |GroupListing { number, index: summary, rows }| {
             let has_rows = rows.first < rows.next;
             (number, (summary, has_rows.then(|| self.stored(number, rows))))
         };
         let is_ours = front.groups.first().is_some_and(|own| own.number == 0);
         // Where there are many groups, nobody asks for the end.
         let (end, logs) = (0, front.groups.into_iter().map(rowed).collect());
-        let (bad, missing_markers, harms) = (Vec::new(), Vec::new(), Harms::new());
-        is_ours.then_some(Brought { end, logs, bad, missing_markers, harms })
+        let (bad, missing_markers, harms) = (Vec::new(), Vec::new(), CorruptGroups::new());
+        is_ours.then_some(SealedContents { end, logs, bad, missing_markers, corrupt_groups: harms })
     }
 
-    fn stored(self: &Arc<Self>, number: Number, rows: Rows) -> Arc<Stored> {
-        Arc::new(Stored::new(number, rows, Arc::clone(self) as Arc<dyn Load>))
+    fn stored(self: &Arc<Self>, number: GroupNumber, rows: RowsInfo) -> Arc<LazyRows> {
+        Arc::new(LazyRows::new(number, rows, Arc::clone(self) as Arc<dyn LoadRows>))
     }
 
     /// What all of its batches say.
-    fn scanned(&self) -> Result<Brought> {
+    fn scanned(&self) -> Result<SealedContents> {
         let (outline, living) = self.scan()?;
-        let own = std::iter::once((0, living.own.summary()));
-        let all = own.chain(living.summaries());
-        Ok(Brought {
-            end: outline.own.state.end(),
+        let own = std::iter::once((0, living.group0.active_index()));
+        let all = own.chain(living.segment_indexes());
+        Ok(SealedContents {
+            end: outline.group0.state.end(),
             logs: all.map(|(number, summary)| (number, (summary, None))).collect(),
             bad: outline.bad,
             missing_markers: outline.missing_markers,
-            harms: living
-                .harms
+            corrupt_groups: living
+                .corrupt_groups
                 .into_iter()
                 .filter(|(_, h)| h.segment == self.identity.id)
                 .collect(),
@@ -316,73 +321,80 @@ impl Sealed {
     /// Whether the batches go on up to its end. One that ends early is scanned, which says what is missing.
     fn is_whole(&self, last: Option<u64>) -> bool {
         // What cannot be read now is an error for whoever reads it.
-        !ends_early(&self.found, last.unwrap_or(BATCHES_AT), &self.predecessor).unwrap_or(false)
+        !ends_early(&self.found, last.unwrap_or(BATCHES_OFFSET), &self.predecessor).unwrap_or(false)
     }
 
     /// The rows of a single log, as an open would have got them: from the index file, or, where that is gone
     /// or has rotted since, from the segment.
-    fn rows(&self) -> Result<Vec<Row>> {
+    fn rows(&self) -> Result<Vec<IndexRow>> {
         let mut buf = Vec::new();
         let indexed = read_index_into(&*self.fs, self.identity.id, &mut buf);
-        let same = |found: &Checked<'_>| {
+        let same = |found: &VerifiedIndexFile<'_>| {
             [self.identity, self.identity.damaged()].contains(&found.identity)
         };
         match indexed.filter(same) {
             Some(checked) => Ok(checked.rows()),
-            None => self.scan().map(|(_, living)| living.own.summary().rows),
+            None => self.scan().map(|(_, living)| living.group0.active_index().rows),
         }
     }
 
     /// The same of one group of many.
-    fn rows_of(&self, number: Number, rows: &Rows) -> Result<Vec<Row>> {
+    fn rows_of(&self, number: GroupNumber, rows: &RowsInfo) -> Result<Vec<IndexRow>> {
         if let Some(rows) = read_rows(&*self.fs, self.identity.id, rows) {
             return Ok(rows);
         }
         let (_, living) = self.scan()?;
-        Ok(living.get(number).map(|log| log.summary().rows).unwrap_or_default())
+        Ok(living.get(number).map(|log| log.active_index().rows).unwrap_or_default())
     }
 
     /// Scans the segment to its P, since it has no index: the logs with what stands there alone.
-    fn scan(&self) -> Result<(Outline, Living)> {
+    fn scan(&self) -> Result<(SegmentOutline, ReplayState)> {
         let Self { found, predecessor, .. } = self;
         let SegmentFile { file, path, header, .. } = found;
-        let mut outline = read_segment(found, Some(predecessor.end))?;
+        let mut outline = read_segment(found, Some(predecessor.sealed_len))?;
         let is_short = outline.ending.seq != predecessor.last_seq;
         if is_short && !header.groups {
-            let stated = Evidence::SealedEnd(predecessor.end);
-            return Err(Error::corrupt(path, outline.ending.x, Reason::MissingBatch, stated));
+            let stated = Evidence::SealedEnd(predecessor.sealed_len);
+            return Err(Error::corrupt(
+                path,
+                outline.ending.valid_end,
+                Reason::MissingBatch,
+                stated,
+            ));
         }
         if is_short || outline.lost.is_any() {
             self.stop(&mut outline, is_short);
         }
-        let end = outline.own.state.end();
+        let end = outline.group0.state.end();
         let alone = Segment::new(*header, (Arc::clone(file), path.clone()), end, 0);
-        let mut living = Living::begin(&outline, Maps::of(&outline), Arc::new(alone));
-        for item in outline.items.iter() {
+        let mut living = ReplayState::begin(&outline, IndexBuilders::of(&outline), Arc::new(alone));
+        for item in outline.batches.iter() {
             living.replay(&item, path)?;
         }
         Ok((outline, living))
     }
 
     /// Finds out whom the gaps of the segment hit: its successor says when each group had written last.
-    fn stop(&self, outline: &mut Outline, is_short: bool) {
-        let (segment, end) = (self.identity.id, self.predecessor.end);
+    fn stop(&self, outline: &mut SegmentOutline, is_short: bool) {
+        let (segment, end) = (self.identity.id, self.predecessor.sealed_len);
         if is_short {
-            let (from, before) = (outline.ending.x, Some(outline.ending.seq));
-            outline.lost.gaps.push(Missing { segment, from, to: end, before });
+            let (from, before) = (outline.ending.valid_end, Some(outline.ending.seq));
+            outline.lost.gaps.push(LostRange { segment, from, to: end, prev_seq: before });
         }
-        let mut whose = outline.whose();
+        let mut whose = outline.gap_attribution();
         if let Some(rows) = stated(&*self.fs, self.successor) {
-            whose.begin();
-            rows.into_iter().for_each(|(number, wrote)| whose.row(number, wrote));
-            whose.stated();
+            whose.begin_segment();
+            rows.into_iter().for_each(|(number, wrote)| whose.observe_row(number, wrote));
+            whose.end_state();
         }
         let of_gap = |(number, fate)| match fate {
-            Fate::Well => None,
-            Fate::Hit(gap) | Fate::Untold(gap) => Some((number, Harm::of_gap(&gap))),
+            GapImpact::Unaffected => None,
+            GapImpact::Affected(gap) | GapImpact::Unknown(gap) => {
+                Some((number, GroupCorruption::of_gap(&gap)))
+            }
         };
-        let hits: Vec<_> = whose.fates().filter_map(of_gap).collect();
+        let hits: Vec<_> = whose.impacts().filter_map(of_gap).collect();
         let known = self.stopped.iter().map(|(&number, &harm)| (number, harm));
-        outline.stop(segment, hits.into_iter().chain(known));
+        outline.mark_corrupt(segment, hits.into_iter().chain(known));
     }
 }

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     directory::{Inventory, list},
     entry::EntryId,
     error::{Error, Result},
@@ -16,14 +16,14 @@ use crate::{
     layout::{SegmentId, index_name, segment_name},
     open::{
         Diagnosis,
-        chain::Link,
+        chain::ChainSegment,
         report::{GroupReport, RecoveryReport},
     },
     options::{OnDamage, Options},
-    read::{LogReader, published::Published, recent::Recent},
+    read::{LogReader, batch_cache::BatchCache, published::PublishedLog},
     segment::Segment,
-    stream::{Stream, reach::Reach},
-    write::{Wal, aside, members::Living},
+    stream::{Stream, offsets::WriteOffsets},
+    write::{Wal, quarantine, registry::RegisteredGroup},
 };
 
 /// Removes what unfinished work left in `tmp/`, by unlink only, but for what `keep` claims by name and
@@ -74,21 +74,22 @@ pub(super) fn commit(
     } = found;
     let mut chain: Vec<Arc<Segment>> =
         links.iter().rev().map(|link| Arc::clone(&link.segment)).collect();
-    let reach = Reach::new(fs.block(), durable.seq, durable.end).and_then(x.seq, x.end);
-    let recent = Recent::new(top.id(), base, again, is_loaded);
+    let reach = WriteOffsets::new(fs.block(), durable.seq, durable.end).with_unsynced(x.seq, x.end);
+    let recent = BatchCache::new(top.id(), base, again, is_loaded);
     // Moved, not cloned: the open may remove this segment and need its space at once.
     chain.push(top);
-    let unindexed = |Link { segment, identity, scanned, .. }| Some((segment, identity, scanned?));
+    let unindexed =
+        |ChainSegment { segment, identity, scanned, .. }| Some((segment, identity, scanned?));
     let unindexed = links.into_iter().filter_map(unindexed).collect();
     let mut stream = Stream::new(&options, chain, reach);
-    stream.spend("the log is being opened".to_owned());
-    let roster = newest.roster(next_group);
+    stream.mark_unwritable("the log is being opened".to_owned());
+    let roster = newest.into_group_list(next_group);
     let wal = Wal::new((fs, options), log_id, stream, (roster, recent));
-    wal.writer().chores.unindexed = unindexed;
+    wal.writer().tasks.unindexed = unindexed;
     wal.record_snapshots(&inventory, next_group.unwrap_or(0));
-    aside::keep(&*wal.fs, &aside)?;
+    quarantine::quarantine_segments(&*wal.fs, &aside)?;
     // Before any index file is written: the next open must find the holes again.
-    wal.published.holes.mark(damaged);
+    wal.group0.faulty.mark(damaged);
     let made = wal.begin_anew(carry, &inventory, &mut report.removed)?;
     report.read_only = made.map(|e| e.to_string());
     if report.read_only.is_none() {
@@ -97,8 +98,8 @@ pub(super) fn commit(
         // Without room for the ballast the log still opens, and restocks it later.
         let _ = wal.restock(&mut wal.writer());
     }
-    let logs: Vec<Arc<Published>> = wal.writer().members.logs().cloned().collect();
-    logs.iter().for_each(|log| log.holes.search());
+    let logs: Vec<Arc<PublishedLog>> = wal.writer().groups.logs().cloned().collect();
+    logs.iter().for_each(|log| log.faulty.defer_warnings());
     for (number, id) in &faulty {
         // A read notes what is wrong, and where the entry stands now.
         if let Ok(at) = logs.binary_search_by_key(number, |log| log.number) {
@@ -107,10 +108,10 @@ pub(super) fn commit(
     }
     report.faulty = faulty.iter().filter(|(number, _)| *number == 0).map(|(_, id)| *id).collect();
     if wal.options.on_damage == OnDamage::Faulty {
-        read_uncommitted(&wal, &wal.published);
-        report.faulty = wal.published.lacks().into_iter().map(|lack| lack.id).collect();
+        read_uncommitted(&wal, &wal.group0);
+        report.faulty = wal.group0.faulty_entries().into_iter().map(|lack| lack.id).collect();
     }
-    logs.iter().for_each(|log| log.holes.tell());
+    logs.iter().for_each(|log| log.faulty.warn_pending());
     report.group_count = wal.added();
     report.groups = wal.unwell();
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());
@@ -124,7 +125,7 @@ pub(super) fn commit(
 /// Reads the entries of a group behind its commit index, as far as one is known. The index file of a sealed
 /// segment says nothing of new damage, and a node that holds such an entry only by its id must not acknowledge
 /// it.
-pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<Published>) {
+pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
     /// Bytes of payload that are read at most, but for the last entries.
     const MAX: u64 = 64 << 20;
     let reader = LogReader { published: Arc::clone(log) };
@@ -137,31 +138,32 @@ pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<Published>) {
             left = left.saturating_sub(entry.map_or(0, |entry| entry.payload.len() as u64 + 1));
         }
     }
-    log.settle_failures(|pause| wal.fs.wait(pause));
+    log.resolve_failed_reads(|pause| wal.fs.wait(pause));
 }
 
 impl Wal {
     /// How many groups were added and live, where there may be any.
     fn added(&self) -> Option<usize> {
-        let members = &self.writer().members;
-        members.are_many().then(|| members.logs().count() - 1)
+        let members = &self.writer().groups;
+        members.is_multi_group().then(|| members.logs().count() - 1)
     }
 
     /// The groups that are not well, where there are many.
     fn unwell(&self) -> Vec<GroupReport> {
         let (root, writer) = (self.root(), self.writer());
-        if !writer.members.are_many() {
+        if !writer.groups.is_multi_group() {
             return Vec::new();
         }
-        let report = |Living { key, log, .. }: &Living| {
-            let damage = writer.members.damage(log.number, (&root, writer.stream.chain()));
+        let report = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
+            let damage = writer.groups.damage(log.number, (&root, writer.stream.chain()));
             let maybe_lost = log.version().state.maybe_lost;
-            let faulty: Vec<EntryId> = log.lacks().into_iter().map(|lack| lack.id).collect();
+            let faulty: Vec<EntryId> =
+                log.faulty_entries().into_iter().map(|lack| lack.id).collect();
             let is_well = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
             let key = (log.number != 0).then_some(*key);
             (!is_well).then_some(GroupReport { key, damage, maybe_lost, faulty })
         };
-        writer.members.all().filter_map(report).collect()
+        writer.groups.all().filter_map(report).collect()
     }
 
     /// Goes on in a new segment after diagnosis. Ok(Some) where none can be made now: the log can
@@ -185,7 +187,7 @@ impl Wal {
                     .check_poison()
                     .map_err(|_| Error::Poisoned { why: e.to_string() })?;
                 tracing::warn!(error = %e, "no new segment: the log can only be read for now");
-                self.writer().stream.spend(e.to_string());
+                self.writer().stream.mark_unwritable(e.to_string());
                 Ok(Some(e))
             }
         }
@@ -197,8 +199,8 @@ impl Wal {
         let mut spares = Vec::new();
         let keep = |name: &str, len| {
             let writer = &mut *self.writer();
-            let is_ballast = writer.spares.ballast.claim(name, len);
-            let is_spare = !is_ballast && writer.spares.may_take_over(name, len);
+            let is_ballast = writer.file_pool.ballast.claim(name, len);
+            let is_spare = !is_ballast && writer.file_pool.may_adopt(name, len);
             spares.extend(is_spare.then(|| name.to_owned()));
             is_ballast || is_spare
         };
@@ -209,11 +211,11 @@ impl Wal {
             // state that the files behind them are durable. And a spare may have had a name here.
             self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
         }
-        removed.extend(self.writer().spares.take_over(spares));
+        removed.extend(self.writer().file_pool.adopt(spares));
         for id in self.replaced(found) {
             // A crash on a full disk may have kept it from becoming a standby file again.
             let name = segment_name(*id);
-            if self.writer().spares.ballast.recycle(&name, found.segments[id], None) {
+            if self.writer().file_pool.ballast.recycle(&name, found.segments[id], None) {
                 removed.push(name);
             }
         }
@@ -239,17 +241,18 @@ impl Wal {
 
     /// Queues the snapshots that became obsolete before this open. Numbers from `next_group` on
     /// have not been assigned. The new segment proves the releases durable.
-    fn record_snapshots(&self, found: &Inventory, next_group: Number) {
+    fn record_snapshots(&self, found: &Inventory, next_group: GroupNumber) {
         let writer = &mut *self.writer();
         let numbers = found.group_snapshots.keys().map(|(number, ..)| *number);
-        let numbers: BTreeSet<Number> = numbers.filter(|n| *n < next_group).chain([0]).collect();
+        let numbers: BTreeSet<GroupNumber> =
+            numbers.filter(|n| *n < next_group).chain([0]).collect();
         for number in numbers {
-            let release = match writer.members.log(number).map(|log| log.version().state.mark) {
+            let release = match writer.groups.log(number).map(|log| log.version().state.mark) {
                 Some(Some(mark)) => Release::Mark(number, mark.id),
                 Some(None) => continue,
                 None => Release::Removal(number),
             };
-            writer.retention.record(writer.stream.reach().seq(), release);
+            writer.retention.record(writer.stream.offsets().seq(), release);
         }
     }
 

@@ -10,20 +10,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    chain::{Break, Chain},
-    living::Living,
-    outline::Outline,
+    chain::{Chain, ChainBreak},
+    outline::SegmentOutline,
+    replay::ReplayState,
 };
 use crate::{
     batch::{
         groups::{
-            Number,
-            harm::{Harm, Harms},
-            heard::Member,
-            rows::Row,
-            whose::{Missing, Whose},
+            GroupNumber,
+            attribution::{GapAttribution, LostRange},
+            corruption::{CorruptGroups, GroupCorruption},
+            hard_states::LiveGroup,
+            rows::StateRow,
         },
-        promises::Promises,
+        hard_state::GroupHardState,
         state::LogState,
     },
     directory::list,
@@ -35,31 +35,33 @@ use crate::{
     segment::{file::SegmentFile, segment_path},
 };
 
-impl Outline {
+impl SegmentOutline {
     /// Asks whose the batches were that are missing in the segment.
-    pub(super) fn whose(&self) -> Whose {
-        let mut whose = Whose::default();
-        whose.begin();
-        let own = (!self.lost.own).then_some(&self.own);
-        own.into_iter().chain(self.others.values()).for_each(|r| whose.row(r.number, r.wrote));
+    pub(super) fn gap_attribution(&self) -> GapAttribution {
+        let mut whose = GapAttribution::default();
+        whose.begin_segment();
+        let own = (!self.lost.group0_row).then_some(&self.group0);
+        own.into_iter()
+            .chain(self.others.values())
+            .for_each(|r| whose.observe_row(r.number, r.last_write_seq));
         let mut gaps = self.lost.gaps.iter().copied().peekable();
-        while let Some(gap) = gaps.next_if(|gap| gap.before.is_none()) {
-            whose.gap(gap);
+        while let Some(gap) = gaps.next_if(|gap| gap.prev_seq.is_none()) {
+            whose.add_gap(gap);
         }
-        whose.stated();
+        whose.end_state();
         let mut markers = self.lost.markers.iter().peekable();
-        for item in self.items.iter() {
+        for item in self.batches.iter() {
             while let Some(gap) = gaps.next_if(|gap| gap.from <= item.offset) {
-                whose.gap(gap);
+                whose.add_gap(gap);
             }
-            if let Some(deeds) = &item.deeds {
-                whose.hear(item.seq, deeds);
+            if let Some(deeds) = &item.changes {
+                whose.observe(item.seq, deeds);
             }
             if let Some((_, marker)) = markers.next_if(|(offset, _)| *offset == item.offset) {
-                whose.hear(item.seq, marker);
+                whose.observe(item.seq, marker);
             }
         }
-        gaps.for_each(|gap| whose.gap(gap));
+        gaps.for_each(|gap| whose.add_gap(gap));
         whose
     }
 
@@ -67,49 +69,55 @@ impl Outline {
     ///
     /// # Errors
     /// `Corrupt` where nothing tells.
-    pub(super) fn blame(&mut self, found: &SegmentFile) -> Result<()> {
+    pub(super) fn attribute_gaps(&mut self, found: &SegmentFile) -> Result<()> {
         if !self.lost.is_any() {
             return Ok(());
         }
-        let whose = self.whose();
-        if let Some(gap) = whose.untold() {
-            let born = (Reason::State, Evidence::BornEnd(found.header.born_end));
+        let whose = self.gap_attribution();
+        if let Some(gap) = whose.first_unattributed() {
+            let born = (Reason::State, Evidence::BornEnd(found.header.initial_synced_len));
             let (reason, evidence) = self.lost.first.unwrap_or(born);
-            return Err(Error::corrupt(&found.path, gap.from, reason, evidence).untold());
+            return Err(Error::corrupt(&found.path, gap.from, reason, evidence).unattributed());
         }
-        let hits = whose.hits().iter().map(|(&number, gap)| (number, Harm::of_gap(gap)));
-        self.stop(found.header.id, hits);
+        let hits = whose
+            .affected_groups()
+            .iter()
+            .map(|(&number, gap)| (number, GroupCorruption::of_gap(gap)));
+        self.mark_corrupt(found.header.id, hits);
         Ok(())
     }
 
     /// Notes these groups as corrupt, and those with bad values of slots. A group whose row is lost gets one with
     /// all that is still known.
-    pub(super) fn stop(
+    pub(super) fn mark_corrupt(
         &mut self,
         segment: SegmentId,
-        hits: impl IntoIterator<Item = (Number, Harm)>,
+        hits: impl IntoIterator<Item = (GroupNumber, GroupCorruption)>,
     ) {
-        let slots =
-            self.lost.slots.iter().map(|&(number, offset)| {
-                (number, Harm { segment, offset, reason: Reason::Payload })
-            });
+        let slots = self.lost.slots.iter().map(|&(number, offset)| {
+            (number, GroupCorruption { segment, offset, reason: Reason::Payload })
+        });
         for (number, harm) in hits.into_iter().chain(slots) {
-            let known = self.harms.entry(number).or_insert(harm);
+            let known = self.corrupt_groups.entry(number).or_insert(harm);
             *known = if harm.offset < known.offset { harm } else { *known };
         }
-        let row = |number, key, first: Index, promises: &Promises| {
+        let row = |number, key, first: Index, promises: &GroupHardState| {
             let mut state = LogState::new(first);
-            promises.give(&mut state);
-            Row { number, key, state, ..Row::default() }
+            promises.copy_to(&mut state);
+            StateRow { number, key, state, ..StateRow::default() }
         };
-        if self.lost.own {
-            self.own = row(0, 0, 1, &self.heard.own);
-            let at = self.lost.gaps.first().map(Harm::of_gap);
-            self.harms.extend(at.map(|harm| (0, harm)));
+        if self.lost.group0_row {
+            self.group0 = row(0, 0, 1, &self.hard_states.group0);
+            let at = self.lost.gaps.first().map(GroupCorruption::of_gap);
+            self.corrupt_groups.extend(at.map(|harm| (0, harm)));
             self.lost.rows.push(0);
         }
-        for (&number, harm) in self.harms.iter().filter(|(_, harm)| harm.reason == Reason::State) {
-            let Some(Member { created, promises }) = self.heard.others.get(&number) else {
+        for (&number, harm) in
+            self.corrupt_groups.iter().filter(|(_, harm)| harm.reason == Reason::State)
+        {
+            let Some(LiveGroup { created, hard_state: promises }) =
+                self.hard_states.others.get(&number)
+            else {
                 continue;
             };
             if harm.segment == segment && !self.others.contains_key(&number) {
@@ -119,57 +127,60 @@ impl Outline {
         }
     }
 
-    /// The groups that are corrupt, as rows say it and as [`Self::stop`] noted it.
-    pub(super) fn all_harms(&self) -> Harms {
-        let rows = std::iter::once(&self.own).chain(self.others.values());
-        let mut harms: Harms = rows.filter_map(|row| Some((row.number, row.harm?))).collect();
-        for (&number, &harm) in &self.harms {
+    /// The groups that are corrupt, as rows say it and as [`Self::mark_corrupt`] noted it.
+    pub(super) fn all_corrupt_groups(&self) -> CorruptGroups {
+        let rows = std::iter::once(&self.group0).chain(self.others.values());
+        let mut harms: CorruptGroups =
+            rows.filter_map(|row| Some((row.number, row.corruption?))).collect();
+        for (&number, &harm) in &self.corrupt_groups {
             harms.entry(number).or_insert(harm);
         }
         harms
     }
 }
 
-impl Harm {
+impl GroupCorruption {
     /// What a gap does to a group.
-    pub(crate) const fn of_gap(gap: &Missing) -> Self {
-        let reason = if gap.before.is_none() { Reason::State } else { Reason::BatchHead };
+    pub(crate) const fn of_gap(gap: &LostRange) -> Self {
+        let reason = if gap.prev_seq.is_none() { Reason::State } else { Reason::BatchHead };
         Self { segment: gap.segment, offset: gap.from, reason }
     }
 }
 
-impl Living {
+impl ReplayState {
     /// Stops the groups that need what is damaged in sealed segments, or miss entries. `end` is where the log
     /// ends. Returns how much of the damage concerns nobody any more.
-    pub(super) fn judge(&mut self, chain: &Chain, end: (SegmentId, u64)) -> usize {
+    pub(super) fn check_sealed(&mut self, chain: &Chain, end: (SegmentId, u64)) -> usize {
         let mut harmless = 0;
         for link in &chain.links {
-            for (&number, &harm) in &link.harms {
-                self.stop(harm, |other| other == number);
-                harmless += usize::from(!self.harms.contains_key(&number));
+            for (&number, &harm) in &link.corrupt_groups {
+                self.mark_corrupt(harm, |other| other == number);
+                harmless += usize::from(!self.corrupt_groups.contains_key(&number));
             }
         }
-        for Break { harm, hits } in &chain.breaks {
-            self.stop(*harm, |number| hits.as_ref().is_none_or(|hits| hits.contains(&number)));
+        for ChainBreak { corruption: harm, affected_groups: hits } in &chain.breaks {
+            self.mark_corrupt(*harm, |number| {
+                hits.as_ref().is_none_or(|hits| hits.contains(&number))
+            });
         }
         let mut holes = Vec::new();
-        for (number, Version { state, map, .. }) in self.each() {
+        for (number, Version { state, index: map, .. }) in self.iter() {
             if !map.covers(state.first, state.next) {
                 holes.push(number);
             }
         }
         for number in holes {
             let (segment, offset) = end;
-            let harm = Harm { segment, offset, reason: Reason::Entries };
-            self.harms.entry(number).or_insert(harm);
+            let harm = GroupCorruption { segment, offset, reason: Reason::Entries };
+            self.corrupt_groups.entry(number).or_insert(harm);
         }
         harmless
     }
 
     /// Stops groups whose marked snapshot is missing, for as long as it is.
-    pub(super) fn judge_snapshots(&mut self, fs: &dyn Fs, newest: SegmentId) -> Result<()> {
+    pub(super) fn check_snapshots(&mut self, fs: &dyn Fs, newest: SegmentId) -> Result<()> {
         let marks: Vec<_> = self
-            .each()
+            .iter()
             .filter_map(|(number, log)| Some((number, log.state.mark?.id)))
             .map(|(number, id)| (number, group_snapshot_name(number, id.index, id.term)))
             .collect();
@@ -179,30 +190,31 @@ impl Living {
         let found = list(fs, Dir::Snapshots)?;
         let names: BTreeSet<&str> = found.iter().map(|found| &*found.name).collect();
         for (number, _) in marks.iter().filter(|(_, name)| !names.contains(&**name)) {
-            let harm = Harm { segment: newest, offset: 0, reason: Reason::MissingSnapshot };
-            self.harms.entry(*number).or_insert(harm);
+            let harm =
+                GroupCorruption { segment: newest, offset: 0, reason: Reason::MissingSnapshot };
+            self.corrupt_groups.entry(*number).or_insert(harm);
         }
         Ok(())
     }
 
     /// Stops these groups, as far as what counts of them stands in the damaged segment, or before it. Newer
     /// segments say all else.
-    fn stop(&mut self, harm: Harm, is_hit: impl Fn(Number) -> bool) {
-        let needs = |(number, log): (Number, &mut Version)| {
-            let Version { state, map, .. } = log;
+    fn mark_corrupt(&mut self, harm: GroupCorruption, is_hit: impl Fn(GroupNumber) -> bool) {
+        let needs = |(number, log): (GroupNumber, &mut Version)| {
+            let Version { state, index: map, .. } = log;
             let is_old = map.oldest().is_some_and(|oldest| oldest <= harm.segment);
             let needs = is_old || !map.covers(state.first, state.next);
             (needs && is_hit(number)).then_some(number)
         };
-        let hit: Vec<Number> = self.each().filter_map(needs).collect();
+        let hit: Vec<GroupNumber> = self.iter().filter_map(needs).collect();
         for number in hit {
-            self.harms.entry(number).or_insert(harm);
+            self.corrupt_groups.entry(number).or_insert(harm);
         }
     }
 
     /// Refuses where the log of group 0 is corrupt.
-    pub(super) fn check_own(&self, fs: &dyn Fs) -> Result<()> {
-        let Some(harm) = self.harms.get(&0) else { return Ok(()) };
+    pub(super) fn check_group0(&self, fs: &dyn Fs) -> Result<()> {
+        let Some(harm) = self.corrupt_groups.get(&0) else { return Ok(()) };
         if harm.reason == Reason::MissingSnapshot {
             return Err(self.missing_snapshot(fs));
         }
@@ -212,34 +224,34 @@ impl Living {
 
     /// Says that the snapshot is missing that group 0 has marked.
     pub(super) fn missing_snapshot(&self, fs: &dyn Fs) -> Error {
-        let id = self.own.state.mark.unwrap_or_default().id;
+        let id = self.group0.state.mark.unwrap_or_default().id;
         let path = fs.root().join(Dir::Snapshots.name()).join(snapshot_name(id.index, id.term));
         Error::corrupt(&path, 0, Reason::MissingSnapshot, Evidence::Marked)
     }
 
     /// Files that keep a name in `quarantine/`: those whose damage was found now, and those before a missing one
     /// that nothing leads to any more. `segments` are there.
-    pub(super) fn set_aside(
+    pub(super) fn segments_to_quarantine(
         &self,
-        outline: &Outline,
+        outline: &SegmentOutline,
         chain: &Chain,
         segments: &BTreeMap<SegmentId, u64>,
     ) -> BTreeSet<SegmentId> {
         let row = |number| match number {
-            0 => Some(&outline.own),
+            0 => Some(&outline.group0),
             _ => outline.others.get(&number),
         };
-        let is_new = |(number, harm): &(&Number, &Harm)| {
-            let known = row(**number).and_then(|row| row.harm);
-            harm.is_lasting()
+        let is_new = |(number, harm): &(&GroupNumber, &GroupCorruption)| {
+            let known = row(**number).and_then(|row| row.corruption);
+            harm.is_permanent()
                 && (harm.segment == self.segment.id() || known.is_none_or(|known| known != **harm))
         };
-        let new = self.harms.iter().filter(is_new).map(|(_, harm)| harm.segment);
+        let new = self.corrupt_groups.iter().filter(is_new).map(|(_, harm)| harm.segment);
         let mut aside: BTreeSet<SegmentId> = new.collect();
         if let Some(last) = chain.breaks.last() {
             let links: BTreeSet<_> = chain.links.iter().map(|l| l.segment.id()).collect();
-            let oldest = outline.heard.shared.oldest.min(last.harm.segment);
-            let before = segments.range(oldest..last.harm.segment).map(|(&id, _)| id);
+            let oldest = outline.hard_states.shared.oldest_segment.min(last.corruption.segment);
+            let before = segments.range(oldest..last.corruption.segment).map(|(&id, _)| id);
             aside.extend(before.filter(|id| !links.contains(id)));
         }
         aside.retain(|id| segments.contains_key(id));

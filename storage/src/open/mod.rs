@@ -11,13 +11,13 @@
 //! changed, so a recovery that is cut off anywhere can be run again with the same result. (FORMAT.md,
 //! "Opening".) On a full disk `open::commit` also removes what no open needs.
 
+pub(crate) mod batch_list;
 pub(crate) mod chain;
 mod commit;
 mod damage;
-pub(crate) mod items;
-pub(crate) mod living;
-mod maps;
+mod index_builders;
 pub(crate) mod outline;
+pub(crate) mod replay;
 pub(crate) mod report;
 pub(crate) mod tail;
 
@@ -31,49 +31,49 @@ use crate::{
     batch::{
         BadPayload,
         change::Change,
-        groups::{Number, deeds::Deeds},
-        pieces::Held,
+        groups::{GroupNumber, changes::GroupChanges},
         state::LogState,
+        vectored::CachedBytes,
     },
     directory::{Inventory, is_log, lock, occupied},
     entry::{EntryId, LogId},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
     group::{
-        Roster, Version,
+        GroupList, Version,
         index::{
-            Map,
-            load::{read_front, read_index},
+            EntryIndex,
+            load::{read_index, read_prefix},
         },
     },
     layout::SegmentId,
     metrics,
     open::{
-        chain::{Link, follow_chain},
+        batch_list::BatchRecord,
+        chain::{ChainSegment, follow_chain},
         commit::{commit, empty_tmp},
-        items::Item,
-        living::Living,
-        maps::Maps,
-        outline::{BadBatch, Outline, read_segment},
+        index_builders::IndexBuilders,
+        outline::{BadBatch, SegmentOutline, read_segment},
+        replay::ReplayState,
         report::RecoveryReport,
     },
     options::{OnDamage, Options},
-    read::recent::{Kept, Proven, Recent},
+    read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
     segment::{
         Segment,
         file::SegmentFile,
-        header::Header,
-        length::Length,
-        scan::Source,
+        header::SegmentHeader,
+        length::LengthVerdict,
+        scan::BufferedReader,
         segment_path,
         verdict::{Row, Verdict},
-        walk::Ending,
+        walk::WalkEnd,
     },
-    stream::{Stream, ballast::Ballast, reach::Reach},
+    stream::{Stream, ballast::Ballast, offsets::WriteOffsets},
     write::{
         Wal,
         successor::{
-            make::{Failure, Plan, Site, Standing},
+            create::{CreateError, GroupSeed, SegmentFactory, SuccessorPlan},
             replace_max,
             standby::ENTRIES_DIVISOR,
         },
@@ -102,35 +102,35 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         let drawn = fs.random().map_err(|e| Error::io("draw the id of", &root, e))?;
         half.copy_from_slice(&drawn.to_le_bytes());
     }
-    let site = Site { fs: &*fs, options: &options, log_id };
+    let site = SegmentFactory { fs: &*fs, options: &options, log_id };
     let state = LogState::new(options.first_index);
-    let plan = Plan {
+    let plan = SuccessorPlan {
         id: 1,
         predecessor: None,
-        groups: vec![Standing {
+        groups: vec![GroupSeed {
             number: 0,
             key: 0,
-            harm: None,
-            wrote: (0, 0),
+            corruption: None,
+            last_write_seqs: (0, 0),
             state: &state,
             newest: &state,
         }],
         shared: None,
         seq: 0,
-        again: &[],
+        tail: &[],
         batch_max_min: 0,
     };
-    let begun = site.begin(&plan, None, None).map_err(|failure| match failure {
-        Failure::Before(e) | Failure::AfterRename(e) => e,
+    let begun = site.create(&plan, None, None).map_err(|failure| match failure {
+        CreateError::BeforeRename(e) | CreateError::AfterRename(e) => e,
     })?;
-    let map = Map::new(Arc::clone(&begun.segment));
-    let version = Arc::new(Version { state, map, seq: 0 });
-    let state = Proven { end: begun.state_end, seq: 0 };
-    let recent = Recent::new(begun.segment.id(), state, Vec::new(), true);
-    let reach = Reach::new(fs.block(), 0, begun.segment.header.born_end);
+    let map = EntryIndex::new(Arc::clone(&begun.segment));
+    let version = Arc::new(Version { state, index: map, seq: 0 });
+    let state = DurablePoint { end: begun.state_end, seq: 0 };
+    let recent = BatchCache::new(begun.segment.id(), state, Vec::new(), true);
+    let reach = WriteOffsets::new(fs.block(), 0, begun.segment.header.initial_synced_len);
     let stream = Stream::new(&options, vec![begun.segment], reach);
     let window = (version.state.first, version.state.next);
-    let wal = Wal::new((fs, options), log_id, stream, (Roster::alone(version), recent));
+    let wal = Wal::new((fs, options), log_id, stream, (GroupList::single(version), recent));
     let _ = wal.snapshots.remove_unfinished();
     // The log also works without ballast, and restocks it later.
     let _ = wal.restock(&mut wal.writer());
@@ -160,7 +160,7 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Re
         found => found?,
     };
     if needs_own {
-        diagnosis.newest.check_own(&*fs)?;
+        diagnosis.newest.check_group0(&*fs)?;
     }
     options.on_damage = diagnosis.on_damage;
     let (wal, mut report) = commit(fs, options, diagnosis)?;
@@ -197,24 +197,24 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 }
 
 /// Entries whose payloads are bad, each with the number of its group.
-type Faulty = Vec<(Number, EntryId)>;
+type Faulty = Vec<(GroupNumber, EntryId)>;
 
 /// Everything that is known before anything is changed.
 struct Diagnosis {
     top: Arc<Segment>,
     log_id: LogId,
-    links: Vec<Link>,
+    links: Vec<ChainSegment>,
     inventory: Inventory,
     /// Where P is, and the log as of X with the newest promises.
-    base: Proven,
-    newest: Living,
+    base: DurablePoint,
+    newest: ReplayState,
     /// The number that the next group gets, where there are any.
-    next_group: Option<Number>,
+    next_group: Option<GroupNumber>,
     /// Where the batches end.
-    x: Proven,
-    again: Vec<Kept>,
+    x: DurablePoint,
+    again: Vec<CachedBatch>,
     /// The end of the batches that a successor need not copy.
-    durable: Proven,
+    durable: DurablePoint,
     /// `again` holds all batches of the newest segment.
     is_loaded: bool,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
@@ -242,14 +242,14 @@ fn inventory(fs: &dyn Fs) -> Result<Inventory> {
 }
 
 /// Reads the newest segment.
-fn read_newest(fs: &dyn Fs, inventory: &Inventory) -> Result<(SegmentFile, Outline)> {
+fn read_newest(fs: &dyn Fs, inventory: &Inventory) -> Result<(SegmentFile, SegmentOutline)> {
     let Some((&top_id, _)) = inventory.segments.last_key_value() else {
         return Err(Error::corrupt(fs.root(), 0, Reason::MissingSegment, Evidence::Chain));
     };
     let found = SegmentFile::open_any(fs, top_id)?;
     let header = found.header;
     let index = if header.groups {
-        read_front(fs, top_id).map(|front| front.identity)
+        read_prefix(fs, top_id).map(|front| front.identity)
     } else {
         read_index(fs, top_id).map(|(identity, _)| identity)
     };
@@ -260,7 +260,7 @@ fn read_newest(fs: &dyn Fs, inventory: &Inventory) -> Result<(SegmentFile, Outli
         return Err(Error::corrupt(found.path, identity.end, Reason::MissingSegment, evidence));
     }
     let mut outline = read_segment(&found, None)?;
-    outline.blame(&found)?;
+    outline.attribute_gaps(&found)?;
     Ok((found, outline))
 }
 
@@ -273,41 +273,45 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     one_log(fs, &inventory, &header, &chain.links)?;
 
     let file = (found.file, found.path);
-    let top = Arc::new(Segment::new(header, file, outline.own.state.end(), found.len));
+    let top = Arc::new(Segment::new(header, file, outline.group0.state.end(), found.len));
     let little = is_little(&outline, replace_max(options));
     let carry = little
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
-    let proven = outline.proven(header.born_end, fs.block());
+    let proven = outline.proven(header.initial_synced_len, fs.block());
     let is_loaded = little || may_be_standby(fs, &outline, found.len);
     let p = if is_loaded { 0 } else { proven };
     let (base, again, mut newest) = replay_all(&top, maps, &outline, p)?;
-    let Ending { seq, verdict, length, .. } = outline.ending;
+    let WalkEnd { seq, verdict, length, .. } = outline.ending;
     // Truncation can remove batches of any group, however long it was idle.
-    let lost_from = if length == Length::Truncated { 0 } else { seq.saturating_add(1) };
-    newest.settle(&outline.heard, (verdict == Verdict::Unproven).then_some(lost_from));
+    let lost_from = if length == LengthVerdict::Truncated { 0 } else { seq.saturating_add(1) };
+    newest.apply_hard_states(
+        &outline.hard_states,
+        (verdict == Verdict::Unproven).then_some(lost_from),
+    );
     let snapshots = &inventory.snapshots;
-    let mark = newest.own.state.mark;
+    let mark = newest.group0.state.mark;
     let lost = mark.filter(|m| !snapshots.contains_key(&(m.id.index, m.id.term)));
-    let mut report = report_of(&top, &chain.links, &outline, &newest.own);
+    let mut report = report_of(&top, &chain.links, &outline, &newest.group0);
     report.foreign.clone_from(&inventory.foreign);
     report.lost_snapshot = lost.map(|mark| mark.id);
     let mut aside = BTreeSet::new();
     if header.groups {
-        report.harmless_damage = newest.judge(&chain, (header.id, outline.ending.x));
+        report.harmless_damage = newest.check_sealed(&chain, (header.id, outline.ending.valid_end));
         if options.needs_snapshot {
-            newest.judge_snapshots(fs, header.id)?;
+            newest.check_snapshots(fs, header.id)?;
         }
-        aside = newest.set_aside(&outline, &chain, &inventory.segments);
+        aside = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
     } else if lost.is_some() && options.needs_snapshot {
         return Err(newest.missing_snapshot(fs));
     }
     let links = chain.links;
     let (mut durable, mut unproven) = (base, again.len());
     if is_loaded {
-        unproven = outline.items.places().skip(proven + 1).filter(|item| item.is_batch).count();
+        unproven =
+            outline.batches.positions().skip(proven + 1).filter(|item| item.is_batch).count();
         let last = again.iter().rev().nth(unproven).filter(|_| !little);
-        durable = last.map_or(base, |last| Proven { end: last.end, seq: last.seq });
+        durable = last.map_or(base, |last| DurablePoint { end: last.end, seq: last.seq });
     }
     report.batches_again = unproven;
     // Where there are many groups, the damage of one must not stop the others.
@@ -321,8 +325,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         inventory,
         base,
         newest,
-        next_group: header.groups.then_some(outline.heard.shared.next),
-        x: Proven { end: outline.ending.x, seq: outline.ending.seq },
+        next_group: header.groups.then_some(outline.hard_states.shared.next_group),
+        x: DurablePoint { end: outline.ending.valid_end, seq: outline.ending.seq },
         again,
         durable,
         is_loaded,
@@ -336,7 +340,12 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 }
 
 /// Refuses where segments of another log lie beside the chain: none of them is a leftover.
-fn one_log(fs: &dyn Fs, found: &Inventory, top: &Header, links: &[Link]) -> Result<()> {
+fn one_log(
+    fs: &dyn Fs,
+    found: &Inventory,
+    top: &SegmentHeader,
+    links: &[ChainSegment],
+) -> Result<()> {
     let chain: BTreeSet<SegmentId> =
         links.iter().map(|link| link.segment.id()).chain([top.id]).collect();
     let beside = found.segments.keys().filter(|id| !chain.contains(id));
@@ -352,10 +361,10 @@ fn one_log(fs: &dyn Fs, found: &Inventory, top: &Header, links: &[Link]) -> Resu
 }
 
 /// Whether nothing is wrong with the segment up to X, and its batches have at most `max` bytes.
-fn is_little(outline: &Outline, max: u64) -> bool {
+fn is_little(outline: &SegmentOutline, max: u64) -> bool {
     let sound =
         outline.bad.is_empty() && outline.missing_markers.is_empty() && !outline.lost.is_any();
-    let batches = || outline.items.places().filter(|item| item.is_batch);
+    let batches = || outline.batches.positions().filter(|item| item.is_batch);
     let mut len = 0;
     sound
         && batches().all(|batch| {
@@ -366,16 +375,17 @@ fn is_little(outline: &Outline, max: u64) -> bool {
 
 /// Whether the newest segment may be a standby file of the ballast. The open then loads all of its
 /// batches, because on a full disk the other standby file has to replace it.
-fn may_be_standby(fs: &dyn Fs, outline: &Outline, file_len: u64) -> bool {
-    let has_entries = |deeds: &Deeds| {
-        let mut changes = deeds.each().iter().flat_map(|done| done.changes.iter());
-        matches!(deeds, Deeds::Carried(_)) || changes.any(|c| matches!(c, Change::Entries(_)))
+fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool {
+    let has_entries = |deeds: &GroupChanges| {
+        let mut changes = deeds.per_group().iter().flat_map(|done| done.changes.iter());
+        matches!(deeds, GroupChanges::Rewritten(_))
+            || changes.any(|c| matches!(c, Change::Entries(_)))
     };
     let mut len = 0;
     outline.bad.is_empty()
         && !outline.lost.is_any()
         && !Ballast::is_standby_complete_in(fs)
-        && outline.items.iter().filter(|item| item.deeds.as_ref().is_some_and(has_entries)).all(
+        && outline.batches.iter().filter(|item| item.changes.as_ref().is_some_and(has_entries)).all(
             |item| {
                 len += item.end - item.offset;
                 len <= file_len / ENTRIES_DIVISOR
@@ -387,54 +397,60 @@ fn may_be_standby(fs: &dyn Fs, outline: &Outline, file_len: u64) -> bool {
 /// item `p` ends, the batches behind that, which are to be written again, and the logs after them.
 fn replay_all(
     top: &Arc<Segment>,
-    maps: Maps,
-    outline: &Outline,
+    maps: IndexBuilders,
+    outline: &SegmentOutline,
     p: usize,
-) -> Result<(Proven, Vec<Kept>, Living)> {
-    let mut living = Living::begin(outline, maps, Arc::clone(top));
-    let (mut items, mut base) = (outline.items.iter(), Proven { end: outline.ending.x, seq: 0 });
+) -> Result<(DurablePoint, Vec<CachedBatch>, ReplayState)> {
+    let mut living = ReplayState::begin(outline, maps, Arc::clone(top));
+    let (mut items, mut base) =
+        (outline.batches.iter(), DurablePoint { end: outline.ending.valid_end, seq: 0 });
     for item in items.by_ref().take(p + 1) {
         living.replay(&item, &top.path)?;
-        base = Proven { end: item.end, seq: item.seq };
+        base = DurablePoint { end: item.end, seq: item.seq };
     }
     let mut again = Vec::new();
-    let mut source = Source::new(&*top.file, outline.ending.x);
-    for item in items.filter(|item| item.deeds.is_some()) {
-        let before = living.before(&item);
+    let mut source = BufferedReader::new(&*top.file, outline.ending.valid_end);
+    for item in items.filter(|item| item.changes.is_some()) {
+        let before = living.versions_before(&item);
         living.replay(&item, &top.path)?;
-        let Item { offset, end, seq, .. } = *item;
+        let BatchRecord { offset, end, seq, .. } = *item;
         let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
         let bytes = source.get(offset, len).map_err(|e| Error::io("read", &top.path, e))?;
-        let bytes = Held::One(Bytes::copy_from_slice(bytes));
-        again.push(Kept { segment: top.id(), offset, end, seq, bytes, before });
+        let bytes = CachedBytes::Contiguous(Bytes::copy_from_slice(bytes));
+        again.push(CachedBatch { segment: top.id(), offset, end, seq, bytes, before });
     }
     for version in living.versions() {
         let (first, next) = (version.state.first, version.state.next);
         if version.state.last.is_none() && first < next {
             // State as of P may not have known it, where a later trim had let the files go.
-            version.state.last = version.map.id(next - 1);
+            version.state.last = version.index.id(next - 1);
         }
-        if !version.map.covers(first, next) && !top.header.groups {
+        if !version.index.covers(first, next) && !top.header.groups {
             let indexes = next.checked_sub(1).map(|last| (first, last));
-            let (x, evidence) = (outline.ending.x, Evidence::Chain);
+            let (x, evidence) = (outline.ending.valid_end, Evidence::Chain);
             let corrupt = Error::corrupt(&top.path, x, Reason::Entries, evidence);
-            return Err(corrupt.of_entries(indexes));
+            return Err(corrupt.with_entries(indexes));
         }
     }
     Ok((base, again, living))
 }
 
-fn report_of(top: &Segment, links: &[Link], outline: &Outline, newest: &Version) -> RecoveryReport {
+fn report_of(
+    top: &Segment,
+    links: &[ChainSegment],
+    outline: &SegmentOutline,
+    newest: &Version,
+) -> RecoveryReport {
     let sealed = links.iter().flat_map(|link| &link.missing_markers);
     let missing_markers = outline.missing_markers.iter().chain(sealed);
-    let Ending { x, row, verdict, dropped, heads, .. } = outline.ending;
+    let WalkEnd { valid_end: x, row, verdict, dropped, header_count: heads, .. } = outline.ending;
     RecoveryReport {
         log_id: top.header.log_id,
         incarnation: top.id(),
         end: Some((top.path.clone(), x)),
         verdict: Some(verdict),
         row,
-        reused_file: top.header.reused,
+        reused_file: top.header.recycled,
         dropped_bytes: if verdict == Verdict::Unproven { dropped } else { 0 },
         batches_beyond: heads,
         length: outline.ending.length,
@@ -449,15 +465,15 @@ fn report_of(top: &Segment, links: &[Link], outline: &Outline, newest: &Version)
 /// Damaged payloads that still count refuse the log or make entries faulty. Returns these, and their segments.
 fn judge_payloads(
     on_damage: OnDamage,
-    newest: &Living,
+    newest: &ReplayState,
     (top, top_bad): (&Arc<Segment>, &[BadBatch]),
-    links: &[Link],
+    links: &[ChainSegment],
     report: &mut RecoveryReport,
 ) -> Result<(Faulty, Vec<SegmentId>)> {
     let (mut faulty, mut damaged) = (Vec::new(), Vec::new());
     let sealed = links.iter().flat_map(|l| l.bad.iter().map(move |bad| (&l.segment, bad)));
     for (segment, bad) in sealed.chain(top_bad.iter().map(|bad| (top, bad))) {
-        let mut live: Vec<(Number, EntryId)> = Vec::new();
+        let mut live: Vec<(GroupNumber, EntryId)> = Vec::new();
         for BadPayload { number, id, .. } in &bad.payloads {
             if newest.get(*number).map_or(Ok(false), |log| counts(log, segment, bad.offset, id))? {
                 live.push((*number, *id));
@@ -470,7 +486,7 @@ fn judge_payloads(
         if on_damage == OnDamage::Refuse {
             let indexes = Some((first.index, last.index));
             let corrupt = Error::corrupt(&segment.path, bad.offset, Reason::Payload, bad.evidence);
-            return Err(corrupt.of_entries(indexes));
+            return Err(corrupt.with_entries(indexes));
         }
         faulty.append(&mut live);
         damaged.push(segment.id());
@@ -482,13 +498,13 @@ fn judge_payloads(
 /// Whether the bytes of `id` in the batch at `offset` of `segment` are the ones that count.
 fn counts(newest: &Version, segment: &Segment, offset: u64, id: &EntryId) -> Result<bool> {
     let inside = (newest.state.first..newest.state.next).contains(&id.index);
-    if !inside || newest.map.id(id.index) != Some(*id) {
+    if !inside || newest.index.id(id.index) != Some(*id) {
         return Ok(false);
     }
-    if let Some((refill, at)) = newest.map.refilled(id.index) {
+    if let Some((refill, at)) = newest.index.refill_location(id.index) {
         return Ok(refill.id() == segment.id() && u64::from(at) == offset);
     }
-    let stretch = newest.map.find(id.index, newest.state.next)?;
+    let stretch = newest.index.find(id.index, newest.state.next)?;
     Ok(stretch.is_some_and(|stretch| {
         stretch.segment.id() == segment.id()
             && u64::from(stretch.row.offset) <= offset

@@ -6,7 +6,7 @@ use crate::{
     entry::{EntryId, Index, LogId},
     error::{Damage, Evidence},
     segment::{
-        length::Length,
+        length::LengthVerdict,
         verdict::{Row, Verdict},
     },
 };
@@ -39,7 +39,7 @@ pub struct GroupReport {
     pub faulty: Vec<EntryId>,
 }
 
-/// What [`Log::open`](crate::Log::open) found, decided and did.
+/// What [`Log::open`](crate::GroupSnapshots::open) found, decided and did.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RecoveryReport {
@@ -68,7 +68,7 @@ pub struct RecoveryReport {
     pub window: (Index, Index),
     /// Entries whose payloads are damaged (`OnDamage::Faulty`).
     pub faulty: Vec<EntryId>,
-    /// The marked snapshot, if it is missing or bad. Only [`Log::examine`](crate::Log::examine) opens a log
+    /// The marked snapshot, if it is missing or bad. Only [`Log::examine`](crate::GroupSnapshots::examine) opens a log
     /// all the same.
     pub lost_snapshot: Option<EntryId>,
     /// How many groups were added and live; None in the directory of a single log.
@@ -89,7 +89,7 @@ pub struct RecoveryReport {
     pub read_only: Option<String>,
     /// How long it took.
     pub took: Duration,
-    pub(crate) length: Length,
+    pub(crate) length: LengthVerdict,
 }
 
 impl RecoveryReport {
@@ -100,7 +100,7 @@ impl RecoveryReport {
     /// Only the open that finds the truncated file reports this, so record it durably.
     #[must_use]
     pub fn vote_maybe_lost(&self) -> bool {
-        self.length == Length::Truncated
+        self.length == LengthVerdict::Truncated
     }
 
     /// Whether nothing but an ordinary clean end was found.

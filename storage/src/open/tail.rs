@@ -10,8 +10,8 @@
 use std::io;
 
 use crate::{
-    batch::{HEAD_LEN, Head, is_zero, marker_at},
-    segment::{file::SegmentFile, header::Predecessor, scan::Source},
+    batch::{BATCH_HEADER_LEN, BatchHeader, is_zero, marker_offset},
+    segment::{file::SegmentFile, header::Predecessor, scan::BufferedReader},
 };
 
 /// Whether the batches in `segment` end before the place where `sealed`, the record of the successor, says
@@ -24,27 +24,27 @@ pub(crate) fn ends_early(
     from: u64,
     sealed: &Predecessor,
 ) -> io::Result<bool> {
-    let mut source = Source::new(&*segment.file, sealed.end);
+    let mut source = BufferedReader::new(&*segment.file, sealed.sealed_len);
     let mut offset = from;
-    while offset < sealed.end {
-        let marker = marker_at(offset);
+    while offset < sealed.sealed_len {
+        let marker = marker_offset(offset);
         let end = match end_of(&mut source, segment.header.salt, offset)? {
             None => end_of(&mut source, segment.header.salt, marker)?,
             end => end,
         };
         match end {
             Some(end) => offset = end,
-            None => return Ok(is_zero(source.get(offset, HEAD_LEN)?)),
+            None => return Ok(is_zero(source.get(offset, BATCH_HEADER_LEN)?)),
         }
     }
     Ok(false)
 }
 
 /// End of the batch at `offset`, if a valid head stands there.
-fn end_of(source: &mut Source<'_>, salt: u64, offset: u64) -> io::Result<Option<u64>> {
-    let Some(head) = Head::peek(source.get(offset, HEAD_LEN)?, salt, offset) else {
+fn end_of(source: &mut BufferedReader<'_>, salt: u64, offset: u64) -> io::Result<Option<u64>> {
+    let Some(head) = BatchHeader::peek(source.get(offset, BATCH_HEADER_LEN)?, salt, offset) else {
         return Ok(None);
     };
-    let valid = head.check(source.get(offset, head.head_len())?, salt, offset);
+    let valid = head.is_crc_valid(source.get(offset, head.metadata_len())?, salt, offset);
     Ok(valid.then_some(offset + head.len() as u64))
 }

@@ -13,10 +13,10 @@ use crate::{
     batch::crc,
     entry::{Entry, EntryId, Index},
     error::{Reason, Result},
-    group::{Version, index::Stretch},
+    group::{Version, index::RowLocation},
     read::{
-        lookup::{Found, RunAt, find},
-        published::Published,
+        lookup::{Lookup, RunLocation, find},
+        published::PublishedLog,
     },
     segment::Segment,
 };
@@ -29,13 +29,13 @@ const AHEAD_BYTES: usize = 16 << 10;
 /// first error.
 #[derive(Debug)]
 pub struct Entries {
-    pub(super) published: Arc<Published>,
+    pub(super) published: Arc<PublishedLog>,
     pub(super) version: Arc<Version>,
     pub(super) next: Index,
     pub(super) end: Index,
     pub(super) budget: u64,
     pub(super) first: bool,
-    pub(super) run: Option<Cursor>,
+    pub(super) run: Option<RunCursor>,
 }
 
 impl Entries {
@@ -50,10 +50,10 @@ impl Entries {
 
 /// Where an iterator stands: in a run of entries, in a batch that lies in memory as a whole.
 #[derive(Debug)]
-pub(super) struct Cursor {
+pub(super) struct RunCursor {
     segment: Arc<Segment>,
     region: Region,
-    place: Place,
+    place: RunPosition,
     /// One past the last index of the stretch of the index that was found last.
     stretch_next: Index,
     /// One past the last entry whose payload was verified and not handed out yet.
@@ -64,7 +64,7 @@ pub(super) struct Cursor {
 
 /// A run, as places in a region.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct RunPosition {
     first: EntryId,
     /// Where its table begins in the region.
     table: usize,
@@ -76,8 +76,8 @@ struct Place {
     after: u64,
 }
 
-impl Place {
-    fn of(run: &RunAt<'_>, region: &Region, stretch_next: Index) -> Self {
+impl RunPosition {
+    fn of(run: &RunLocation<'_>, region: &Region, stretch_next: Index) -> Self {
         let head = usize::try_from(run.batch - region.base).expect("within the region");
         Self {
             first: run.run.first,
@@ -89,12 +89,12 @@ impl Place {
     }
 }
 
-impl Cursor {
+impl RunCursor {
     /// In `run`, if its whole batch lies in `region`.
-    fn new(stretch: &Stretch<'_>, region: &Region, run: &RunAt<'_>) -> Option<Self> {
+    fn new(stretch: &RowLocation<'_>, region: &Region, run: &RunLocation<'_>) -> Option<Self> {
         (run.end <= region.end()).then(|| Self {
             segment: Arc::clone(stretch.segment),
-            place: Place::of(run, region, stretch.next),
+            place: RunPosition::of(run, region, stretch.next),
             region: region.clone(),
             stretch_next: stretch.next,
             verified: 0,
@@ -103,9 +103,9 @@ impl Cursor {
     }
 
     /// As [`Self::new`], in the run with `index` that is found from `offset` on.
-    fn find(stretch: &Stretch<'_>, region: &Region, offset: u64, index: Index) -> Option<Self> {
+    fn find(stretch: &RowLocation<'_>, region: &Region, offset: u64, index: Index) -> Option<Self> {
         match find(region.piece(stretch.segment), offset, index) {
-            Found::Run(run) => Self::new(stretch, region, &run),
+            Lookup::Run(run) => Self::new(stretch, region, &run),
             _ => None,
         }
     }
@@ -116,8 +116,8 @@ impl Cursor {
             return false;
         }
         match find(self.region.piece(&self.segment), self.place.after, index) {
-            Found::Run(run) if run.end <= self.region.end() => {
-                self.place = Place::of(&run, &self.region, self.stretch_next);
+            Lookup::Run(run) if run.end <= self.region.end() => {
+                self.place = RunPosition::of(&run, &self.region, self.stretch_next);
                 true
             }
             _ => false,
@@ -175,20 +175,20 @@ impl Cursor {
 impl Entries {
     /// The next entry from where it must be looked for: none is verified ahead.
     fn step(&mut self) -> Result<Entry> {
-        self.try_step().or_else(|e| self.published.judge(&self.version, self.next, e))
+        self.try_step().or_else(|e| self.published.handle_read_error(&self.version, self.next, e))
     }
 
     fn try_step(&mut self) -> Result<Entry> {
         let index = self.next;
         inside(&self.version, index)?;
-        if let Some((segment, offset)) = self.version.map.refilled(index) {
+        if let Some((segment, offset)) = self.version.index.refill_location(index) {
             return self.published.read_refill(&self.version, (segment, offset), index);
         }
-        let here = |run: &mut Cursor| index < run.place.next || run.follow(index);
+        let here = |run: &mut RunCursor| index < run.place.next || run.follow(index);
         if !self.run.as_mut().is_some_and(here) {
             self.run = Some(self.locate()?);
         }
-        let end = self.version.map.next_refill(index).min(self.end);
+        let end = self.version.index.next_refill(index).min(self.end);
         let run = self.run.as_mut().ok_or_else(|| hole(&self.published, index))?;
         run.verify(index, end);
         if let Some(entry) = run.take(index) {
@@ -199,30 +199,30 @@ impl Entries {
     }
 
     /// The run that holds the next entry, with its whole batch in memory.
-    fn locate(&self) -> Result<Cursor> {
+    fn locate(&self) -> Result<RunCursor> {
         let (index, number) = (self.next, self.published.number);
-        let Some(stretch) = self.version.map.find(index, self.version.state.next)? else {
+        let Some(stretch) = self.version.index.find(index, self.version.state.next)? else {
             return Err(hole(&self.published, index));
         };
         let segment = stretch.segment;
         let from = u64::from(stretch.row.offset);
         if let Some(map) = segment.mapped() {
             let region = Region { bytes: map.clone(), base: 0, number };
-            if let Some(cursor) = Cursor::find(&stretch, &region, from, index) {
+            if let Some(cursor) = RunCursor::find(&stretch, &region, from, index) {
                 return Ok(cursor);
             }
         }
         let (between, seq) = stretch.in_memory(self.version.seq);
-        let recent = self.published.memory.recent().find(segment.id(), between, seq, |kept| {
-            let (bytes, base) = (kept.bytes.head(), kept.offset);
+        let recent = self.published.shared.recent().find(segment.id(), between, seq, |kept| {
+            let (bytes, base) = (kept.bytes.prefix(), kept.offset);
             let mut region = Region { bytes, base, number };
-            let Found::Run(run) = find(region.piece(segment), kept.offset, index) else {
+            let Lookup::Run(run) = find(region.piece(segment), kept.offset, index) else {
                 return None;
             };
-            Cursor::new(&stretch, &region, &run).or_else(|| {
+            RunCursor::new(&stretch, &region, &run).or_else(|| {
                 // Only the batch that holds the entry is put together.
-                region.bytes = kept.bytes.whole();
-                Cursor::find(&stretch, &region, kept.offset, index)
+                region.bytes = kept.bytes.contiguous();
+                RunCursor::find(&stretch, &region, kept.offset, index)
             })
         });
         match recent {
@@ -232,27 +232,27 @@ impl Entries {
     }
 
     /// How many bytes to read next: no more than can be wanted.
-    fn stride(&self, stretch: &Stretch<'_>) -> usize {
+    fn stride(&self, stretch: &RowLocation<'_>) -> usize {
         let most = if self.run.is_some() { STRIDE } else { FIRST_STRIDE };
         let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE);
         let rest = if self.end <= stretch.next { span(stretch) } else { usize::MAX };
         most.min(budget).min(rest)
     }
 
-    fn locate_on_disk(&self, stretch: &Stretch<'_>, index: Index) -> Result<Cursor> {
+    fn locate_on_disk(&self, stretch: &RowLocation<'_>, index: Index) -> Result<RunCursor> {
         let segment = stretch.segment;
         let from = u64::from(stretch.row.offset);
         // The bytes that were read last may reach into this stretch.
         if let Some(run) = &self.run
             && run.segment.id() == segment.id()
             && run.region.base <= from
-            && let Some(cursor) = Cursor::find(stretch, &run.region, from, index)
+            && let Some(cursor) = RunCursor::find(stretch, &run.region, from, index)
         {
             return Ok(cursor);
         }
         let lens = (self.stride(stretch), STRIDE);
         self.published
-            .on_disk(stretch, lens, index, |region, run| Cursor::new(stretch, region, run))
+            .on_disk(stretch, lens, index, |region, run| RunCursor::new(stretch, region, run))
     }
 }
 

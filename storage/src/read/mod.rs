@@ -6,31 +6,33 @@
 //! INVARIANT: one call, and one iterator, reads one published version: never old entries followed
 //! by new ones. The bytes of a version never change on disk, and its files stay open.
 
+pub(crate) mod batch_cache;
 mod entries;
-pub(crate) mod lacks;
+pub(crate) mod faulty;
+pub(crate) mod location_cache;
 pub(crate) mod lookup;
-pub(crate) mod places;
 pub(crate) mod published;
-pub(crate) mod recent;
 
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, HEAD_LEN, Head, SnapshotMark, crc, groups::Number},
+    batch::{BATCH_HEADER_LEN, BatchHeader, Class, SnapshotMark, crc, groups::GroupNumber},
     entry::{Entry, EntryId, Index, Lack, Term},
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
-    group::{Version, index::Stretch},
+    group::{Version, index::RowLocation},
     hard_state::HardState,
     read::{
-        lookup::{Found, Payload, Piece, RunAt, find, find_past_damage, find_refill},
-        places::Place,
-        published::Published,
-        recent::Kept,
+        batch_cache::CachedBatch,
+        location_cache::CachedLocation,
+        lookup::{
+            Lookup, PayloadRef, RunLocation, SegmentSlice, find, find_past_damage, find_refill,
+        },
+        published::PublishedLog,
     },
-    segment::{Segment, header::Header},
+    segment::{Segment, header::SegmentHeader},
 };
 
 pub use entries::Entries;
@@ -63,7 +65,7 @@ const HARD_STATE_BYTES: u64 = 24;
 /// ```
 #[derive(Clone, Debug)]
 pub struct LogReader {
-    pub(crate) published: Arc<Published>,
+    pub(crate) published: Arc<PublishedLog>,
 }
 
 impl LogReader {
@@ -72,7 +74,7 @@ impl LogReader {
     /// Takes no lock, so a health check can call it while the disk is stalled.
     #[must_use]
     pub fn oldest_pending_io(&self) -> Option<std::time::Duration> {
-        self.published.memory.pending_io.oldest()
+        self.published.shared.pending_io.oldest()
     }
 
     /// First index of the window.
@@ -152,13 +154,13 @@ impl LogReader {
     }
 
     /// The entries of the window whose bytes are known to be bad, in order: what an open, reads and the
-    /// scrubber have found. A read of such an entry fails. [`Log::refill`](crate::Log::refill) closes the
+    /// scrubber have found. A read of such an entry fails. [`Log::refill`](crate::GroupSnapshots::refill) closes the
     /// hole once somebody has sent the entry.
     ///
     /// An error of the disk counts as damage once it came three times, with a second between.
     #[must_use]
     pub fn lacks(&self) -> Vec<Lack> {
-        self.published.lacks()
+        self.published.faulty_entries()
     }
 
     /// Id of the entry at `index`, also of the one just before the window. Never touches the disk.
@@ -203,7 +205,7 @@ impl LogReader {
         let mut bytes = (next - first).saturating_mul(ENTRY_OVERHEAD) + HARD_STATE_BYTES;
         let mut at = first;
         // What cannot be told for now, since an index cannot be read, counts its overhead alone.
-        for stretch in version.map.stretches(first, next).unwrap_or_default() {
+        for stretch in version.index.row_locations(first, next).unwrap_or_default() {
             let whole = stretch.row.first == at;
             let known = stretch.row.payload_bytes().filter(|_| whole);
             bytes += known.unwrap_or_else(|| {
@@ -231,17 +233,17 @@ fn inside(version: &Version, index: Index) -> Result<()> {
 
 /// # Errors
 /// `Trimmed`, `BeyondEnd`.
-fn id_in(published: &Published, version: &Version, index: Index) -> Result<EntryId> {
+fn id_in(published: &PublishedLog, version: &Version, index: Index) -> Result<EntryId> {
     if let Some(prev) = version.state.prev.filter(|prev| prev.index == index) {
         return Ok(prev);
     }
     inside(version, index)?;
-    version.map.id(index).ok_or_else(|| hole(published, index))
+    version.index.id(index).ok_or_else(|| hole(published, index))
 }
 
-fn hole(published: &Published, index: Index) -> Error {
-    Error::corrupt(&published.memory.root, 0, Reason::Entries, Evidence::Chain)
-        .of_entries(Some((index, index)))
+fn hole(published: &PublishedLog, index: Index) -> Error {
+    Error::corrupt(&published.shared.root, 0, Reason::Entries, Evidence::Chain)
+        .with_entries(Some((index, index)))
 }
 
 /// A piece of a segment, in memory.
@@ -250,11 +252,11 @@ struct Region {
     bytes: Bytes,
     base: u64,
     /// Whose entries are looked for in it.
-    number: Number,
+    number: GroupNumber,
 }
 
 impl Region {
-    fn piece<'a>(&'a self, segment: &Segment) -> Piece<'a> {
+    fn piece<'a>(&'a self, segment: &Segment) -> SegmentSlice<'a> {
         piece(segment, self.number, (&self.bytes, self.base))
     }
 
@@ -264,9 +266,13 @@ impl Region {
 }
 
 /// Bytes of a segment that begin at `base`, in which entries of a group are looked for.
-fn piece<'a>(segment: &Segment, number: Number, (bytes, base): (&'a [u8], u64)) -> Piece<'a> {
-    let Header { salt, groups, .. } = segment.header;
-    Piece { bytes, base, salt, group: groups.then_some(number) }
+fn piece<'a>(
+    segment: &Segment,
+    number: GroupNumber,
+    (bytes, base): (&'a [u8], u64),
+) -> SegmentSlice<'a> {
+    let SegmentHeader { salt, groups, .. } = segment.header;
+    SegmentSlice { bytes, base, salt, group: groups.then_some(number) }
 }
 
 /// The bytes at `place` of the file, of which `bytes` begin at `base`.
@@ -277,12 +283,12 @@ fn slice(bytes: &Bytes, base: u64, place: &Range<u64>) -> Option<Bytes> {
 }
 
 /// A long payload of a batch in memory.
-fn long(kept: &Kept, payload: &Payload) -> Option<Bytes> {
-    let from = usize::try_from(payload.place.start.checked_sub(kept.offset)?).ok()?;
-    kept.bytes.payload(from, usize::try_from(payload.place.end - payload.place.start).ok()?)
+fn long(kept: &CachedBatch, payload: &PayloadRef) -> Option<Bytes> {
+    let from = usize::try_from(payload.range.start.checked_sub(kept.offset)?).ok()?;
+    kept.bytes.payload(from, usize::try_from(payload.range.end - payload.range.start).ok()?)
 }
 
-impl Published {
+impl PublishedLog {
     /// The entry at `index`, if it is known where it lies and its bytes check. Whatever is not right
     /// is left to [`Self::read`], which finds out what it is.
     fn read_known(&self, index: Index) -> Option<Entry> {
@@ -293,13 +299,15 @@ impl Published {
             if index < version.state.first || index >= version.state.next {
                 return None;
             }
-            let segment =
-                version.map.sealed_at(index).filter(|_| version.map.refilled(index).is_none())?;
-            let place = self.places.get(segment.id(), index)?;
+            let segment = version
+                .index
+                .sealed_at(index)
+                .filter(|_| version.index.refill_location(index).is_none())?;
+            let place = self.locations.get(segment.id(), index)?;
             let range = place.start as usize..place.start as usize + place.len as usize;
             let mapped = segment.mapped().filter(|map| range.end <= map.len());
             let found = mapped.map(|map| map.slice(range)).ok_or_else(|| Arc::clone(segment));
-            (version.map.id(index)?, place, found)
+            (version.index.id(index)?, place, found)
         };
         let payload = match found {
             Ok(bytes) => bytes,
@@ -315,14 +323,14 @@ impl Published {
 
     /// The entry at `index` of the window of `version`.
     pub(crate) fn read(&self, version: &Version, index: Index) -> Result<Entry> {
-        self.try_read(version, index).or_else(|e| self.judge(version, index, e))
+        self.try_read(version, index).or_else(|e| self.handle_read_error(version, index, e))
     }
 
     fn try_read(&self, version: &Version, index: Index) -> Result<Entry> {
-        if let Some((segment, offset)) = version.map.refilled(index) {
+        if let Some((segment, offset)) = version.index.refill_location(index) {
             return self.read_refill(version, (segment, offset), index);
         }
-        let Some(stretch) = version.map.find(index, version.state.next)? else {
+        let Some(stretch) = version.index.find(index, version.state.next)? else {
             return Err(hole(self, index));
         };
         let (payload, bytes) = match self.in_memory(&stretch, index, version.seq) {
@@ -342,10 +350,10 @@ impl Published {
 
     /// As [`Self::try_read`], with as few other bytes as can be.
     fn read_narrow(&self, version: &Version, index: Index) -> Result<Entry> {
-        let stretch = version.map.find(index, version.state.next)?;
-        let stretch = stretch.filter(|_| version.map.refilled(index).is_none());
+        let stretch = version.index.find(index, version.state.next)?;
+        let stretch = stretch.filter(|_| version.index.refill_location(index).is_none());
         let Some(stretch) = stretch else { return self.try_read(version, index) };
-        let least = (HEAD_LEN, HEAD_LEN);
+        let least = (BATCH_HEADER_LEN, BATCH_HEADER_LEN);
         let payload = self.on_disk(&stretch, least, index, |_, run| Some(run.payload(index)))?;
         self.read_payload(stretch.segment, &payload)
     }
@@ -353,14 +361,14 @@ impl Published {
     /// From the map or from the recent batches.
     fn in_memory(
         &self,
-        stretch: &Stretch<'_>,
+        stretch: &RowLocation<'_>,
         index: Index,
         seq: u64,
-    ) -> Option<(Payload, Option<Bytes>)> {
+    ) -> Option<(PayloadRef, Option<Bytes>)> {
         let segment = stretch.segment;
         let look = |bytes: &Bytes, base, offset| {
             let piece = piece(segment, self.number, (bytes, base));
-            let Found::Run(run) = find(piece, offset, index) else { return None };
+            let Lookup::Run(run) = find(piece, offset, index) else { return None };
             Some(self.found(stretch, (bytes, base), &run, index))
         };
         let from = u64::from(stretch.row.offset);
@@ -369,27 +377,27 @@ impl Published {
         }
         let (between, seq) = stretch.in_memory(seq);
         // The heads of batches say enough: long payloads stay where they are.
-        let look = |kept: &Kept| {
-            let (payload, bytes) = look(&kept.bytes.head(), kept.offset, kept.offset)?;
+        let look = |kept: &CachedBatch| {
+            let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset, kept.offset)?;
             let bytes = bytes.or_else(|| long(kept, &payload));
             Some((payload, bytes))
         };
-        self.memory.recent().find(segment.id(), between, seq, look)
+        self.shared.recent().find(segment.id(), between, seq, look)
     }
 
     /// Where the payload of `index` lies, which is one of `run`; and its bytes, if they are among these,
     /// which begin at `base` of the file.
     fn found(
         &self,
-        stretch: &Stretch<'_>,
+        stretch: &RowLocation<'_>,
         (bytes, base): (&Bytes, u64),
-        run: &RunAt<'_>,
+        run: &RunLocation<'_>,
         index: Index,
-    ) -> (Payload, Option<Bytes>) {
+    ) -> (PayloadRef, Option<Bytes>) {
         let piece = piece(stretch.segment, self.number, (bytes, base));
         self.note(piece, stretch, run, index);
         let payload = run.payload(index);
-        let bytes = slice(bytes, base, &payload.place);
+        let bytes = slice(bytes, base, &payload.range);
         (payload, bytes)
     }
 
@@ -397,22 +405,22 @@ impl Published {
     /// its batch, until `take` has enough.
     fn on_disk<T>(
         &self,
-        stretch: &Stretch<'_>,
+        stretch: &RowLocation<'_>,
         (mut len, least): (usize, usize),
         index: Index,
-        take: impl Fn(&Region, &RunAt<'_>) -> Option<T>,
+        take: impl Fn(&Region, &RunLocation<'_>) -> Option<T>,
     ) -> Result<T> {
         let (segment, mut offset) = (stretch.segment, u64::from(stretch.row.offset));
         let lost = |offset| Err(self.damage(segment, offset, index, Reason::BatchHead));
         loop {
             let region = self.region(segment, offset, len)?;
             let (at, need) = match find(region.piece(segment), offset, index) {
-                Found::Run(run) => match take(&region, &run) {
+                Lookup::Run(run) => match take(&region, &run) {
                     Some(taken) => return Ok(taken),
                     None => (run.batch, usize::try_from(run.end - run.batch).unwrap_or(STRIDE)),
                 },
-                Found::More { offset, len } => (offset, len),
-                Found::Lost { offset: at } => match self.past_damage(stretch, index)? {
+                Lookup::NeedMore { offset, len } => (offset, len),
+                Lookup::BadHeader { offset: at } => match self.past_damage(stretch, index)? {
                     Some(batch) if batch > offset => (batch, least),
                     _ => return lost(at),
                 },
@@ -425,15 +433,21 @@ impl Published {
     }
 
     /// The batch of the row that holds `index`, if only damage of markers or of others' batches hides it.
-    fn past_damage(&self, stretch: &Stretch<'_>, index: Index) -> Result<Option<u64>> {
+    fn past_damage(&self, stretch: &RowLocation<'_>, index: Index) -> Result<Option<u64>> {
         let row = u64::from(stretch.row.offset);
         let region = self.region(stretch.segment, row, span(stretch).min(STRIDE))?;
         Ok(find_past_damage(region.piece(stretch.segment), row, index))
     }
 
     /// Notes where entries lie: of a large batch those around `index`, of small ones all of the row.
-    fn note(&self, piece: Piece<'_>, stretch: &Stretch<'_>, run: &RunAt<'_>, index: Index) {
-        if !stretch.sealed || stretch.carried {
+    fn note(
+        &self,
+        piece: SegmentSlice<'_>,
+        stretch: &RowLocation<'_>,
+        run: &RunLocation<'_>,
+        index: Index,
+    ) {
+        if !stretch.sealed || stretch.is_rewritten {
             return;
         }
         if span(stretch) > PROBE {
@@ -442,8 +456,8 @@ impl Published {
         }
         let (mut offset, mut next) = (u64::from(stretch.row.offset), stretch.row.first);
         while next < stretch.next {
-            let Found::Run(run) = find(piece, offset, next) else { return };
-            if !run.alone || run.run.first.index != next {
+            let Lookup::Run(run) = find(piece, offset, next) else { return };
+            if !run.is_only_run || run.run.first.index != next {
                 return;
             }
             self.note_run(stretch, &run, next..Index::MAX);
@@ -452,22 +466,26 @@ impl Published {
     }
 
     /// Notes those entries of a run that lie within `wanted` and count here.
-    fn note_run(&self, stretch: &Stretch<'_>, run: &RunAt<'_>, wanted: Range<Index>) {
+    fn note_run(&self, stretch: &RowLocation<'_>, run: &RunLocation<'_>, wanted: Range<Index>) {
         let first = run.run.first.index.max(wanted.start);
         let end = (run.run.last() + 1).min(wanted.end).min(stretch.next);
-        if !run.alone {
+        if !run.is_only_run {
             return;
         }
         let places = (first..end).map_while(|index| {
-            let Payload { place, crc, .. } = run.payload(index);
+            let PayloadRef { range: place, crc, .. } = run.payload(index);
             let len = u32::try_from(place.end - place.start).ok()?;
-            Some((index, Place { start: u32::try_from(place.start).ok()?, len, crc }))
+            Some((index, CachedLocation { start: u32::try_from(place.start).ok()?, len, crc }))
         });
-        self.places.put(stretch.segment.id(), places);
+        self.locations.put(stretch.segment.id(), places);
     }
 
     fn region(&self, segment: &Segment, base: u64, len: usize) -> Result<Region> {
-        let max = segment.header.read_len_max().min(segment.fence()).max(segment.header.batch_max);
+        let max = segment
+            .header
+            .read_len_max()
+            .min(segment.preallocated_len())
+            .max(segment.header.batch_max);
         let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
         // Not beyond P: a failed writeback may have made sectors there unreadable, and they count for
         // nothing. (A version from before the failure may still point there.)
@@ -482,10 +500,10 @@ impl Published {
         Ok(Region { bytes: bytes.into(), base, number: self.number })
     }
 
-    fn read_payload(&self, segment: &Segment, payload: &Payload) -> Result<Entry> {
-        let len = usize::try_from(payload.place.end - payload.place.start).unwrap_or(usize::MAX);
-        let region = self.region(segment, payload.place.start, len)?;
-        self.checked(segment, payload, slice(&region.bytes, region.base, &payload.place))
+    fn read_payload(&self, segment: &Segment, payload: &PayloadRef) -> Result<Entry> {
+        let len = usize::try_from(payload.range.end - payload.range.start).unwrap_or(usize::MAX);
+        let region = self.region(segment, payload.range.start, len)?;
+        self.checked(segment, payload, slice(&region.bytes, region.base, &payload.range))
     }
 
     fn read_refill(
@@ -507,17 +525,17 @@ impl Published {
         version: &Version,
         (segment, offset): (&Segment, u32),
         index: Index,
-    ) -> Result<(Payload, Option<Bytes>)> {
+    ) -> Result<(PayloadRef, Option<Bytes>)> {
         let (salt, offset) = (segment.header.salt, u64::from(offset));
         let look = |bytes: &Bytes, base| {
             let payload = find_refill(piece(segment, self.number, (bytes, base)), offset, index)?;
-            let bytes = slice(bytes, base, &payload.place);
+            let bytes = slice(bytes, base, &payload.range);
             Some((payload, bytes))
         };
         let here = (offset, offset + 1);
         // It may not be in the file yet.
-        let recent = self.memory.recent().find(segment.id(), here, version.seq, |kept| {
-            let (payload, bytes) = look(&kept.bytes.head(), kept.offset)?;
+        let recent = self.shared.recent().find(segment.id(), here, version.seq, |kept| {
+            let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset)?;
             let bytes = bytes.or_else(|| long(kept, &payload));
             Some((payload, bytes))
         });
@@ -530,8 +548,11 @@ impl Published {
             if let Some(found) = look(&region.bytes, region.base) {
                 return Ok(found);
             }
-            let head = region.bytes.get(..HEAD_LEN).and_then(|b| Head::peek(b, salt, offset));
-            match head.map(|head| head.head_len()).filter(|need| *need > len) {
+            let head = region
+                .bytes
+                .get(..BATCH_HEADER_LEN)
+                .and_then(|b| BatchHeader::peek(b, salt, offset));
+            match head.map(|head| head.metadata_len()).filter(|need| *need > len) {
                 Some(need) if region.bytes.len() == len => len = need,
                 _ => return Err(self.damage(segment, offset, index, Reason::BatchHead)),
             }
@@ -539,11 +560,16 @@ impl Published {
     }
 
     /// The entry, if its bytes are all there and check.
-    fn checked(&self, segment: &Segment, payload: &Payload, bytes: Option<Bytes>) -> Result<Entry> {
+    fn checked(
+        &self,
+        segment: &Segment,
+        payload: &PayloadRef,
+        bytes: Option<Bytes>,
+    ) -> Result<Entry> {
         match bytes.filter(|bytes| crc::hash(bytes) == payload.crc) {
             Some(bytes) => Ok(Entry { id: payload.id, payload: bytes }),
             None => {
-                let (offset, index) = (payload.place.start, payload.id.index);
+                let (offset, index) = (payload.range.start, payload.id.index);
                 Err(self.damage(segment, offset, index, Reason::Payload))
             }
         }
@@ -551,12 +577,12 @@ impl Published {
 
     fn damage(&self, segment: &Segment, offset: u64, index: Index, reason: Reason) -> Error {
         Error::corrupt(&segment.path, offset, reason, Evidence::Sealed)
-            .of_entries(Some((index, index)))
+            .with_entries(Some((index, index)))
     }
 }
 
 /// Bytes from the beginning of a row to that of the next.
-fn span(stretch: &Stretch<'_>) -> usize {
+fn span(stretch: &RowLocation<'_>) -> usize {
     stretch.end.map_or(usize::MAX, |end| (end - stretch.row.offset) as usize)
 }
 

@@ -10,36 +10,36 @@ use std::{
 };
 
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     group::Version,
     options::{OnDamage, Options},
     read::{
-        lacks::Holes,
-        places::Places,
-        recent::{Kept, Recent},
+        batch_cache::{BatchCache, CachedBatch},
+        faulty::FaultyEntries,
+        location_cache::LocationCache,
     },
     stream::stall::PendingIo,
 };
 
 /// What is shared of a directory, whosever log is read.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct ReadShared {
     /// Where the directory is, for messages.
     pub(super) root: PathBuf,
     pub(super) on_damage: OnDamage,
     recent_max: u64,
-    recent: Mutex<Recent>,
+    recent: Mutex<BatchCache>,
     pub(crate) pending_io: Arc<PendingIo>,
 }
 
-impl Memory {
-    pub(crate) fn new(root: PathBuf, options: &Options, recent: Recent) -> Self {
+impl ReadShared {
+    pub(crate) fn new(root: PathBuf, options: &Options, recent: BatchCache) -> Self {
         let Options { on_damage, recent_max, .. } = *options;
         let pending_io = Arc::new(PendingIo::new());
         Self { root, on_damage, recent_max, recent: Mutex::new(recent), pending_io }
     }
 
-    pub(crate) fn recent(&self) -> MutexGuard<'_, Recent> {
+    pub(crate) fn recent(&self) -> MutexGuard<'_, BatchCache> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -47,7 +47,7 @@ impl Memory {
     /// before `safe` may leave memory: the oldest such batch is returned if there is too much, for the caller
     /// to drop where nobody waits for it.
     #[inline(always)]
-    pub(crate) fn show(&self, kept: Kept, safe: u64) -> Option<Kept> {
+    pub(crate) fn cache_batch(&self, kept: CachedBatch, safe: u64) -> Option<CachedBatch> {
         let mut recent = self.recent();
         recent.push(kept);
         if !recent.is_over(self.recent_max) {
@@ -60,29 +60,35 @@ impl Memory {
 
     /// Takes the oldest batches over the limit out of memory, as far as they end at or before `safe`; for
     /// the caller to drop where nobody waits for it.
-    pub(crate) fn evict(&self, safe: u64) -> Vec<Kept> {
+    pub(crate) fn evict(&self, safe: u64) -> Vec<CachedBatch> {
         self.recent().evict(self.recent_max, safe)
     }
 }
 
 /// What a writer and the readers of one group's log share.
 #[derive(Debug)]
-pub(crate) struct Published {
-    pub(crate) number: Number,
-    pub(super) memory: Arc<Memory>,
+pub(crate) struct PublishedLog {
+    pub(crate) number: GroupNumber,
+    pub(super) shared: Arc<ReadShared>,
     newest: RwLock<Arc<Version>>,
     /// Where entries of sealed segments lie that were read before.
-    pub(super) places: Places,
+    pub(super) locations: LocationCache,
     /// Entries whose bytes are known to be bad.
-    pub(crate) holes: Holes,
+    pub(crate) faulty: FaultyEntries,
 }
 
-impl Published {
-    pub(crate) fn new(number: Number, memory: Arc<Memory>, newest: Arc<Version>) -> Self {
+impl PublishedLog {
+    pub(crate) fn new(number: GroupNumber, memory: Arc<ReadShared>, newest: Arc<Version>) -> Self {
         // One table is enough for a directory. Who has many groups finds their entries by the index.
         let max = if number == 0 { memory.recent_max / 2 } else { 0 };
-        let places = Places::new(usize::try_from(max).unwrap_or(usize::MAX));
-        Self { number, memory, newest: RwLock::new(newest), places, holes: Holes::default() }
+        let places = LocationCache::new(usize::try_from(max).unwrap_or(usize::MAX));
+        Self {
+            number,
+            shared: memory,
+            newest: RwLock::new(newest),
+            locations: places,
+            faulty: FaultyEntries::default(),
+        }
     }
 
     /// The newest version.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::*;
-use crate::{Log, OnDamage, Options, ReadMode, batch::pieces::Held, log::Ticket};
+use crate::{Log, OnDamage, Options, ReadMode, batch::vectored::CachedBytes, log::Ticket};
 
 /// Entries of the sealed segment.
 const COUNT: u64 = 100;
@@ -57,7 +57,10 @@ fn a_place_that_is_known_spares_no_checksum() {
         let dir = tempfile::tempdir().unwrap();
         let log = sealed(dir.path(), OnDamage::Faulty);
         assert_eq!(log.at(index).unwrap().payload, bytes(index));
-        assert!(log.reader().published.places.get(1, index).is_some(), "noted by the first read");
+        assert!(
+            log.reader().published.locations.get(1, index).is_some(),
+            "noted by the first read"
+        );
         assert_eq!(log.at(index).unwrap().id, EntryId::new(index, 1));
         rot(dir.path(), index);
         assert!(matches!(log.at(index), Err(Error::Faulty { id }) if id.index == index));
@@ -72,7 +75,7 @@ fn places_are_noted_of_the_whole_row_and_of_sealed_segments_only() {
     log.append(&[Entry::new(COUNT + 1, 2, "new")]).unwrap();
     assert_eq!(log.at(COUNT + 1).unwrap().payload, "new");
     log.at(1).unwrap();
-    let places = &log.reader().published.places;
+    let places = &log.reader().published.locations;
     assert!(places.get(1, 5).is_some(), "in the row that was read");
     assert!(places.get(1, 95).is_none(), "in another");
     assert!((1..3).all(|segment| places.get(segment, COUNT + 1).is_none()), "not sealed");
@@ -183,7 +186,8 @@ fn entries_behind_a_damaged_marker_are_read() {
 
     let path = dir.path().join("log/00000000000000000001.wal");
     let sound = std::fs::read(&path).unwrap();
-    let is_marker = |at: &usize| Head::peek_any(&sound[*at..]).is_some_and(|head| head.is_marker());
+    let is_marker =
+        |at: &usize| BatchHeader::peek_any(&sound[*at..]).is_some_and(|head| head.is_marker());
     let markers: Vec<usize> = (16384..sound.len()).step_by(4096).filter(is_marker).collect();
     assert_eq!(markers.len() as u64, ROUNDS);
     for at in markers {
@@ -206,8 +210,8 @@ fn entries_behind_a_damaged_marker_are_read() {
 fn in_pieces(log: &Log) -> usize {
     let (reader, mut count) = (log.reader(), 0);
     let _ =
-        reader.published.memory.recent().find(log.incarnation(), (0, u64::MAX), u64::MAX, |kept| {
-            let Held::Apart(_, pieces) = &kept.bytes else { return None };
+        reader.published.shared.recent().find(log.incarnation(), (0, u64::MAX), u64::MAX, |kept| {
+            let CachedBytes::Vectored(_, pieces) = &kept.bytes else { return None };
             count += usize::from(pieces.lock().unwrap().len() > 1);
             None::<()>
         });

@@ -13,7 +13,7 @@ use std::{
 
 use crate::{
     backup::copy::path,
-    batch::{SnapshotMark, encode, encode_state, promises},
+    batch::{SnapshotMark, encode, encode_state, hard_state_ops},
     directory::{self, look},
     entry::Index,
     error::{Error, Result},
@@ -25,10 +25,10 @@ use crate::{
     options::Options,
     repair::{
         Ask, Plan, Refusal, RepairError,
-        backup::{Linker, backup, room, set_aside},
-        build::{Begins, Draft},
+        backup::{Linker, backup, check_free_space, quarantine_file},
+        build::{InitialState, SegmentWriter},
         cursor,
-        plan::{Work, Write, plan},
+        plan::{RepairWork, SegmentSpec, plan},
         replica::Source,
     },
     snapshot::{SnapshotReader, SnapshotStore},
@@ -101,14 +101,14 @@ pub fn apply(
         let given = plan.digest.clone();
         return Err(Refusal::PlanChanged { given, now: "another".to_owned() }.into());
     }
-    room(&**fs, plan.bytes)?;
+    check_free_space(&**fs, plan.bytes)?;
     if let Some(to) = how.backup {
         backup(&**fs, to, (&found, how.link))?;
     }
-    carry_out(fs, ask, (&plan, work), &how.options)?;
+    execute(fs, ask, (&plan, work), &how.options)?;
     drop(lock);
     let options = how.options.clone().background(false);
-    let opened = if work.ours.groups.is_some() {
+    let opened = if work.local.groups.is_some() {
         let (groups, opened) = Groups::open_on(Arc::clone(fs), options)?;
         groups.close()?;
         opened
@@ -122,17 +122,17 @@ pub fn apply(
 }
 
 /// Does the steps of a plan but the last, which opens the log. The caller holds the lock.
-pub(crate) fn carry_out(
+pub(crate) fn execute(
     fs: &Arc<dyn Fs>,
     ask: &Ask<'_>,
-    (plan, work): (&Plan, &Work),
+    (plan, work): (&Plan, &RepairWork),
     options: &Options,
 ) -> Result<()> {
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     let Some(write) = &work.write else { return Ok(()) };
     quarantine(&**fs, plan, work)?;
-    let mark = fetch(fs, ask, work, options)?;
-    put((&**fs, &**fs), ask, (work, write), mark, u64::MAX)?;
+    let mark = fetch_snapshot(fs, ask, work, options)?;
+    write_segments((&**fs, &**fs), ask, (work, write), mark, u64::MAX)?;
     remove(&**fs, work)
 }
 
@@ -161,12 +161,12 @@ fn rails(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
 }
 
 /// Bad files keep a name in `quarantine/` before the log lets go of them.
-fn quarantine(fs: &dyn Fs, plan: &Plan, work: &Work) -> Result<()> {
+fn quarantine(fs: &dyn Fs, plan: &Plan, work: &RepairWork) -> Result<()> {
     for (dir, name) in &work.quarantine {
         let mut note = format!("{name}: set aside by the repair {}\n", plan.digest);
         let about = plan.findings.iter().filter(|finding| finding.file_name() == *name);
         about.for_each(|finding| note.push_str(&format!("{finding}\n")));
-        set_aside(fs, *dir, name, &note)?;
+        quarantine_file(fs, *dir, name, &note)?;
     }
     if work.quarantine.is_empty() {
         return Ok(());
@@ -177,18 +177,18 @@ fn quarantine(fs: &dyn Fs, plan: &Plan, work: &Work) -> Result<()> {
 }
 
 /// Copies the snapshot that is lost here from the replica: the same bytes in a file of this log.
-pub(crate) fn fetch(
+pub(crate) fn fetch_snapshot(
     fs: &Arc<dyn Fs>,
     ask: &Ask<'_>,
-    work: &Work,
+    work: &RepairWork,
     options: &Options,
 ) -> Result<Option<SnapshotMark>> {
-    let Some(((id, theirs), peer)) = work.fetch.zip(work.theirs.as_ref()).zip(ask.replica) else {
+    let Some(((id, theirs), peer)) = work.fetch.zip(work.replica.as_ref()).zip(ask.replica) else {
         return Ok(None);
     };
     let name = snapshot_name(id.index, id.term);
     let mut reader = SnapshotReader::open(peer, theirs.log_id, &name)?;
-    let store = SnapshotStore::new(Arc::clone(fs), work.ours.log_id, options);
+    let store = SnapshotStore::new(Arc::clone(fs), work.local.log_id, options);
     let mut writer = store.begin(id, reader.meta())?;
     let mut buf = vec![0; CHUNK];
     let mut position = 0;
@@ -205,10 +205,10 @@ pub(crate) fn fetch(
 
 /// Writes what the plan wants to `to`, in segments of about `size` bytes, and gives them their names, the
 /// newest first.
-pub(crate) fn put(
+pub(crate) fn write_segments(
     (from, to): (&dyn Fs, &dyn Fs),
     ask: &Ask<'_>,
-    (work, write): (&Work, &Write),
+    (work, write): (&RepairWork, &SegmentSpec),
     mark: Option<SnapshotMark>,
     size: u64,
 ) -> Result<()> {
@@ -219,13 +219,13 @@ pub(crate) fn put(
     let last = write.sources.last().map(|source| source.last);
     while names.is_empty() || last.is_some_and(|last| next <= last) {
         let begins = state.clone();
-        let log = (work.ours.log_id, work.batch_max());
-        let groups = work.ours.groups.as_deref();
-        let alone = || Begins { state: vec![encode_state(&begins)], wrote: None };
-        let all = groups.map_or_else(alone, |groups| groups.begins(id, &begins));
-        let mut draft = Draft::begin(to, log, (id, predecessor), all)?;
+        let log = (work.local.log_id, work.batch_max());
+        let groups = work.local.groups.as_deref();
+        let alone = || InitialState { state: vec![encode_state(&begins)], last_write_seqs: None };
+        let all = groups.map_or_else(alone, |groups| groups.initial_state(id, &begins));
+        let mut draft = SegmentWriter::begin(to, log, (id, predecessor), all)?;
         if let Some(groups) = groups {
-            groups.copy(from, &mut draft, write.copies_own)?;
+            groups.copy(from, &mut draft, write.copies_group0)?;
         }
         if let Some(from) = write.truncate.filter(|_| names.is_empty()) {
             draft.truncate(from)?;
@@ -246,7 +246,7 @@ pub(crate) fn put(
             }
         }
         predecessor = Some(draft.finish(|seq, wrote| match groups {
-            None => encode(&promises(&begins), u64::MAX),
+            None => encode(&hard_state_ops(&begins), u64::MAX),
             Some(groups) => Ok(groups.marker(id, &begins, (seq, wrote))),
         })?);
         names.push(segment_name(id));
@@ -265,10 +265,10 @@ pub(crate) fn put(
     Ok(())
 }
 
-impl Work {
+impl RepairWork {
     fn batch_max(&self) -> u64 {
-        let theirs = self.theirs.as_ref().map_or(0, |theirs| theirs.batch_max);
-        self.ours.batch_max.max(theirs).max(128 << 10)
+        let theirs = self.replica.as_ref().map_or(0, |theirs| theirs.batch_max);
+        self.local.batch_max.max(theirs).max(128 << 10)
     }
 
     /// Reads the entries of a source, wherever they come from.
@@ -277,18 +277,18 @@ impl Work {
         fs: &dyn Fs,
         ask: &Ask<'_>,
         source: &Source,
-        each: cursor::Each<'_>,
+        each: cursor::EntryVisitor<'_>,
     ) -> Result<()> {
         let range = (source.first, source.last);
-        match (source.theirs, self.theirs.as_ref().zip(ask.replica)) {
+        match (source.theirs, self.replica.as_ref().zip(ask.replica)) {
             (true, Some((theirs, peer))) => cursor::read((peer, theirs), range, each),
-            _ => cursor::read((fs, &self.ours), range, each),
+            _ => cursor::read((fs, &self.local), range, each),
         }
     }
 }
 
 /// What the new segment replaces goes; what was bad in it has its name in quarantine.
-fn remove(fs: &dyn Fs, work: &Work) -> Result<()> {
+fn remove(fs: &dyn Fs, work: &RepairWork) -> Result<()> {
     for (dir, name) in &work.remove {
         match fs.unlink(*dir, name) {
             Err(e) if e.kind() != ErrorKind::NotFound => {

@@ -8,8 +8,8 @@ use std::io;
 
 use crate::{
     backup::{
-        copy::{copy, is_there, path, same, write_anew},
-        copy_in_order, in_order,
+        copy::{copy, exists, have_same_contents, path, write_atomically},
+        copy_in_order, files_in_copy_order,
     },
     directory::Inventory,
     error::{Error, Result},
@@ -29,12 +29,12 @@ pub(crate) fn backup(
     (found, link): (&Inventory, Option<Linker<'_>>),
 ) -> Result<(), RepairError> {
     to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;
-    let mut parts = in_order(found);
+    let mut parts = files_in_copy_order(found);
     for part in &mut parts {
         for (dir, name, len) in std::mem::take(part) {
-            if !is_there((to, dir, &name))? {
+            if !exists((to, dir, &name))? {
                 part.push((dir, name, len));
-            } else if !same((from, dir, &name), (to, dir, &name))? {
+            } else if !have_same_contents((from, dir, &name), (to, dir, &name))? {
                 let place = path((to, dir, &name)).display().to_string();
                 return Err(Refusal::PlaceTaken(place).into());
             }
@@ -46,7 +46,7 @@ pub(crate) fn backup(
             let link = link.filter(|_| newest.as_ref() != Some(name));
             link.is_none_or(|link| link(*dir, name).is_err())
         });
-        room(to, part.iter().map(|(_, _, len)| len).sum())?;
+        check_free_space(to, part.iter().map(|(_, _, len)| len).sum())?;
         for (dir, name, _) in part {
             copy((from, dir, &name), (to, dir, &name), None)?;
         }
@@ -55,7 +55,7 @@ pub(crate) fn backup(
 }
 
 /// Refuses where fewer than `needed` bytes, and some to spare, are free.
-pub(crate) fn room(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
+pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
     const SPARE: u64 = 4 << 20;
     let free = fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))?;
     if free < needed.saturating_add(SPARE) {
@@ -67,29 +67,29 @@ pub(crate) fn room(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
 
 /// Keeps a file of the log in `quarantine/`, under its name or, where another one has that, with a
 /// number behind it; and a note beside it. The names are not durable yet.
-pub(crate) fn set_aside(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
+pub(crate) fn quarantine_file(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
     /// Files of one name that are kept.
     const MAX: u32 = 1000;
     let mut kept = name.to_owned();
     for number in 2..MAX {
-        if !is_there((fs, Dir::Quarantine, &kept))? {
+        if !exists((fs, Dir::Quarantine, &kept))? {
             let linked = fs.link((dir, name), (Dir::Quarantine, &kept));
             if linked.is_err() {
                 copy((fs, dir, name), (fs, Dir::Quarantine, &kept), None)?;
             }
             break;
         }
-        if same((fs, dir, name), (fs, Dir::Quarantine, &kept))? {
+        if have_same_contents((fs, dir, name), (fs, Dir::Quarantine, &kept))? {
             break;
         }
         kept = format!("{name}.{number}");
     }
     let beside = format!("{kept}.note");
     let beside = (fs, Dir::Quarantine, beside.as_str());
-    if is_there(beside)? {
+    if exists(beside)? {
         return Ok(());
     }
-    write_anew(beside, &mut |out| {
+    write_atomically(beside, &mut |out| {
         write_full(out, note.as_bytes(), 0).map_err(|e| Error::io("write", path(beside), e))
     })
 }

@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 use crate::{
     batch::{
         Op, encode,
-        groups::{Number, ago, write::relink},
+        groups::{GroupNumber, seq_distance, write::relink},
     },
     entry::{Entry, Index, LogId},
     error::{Error, Result},
     fs::{Dir, Fs},
     layout::{SegmentId, segment_name},
     segment::{
-        build::{Blank, Built, NewSegment},
-        header::{Header, Predecessor},
+        build::{BlankFile, BuiltSegment, NewSegment},
+        header::{Predecessor, SegmentHeader},
     },
 };
 
@@ -34,17 +34,17 @@ const OVERHEAD: u64 = 128;
 const AT_ONCE: usize = 256 << 10;
 
 /// What a segment begins with.
-pub(crate) struct Begins {
+pub(crate) struct InitialState {
     /// The batches of State: the log as of P, with everything but entries as it shall be.
     pub(crate) state: Vec<Vec<u8>>,
     /// Sequence of the last batch that each group wrote before P. None in a log of its own.
-    pub(crate) wrote: Option<BTreeMap<Number, u64>>,
+    pub(crate) last_write_seqs: Option<BTreeMap<GroupNumber, u64>>,
 }
 
-/// A segment on its way; it stands in `tmp/` until [`Draft::finish`] has synced it.
-pub(crate) struct Draft<'a> {
+/// A segment on its way; it stands in `tmp/` until [`SegmentWriter::finish`] has synced it.
+pub(crate) struct SegmentWriter<'a> {
     new: NewSegment<'a>,
-    wrote: Option<BTreeMap<Number, u64>>,
+    wrote: Option<BTreeMap<GroupNumber, u64>>,
     /// Batches that have their place and are not written yet, and where they begin.
     ready: Vec<u8>,
     at: u64,
@@ -52,26 +52,26 @@ pub(crate) struct Draft<'a> {
     bytes: u64,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> SegmentWriter<'a> {
     pub(crate) fn begin(
         fs: &'a dyn Fs,
         (log_id, batch_max): (LogId, u64),
         (id, predecessor): (SegmentId, Option<Predecessor>),
-        Begins { state, wrote }: Begins,
+        InitialState { state, last_write_seqs: wrote }: InitialState,
     ) -> Result<Self> {
         let name = segment_name(id);
         let path = fs.root().join(Dir::Tmp.name()).join(&name);
-        let blank = Blank::create(fs, name)?;
+        let blank = BlankFile::create(fs, name)?;
         let salt = fs.random().map_err(|e| Error::io("draw the salt of", &path, e))?;
-        let header = Header {
+        let header = SegmentHeader {
             log_id,
             id,
             salt,
             created: 0,
             batch_max,
             predecessor,
-            born_end: 0,
-            reused: false,
+            initial_synced_len: 0,
+            recycled: false,
             groups: wrote.is_some(),
         };
         let seq = predecessor.map_or(0, |p| p.last_seq);
@@ -117,13 +117,13 @@ impl<'a> Draft<'a> {
 
     /// A batch that was written before, as the next one. `groups` are those that wrote it: none where it
     /// carries entries.
-    pub(crate) fn copy(&mut self, mut batch: Vec<u8>, groups: &[Number]) -> Result<()> {
+    pub(crate) fn copy(&mut self, mut batch: Vec<u8>, groups: &[GroupNumber]) -> Result<()> {
         let seq = self.new.seq() + 1;
         if let Some(wrote) = &mut self.wrote {
             if !groups.is_empty() {
                 relink(&mut batch, |number| match wrote.get(&number) {
                     None | Some(0) => 0,
-                    Some(&wrote) => ago(seq, wrote),
+                    Some(&wrote) => seq_distance(seq, wrote),
                 });
             }
             wrote.extend(groups.iter().map(|&number| (number, seq)));
@@ -138,7 +138,7 @@ impl<'a> Draft<'a> {
         }
         let from = self.ready.len();
         self.ready.extend_from_slice(batch);
-        self.new.place(&mut self.ready[from..], seq);
+        self.new.assign_offset(&mut self.ready[from..], seq);
         if self.ready.len() < AT_ONCE { Ok(()) } else { self.write_ready() }
     }
 
@@ -158,16 +158,16 @@ impl<'a> Draft<'a> {
     /// of each group. Tells what a successor says of the segment.
     pub(crate) fn finish(
         mut self,
-        marker: impl FnOnce(u64, &BTreeMap<Number, u64>) -> Result<Vec<u8>>,
+        marker: impl FnOnce(u64, &BTreeMap<GroupNumber, u64>) -> Result<Vec<u8>>,
     ) -> Result<Predecessor> {
         self.flush()?;
         self.write_ready()?;
         let last_seq = self.new.seq();
         let marker = marker(last_seq, &self.wrote.unwrap_or_default())?;
-        let Built { header, file, path, .. } = self.new.finish(marker, |end| end)?;
+        let BuiltSegment { header, file, path, .. } = self.new.finish(marker, |end| end)?;
         // DURABILITY: everything before born_end, before the file gets its name.
         file.sync().map_err(|e| Error::io("sync", path, e))?;
-        let Header { id, salt, born_end: end, .. } = header;
-        Ok(Predecessor { id, salt, end, last_seq })
+        let SegmentHeader { id, salt, initial_synced_len: end, .. } = header;
+        Ok(Predecessor { id, salt, sealed_len: end, last_seq })
     }
 }

@@ -9,24 +9,24 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        HEAD_LEN, Head, Section,
-        groups::read::{Tellings, Told, What},
+        BATCH_HEADER_LEN, BatchHeader, Section,
+        groups::read::{GroupSection, GroupSections, SectionBody},
     },
     entry::{Entry, EntryId, Index},
     error::{Error, Evidence, Reason, Result},
     fs::{Fs, read_full},
     repair::{
-        ledger::{By, Known, Piece, Spot},
+        ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
         salvage::Salvage,
     },
     segment::{
         file::SegmentFile,
-        scan::{Next, Scan},
+        scan::{Scan, ScanStep},
     },
 };
 
 /// Takes an entry; says whether it wants more.
-pub(crate) type Each<'a> = &'a mut dyn FnMut(Entry) -> Result<ControlFlow<()>>;
+pub(crate) type EntryVisitor<'a> = &'a mut dyn FnMut(Entry) -> Result<ControlFlow<()>>;
 
 /// Calls `each` with the held entries of `first..=last`, in order, until it has enough. Those that are
 /// not held are an error: the caller knows what is.
@@ -36,11 +36,11 @@ pub(crate) type Each<'a> = &'a mut dyn FnMut(Entry) -> Result<ControlFlow<()>>;
 pub(crate) fn read(
     (fs, log): (&dyn Fs, &Salvage),
     (first, last): (Index, Index),
-    each: Each<'_>,
+    each: EntryVisitor<'_>,
 ) -> Result<()> {
-    for piece in log.ledger.pieces.iter().filter(|p| p.first <= last && p.last >= first) {
+    for piece in log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
         let wanted = (piece.first.max(first), piece.last.min(last));
-        let Known::Held { spot, .. } = piece.known else {
+        let EntryStatus::Intact { spot, .. } = piece.status else {
             let path = fs.root();
             return Err(Error::corrupt(path, 0, Reason::Payload, Evidence::Chain));
         };
@@ -53,29 +53,29 @@ pub(crate) fn read(
 
 fn read_piece(
     (fs, log): (&dyn Fs, &Salvage),
-    (piece, spot): (&Piece, Spot),
+    (piece, spot): (&EntryRange, EntryLocation),
     (mut next, last): (Index, Index),
-    each: Each<'_>,
+    each: EntryVisitor<'_>,
 ) -> Result<ControlFlow<()>> {
     let segment = SegmentFile::open_any(fs, spot.segment)?;
     let frame = segment.frame(Some(log.end_of(spot.segment)));
     let lost = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
-    let mut head = [0; HEAD_LEN];
+    let mut head = [0; BATCH_HEADER_LEN];
     read_full(&*segment.file, &mut head, spot.offset).map_err(|e| segment.io(e))?;
     // The batch itself says which sequence to expect: only those behind it have to follow.
-    let seq = Head::peek(&head, frame.salt, spot.offset).map_or(0, |head| head.seq);
+    let seq = BatchHeader::peek(&head, frame.salt, spot.offset).map_or(0, |head| head.seq);
     let mut scan = Scan::new(&*segment.file, frame, spot.offset, seq.wrapping_sub(1));
     while next <= last {
         let here = scan.offset;
         let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
-        let (Next::Batch(at) | Next::BadBody(at)) = step else {
+        let (ScanStep::Batch(at) | ScanStep::BadBody(at)) = step else {
             return Err(lost(here, Reason::BatchHead));
         };
         let batch = Bytes::copy_from_slice(bytes);
-        scan.pass(at.end(), at.head.seq);
+        scan.skip_to(at.end(), at.header.seq);
         while next <= last
-            && let Some(id) = piece.known.id(next)
-            && let Some((body, crc)) = find(&at.head, &batch, id, spot.by)
+            && let Some(id) = piece.status.id(next)
+            && let Some((body, crc)) = find(&at.header, &batch, id, spot.origin)
         {
             let payload = batch.slice(body);
             if crc32fast::hash(&payload) != crc {
@@ -86,7 +86,7 @@ fn read_piece(
             }
             next += 1;
         }
-        if spot.by != By::Append && next <= last {
+        if spot.origin != Origin::Append && next <= last {
             return Err(lost(at.offset, Reason::BatchHead));
         }
     }
@@ -94,14 +94,22 @@ fn read_piece(
 }
 
 /// Where the bytes of `wanted` lie in the batch, and their CRC: the last section that holds it counts.
-fn find(head: &Head, batch: &Bytes, wanted: EntryId, by: By) -> Option<(Range<usize>, u32)> {
+fn find(
+    head: &BatchHeader,
+    batch: &Bytes,
+    wanted: EntryId,
+    by: Origin,
+) -> Option<(Range<usize>, u32)> {
     let mut found = None;
     // What a single log writes reads the same: all of it is of group 0.
-    for told in Tellings::of(head, batch) {
-        let Told { number: 0, what, .. } = told.ok()? else { continue };
+    for told in GroupSections::of(head, batch) {
+        let GroupSection { number: 0, body: what, .. } = told.ok()? else { continue };
         let run = match (what, by) {
-            (What::Own(Section::Entries(run)), By::Append) | (What::Carry(run), By::Carry) => run,
-            (What::Own(Section::Refill { id, crc, body }), By::Refill) if id == wanted => {
+            (SectionBody::Log(Section::Entries(run)), Origin::Append)
+            | (SectionBody::Rewrite(run), Origin::Rewrite) => run,
+            (SectionBody::Log(Section::Refill { id, crc, body }), Origin::Refill)
+                if id == wanted =>
+            {
                 found = Some((body, crc));
                 continue;
             }

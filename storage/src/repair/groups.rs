@@ -12,23 +12,24 @@
 //! gets their logs, so nobody votes a second time under an old name.
 
 mod copy;
-mod own;
+mod group0;
 mod plan;
 mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use own::salvage;
+pub(crate) use group0::salvage;
 
 use crate::{
     batch::{
         groups::{
-            Created, Number, Shared, ago,
-            harm::Harm,
-            rows::{self, Row},
-            summary::{self, Summary},
+            GroupNumber, NewGroup, SharedState,
+            corruption::GroupCorruption,
+            rows::{self, StateRow},
+            seq_distance,
+            summary::{self, MarkerSummary},
         },
-        promises::Promises,
+        hard_state::GroupHardState,
         state::LogState,
     },
     entry::Index,
@@ -36,8 +37,8 @@ use crate::{
     fs::Fs,
     inspect::{Code, Finding, Severity, VerifyReport},
     layout::{SegmentId, segment_name},
-    repair::build::{Begins, Draft},
-    segment::{file::SegmentFile, header::Header},
+    repair::build::{InitialState, SegmentWriter},
+    segment::{file::SegmentFile, header::SegmentHeader},
 };
 
 /// What becomes of a group that was added.
@@ -67,31 +68,31 @@ pub struct GroupPlan {
 
 /// A group that lives.
 #[derive(Clone, Debug)]
-pub(crate) struct Member {
+pub(crate) struct SalvagedGroup {
     key: u64,
     /// The log when the segment began, and the sequence of the group's last batch before.
-    begins: (LogState, u64),
+    initial: (LogState, u64),
     /// The log now, with the newest promises.
-    pub(crate) now: LogState,
-    pub(crate) harm: Option<Harm>,
+    pub(crate) current: LogState,
+    pub(crate) corruption: Option<GroupCorruption>,
     /// State says already that it is corrupt.
     is_noted: bool,
     /// A lost batch may have changed a promise.
-    pub(crate) hides_promise: bool,
+    pub(crate) may_hide_hard_state: bool,
     /// Its last batches may be lost.
-    pub(crate) is_doubtful: bool,
+    pub(crate) tail_may_be_lost: bool,
 }
 
-impl Member {
+impl SalvagedGroup {
     /// The row of the group in the new segment.
     pub(crate) fn row(&self) -> LogState {
-        let mut state = LogState { maybe_lost: self.now.maybe_lost, ..self.begins.0.clone() };
-        Promises::of(&self.now).give(&mut state);
+        let mut state = LogState { maybe_lost: self.current.maybe_lost, ..self.initial.0.clone() };
+        GroupHardState::of(&self.current).copy_to(&mut state);
         state
     }
 
     const fn fate(&self) -> Fate {
-        match (self.harm, self.is_doubtful) {
+        match (self.corruption, self.tail_may_be_lost) {
             (Some(_), _) => Fate::Corrupt,
             (None, true) => Fate::Doubtful,
             (None, false) => Fate::Kept,
@@ -101,28 +102,28 @@ impl Member {
 
 /// The groups of a directory, as its newest segment that can be read tells of them.
 #[derive(Clone, Debug)]
-pub(crate) struct Groups {
-    pub(crate) header: Header,
+pub(crate) struct SalvagedGroups {
+    pub(crate) header: SegmentHeader,
     /// Where the segment ends, if somebody else says that.
     sealed: Option<u64>,
-    shared: Shared,
+    shared: SharedState,
     /// In the order of their numbers. Group 0 is always there.
-    pub(crate) members: BTreeMap<Number, Member>,
+    pub(crate) groups: BTreeMap<GroupNumber, SalvagedGroup>,
     /// Groups that lost batches in an older segment, and the newest such segment.
-    hits: BTreeMap<Number, SegmentId>,
+    hits: BTreeMap<GroupNumber, SegmentId>,
     /// Nothing tells whose some of the lost batches were. So an open refuses all groups.
     pub(crate) is_refused: bool,
 }
 
-impl Groups {
+impl SalvagedGroups {
     /// What a plan says of each group that was added, in the order of their keys.
     pub(crate) fn plans(&self, report: &VerifyReport) -> Vec<GroupPlan> {
         let stopped = self.stopped(report);
-        let added = self.members.iter().filter(|(number, _)| **number != 0);
-        let plan = |(number, member): (&Number, &Member)| GroupPlan {
+        let added = self.groups.iter().filter(|(number, _)| **number != 0);
+        let plan = |(number, member): (&GroupNumber, &SalvagedGroup)| GroupPlan {
             key: member.key,
             fate: if stopped.contains(number) { Fate::Corrupt } else { member.fate() },
-            window: (member.now.first, member.now.next),
+            window: (member.current.first, member.current.next),
         };
         let mut plans: Vec<GroupPlan> = added.map(plan).collect();
         plans.sort_unstable_by_key(|plan| plan.key);
@@ -130,10 +131,10 @@ impl Groups {
     }
 
     /// Groups that an open stops for damage in older segments: those that still need what was lost there.
-    fn stopped(&self, report: &VerifyReport) -> BTreeSet<Number> {
+    fn stopped(&self, report: &VerifyReport) -> BTreeSet<GroupNumber> {
         let oldest = report.groups.iter().filter_map(|group| Some((group.number, group.oldest?)));
-        let oldest: BTreeMap<Number, SegmentId> = oldest.collect();
-        let needs = |(number, segment): &(&Number, &SegmentId)| {
+        let oldest: BTreeMap<GroupNumber, SegmentId> = oldest.collect();
+        let needs = |(number, segment): &(&GroupNumber, &SegmentId)| {
             oldest.get(number).is_some_and(|oldest| oldest <= segment)
         };
         let hit = self.hits.iter().filter(needs).map(|(number, _)| *number);
@@ -149,41 +150,47 @@ impl Groups {
     }
 
     /// Whether an open changes more than it does each time: it heals something, or notes a group as corrupt.
-    pub(crate) fn gains_by_open(&self, report: &VerifyReport) -> bool {
+    pub(crate) fn open_changes_state(&self, report: &VerifyReport) -> bool {
         let heals = |f: &Finding| {
             f.severity == Severity::Warning
                 && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
         };
         let stopped = self.stopped(report);
-        let is_new = |(number, member): (&Number, &Member)| {
-            let is_hit = member.harm.is_some() || stopped.contains(number);
+        let is_new = |(number, member): (&GroupNumber, &SalvagedGroup)| {
+            let is_hit = member.corruption.is_some() || stopped.contains(number);
             *number != 0 && is_hit && !member.is_noted
         };
-        report.findings.iter().any(heals) || self.members.iter().any(is_new)
+        report.findings.iter().any(heals) || self.groups.iter().any(is_new)
     }
 
     /// State of the new segment `id`. `own` is the row of group 0.
-    pub(crate) fn begins(&self, id: SegmentId, own: &LogState) -> Begins {
-        let state = |(number, member): (&Number, &Member)| {
+    pub(crate) fn initial_state(&self, id: SegmentId, own: &LogState) -> InitialState {
+        let state = |(number, member): (&GroupNumber, &SalvagedGroup)| {
             if *number == 0 { own.clone() } else { member.row() }
         };
-        let states: Vec<LogState> = self.members.iter().map(state).collect();
-        let row = |((&number, member), state): ((&Number, &Member), _)| {
-            let Member { key, begins: (_, wrote), harm, .. } = *member;
+        let states: Vec<LogState> = self.groups.iter().map(state).collect();
+        let row = |((&number, member), state): ((&GroupNumber, &SalvagedGroup), _)| {
+            let SalvagedGroup { key, initial: (_, wrote), corruption: harm, .. } = *member;
             // That of group 0 is mended.
-            Row { number, key, wrote, harm: harm.filter(|_| number != 0), state }
+            StateRow {
+                number,
+                key,
+                last_write_seq: wrote,
+                corruption: harm.filter(|_| number != 0),
+                state,
+            }
         };
-        let state = rows::encode(self.members.iter().zip(&states).map(row), self.shared(id));
-        let wrote = self.members.iter().map(|(&number, member)| (number, member.begins.1));
-        Begins { state, wrote: Some(wrote.collect()) }
+        let state = rows::encode(self.groups.iter().zip(&states).map(row), self.shared(id));
+        let wrote = self.groups.iter().map(|(&number, member)| (number, member.initial.1));
+        InitialState { state, last_write_seqs: Some(wrote.collect()) }
     }
 
     /// Copies the batches that count; those of group 0 only if `own` says so.
-    pub(crate) fn copy(&self, fs: &dyn Fs, draft: &mut Draft<'_>, own: bool) -> Result<()> {
+    pub(crate) fn copy(&self, fs: &dyn Fs, draft: &mut SegmentWriter<'_>, own: bool) -> Result<()> {
         let segment = SegmentFile::open_any(fs, self.header.id)?;
         copy::copy((&segment, self.sealed), draft, |number| match number {
             0 => own,
-            _ => self.members.get(&number).is_some_and(|member| member.harm.is_none()),
+            _ => self.groups.get(&number).is_some_and(|member| member.corruption.is_none()),
         })
     }
 
@@ -193,26 +200,29 @@ impl Groups {
         &self,
         id: SegmentId,
         own: &LogState,
-        (seq, wrote): (u64, &BTreeMap<Number, u64>),
+        (seq, wrote): (u64, &BTreeMap<GroupNumber, u64>),
     ) -> Vec<u8> {
-        let added = self.members.iter().filter(|(number, _)| **number != 0);
-        let created = |(&number, member): (&Number, &Member)| {
-            (number, Created { key: member.key, first: member.now.first })
+        let added = self.groups.iter().filter(|(number, _)| **number != 0);
+        let created = |(&number, member): (&GroupNumber, &SalvagedGroup)| {
+            (number, NewGroup { key: member.key, first: member.current.first })
         };
-        let others = added.clone().map(|(&number, member)| (number, &member.now));
-        summary::encode(&Summary {
+        let others = added.clone().map(|(&number, member)| (number, &member.current));
+        summary::encode(&MarkerSummary {
             since: None,
             shared: self.shared(id),
-            wrote: wrote.iter().map(|(&number, &wrote)| (number, ago(seq, wrote))).collect(),
+            writers: wrote
+                .iter()
+                .map(|(&number, &wrote)| (number, seq_distance(seq, wrote)))
+                .collect(),
             created: added.map(created).collect(),
             destroyed: Vec::new(),
-            promises: [(0, own)].into_iter().chain(others).collect(),
+            hard_states: [(0, own)].into_iter().chain(others).collect(),
         })
     }
 
-    fn shared(&self, id: SegmentId) -> Shared {
+    fn shared(&self, id: SegmentId) -> SharedState {
         // Without a predecessor nothing older is needed.
         let newest = self.header.predecessor.map_or(id, |before| before.id);
-        Shared { oldest: self.shared.oldest.min(newest), ..self.shared }
+        SharedState { oldest_segment: self.shared.oldest_segment.min(newest), ..self.shared }
     }
 }

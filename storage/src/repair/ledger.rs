@@ -14,7 +14,7 @@
 
 use crate::{
     batch::{
-        change::{Appended, Change},
+        change::{AppendedRun, Change},
         state::LogState,
     },
     entry::{EntryId, Index, Term},
@@ -23,40 +23,40 @@ use crate::{
 
 /// Where the bytes of entries stand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Spot {
+pub(crate) struct EntryLocation {
     pub(crate) segment: SegmentId,
     /// The batch of the first of them; the others follow without a hole.
     pub(crate) offset: u64,
     /// Which section of the batch holds the bytes.
-    pub(crate) by: By,
+    pub(crate) origin: Origin,
 }
 
 /// How bytes came to where they stand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum Origin {
     /// With the batch that brought the entry.
     Append,
     /// With a refill.
     Refill,
     /// Carried from an older segment. All of the piece stands in that batch.
-    Carry,
+    Rewrite,
 }
 
 /// What is known of a stretch of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum EntryStatus {
     /// Ids and bytes.
-    Held { term: Term, tag: u64, spot: Spot },
+    Intact { term: Term, tag: u64, spot: EntryLocation },
     /// The id and the checksum of one entry; its bytes are bad.
-    Bad { term: Term, tag: u64, crc: u32 },
+    BadPayload { term: Term, tag: u64, crc: u32 },
     /// That they existed.
     Missing,
 }
 
-impl Known {
+impl EntryStatus {
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         match *self {
-            Self::Held { term, tag, .. } | Self::Bad { term, tag, .. } => {
+            Self::Intact { term, tag, .. } | Self::BadPayload { term, tag, .. } => {
                 Some(EntryId { index, term, tag })
             }
             Self::Missing => None,
@@ -66,21 +66,21 @@ impl Known {
 
 /// Consecutive entries of which the same is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct EntryRange {
     pub(crate) first: Index,
     pub(crate) last: Index,
-    pub(crate) known: Known,
+    pub(crate) status: EntryStatus,
 }
 
-impl Piece {
-    pub(crate) fn is_held(&self) -> bool {
-        matches!(self.known, Known::Held { .. })
+impl EntryRange {
+    pub(crate) fn is_intact(&self) -> bool {
+        matches!(self.status, EntryStatus::Intact { .. })
     }
 }
 
 /// Entries from `low` (included) to `high` (excluded) may have been replaced by one lost batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Doubt {
+struct SuspectRange {
     low: Index,
     high: Index,
 }
@@ -90,12 +90,12 @@ struct Doubt {
 pub(crate) struct Ledger {
     /// Everything that is not entries.
     pub(crate) state: LogState,
-    pub(crate) pieces: Vec<Piece>,
-    doubts: Vec<Doubt>,
+    pub(crate) ranges: Vec<EntryRange>,
+    doubts: Vec<SuspectRange>,
     /// Behind damage: where the entries go on is not known.
     pub(crate) lost: bool,
     /// Where the window begins is not known yet.
-    pub(crate) adrift: bool,
+    pub(crate) start_unknown: bool,
     /// The next entries begin a new piece.
     broken: bool,
     /// The commit index as it was before the first gap, if there is one.
@@ -104,24 +104,24 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// Before anything is known.
-    pub(crate) fn adrift() -> Self {
-        Self { adrift: true, ..Self::default() }
+    pub(crate) fn unknown() -> Self {
+        Self { start_unknown: true, ..Self::default() }
     }
 
     /// Neither a State nor an entry is left to say where the log stood: it is an empty one whose end is lost.
-    pub(crate) fn begin_anew(&mut self) {
-        (self.adrift, self.lost) = (false, true);
+    pub(crate) fn reset_as_lost(&mut self) {
+        (self.start_unknown, self.lost) = (false, true);
         (self.state.first, self.state.next) = (1, 1);
     }
 
     /// What is known of an entry of the window.
-    pub(crate) fn piece(&self, index: Index) -> Option<&Piece> {
-        let at = self.pieces.partition_point(|piece| piece.last < index);
-        self.pieces.get(at).filter(|piece| piece.first <= index)
+    pub(crate) fn range_at(&self, index: Index) -> Option<&EntryRange> {
+        let at = self.ranges.partition_point(|piece| piece.last < index);
+        self.ranges.get(at).filter(|piece| piece.first <= index)
     }
 
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
-        self.piece(index)?.known.id(index)
+        self.range_at(index)?.status.id(index)
     }
 
     /// Applies what a batch does. False where it does not fit what came before.
@@ -131,7 +131,8 @@ impl Ledger {
             let mut before = None;
             match change {
                 Change::Entries(run) => {
-                    fits &= self.append(run, Spot { segment, offset, by: By::Append });
+                    fits &=
+                        self.append(run, EntryLocation { segment, offset, origin: Origin::Append });
                     continue;
                 }
                 Change::Truncate(from) => {
@@ -146,16 +147,16 @@ impl Ledger {
                     self.trim(*to);
                 }
                 Change::Reset(..) => {
-                    self.pieces.clear();
+                    self.ranges.clear();
                     self.doubts.clear();
-                    (self.lost, self.adrift) = (false, false);
+                    (self.lost, self.start_unknown) = (false, false);
                 }
                 Change::Refill(id) => {
-                    let spot = Spot { segment, offset, by: By::Refill };
-                    let known = Known::Held { term: id.term, tag: id.tag, spot };
+                    let spot = EntryLocation { segment, offset, origin: Origin::Refill };
+                    let known = EntryStatus::Intact { term: id.term, tag: id.tag, spot };
                     fits &= self.replace(*id, known);
                 }
-                Change::HardState(hs) => self.vouch(hs.term),
+                Change::HardState(hs) => self.confirm_term(hs.term),
                 Change::Meta(..) | Change::Mark(_) | Change::AcknowledgeLoss => {}
             }
             self.state.apply(change, before);
@@ -164,35 +165,35 @@ impl Ledger {
     }
 
     /// The bytes of an entry that a batch brought or refilled are bad.
-    pub(crate) fn spoil(&mut self, id: EntryId, crc: u32) {
-        let _ = self.replace(id, Known::Bad { term: id.term, tag: id.tag, crc });
+    pub(crate) fn mark_bad_payload(&mut self, id: EntryId, crc: u32) {
+        let _ = self.replace(id, EntryStatus::BadPayload { term: id.term, tag: id.tag, crc });
     }
 
-    fn append(&mut self, run: &Appended, spot: Spot) -> bool {
+    fn append(&mut self, run: &AppendedRun, spot: EntryLocation) -> bool {
         let from = run.first.index;
         let mut fits = true;
-        if std::mem::take(&mut self.adrift) {
+        if std::mem::take(&mut self.start_unknown) {
             (self.state.first, self.state.next) = (from, from);
         }
         if from != self.state.next {
             fits = self.lost;
             if !fits {
-                self.gap();
+                self.add_gap();
             }
             self.meet(from);
         }
         self.lost = false;
-        self.vouch(run.first.term);
+        self.confirm_term(run.first.term);
         let (term, tag) = (run.first.term, run.first.tag);
         let last = run.last();
         let goes_on = !std::mem::take(&mut self.broken)
-            && matches!(self.pieces.last(), Some(Piece { last, known: Known::Held { term: t, tag: g, spot: s }, .. })
-                if (*last + 1, *t, *g, s.segment, s.by) == (from, term, tag, spot.segment, By::Append));
-        match self.pieces.last_mut().filter(|_| goes_on) {
+            && matches!(self.ranges.last(), Some(EntryRange { last, status: EntryStatus::Intact { term: t, tag: g, spot: s }, .. })
+                if (*last + 1, *t, *g, s.segment, s.origin) == (from, term, tag, spot.segment, Origin::Append));
+        match self.ranges.last_mut().filter(|_| goes_on) {
             Some(piece) => piece.last = last.index,
             None => {
-                let known = Known::Held { term, tag, spot };
-                self.pieces.push(Piece { first: from, last: last.index, known });
+                let known = EntryStatus::Intact { term, tag, spot };
+                self.ranges.push(EntryRange { first: from, last: last.index, status: known });
             }
         }
         self.state.apply(&Change::Entries(*run), None);
@@ -206,7 +207,7 @@ impl Ledger {
             self.truncate(next);
         } else if next > self.state.next {
             let (first, last) = (self.state.next, next - 1);
-            self.pieces.push(Piece { first, last, known: Known::Missing });
+            self.ranges.push(EntryRange { first, last, status: EntryStatus::Missing });
             self.state.next = next;
             self.state.last = None;
         }
@@ -218,8 +219,8 @@ impl Ledger {
         if from >= self.state.next {
             return;
         }
-        self.pieces.retain(|piece| piece.first < from);
-        if let Some(piece) = self.pieces.last_mut() {
+        self.ranges.retain(|piece| piece.first < from);
+        if let Some(piece) = self.ranges.last_mut() {
             piece.last = piece.last.min(from.saturating_sub(1));
         }
         let from = from.max(self.state.first);
@@ -229,12 +230,12 @@ impl Ledger {
     }
 
     fn trim(&mut self, to: Index) {
-        self.pieces.retain(|piece| piece.last >= to);
-        if let Some(piece) = self.pieces.first_mut() {
+        self.ranges.retain(|piece| piece.last >= to);
+        if let Some(piece) = self.ranges.first_mut() {
             piece.first = piece.first.max(to);
         }
         self.doubts.iter_mut().for_each(|doubt| doubt.low = doubt.low.max(to));
-        self.adrift = false;
+        self.start_unknown = false;
         self.settle();
     }
 
@@ -248,52 +249,56 @@ impl Ledger {
     }
 
     /// Puts something else in the place of one entry, if it is the one that stands there.
-    fn replace(&mut self, id: EntryId, known: Known) -> bool {
+    fn replace(&mut self, id: EntryId, known: EntryStatus) -> bool {
         self.broken = true;
-        let at = self.piece(id.index);
-        if at.is_none_or(|piece| piece.known.id(id.index).is_some_and(|found| found != id)) {
+        let at = self.range_at(id.index);
+        if at.is_none_or(|piece| piece.status.id(id.index).is_some_and(|found| found != id)) {
             return false;
         }
-        self.put(Piece { first: id.index, last: id.index, known });
+        self.put(EntryRange { first: id.index, last: id.index, status: known });
         true
     }
 
     /// Entries of the window were carried to another place: only that one counts from now on.
-    pub(crate) fn carry(&mut self, run: &Appended, segment: SegmentId, offset: u64) {
+    pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, segment: SegmentId, offset: u64) {
         let LogState { first, next, .. } = self.state;
         let (from, to) = (run.first.index.max(first), run.last().index.min(next.saturating_sub(1)));
         if from <= to && first < next {
             self.broken = true;
             let (term, tag) = (run.first.term, run.first.tag);
-            let known = Known::Held { term, tag, spot: Spot { segment, offset, by: By::Carry } };
-            self.put(Piece { first: from, last: to, known });
+            let known = EntryStatus::Intact {
+                term,
+                tag,
+                spot: EntryLocation { segment, offset, origin: Origin::Rewrite },
+            };
+            self.put(EntryRange { first: from, last: to, status: known });
         }
     }
 
     /// Puts a piece in the place of what is known of its entries, which lie in the window.
-    fn put(&mut self, new: Piece) {
-        let from = self.pieces.partition_point(|piece| piece.last < new.first);
-        let to = self.pieces.partition_point(|piece| piece.first <= new.last);
-        let before = self.pieces.get(from).filter(|piece| piece.first < new.first);
-        let before = before.map(|piece| Piece { last: new.first - 1, ..*piece });
-        let after = to.checked_sub(1).and_then(|last| self.pieces.get(last));
+    fn put(&mut self, new: EntryRange) {
+        let from = self.ranges.partition_point(|piece| piece.last < new.first);
+        let to = self.ranges.partition_point(|piece| piece.first <= new.last);
+        let before = self.ranges.get(from).filter(|piece| piece.first < new.first);
+        let before = before.map(|piece| EntryRange { last: new.first - 1, ..*piece });
+        let after = to.checked_sub(1).and_then(|last| self.ranges.get(last));
         let after = after.filter(|piece| piece.last > new.last);
-        let after = after.map(|piece| Piece { first: new.last + 1, ..*piece });
+        let after = after.map(|piece| EntryRange { first: new.last + 1, ..*piece });
         let parts = before.into_iter().chain([new]).chain(after);
-        self.pieces.splice(from..to.max(from), parts.collect::<Vec<_>>());
+        self.ranges.splice(from..to.max(from), parts.collect::<Vec<_>>());
     }
 
     /// Batches are lost here.
-    pub(crate) fn gap(&mut self) {
+    pub(crate) fn add_gap(&mut self) {
         (self.lost, self.broken) = (true, true);
         self.before_gap.get_or_insert(self.state.hard_state.commit);
         let (low, high) = (self.state.first_uncommitted(), self.state.next);
-        self.doubts.push(Doubt { low, high });
+        self.doubts.push(SuspectRange { low, high });
         self.settle();
     }
 
     /// Something was skipped that changed nothing: the next entries begin a new piece.
-    pub(crate) fn pause(&mut self) {
+    pub(crate) fn end_range(&mut self) {
         self.broken = true;
     }
 
@@ -305,20 +310,20 @@ impl Ledger {
             }
             self.settle();
         }
-        self.vouch(id.term);
+        self.confirm_term(id.term);
     }
 
     /// The hard state, or an entry that comes later, has this term: entries of it were not replaced.
-    pub(crate) fn vouch(&mut self, term: Term) {
+    pub(crate) fn confirm_term(&mut self, term: Term) {
         if term == 0 {
             return;
         }
         for at in 0..self.doubts.len() {
-            let Doubt { low, high } = self.doubts[at];
-            let newest = self.pieces.iter().rev().find_map(|piece| {
+            let SuspectRange { low, high } = self.doubts[at];
+            let newest = self.ranges.iter().rev().find_map(|piece| {
                 let last = piece.last.min(high - 1);
                 let inside = piece.first < high && last >= low;
-                let same = piece.known.id(last).is_some_and(|id| id.term == term);
+                let same = piece.status.id(last).is_some_and(|id| id.term == term);
                 (inside && same).then_some(last)
             });
             if let Some(last) = newest {
@@ -333,9 +338,9 @@ impl Ledger {
     pub(crate) fn reconcile(&mut self, said: &LogState) -> bool {
         let mut fits = true;
         let other = said.first < self.state.first || said.first >= self.state.next;
-        if std::mem::take(&mut self.adrift) || other {
-            fits = self.lost || self.pieces.is_empty();
-            self.pieces.clear();
+        if std::mem::take(&mut self.start_unknown) || other {
+            fits = self.lost || self.ranges.is_empty();
+            self.ranges.clear();
             self.doubts.clear();
             (self.state.first, self.state.next) = (said.first, said.first);
             self.lost |= fits;
@@ -348,7 +353,7 @@ impl Ledger {
         if let Some(last) = said.last {
             self.confirm(last);
         }
-        self.vouch(said.hard_state.term);
+        self.confirm_term(said.hard_state.term);
         self.state = said.clone();
         self.lost = false;
         self.settle();
@@ -357,19 +362,19 @@ impl Ledger {
 
     /// Whether more is wrong than the bytes of single entries.
     pub(crate) fn is_broken(&self) -> bool {
-        let misses = |piece: &Piece| matches!(piece.known, Known::Missing);
-        self.lost || !self.doubts.is_empty() || self.pieces.iter().any(misses)
+        let misses = |piece: &EntryRange| matches!(piece.status, EntryStatus::Missing);
+        self.lost || !self.doubts.is_empty() || self.ranges.iter().any(misses)
     }
 
     /// Whether a lost batch may have replaced the entry.
-    pub(crate) fn doubts(&self, index: Index) -> bool {
+    pub(crate) fn may_be_replaced(&self, index: Index) -> bool {
         self.doubts.iter().any(|doubt| (doubt.low..doubt.high).contains(&index))
     }
 
     /// The last index, from `at` on, of which as much is known as of `at`.
-    pub(crate) fn change_after(&self, at: Index) -> Index {
-        let piece = self.pieces.partition_point(|piece| piece.last < at);
-        let end = match self.pieces.get(piece) {
+    pub(crate) fn same_status_until(&self, at: Index) -> Index {
+        let piece = self.ranges.partition_point(|piece| piece.last < at);
+        let end = match self.ranges.get(piece) {
             Some(piece) if piece.first <= at => piece.last,
             Some(piece) => piece.first - 1,
             None => Index::MAX - 1,
@@ -379,8 +384,8 @@ impl Ledger {
     }
 
     /// The first index that is not whole: bad, missing or doubtful; `next` where all are.
-    pub(crate) fn whole_to(&self) -> Index {
-        let bad = self.pieces.iter().find(|piece| !piece.is_held());
+    pub(crate) fn first_unusable(&self) -> Index {
+        let bad = self.ranges.iter().find(|piece| !piece.is_intact());
         let bad = bad.map_or(self.state.next, |piece| piece.first);
         self.doubts.iter().fold(bad, |low, doubt| low.min(doubt.low))
     }

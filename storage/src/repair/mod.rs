@@ -24,10 +24,10 @@ mod apply;
 mod backup;
 mod build;
 mod cursor;
-mod given;
+mod damaged_log;
 mod groups;
 mod ledger;
-mod patient;
+mod peer_entries;
 mod plan;
 mod reader;
 mod recover;
@@ -47,9 +47,9 @@ use crate::{
 pub use self::{
     apply::{Applied, ApplyOptions, apply},
     backup::Linker,
-    given::Want,
+    damaged_log::{Examined, Patient},
     groups::{Fate, GroupPlan},
-    patient::{Examined, Patient},
+    peer_entries::Want,
     plan::plan,
     recover::{Recovered, recover},
 };
@@ -218,7 +218,7 @@ pub struct Plan {
     pub bytes: u64,
     /// Names the plan: 16 hexadecimal digits.
     pub digest: String,
-    pub(crate) work: Option<Box<plan::Work>>,
+    pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 
 impl Plan {

@@ -23,21 +23,21 @@ use crate::{
     repair::{
         Ask, Fate, GroupPlan, Loss, Plan, Refusal, RepairError, Step,
         build::SEGMENT_MAX,
-        given::accept,
-        ledger::{Known, Ledger},
-        replica::{Healed, Source, heal},
-        salvage::{Part, Salvage, salvage},
+        ledger::{EntryStatus, Ledger},
+        peer_entries::accept,
+        replica::{MergedEntries, Source, merge},
+        salvage::{Salvage, SalvagedSegment, salvage},
     },
     segment::header::Predecessor,
 };
 
 /// What applying needs beside the words of the plan.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Work {
-    pub(crate) ours: Salvage,
-    pub(crate) theirs: Option<Salvage>,
+pub(crate) struct RepairWork {
+    pub(crate) local: Salvage,
+    pub(crate) replica: Option<Salvage>,
     /// The new segment; None where opening is all there is to do.
-    pub(crate) write: Option<Write>,
+    pub(crate) write: Option<SegmentSpec>,
     /// A snapshot that is taken from the replica.
     pub(crate) fetch: Option<EntryId>,
     pub(crate) quarantine: Vec<(Dir, String)>,
@@ -48,7 +48,7 @@ pub(crate) struct Work {
 
 /// The new segment.
 #[derive(Clone, Debug)]
-pub(crate) struct Write {
+pub(crate) struct SegmentSpec {
     pub(crate) id: SegmentId,
     pub(crate) predecessor: Option<Predecessor>,
     pub(crate) state: LogState,
@@ -56,7 +56,7 @@ pub(crate) struct Write {
     pub(crate) truncate: Option<Index>,
     pub(crate) sources: Vec<Source>,
     /// Where there are many groups: the batches of group 0 are copied like those of all others.
-    pub(crate) copies_own: bool,
+    pub(crate) copies_group0: bool,
 }
 
 /// Plans the repair of the log in `fs`, or the surgery that `ask` names. Takes no lock, writes nothing.
@@ -64,21 +64,21 @@ pub(crate) struct Write {
 /// # Errors
 /// `NotALog`; `Io`. A replica that conflicts, or surgery on a damaged log, is refused.
 pub fn plan(fs: &dyn Fs, ask: &Ask<'_>) -> Result<Plan, RepairError> {
-    plan_for(fs, ask, How::default())
+    plan_for(fs, ask, PlanMode::default())
 }
 
 /// What else is wanted of a plan.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct How<'a> {
+pub(crate) struct PlanMode<'a> {
     /// Everything is written anew, whatever is wrong or not.
-    pub(crate) anew: bool,
+    pub(crate) rewrite_all: bool,
     /// The replica holds what peers gave for this very damage, so it counts where the two differ. These
     /// promises are to stand in the new segment.
-    pub(crate) mends: Option<&'a [(u64, Bytes)]>,
+    pub(crate) peer_slots: Option<&'a [(u64, Bytes)]>,
 }
 
 /// As [`plan`], with more choices.
-pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: How<'_>) -> Result<Plan, RepairError> {
+pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<Plan, RepairError> {
     let report = verify(fs, VerifyOptions::new(), &mut |_| {})?;
     let found = look(fs)?;
     let mut ours = salvage(fs, &found)?;
@@ -88,13 +88,13 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: How<'_>) -> Result<Plan,
     let mut plan = blank(&report, ours.as_ref());
     let groups = ours.as_ref().and_then(|ours| ours.groups.as_deref());
     plan.groups = groups.map(|groups| groups.plans(&report)).unwrap_or_default();
-    if groups.is_some() && how.anew {
+    if groups.is_some() && how.rewrite_all {
         let why = "a directory of many groups is repaired in place: `repair` copies it first";
         return Err(Refusal::Hopeless(why.to_owned()).into());
     }
     let surgery = ask.is_surgery();
     plan.hopeless = no_way(&report, ours.as_ref(), surgery)?;
-    let as_is = !surgery && !how.anew;
+    let as_is = !surgery && !how.rewrite_all;
     let idle = report.troubles.is_empty() && report.omitted == 0;
     let idle = idle && report.findings.iter().all(Finding::is_not_zero);
     let nothing_to_do = (report.outcome() == Outcome::Clean || idle) && as_is;
@@ -109,13 +109,21 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: How<'_>) -> Result<Plan,
         };
         if opens && as_is {
             plan.unproven = ours.unproven.filter(|_| ours.groups.is_some());
-            if ours.groups.as_ref().is_none_or(|groups| groups.gains_by_open(report)) {
+            if ours.groups.as_ref().is_none_or(|groups| groups.open_changes_state(report)) {
                 plan.steps.push(Step::Open);
             }
             let newest = found.segments.keys().next_back().copied();
-            plan.work = Some(Box::new(Work { ours, newest, ..Work::default() }));
+            plan.work = Some(Box::new(RepairWork { local: ours, newest, ..RepairWork::default() }));
         } else {
-            let mut planning = Planning { fs, ask, report, found, ours, plan, how };
+            let mut planning = RepairPlanner {
+                fs,
+                request: ask,
+                report,
+                inventory: found,
+                local: ours,
+                plan,
+                mode: how,
+            };
             planning.rewrite()?;
             plan = planning.plan;
         }
@@ -175,38 +183,38 @@ fn no_way(
     Ok(None)
 }
 
-pub(super) struct Planning<'a> {
+pub(super) struct RepairPlanner<'a> {
     pub(super) fs: &'a dyn Fs,
-    ask: &'a Ask<'a>,
+    request: &'a Ask<'a>,
     report: &'a VerifyReport,
-    found: &'a Inventory,
-    pub(super) ours: Salvage,
+    inventory: &'a Inventory,
+    pub(super) local: Salvage,
     pub(super) plan: Plan,
-    how: How<'a>,
+    mode: PlanMode<'a>,
 }
 
-impl Planning<'_> {
+impl RepairPlanner<'_> {
     fn rewrite(&mut self) -> Result<(), RepairError> {
-        let theirs = self.theirs()?;
-        if let Some(write) = self.copy_groups(self.ask.is_surgery() || theirs.is_some()) {
+        let theirs = self.replica()?;
+        if let Some(write) = self.copy_groups(self.request.is_surgery() || theirs.is_some()) {
             self.finish(write, theirs, None);
             return Ok(());
         }
         let mut given = 0;
-        if let Some(theirs) = theirs.as_ref().filter(|_| self.how.mends.is_some()) {
-            accept(&mut self.ours.ledger, &theirs.ledger);
+        if let Some(theirs) = theirs.as_ref().filter(|_| self.mode.peer_slots.is_some()) {
+            accept(&mut self.local.ledger, &theirs.ledger);
             given = theirs.ledger.state.next;
         }
-        let ledger = &self.ours.ledger;
+        let ledger = &self.local.ledger;
         let commit = ledger.state.hard_state.commit;
         let known = ledger.state.next.max(if ledger.lost { 0 } else { commit.saturating_add(1) });
         let end = if given == 0 { known } else { ledger.state.next.max(given) };
-        let whole = ledger.whole_to();
-        let mut healed = match (&theirs, self.ask.replica) {
-            (Some(theirs), Some(peer)) => heal((&self.ours, self.fs), (theirs, peer), end)?,
-            _ => Healed { end: whole, ..Healed::default() },
+        let whole = ledger.first_unusable();
+        let mut healed = match (&theirs, self.request.replica) {
+            (Some(theirs), Some(peer)) => merge((&self.local, self.fs), (theirs, peer), end)?,
+            _ => MergedEntries { end: whole, ..MergedEntries::default() },
         };
-        if self.how.mends.is_some() {
+        if self.mode.peer_slots.is_some() {
             // An anchor vouched for each entry that was taken.
             healed.unproven = ledger.lost.then_some(healed.end);
         }
@@ -226,16 +234,16 @@ impl Planning<'_> {
         }
         self.plan.after = Some((first, cut.max(first)));
         self.plan.maybe_lost = state.maybe_lost;
-        let write = match self.ours.groups {
+        let write = match self.local.groups {
             None => self.write(state, sources, cut),
-            Some(_) => self.write_among(state, sources)?,
+            Some(_) => self.write_with_groups(state, sources)?,
         };
         self.finish(write, theirs, fetch);
         Ok(())
     }
 
-    fn theirs(&self) -> Result<Option<Salvage>, RepairError> {
-        let Some(peer) = self.ask.replica else { return Ok(None) };
+    fn replica(&self) -> Result<Option<Salvage>, RepairError> {
+        let Some(peer) = self.request.replica else { return Ok(None) };
         match salvage(peer, &look(peer)?)? {
             Some(theirs) => Ok(Some(theirs.readable()?)),
             None => {
@@ -245,11 +253,11 @@ impl Planning<'_> {
     }
 
     /// One past the last entry that is kept, and the loss that comes of it.
-    fn cut(&mut self, healed: &Healed, end: Index) -> Result<Index, RepairError> {
-        let ledger = &self.ours.ledger;
+    fn cut(&mut self, healed: &MergedEntries, end: Index) -> Result<Index, RepairError> {
+        let ledger = &self.local.ledger;
         let (first, next) = (ledger.state.first, ledger.state.next);
         let mut cut = healed.end.max(first);
-        if let Some(to) = self.ask.keep_to {
+        if let Some(to) = self.request.keep_to {
             self.check_reachable(to)?;
             if to.saturating_add(1) < first || to >= next {
                 let last = next.saturating_sub(1);
@@ -258,7 +266,7 @@ impl Planning<'_> {
             }
             cut = cut.min(to + 1);
         }
-        let lost_end = ledger.lost && self.ask.replica.is_none();
+        let lost_end = ledger.lost && self.request.replica.is_none();
         if cut < end || lost_end {
             self.plan.loss = Some(Loss {
                 first: cut,
@@ -277,9 +285,9 @@ impl Planning<'_> {
 
     /// The first entry that is kept.
     fn first(&mut self, cut: Index) -> Result<Index, RepairError> {
-        let ledger = &self.ours.ledger;
+        let ledger = &self.local.ledger;
         let first = ledger.state.first;
-        let Some(from) = self.ask.keep_from else { return Ok(first) };
+        let Some(from) = self.request.keep_from else { return Ok(first) };
         let reach = ledger.state.mark.map_or(Index::MAX, |mark| mark.id.index.saturating_add(1));
         let why = if from < first || from > cut {
             format!(
@@ -309,10 +317,10 @@ impl Planning<'_> {
     fn state(
         &mut self,
         (first, cut): (Index, Index),
-        healed: &Healed,
+        healed: &MergedEntries,
         theirs: Option<&Salvage>,
     ) -> LogState {
-        let ours = &self.ours;
+        let ours = &self.local;
         let mut state = ours.ledger.state.clone();
         if first > state.first {
             state.prev = first.checked_sub(1).and_then(|index| ours.ledger.id(index));
@@ -336,7 +344,7 @@ impl Planning<'_> {
         let unproven = [ours.unproven, healed.unproven].into_iter().flatten().min();
         // A State that is lost may have said that something was.
         let may_be_unsaid =
-            if self.how.mends.is_some() { ours.is_stateless } else { vows || slots };
+            if self.mode.peer_slots.is_some() { ours.is_stateless } else { vows || slots };
         let unsaid = may_be_unsaid.then(|| hs.commit.saturating_add(1).max(first));
         let all = [state.maybe_lost, lost, unproven, unsaid];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(first));
@@ -345,39 +353,46 @@ impl Planning<'_> {
         if ours.hidden.vote {
             doubt_vote(&mut state);
         }
-        for (key, value) in self.how.mends.unwrap_or_default() {
+        for (key, value) in self.mode.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot { class: Class::Promise, value: value.clone() });
         }
         state
     }
 
     /// The new segment: behind the newest sound segment whose entries are still wanted.
-    fn write(&self, mut state: LogState, mut sources: Vec<Source>, cut: Index) -> Write {
+    fn write(&self, mut state: LogState, mut sources: Vec<Source>, cut: Index) -> SegmentSpec {
         let (first, next) = (state.first, state.next);
         // The chain counts on the segment before its oldest, also if the entries there stand elsewhere by now.
-        let oldest = self.ours.parts.first().and_then(|part| part.header.predecessor);
+        let oldest = self.local.segments.first().and_then(|part| part.header.predecessor);
         let is_bad = |f: &Finding| {
             f.severity == Severity::Error
                 && oldest.is_some_and(|before| f.file_name() == segment_name(before.id))
         };
         let is_broken = self.report.findings.iter().any(is_bad);
-        let spare = self.ours.parts.iter().filter(|_| !is_broken);
-        let spare = spare.take_while(|part| part.sound && part.sealed.is_some());
+        let spare = self.local.segments.iter().filter(|_| !is_broken);
+        let spare = spare.take_while(|part| part.is_intact && part.sealed.is_some());
         let kept = spare.filter(|part| part.after.next > first && part.after.last.is_some()).last();
         let id = self.new_id();
         let kept = kept
             .map(|part| (part, self.kept_to(part, &sources, cut)))
-            .filter(|(_, to)| *to > first && next > first && !self.how.anew);
+            .filter(|(_, to)| *to > first && next > first && !self.mode.rewrite_all);
         let Some((part, to)) = kept else {
             (state.next, state.last) = (first, None);
-            let top = self.ours.parts.last();
+            let top = self.local.segments.last();
             let predecessor = top.map(|top| Predecessor {
                 id: top.header.id,
                 salt: top.header.salt,
-                end: self.ours.x,
-                last_seq: self.ours.last_seq,
+                sealed_len: self.local.valid_end,
+                last_seq: self.local.last_seq,
             });
-            return Write { id, predecessor, state, truncate: None, sources, copies_own: false };
+            return SegmentSpec {
+                id,
+                predecessor,
+                state,
+                truncate: None,
+                sources,
+                copies_group0: false,
+            };
         };
         (state.next, state.last) = (part.after.next, part.after.last);
         sources.retain(|source| source.last >= to);
@@ -385,48 +400,52 @@ impl Planning<'_> {
             source.first = source.first.max(to);
         }
         let truncate = (to < part.after.next).then_some(to);
-        Write { id, predecessor: part.sealed, state, truncate, sources, copies_own: false }
+        SegmentSpec { id, predecessor: part.sealed, state, truncate, sources, copies_group0: false }
     }
 
     /// The number of the new segment.
     pub(super) fn new_id(&self) -> SegmentId {
-        let names = self.found.segments.keys().chain(self.found.indexes.keys());
+        let names = self.inventory.segments.keys().chain(self.inventory.indexes.keys());
         let newest = names.max().copied().unwrap_or(0);
         // A number that a lost newest segment may have had is not used again.
         newest.saturating_add(1 + u64::from(self.plan.vows_doubtful))
     }
 
     /// One past the last entry whose bytes are read from `part` and the segments before it.
-    fn kept_to(&self, part: &Part, sources: &[Source], cut: Index) -> Index {
+    fn kept_to(&self, part: &SalvagedSegment, sources: &[Source], cut: Index) -> Index {
         let id = part.header.id;
-        let elsewhere = self.ours.ledger.pieces.iter().find(|piece| match piece.known {
-            Known::Held { spot, .. } => spot.segment > id,
-            Known::Bad { .. } | Known::Missing => true,
+        let elsewhere = self.local.ledger.ranges.iter().find(|piece| match piece.status {
+            EntryStatus::Intact { spot, .. } => spot.segment > id,
+            EntryStatus::BadPayload { .. } | EntryStatus::Missing => true,
         });
         let fetched = sources.iter().find(|source| source.theirs).map(|source| source.first);
         let moved = elsewhere.map_or(cut, |piece| piece.first);
         part.after.next.min(cut).min(moved).min(fetched.unwrap_or(cut))
     }
 
-    fn finish(&mut self, write: Write, theirs: Option<Salvage>, fetch: Option<EntryId>) {
-        let groups = self.ours.groups.as_deref();
+    fn finish(&mut self, write: SegmentSpec, theirs: Option<Salvage>, fetch: Option<EntryId>) {
+        let groups = self.local.groups.as_deref();
         let is_kept = !write.state.is_empty() || groups.is_some();
         let kept: BTreeSet<SegmentId> = match &write.predecessor {
-            Some(kept) if is_kept => {
-                self.ours.parts.iter().map(|p| p.header.id).filter(|id| *id <= kept.id).collect()
-            }
+            Some(kept) if is_kept => self
+                .local
+                .segments
+                .iter()
+                .map(|p| p.header.id)
+                .filter(|id| *id <= kept.id)
+                .collect(),
             _ => BTreeSet::new(),
         };
-        let chain: BTreeSet<SegmentId> = self.ours.parts.iter().map(|p| p.header.id).collect();
+        let chain: BTreeSet<SegmentId> = self.local.segments.iter().map(|p| p.header.id).collect();
         let oldest = chain.first().copied().unwrap_or(0);
         // Where there are many groups, an open knows what it needs of all that is older.
         let last = groups.and(write.predecessor).map_or(0, |last| last.id);
         let gone = |id: &&SegmentId| !kept.contains(*id) && **id >= oldest && **id > last;
         let mut remove: Vec<(Dir, String)> = Vec::new();
-        for &id in self.found.segments.keys().filter(gone) {
+        for &id in self.inventory.segments.keys().filter(gone) {
             remove.push((Dir::Root, segment_name(id)));
         }
-        let indexes = self.found.indexes.keys().filter(gone);
+        let indexes = self.inventory.indexes.keys().filter(gone);
         remove.extend(indexes.map(|&id| (Dir::Root, index_name(id))));
         let unusable =
             self.own_snapshots().filter(|file| !file.sound || self.is_truncated(file.id));
@@ -456,28 +475,29 @@ impl Planning<'_> {
         let after = write.predecessor.filter(|_| is_kept).map(|p| p.id);
         steps.push(match groups {
             None => Step::Write(write.id, after, ends),
-            Some(groups) => Step::WriteGroups(write.id, after, groups.members.len() as u64 - 1),
+            Some(groups) => Step::WriteGroups(write.id, after, groups.groups.len() as u64 - 1),
         });
         steps.extend(remove.iter().map(|(_, name)| Step::Remove(name.clone())));
         steps.push(Step::Open);
         self.plan.bytes += self.bytes_of(&write, &kept);
-        if self.plan.bytes > SEGMENT_MAX && !self.how.anew {
+        if self.plan.bytes > SEGMENT_MAX && !self.mode.rewrite_all {
             self.plan.hopeless = Some(format!(
                 "{} bytes would have to go into one segment: recover the log into a new directory",
                 self.plan.bytes
             ));
         }
-        let ours = self.ours.clone();
+        let ours = self.local.clone();
         let write = Some(write);
-        let newest = self.found.segments.keys().next_back().copied();
-        let work = Work { ours, theirs, write, fetch, quarantine, remove, newest };
+        let newest = self.inventory.segments.keys().next_back().copied();
+        let work =
+            RepairWork { local: ours, replica: theirs, write, fetch, quarantine, remove, newest };
         self.plan.work = Some(Box::new(work));
     }
 
     /// Bytes of the new segment, at most: those that the segments it replaces hold, however long
     /// their files are, or of what is fetched.
-    fn bytes_of(&self, write: &Write, kept: &BTreeSet<SegmentId>) -> u64 {
-        let replaced = self.ours.parts.iter().filter(|part| !kept.contains(&part.header.id));
+    fn bytes_of(&self, write: &SegmentSpec, kept: &BTreeSet<SegmentId>) -> u64 {
+        let replaced = self.local.segments.iter().filter(|part| !kept.contains(&part.header.id));
         let held = replaced.map(|part| part.end);
         let fetched = write.sources.iter().filter(|s| s.theirs).map(|s| s.last - s.first + 1);
         held.sum::<u64>() + fetched.sum::<u64>().saturating_mul(64)
@@ -498,7 +518,7 @@ fn doubt_vote(state: &mut LogState) {
 
 /// Entries of `first..=last` that can be read.
 fn held(ledger: &Ledger, first: Index, last: Index) -> u64 {
-    let held = ledger.pieces.iter().filter(|piece| piece.is_held());
+    let held = ledger.ranges.iter().filter(|piece| piece.is_intact());
     held.map(|held| (held.last.min(last) + 1).saturating_sub(held.first.max(first))).sum()
 }
 
@@ -518,7 +538,7 @@ impl Plan {
             hash.add(&(code, finding.file_name(), offset, len, indexes, detail));
         }
         if let Some(work) = &self.work {
-            hash.add(&work.theirs.as_ref().map(|theirs| theirs.log_id));
+            hash.add(&work.replica.as_ref().map(|theirs| theirs.log_id));
             let write = work.write.as_ref();
             hash.add(&write.map(|write| (write.id, write.truncate, &write.sources, &write.state)));
         }

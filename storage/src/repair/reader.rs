@@ -13,17 +13,17 @@ use crate::{
     fs::Fs,
     group::{
         Version,
-        index::{Map, Row, TermRun},
+        index::{EntryIndex, IndexRow, TermRun},
     },
     layout::SegmentId,
     options::{OnDamage, Options},
     read::{
         LogReader,
-        published::{Memory, Published},
-        recent::{Proven, Recent},
+        batch_cache::{BatchCache, DurablePoint},
+        published::{PublishedLog, ReadShared},
     },
     repair::{
-        ledger::{By, Known},
+        ledger::{EntryStatus, Origin},
         salvage::Salvage,
     },
     segment::{Segment, file::SegmentFile},
@@ -39,9 +39,9 @@ pub(crate) fn reader(fs: &dyn Fs, log: &Salvage, options: &Options) -> Result<Lo
         };
         let SegmentFile { file, path, header, len, .. } = SegmentFile::open(fs, id)?;
         let segment = Segment::new(header, (file, path), 0, len);
-        let part = log.parts.iter().find(|part| part.header.id == id);
+        let part = log.segments.iter().find(|part| part.header.id == id);
         if let Some(sealed) = part.and_then(|part| part.sealed) {
-            segment.seal(sealed.end, sealed.last_seq);
+            segment.seal(sealed.sealed_len, sealed.last_seq);
         }
         Ok(Arc::clone(slot.insert(Arc::new(segment))))
     };
@@ -49,35 +49,36 @@ pub(crate) fn reader(fs: &dyn Fs, log: &Salvage, options: &Options) -> Result<Lo
     let (mut held, mut runs, mut refills) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut at = ledger.state.first;
     while at < ledger.state.next {
-        let last = ledger.change_after(at);
-        let known = ledger.piece(at).map(|piece| piece.known).filter(|_| !ledger.doubts(at));
+        let last = ledger.same_status_until(at);
+        let known =
+            ledger.range_at(at).map(|piece| piece.status).filter(|_| !ledger.may_be_replaced(at));
         let id = known.and_then(|known| known.id(at));
         runs.push(id.map_or(TermRun::unknown(at), |id| TermRun {
             first: at,
             term: id.term,
             tag: id.tag,
         }));
-        if let Some(Known::Held { spot, .. }) = known {
+        if let Some(EntryStatus::Intact { spot, .. }) = known {
             // Batches that an open takes lie at 32 bits.
             let offset = u32::try_from(spot.offset).unwrap_or(u32::MAX);
             let segment = open(spot.segment)?;
-            if spot.by == By::Refill {
+            if spot.origin == Origin::Refill {
                 refills.insert(at, (segment, offset));
             } else {
-                held.push((segment, Row::cut(at, offset), last + 1));
+                held.push((segment, IndexRow::truncated(at, offset), last + 1));
             }
         }
         at = last + 1;
     }
-    let top = open(log.parts.last().map_or(0, |part| part.header.id))?;
+    let top = open(log.segments.last().map_or(0, |part| part.header.id))?;
     let id = top.id();
-    let map = Map::of_pieces(held, runs, refills, top);
+    let map = EntryIndex::from_salvaged(held, runs, refills, top);
     let mut state = ledger.state.clone();
-    state.hard_state.commit = log.sure_commit();
-    let version = Arc::new(Version { state, map, seq: log.last_seq });
-    let base = Proven { end: 0, seq: 0 };
-    let recent = Recent::new(id, base, Vec::new(), false);
+    state.hard_state.commit = log.safe_commit();
+    let version = Arc::new(Version { state, index: map, seq: log.last_seq });
+    let base = DurablePoint { end: 0, seq: 0 };
+    let recent = BatchCache::new(id, base, Vec::new(), false);
     let options = options.clone().on_damage(OnDamage::Faulty);
-    let memory = Arc::new(Memory::new(fs.root().to_path_buf(), &options, recent));
-    Ok(LogReader { published: Arc::new(Published::new(0, memory, version)) })
+    let memory = Arc::new(ReadShared::new(fs.root().to_path_buf(), &options, recent));
+    Ok(LogReader { published: Arc::new(PublishedLog::new(0, memory, version)) })
 }

@@ -17,9 +17,9 @@ use crate::{
     options::Options,
     repair::{
         Ask, Plan, Refusal, RepairError,
-        apply::{fetch, put},
-        backup::room,
-        plan::{How, plan_for},
+        apply::{fetch_snapshot, write_segments},
+        backup::check_free_space,
+        plan::{PlanMode, plan_for},
     },
 };
 
@@ -46,7 +46,7 @@ pub fn recover(
     ask: &Ask<'_>,
     options: &Options,
 ) -> Result<Recovered, RepairError> {
-    let plan = plan_for(from, ask, How { anew: true, mends: None })?;
+    let plan = plan_for(from, ask, PlanMode { rewrite_all: true, peer_slots: None })?;
     if let Some(why) = &plan.hopeless {
         return Err(Refusal::Hopeless(why.clone()).into());
     }
@@ -65,7 +65,7 @@ pub fn recover(
         aside = aside.saturating_add(open((from, *dir, name))?.1);
     }
     let snapshots = look(from)?.snapshots.values().sum();
-    room(&**to, plan.bytes.saturating_add(aside).saturating_add(snapshots))?;
+    check_free_space(&**to, plan.bytes.saturating_add(aside).saturating_add(snapshots))?;
     let mut quarantined = Vec::new();
     for (dir, name) in &work.quarantine {
         copy((from, *dir, name), (&**to, Dir::Quarantine, name), None)?;
@@ -78,12 +78,12 @@ pub fn recover(
             copy((from, Dir::Snapshots, &name), (&**to, Dir::Snapshots, &name), None)?;
         }
     }
-    let mark = fetch(to, ask, work, options)?;
+    let mark = fetch_snapshot(to, ask, work, options)?;
     for dir in [Dir::Quarantine, Dir::Snapshots] {
         // DURABILITY: before the log that counts on the snapshots has a name.
         to.sync_dir(dir).map_err(|e| Error::io("sync", to.root().join(dir.name()), e))?;
     }
-    put((from, &**to), ask, (work, write), mark, options.segment_size)?;
+    write_segments((from, &**to), ask, (work, write), mark, options.segment_size)?;
     drop(lock);
     let (log, _) = Log::open_on(Arc::clone(to), options.clone().background(false))?;
     log.close()?;

@@ -16,7 +16,7 @@ use crate::{
     fs::Fs,
     repair::{
         Refusal, RepairError, cursor,
-        ledger::{Known, Ledger, Piece},
+        ledger::{EntryRange, EntryStatus, Ledger},
         salvage::Salvage,
     },
 };
@@ -27,7 +27,7 @@ const NEIGHBOURS: u64 = 64;
 const AT_ONCE: u64 = 1 << 16;
 
 /// A log and where it is.
-type Side<'a> = (&'a Salvage, &'a dyn Fs);
+type LogSource<'a> = (&'a Salvage, &'a dyn Fs);
 
 /// Entries and whose they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) struct Source {
 
 /// What comes of the two logs together.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Healed {
+pub(crate) struct MergedEntries {
     /// From the first entry that is not whole here on.
     pub(crate) sources: Vec<Source>,
     /// One past the last of them.
@@ -50,29 +50,32 @@ pub(crate) struct Healed {
 }
 
 /// Fills what is not whole in `ours`, up to `known_end` or as far as it goes where the end is lost.
-pub(crate) fn heal(
-    (ours, fs): Side<'_>,
-    (theirs, peer): Side<'_>,
+pub(crate) fn merge(
+    (ours, fs): LogSource<'_>,
+    (theirs, peer): LogSource<'_>,
     known_end: Index,
-) -> Result<Healed, RepairError> {
-    let whole = ours.ledger.whole_to();
+) -> Result<MergedEntries, RepairError> {
+    let whole = ours.ledger.first_unusable();
     same_ids(&ours.ledger, &theirs.ledger)?;
     same_sums(ours, (theirs, peer), fs)?;
-    let trusted = theirs.ledger.whole_to();
+    let trusted = theirs.ledger.first_unusable();
     let limit = if ours.ledger.lost { known_end.max(trusted) } else { known_end };
-    let mut healed = Healed { end: whole, ..Healed::default() };
+    let mut healed = MergedEntries { end: whole, ..MergedEntries::default() };
     let mut at = whole;
     while at < limit {
-        let own = ours.ledger.piece(at).filter(|own| own.is_held() && !ours.ledger.doubts(at));
-        let other = theirs.ledger.piece(at).filter(|other| other.is_held() && at < trusted);
+        let own = ours
+            .ledger
+            .range_at(at)
+            .filter(|own| own.is_intact() && !ours.ledger.may_be_replaced(at));
+        let other = theirs.ledger.range_at(at).filter(|other| other.is_intact() && at < trusted);
         let source = match (own, other) {
             (Some(piece), _) => {
                 // A doubt may begin in the middle of a piece.
-                let last = ours.ledger.change_after(at).min(piece.last);
+                let last = ours.ledger.same_status_until(at).min(piece.last);
                 Source { first: at, last, theirs: false }
             }
             (None, Some(piece)) => {
-                let last = ours.ledger.change_after(at).min(piece.last).min(trusted - 1);
+                let last = ours.ledger.same_status_until(at).min(piece.last).min(trusted - 1);
                 Source { first: at, last: last.min(limit - 1), theirs: true }
             }
             (None, None) => break,
@@ -86,7 +89,7 @@ pub(crate) fn heal(
 }
 
 /// The first entry taken from the replica, or lost beyond it, that nothing vouches for.
-fn unproven(ours: &Salvage, theirs: &Salvage, healed: &Healed) -> Option<Index> {
+fn unproven(ours: &Salvage, theirs: &Salvage, healed: &MergedEntries) -> Option<Index> {
     let committed = theirs.ledger.state.hard_state.commit;
     let matched = healed.sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
         let last = source.last.min(theirs.ledger.state.next.checked_sub(1)?);
@@ -104,19 +107,20 @@ impl Salvage {
     /// Whether the heads here state id and checksum of what is taken from the replica.
     fn states(&self, source: &Source) -> bool {
         let index = source.first;
-        let piece = self.ledger.piece(index);
-        let is_bad = piece.is_some_and(|piece| matches!(piece.known, Known::Bad { .. }));
-        index == source.last && is_bad && !self.ledger.doubts(index)
+        let piece = self.ledger.range_at(index);
+        let is_bad =
+            piece.is_some_and(|piece| matches!(piece.status, EntryStatus::BadPayload { .. }));
+        index == source.last && is_bad && !self.ledger.may_be_replaced(index)
     }
 }
 
 /// Ids of all entries that both know.
 fn same_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
-    for piece in &ours.pieces {
+    for piece in &ours.ranges {
         let mut at = piece.first;
         while at <= piece.last {
-            let last = theirs.change_after(at).min(ours.change_after(at));
-            let known = !ours.doubts(at) && !theirs.doubts(at);
+            let last = theirs.same_status_until(at).min(ours.same_status_until(at));
+            let known = !ours.may_be_replaced(at) && !theirs.may_be_replaced(at);
             if let Some((own, other)) = ours.id(at).zip(theirs.id(at)).filter(|_| known)
                 && own != other
             {
@@ -131,19 +135,23 @@ fn same_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
 }
 
 /// Checksums: of entries that are bad here, and of those held on both sides around what is lost.
-fn same_sums(ours: &Salvage, (theirs, peer): Side<'_>, fs: &dyn Fs) -> Result<(), RepairError> {
-    let from = ours.ledger.whole_to().saturating_sub(NEIGHBOURS);
-    for piece in ours.ledger.pieces.iter().filter(|piece| piece.last >= from) {
+fn same_sums(
+    ours: &Salvage,
+    (theirs, peer): LogSource<'_>,
+    fs: &dyn Fs,
+) -> Result<(), RepairError> {
+    let from = ours.ledger.first_unusable().saturating_sub(NEIGHBOURS);
+    for piece in ours.ledger.ranges.iter().filter(|piece| piece.last >= from) {
         let mut at = piece.first.max(from);
         while at <= piece.last {
-            let last = theirs.ledger.change_after(at).min(ours.ledger.change_after(at));
+            let last = theirs.ledger.same_status_until(at).min(ours.ledger.same_status_until(at));
             let last = last.min(piece.last).min(at.saturating_add(AT_ONCE));
-            let there = theirs.ledger.piece(at).is_some_and(Piece::is_held);
-            if there && !ours.ledger.doubts(at) && !theirs.ledger.doubts(at) {
-                let own = match piece.known {
-                    Known::Bad { crc, .. } => vec![crc],
-                    Known::Held { .. } => sums((ours, fs), (at, last))?,
-                    Known::Missing => Vec::new(),
+            let there = theirs.ledger.range_at(at).is_some_and(EntryRange::is_intact);
+            if there && !ours.ledger.may_be_replaced(at) && !theirs.ledger.may_be_replaced(at) {
+                let own = match piece.status {
+                    EntryStatus::BadPayload { crc, .. } => vec![crc],
+                    EntryStatus::Intact { .. } => sums((ours, fs), (at, last))?,
+                    EntryStatus::Missing => Vec::new(),
                 };
                 let others = sums((theirs, peer), (at, last))?;
                 if let Some(i) = own.iter().zip(&others).position(|(a, b)| a != b) {
@@ -160,7 +168,7 @@ fn same_sums(ours: &Salvage, (theirs, peer): Side<'_>, fs: &dyn Fs) -> Result<()
 }
 
 /// Checksums of the entries `first..=last`.
-fn sums((log, fs): Side<'_>, range: (Index, Index)) -> Result<Vec<u32>> {
+fn sums((log, fs): LogSource<'_>, range: (Index, Index)) -> Result<Vec<u32>> {
     let mut sums = Vec::new();
     cursor::read((fs, log), range, &mut |entry| {
         sums.push(crc32fast::hash(&entry.payload));

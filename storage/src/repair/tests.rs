@@ -32,7 +32,7 @@ fn harmed(harm: Harm, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     }
     log.append_commands(1, ["before"]).unwrap();
     log.save_vote(2, 1).unwrap();
-    let end = |log: &Log| log.wal().writer().stream.reach().end();
+    let end = |log: &Log| log.wal().writer().stream.offsets().end();
     let vote = end(&log);
     log.save_vote(3, 7).unwrap();
     let marker = (end(&log) - 1) / 4096 * 4096;

@@ -13,34 +13,34 @@ use std::{path::PathBuf, sync::Arc};
 
 use crate::{
     batch::{
-        HEAD_LEN, PAGE, Seal,
+        BATCH_HEADER_LEN, HeaderParams, PAGE,
         end_mark::{EndMark, untouched_from},
-        fill_block, marker_at, seal,
+        marker_offset, pad_to_block, seal,
         validate::is_decodable,
     },
     error::{Error, Result},
     fs::{Dir, File, Fs, write_full},
     segment::{
         fill,
-        header::{BATCHES_AT, Header},
-        sums::Sums,
+        header::{BATCHES_OFFSET, SegmentHeader},
+        page_checksums::PageChecksums,
     },
 };
 
 /// A file in `tmp/` that is to become a segment.
 #[derive(Debug)]
-pub(crate) struct Blank {
+pub(crate) struct BlankFile {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn File>,
     /// How far its blocks were written before.
     pub(crate) len: u64,
     /// It was a segment before: anything may stand where zeros would be. See `stream::spares`.
-    pub(crate) reused: bool,
+    pub(crate) recycled: bool,
     /// What stands there, once somebody has read it.
-    pub(crate) sums: Option<Arc<Sums>>,
+    pub(crate) page_checksums: Option<Arc<PageChecksums>>,
 }
 
-impl Blank {
+impl BlankFile {
     /// An empty file, in the place of one that was left behind.
     ///
     /// # Errors
@@ -56,7 +56,7 @@ impl Blank {
             other => other,
         };
         let file = created.map_err(|e| Error::io("create", path(), e))?;
-        Ok(Self { name, file, len: 0, reused: false, sums: None })
+        Ok(Self { name, file, len: 0, recycled: false, page_checksums: None })
     }
 
     /// Reads what stands in a file that was used before, for the end marks of the next segment in it. None
@@ -64,10 +64,17 @@ impl Blank {
     ///
     /// # Errors
     /// `Io`: the file is of no use.
-    pub(crate) fn read_sums(&mut self, fs: &dyn Fs, go_on: impl FnMut(u64) -> bool) -> Result<()> {
-        let read = self.file.len().and_then(|len| Sums::read(&*self.file, BATCHES_AT, len, go_on));
+    pub(crate) fn read_page_checksums(
+        &mut self,
+        fs: &dyn Fs,
+        go_on: impl FnMut(u64) -> bool,
+    ) -> Result<()> {
+        let read = self
+            .file
+            .len()
+            .and_then(|len| PageChecksums::read(&*self.file, BATCHES_OFFSET, len, go_on));
         let path = || fs.root().join(Dir::Tmp.name()).join(&self.name);
-        self.sums = read.map_err(|e| Error::io("read", path(), e))?.map(Arc::new);
+        self.page_checksums = read.map_err(|e| Error::io("read", path(), e))?.map(Arc::new);
         Ok(())
     }
 }
@@ -80,8 +87,8 @@ pub(crate) struct NewSegment<'a> {
     path: PathBuf,
     /// How far its blocks were written before.
     len: u64,
-    sums: Option<Arc<Sums>>,
-    header: Header,
+    page_checksums: Option<Arc<PageChecksums>>,
+    header: SegmentHeader,
     /// Sequence of the last batch before P: all that is known to be durable.
     durable: u64,
     /// Sequence and end of the last batch.
@@ -92,12 +99,12 @@ pub(crate) struct NewSegment<'a> {
 }
 
 /// A segment file that is complete, but not synced yet.
-pub(crate) struct Built {
-    pub(crate) header: Header,
+pub(crate) struct BuiltSegment {
+    pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
     /// How far its blocks were written.
-    pub(crate) fence: u64,
+    pub(crate) preallocated_len: u64,
 }
 
 impl<'a> NewSegment<'a> {
@@ -108,26 +115,26 @@ impl<'a> NewSegment<'a> {
     /// `Io`, `Full`; so all that follow.
     pub(crate) fn begin(
         fs: &'a dyn Fs,
-        (blank, path): (&Blank, PathBuf),
-        header: Header,
+        (blank, path): (&BlankFile, PathBuf),
+        header: SegmentHeader,
         (seq, mut state): (u64, Vec<u8>),
     ) -> Result<Self> {
-        let (file, len, sums) = (Arc::clone(&blank.file), blank.len, blank.sums.clone());
-        let header = Header { reused: blank.reused, ..header };
+        let (file, len, sums) = (Arc::clone(&blank.file), blank.len, blank.page_checksums.clone());
+        let header = SegmentHeader { recycled: blank.recycled, ..header };
         let mut new = Self {
             fs,
             file,
             path,
             len,
-            sums,
+            page_checksums: sums,
             header,
             durable: seq,
             seq,
-            end: BATCHES_AT,
+            end: BATCHES_OFFSET,
             undecodable: None,
         };
-        new.place(&mut state, seq);
-        new.write(&state, BATCHES_AT)?;
+        new.assign_offset(&mut state, seq);
+        new.write(&state, BATCHES_OFFSET)?;
         Ok(new)
     }
 
@@ -142,13 +149,13 @@ impl<'a> NewSegment<'a> {
     }
 
     /// Gives a batch its place behind the last one. It is written afterwards, alone or with others.
-    pub(crate) fn place(&mut self, batch: &mut [u8], seq: u64) {
+    pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
         self.seal(batch, seq, false);
     }
 
     fn seal(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
-        seal(batch, Seal { salt, offset, seq, durable, marker });
+        seal(batch, HeaderParams { salt, offset, seq, durable, marker });
         if !is_decodable(batch, self.header.groups) {
             self.undecodable.get_or_insert(offset);
         }
@@ -167,10 +174,10 @@ impl<'a> NewSegment<'a> {
         mut self,
         mut marker: Vec<u8>,
         room: impl FnOnce(u64) -> u64,
-    ) -> Result<Built> {
-        let (before, at) = (self.end, marker_at(self.end));
+    ) -> Result<BuiltSegment> {
+        let (before, at) = (self.end, marker_offset(self.end));
         // So that no batch is written to a block with State, or with a header.
-        fill_block(&mut marker, at, self.fs.block());
+        pad_to_block(&mut marker, at, self.fs.block());
         self.end = at;
         self.seal(&mut marker, self.seq, true);
         if let Some(offset) = self.undecodable {
@@ -182,23 +189,29 @@ impl<'a> NewSegment<'a> {
         let end = self.end;
         let zeros = |from, to| fill(&*self.file, from, to).map_err(|e| self.io(e));
         let mut written = end;
-        if self.header.reused {
+        if self.header.recycled {
             // The zero heads before and behind the marker, the end mark, and the rest of both pages.
             zeros(before, at)?;
             written = untouched_from(end);
             zeros(end, written)?;
-            let rest = self.sums.as_ref().map_or(0, |sums| sums.at(written));
-            let (mark, at) = (EndMark { seq: self.seq, rest }, end + HEAD_LEN as u64);
+            let rest = self.page_checksums.as_ref().map_or(0, |sums| sums.at(written));
+            let (mark, at) =
+                (EndMark { seq: self.seq, tail_checksum: rest }, end + BATCH_HEADER_LEN as u64);
             self.write(&mark.encode(self.header.salt, at), at)?;
         }
         let room = room(end).next_multiple_of(PAGE);
         zeros(written.max(self.len), room)?;
         let created = u64::try_from(self.fs.now().as_nanos()).unwrap_or(u64::MAX);
-        let header = Header { created, born_end: end, ..self.header };
+        let header = SegmentHeader { created, initial_synced_len: end, ..self.header };
         let copy = header.encode();
         self.write(&copy, 0)?;
         self.write(&copy, PAGE)?;
-        Ok(Built { header, file: self.file, path: self.path, fence: room.max(self.len) })
+        Ok(BuiltSegment {
+            header,
+            file: self.file,
+            path: self.path,
+            preallocated_len: room.max(self.len),
+        })
     }
 
     fn io(&self, e: std::io::Error) -> Error {

@@ -4,31 +4,31 @@
 
 use crate::{
     batch::{
-        self, BadPayload, Flaw, Head,
+        self, BadPayload, BatchHeader, DecodeError,
         change::changes_of_batch,
         groups::{
-            Number, Shared,
-            deeds::{self, Deeds},
-            read::{self, Only},
-            rows::{self, Row},
+            GroupNumber, SharedState,
+            changes::{self, GroupChanges},
+            read::{self, PlainAppend},
+            rows::{self, StateRow},
         },
-        state::{LogState, state_of_batch},
+        state::{LogState, decode_state},
     },
-    segment::scan::Frame,
+    segment::scan::ReadContext,
 };
 
 /// What a batch of State says.
 #[derive(Clone, Debug)]
-pub(crate) struct Stated {
+pub(crate) struct DecodedState {
     /// Of some groups; in a log of its own, of that alone.
-    pub(crate) rows: Vec<Row<LogState>>,
+    pub(crate) rows: Vec<StateRow<LogState>>,
     /// What is said once, in the last batch of State.
-    pub(crate) shared: Option<Shared>,
+    pub(crate) shared: Option<SharedState>,
 }
 
-impl Stated {
+impl DecodedState {
     /// What it says of group 0.
-    pub(crate) fn own(self) -> LogState {
+    pub(crate) fn group0(self) -> LogState {
         let own = self.rows.into_iter().find(|row| row.number == 0);
         own.map(|row| row.state).unwrap_or_default()
     }
@@ -36,52 +36,74 @@ impl Stated {
 
 /// What is wrong with the bodies of a batch whose head checks.
 #[derive(Clone, Debug)]
-pub(crate) struct Bad {
+pub(crate) struct BadBodies {
     pub(crate) payloads: Vec<BadPayload>,
     /// Groups with a slot whose value does not check.
-    pub(crate) slots: Vec<Number>,
+    pub(crate) slots: Vec<GroupNumber>,
 }
 
 /// In each, `bytes` is the whole batch, its head CRC checked.
-impl Frame {
+impl ReadContext {
     /// Whether all bodies of a batch check. Where it brings one run of entries and nothing else, it says which.
-    pub(super) fn bodies_check(&self, head: &Head, bytes: &[u8]) -> Result<Option<Only>, Flaw> {
+    pub(super) fn verify_bodies(
+        &self,
+        head: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<Option<PlainAppend>, DecodeError> {
         if self.groups {
-            return read::bodies_check(head, bytes);
+            return read::verify_bodies(head, bytes);
         }
-        let run = batch::bodies_check(head, bytes)?;
-        Ok(run.map(|run| Only { number: 0, link: 0, run }))
+        let run = batch::verify_bodies(head, bytes)?;
+        Ok(run.map(|run| PlainAppend { number: 0, link: 0, run }))
     }
 
     /// # Errors
-    /// `Flaw::Meaning` where it is no State; so all that follow, where no writer writes what it says.
-    pub(super) fn state(&self, head: &Head, bytes: &[u8]) -> Result<Stated, Flaw> {
+    /// `DecodeError::Meaning` where it is no State; so all that follow, where no writer writes what it says.
+    pub(super) fn state(
+        &self,
+        head: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<DecodedState, DecodeError> {
         let (rows, shared) = if self.groups {
             rows::decode(head, bytes)?
         } else {
-            let state = state_of_batch(head, bytes)?.ok_or(Flaw::Meaning)?;
+            let state = decode_state(head, bytes)?.ok_or(DecodeError::Malformed)?;
             (
-                vec![Row { number: 0, key: 0, wrote: head.seq, harm: None, state }],
-                Some(Shared::default()),
+                vec![StateRow {
+                    number: 0,
+                    key: 0,
+                    last_write_seq: head.seq,
+                    corruption: None,
+                    state,
+                }],
+                Some(SharedState::default()),
             )
         };
-        Ok(Stated { rows, shared })
+        Ok(DecodedState { rows, shared })
     }
 
-    pub(super) fn deeds(&self, head: &Head, bytes: &[u8]) -> Result<Deeds, Flaw> {
+    pub(super) fn changes(
+        &self,
+        head: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<GroupChanges, DecodeError> {
         if self.groups {
-            return deeds::deeds(head, bytes);
+            return changes::decode_changes(head, bytes);
         }
-        changes_of_batch(head, bytes).map(Deeds::own)
+        changes_of_batch(head, bytes).map(GroupChanges::for_group0)
     }
 
-    pub(crate) fn bad(&self, head: &Head, bytes: &[u8]) -> Result<Bad, Flaw> {
+    pub(crate) fn bad_bodies(
+        &self,
+        head: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<BadBodies, DecodeError> {
         let (payloads, slots) = if self.groups {
             read::bad_payloads(head, bytes)?
         } else {
             let (payloads, slots_check) = batch::bad_payloads(head, bytes)?;
             (payloads, if slots_check { Vec::new() } else { vec![0] })
         };
-        Ok(Bad { payloads, slots })
+        Ok(BadBodies { payloads, slots })
     }
 }

@@ -6,63 +6,63 @@ use std::{collections::BTreeSet, ops::ControlFlow};
 
 use crate::{
     batch::{
-        HEAD_LEN, Head, PAGE,
+        BATCH_HEADER_LEN, BatchHeader, PAGE,
         end_mark::{END_MARK_LEN, EndMark, untouched_from},
-        groups::{Number, deeds::Deeds},
-        is_zero, marker_at,
+        groups::{GroupNumber, changes::GroupChanges},
+        is_zero, marker_offset,
     },
     error::{Evidence, Result},
     fs::read_full,
     segment::{
         file::SegmentFile,
-        scan::{Found, Frame, HeadAt, content_end, search},
-        sums::Sums,
-        verdict::{Observed, Row, Verdict, judge},
+        page_checksums::PageChecksums,
+        scan::{FoundBatch, ReadContext, SearchHit, content_end, search},
+        verdict::{Observed, Row, Verdict, classify},
     },
 };
 
 /// A place where no valid batch of the expected sequence stands, or one with bad bodies.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Suspect {
-    pub(crate) x: u64,
+pub(crate) struct SuspectPoint {
+    pub(crate) valid_end: u64,
     /// A zero head stands at X.
-    pub(crate) zero_head: bool,
+    pub(crate) zero_header: bool,
     /// The sequence that was expected.
     pub(crate) seq: u64,
     /// State was read before.
-    pub(crate) begun: bool,
+    pub(crate) state_read: bool,
     /// The last batch changed a promise, and its marker has not come yet.
-    pub(crate) vow: bool,
+    pub(crate) marker_due: bool,
 }
 
 /// The verdict on X and what was seen beyond.
 #[derive(Debug)]
-pub(crate) struct Judged {
+pub(crate) struct Classification {
     pub(crate) row: Row,
     pub(crate) verdict: Verdict,
     pub(crate) evidence: Evidence,
-    pub(crate) beyond: Beyond,
+    pub(crate) tail: TailScan,
 }
 
 impl SegmentFile {
     /// The verdict on a suspect place, where the file is read as for [`Self::frame`].
-    pub(crate) fn judge(&self, sealed: Option<u64>, at: Suspect) -> Result<Judged> {
+    pub(crate) fn classify(&self, sealed: Option<u64>, at: SuspectPoint) -> Result<Classification> {
         let frame = self.frame(sealed);
         let end = frame.end;
-        let born_end = self.header.born_end;
-        let before_born_end = at.x < born_end || !at.begun;
-        let before_sealed_end = sealed.is_some() && at.x < end;
+        let born_end = self.header.initial_synced_len;
+        let before_born_end = at.valid_end < born_end || !at.state_read;
+        let before_sealed_end = sealed.is_some() && at.valid_end < end;
         // What was stated durable needs no more proof: the first head behind X is enough then.
         let stated = before_born_end || before_sealed_end;
-        let rest = if stated { Rest::Other(end) } else { self.rest(&frame, at)? };
+        let rest = if stated { TailContent::Other(end) } else { self.rest(&frame, at)? };
         let known = match rest {
             // Where old bytes may stand, nobody knows which of them are a loss.
-            Rest::Other(content) if !self.header.reused => content,
-            _ => at.x,
+            TailContent::Other(content) if !self.header.recycled => content,
+            _ => at.valid_end,
         };
-        let mut beyond = Beyond { end: known, ..Beyond::default() };
-        if matches!(rest, Rest::Unsummed | Rest::Other(_)) {
-            search(&*self.file, frame, at.x, at.seq, |found| {
+        let mut beyond = TailScan { end: known, ..TailScan::default() };
+        if matches!(rest, TailContent::Unsummed | TailContent::Other(_)) {
+            search(&*self.file, frame, at.valid_end, at.seq, |found| {
                 beyond.take(&frame, at, found);
                 if stated && beyond.first.is_some() {
                     return ControlFlow::Break(());
@@ -71,23 +71,23 @@ impl SegmentFile {
             })
             .map_err(|e| self.io(e))?;
         }
-        beyond.go_on = self.after_markers(sealed, at, &beyond)?;
+        beyond.resume_at = self.after_markers(sealed, at, &beyond)?;
         let untouched = match rest {
             // A writer gives a file a whole number of pages; at any other length it was cut.
-            Rest::Zeros => self.len.is_multiple_of(PAGE),
-            Rest::AsMarked => true,
-            Rest::Unsummed => beyond.newest.is_none_or(|seq| seq < at.seq),
-            Rest::Other(_) => false,
+            TailContent::Zeros => self.len.is_multiple_of(PAGE),
+            TailContent::AsMarked => true,
+            TailContent::Unsummed => beyond.newest.is_none_or(|seq| seq < at.seq),
+            TailContent::Other(_) => false,
         };
         let observed = Observed {
-            before_born_end,
+            before_initial_synced_len: before_born_end,
             before_sealed_end,
-            stated_durable: beyond.durable.is_some_and(|(_, durable)| durable >= at.seq),
-            only_markers_missing: beyond.go_on.is_some(),
+            recorded_durable: beyond.durable.is_some_and(|(_, durable)| durable >= at.seq),
+            only_markers_missing: beyond.resume_at.is_some(),
             untouched,
-            marker_was_due: at.vow,
+            marker_was_due: at.marker_due,
         };
-        let (row, verdict) = judge(&observed);
+        let (row, verdict) = classify(&observed);
         let evidence = match row {
             Row::BornEnd => Evidence::BornEnd(born_end),
             Row::SealedEnd => Evidence::SealedEnd(end),
@@ -96,44 +96,44 @@ impl SegmentFile {
             }),
             Row::Zeros | Row::Otherwise => Evidence::Chain,
         };
-        Ok(Judged { row, verdict, evidence, beyond })
+        Ok(Classification { row, verdict, evidence, tail: beyond })
     }
 
     /// Returns the offset at which reading can continue if the corruption hit only markers.
     fn after_markers(
         &self,
         sealed: Option<u64>,
-        at: Suspect,
-        beyond: &Beyond,
+        at: SuspectPoint,
+        beyond: &TailScan,
     ) -> Result<Option<u64>> {
-        if !at.begun || beyond.here.is_some_and(|here| !here.head.is_marker()) {
+        if !at.state_read || beyond.at_valid_end.is_some_and(|here| !here.header.is_marker()) {
             return Ok(None);
         }
         let last_seq = at.seq.wrapping_sub(1);
         if let Some(next) = beyond.first {
-            let expected = if next.head.is_marker() { last_seq } else { at.seq };
-            return Ok((next.head.seq == expected).then_some(next.offset));
+            let expected = if next.header.is_marker() { last_seq } else { at.seq };
+            return Ok((next.header.seq == expected).then_some(next.offset));
         }
         match sealed {
             Some(end) => Ok((end <= self.len && self.last_seq == Some(last_seq)).then_some(end)),
-            None => Ok(self.is_initial_marker_next(at)?.then_some(self.header.born_end)),
+            None => Ok(self.is_initial_marker_next(at)?.then_some(self.header.initial_synced_len)),
         }
     }
 
     /// Returns whether only padding and one marker appear to lie between X and the initial synced
     /// length. No later batch confirms this, so the walk goes on to report an unproven tail.
-    fn is_initial_marker_next(&self, at: Suspect) -> Result<bool> {
-        let (marker, end) = (marker_at(at.x), self.header.born_end);
+    fn is_initial_marker_next(&self, at: SuspectPoint) -> Result<bool> {
+        let (marker, end) = (marker_offset(at.valid_end), self.header.initial_synced_len);
         let io = |e| self.io(e);
         if marker >= end
             || end > self.len
-            || content_end(&*self.file, at.x, marker).map_err(io)? > at.x
+            || content_end(&*self.file, at.valid_end, marker).map_err(io)? > at.valid_end
         {
             return Ok(false);
         }
-        let mut bytes = [0; HEAD_LEN];
+        let mut bytes = [0; BATCH_HEADER_LEN];
         read_full(&*self.file, &mut bytes, marker).map_err(io)?;
-        let is_recognizable = Head::peek_any(&bytes).is_some_and(|head| {
+        let is_recognizable = BatchHeader::peek_any(&bytes).is_some_and(|head| {
             head.len() as u64 == end - marker
                 || head.is_marker() && head.seq.wrapping_add(1) == at.seq
         });
@@ -141,38 +141,39 @@ impl SegmentFile {
     }
 
     /// What stands from X to the end of the file.
-    fn rest(&self, frame: &Frame, at: Suspect) -> Result<Rest> {
+    fn rest(&self, frame: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
         let io = |e| self.io(e);
-        if at.zero_head
+        if at.zero_header
             && let Some(mark) = self.end_mark(frame, at).map_err(io)?
         {
-            if mark.rest == 0 {
-                return Ok(Rest::Unsummed);
+            if mark.tail_checksum == 0 {
+                return Ok(TailContent::Unsummed);
             }
-            let page = untouched_from(at.x);
-            let sums = Sums::read(&*self.file, page, frame.end, |_| true).map_err(io)?;
-            let same = sums.is_some_and(|sums| sums.at(page) == mark.rest);
-            return Ok(if same { Rest::AsMarked } else { Rest::Other(at.x) });
+            let page = untouched_from(at.valid_end);
+            let sums = PageChecksums::read(&*self.file, page, frame.end, |_| true).map_err(io)?;
+            let same = sums.is_some_and(|sums| sums.at(page) == mark.tail_checksum);
+            return Ok(if same { TailContent::AsMarked } else { TailContent::Other(at.valid_end) });
         }
-        let content = content_end(&*self.file, at.x, frame.end).map_err(io)?;
-        let empty = at.zero_head && content == at.x;
-        Ok(if empty { Rest::Zeros } else { Rest::Other(content) })
+        let content = content_end(&*self.file, at.valid_end, frame.end).map_err(io)?;
+        let empty = at.zero_header && content == at.valid_end;
+        Ok(if empty { TailContent::Zeros } else { TailContent::Other(content) })
     }
 
     /// The end mark behind the zero head at X, if it is that of the last batch. One that states a sum has
     /// nothing but zeros behind it in its page.
-    fn end_mark(&self, frame: &Frame, at: Suspect) -> std::io::Result<Option<EndMark>> {
-        let (from, to) = (at.x + HEAD_LEN as u64, untouched_from(at.x).min(frame.end));
+    fn end_mark(&self, frame: &ReadContext, at: SuspectPoint) -> std::io::Result<Option<EndMark>> {
+        let (from, to) =
+            (at.valid_end + BATCH_HEADER_LEN as u64, untouched_from(at.valid_end).min(frame.end));
         let mut bytes = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or_default()];
         let read = read_full(&*self.file, &mut bytes, from)?;
         let mark = EndMark::decode(&bytes[..read], frame.salt, from);
         let mark = mark.filter(|mark| mark.seq.wrapping_add(1) == at.seq);
-        Ok(mark.filter(|mark| mark.rest == 0 || is_zero(&bytes[END_MARK_LEN..read])))
+        Ok(mark.filter(|mark| mark.tail_checksum == 0 || is_zero(&bytes[END_MARK_LEN..read])))
     }
 }
 
 /// What stands from X to the end of the file.
-enum Rest {
+enum TailContent {
     /// Nothing but zeros.
     Zeros,
     /// The end mark of the last batch, and behind it what that says.
@@ -185,9 +186,9 @@ enum Rest {
 
 /// What the search from X on found.
 #[derive(Debug, Default)]
-pub(crate) struct Beyond {
+pub(crate) struct TailScan {
     /// Valid heads.
-    pub(crate) heads: u64,
+    pub(crate) header_count: u64,
     /// The highest sequence of a valid head or end mark.
     newest: Option<u64>,
     /// End of the last byte other than zero, or of the last valid batch.
@@ -195,39 +196,40 @@ pub(crate) struct Beyond {
     /// The head that states the highest sequence durable: its offset, and that sequence.
     pub(crate) durable: Option<(u64, u64)>,
     /// The offset at which reading continues if only markers are missing.
-    pub(crate) go_on: Option<u64>,
+    pub(crate) resume_at: Option<u64>,
     /// The valid head at X itself, whose sequence is another one or whose bodies are bad.
-    pub(crate) here: Option<HeadAt>,
+    pub(crate) at_valid_end: Option<FoundBatch>,
     /// The first valid head strictly after X.
-    pub(crate) first: Option<HeadAt>,
+    pub(crate) first: Option<FoundBatch>,
     /// What the heads say of promises, in their order.
-    pub(crate) vows: Vec<Deeds>,
+    pub(crate) hard_state_changes: Vec<GroupChanges>,
     /// Groups that wrote there, or of which a marker there says that they wrote.
-    pub(crate) groups: BTreeSet<Number>,
+    pub(crate) groups: BTreeSet<GroupNumber>,
 }
 
-impl Beyond {
-    fn take(&mut self, frame: &Frame, x: Suspect, found: Found<'_>) {
+impl TailScan {
+    fn take(&mut self, frame: &ReadContext, x: SuspectPoint, found: SearchHit<'_>) {
         match found {
-            Found::Head(at, bytes) => {
-                self.newest = self.newest.max(Some(at.head.seq));
-                self.head(x.x, at);
-                let deeds = frame.deeds(&at.head, bytes).ok();
-                self.groups.extend(deeds.iter().flat_map(Deeds::writers));
-                self.vows.extend(deeds.and_then(|deeds| deeds.vows(at.bodies.is_ok())));
+            SearchHit::Batch(at, bytes) => {
+                self.newest = self.newest.max(Some(at.header.seq));
+                self.head(x.valid_end, at);
+                let deeds = frame.changes(&at.header, bytes).ok();
+                self.groups.extend(deeds.iter().flat_map(GroupChanges::writers));
+                self.hard_state_changes
+                    .extend(deeds.and_then(|deeds| deeds.hard_state_changes(at.bodies.is_ok())));
             }
-            Found::EndMark(mark) => self.newest = self.newest.max(Some(mark.seq)),
+            SearchHit::EndMark(mark) => self.newest = self.newest.max(Some(mark.seq)),
         }
     }
 
-    fn head(&mut self, x: u64, at: HeadAt) {
-        self.heads += 1;
+    fn head(&mut self, x: u64, at: FoundBatch) {
+        self.header_count += 1;
         self.end = self.end.max(at.end());
-        if self.durable.is_none_or(|(_, durable)| at.head.durable > durable) {
-            self.durable = Some((at.offset, at.head.durable));
+        if self.durable.is_none_or(|(_, durable)| at.header.durable > durable) {
+            self.durable = Some((at.offset, at.header.durable));
         }
         if at.offset == x {
-            self.here = Some(at);
+            self.at_valid_end = Some(at);
         } else if self.first.is_none() {
             self.first = Some(at);
         }

@@ -9,13 +9,16 @@ use std::{
 };
 
 use crate::{
-    batch::state::{LogState, state_of_batch},
+    batch::state::{LogState, decode_state},
     error::{Error, Evidence, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
     segment::{
-        header::{BATCHES_AT, BadHeader, FORMAT_MAJOR, FORMAT_MINOR, GROUPS, Header, Predecessor},
-        scan::{Frame, Source, head_at},
+        header::{
+            BATCHES_OFFSET, FORMAT_MAJOR, FORMAT_MINOR, GROUPS, HeaderError, Predecessor,
+            SegmentHeader,
+        },
+        scan::{BufferedReader, ReadContext, batch_at},
         segment_path,
     },
 };
@@ -28,7 +31,7 @@ const SEGMENT_LEN_MAX: u64 = 4 << 30;
 pub(crate) struct SegmentFile {
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
-    pub(crate) header: Header,
+    pub(crate) header: SegmentHeader,
     pub(crate) len: u64,
     /// Which of the two copies of the header check: one is enough.
     pub(crate) copies: [bool; 2],
@@ -61,13 +64,13 @@ impl SegmentFile {
         };
         let file = fs.open(Dir::Root, &segment_name(id), Access::Read).map_err(io("open"))?;
         let len = file.len().map_err(io("read the length of"))?;
-        let mut front = vec![0; usize::try_from(BATCHES_AT).expect("8192")];
+        let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192")];
         let read = read_full(&*file, &mut front, 0).map_err(io("read"))?;
         let corrupt = |reason, evidence| Error::corrupt(&path, 0, reason, evidence);
-        let header = Header::decode(&front[..read]).map_err(|bad| match bad {
-            BadHeader::Both => corrupt(Reason::Header, Evidence::BornEnd(BATCHES_AT)),
-            BadHeader::Differ => corrupt(Reason::HeaderCopiesDiffer, Evidence::Chain),
-            BadHeader::Newer { major, minor, incompat } => newer(&path, (major, minor), incompat),
+        let header = SegmentHeader::decode(&front[..read]).map_err(|bad| match bad {
+            HeaderError::Both => corrupt(Reason::Header, Evidence::BornEnd(BATCHES_OFFSET)),
+            HeaderError::Differ => corrupt(Reason::HeaderCopiesDiffer, Evidence::Chain),
+            HeaderError::Newer { major, minor, incompat } => newer(&path, (major, minor), incompat),
         })?;
         if header.id != id {
             return Err(corrupt(Reason::Header, Evidence::Chain));
@@ -78,7 +81,7 @@ impl SegmentFile {
             header,
             len,
             last_seq: None,
-            copies: Header::sound_copies(&front[..read]),
+            copies: SegmentHeader::valid_copies(&front[..read]),
         })
     }
 
@@ -89,11 +92,11 @@ impl SegmentFile {
 
     /// What reading its batches needs to know; up to `sealed`, the P of its successor, where that is
     /// known.
-    pub(crate) fn frame(&self, sealed: Option<u64>) -> Frame {
+    pub(crate) fn frame(&self, sealed: Option<u64>) -> ReadContext {
         // A segment is shorter than that: what lies beyond is no writer's, and a file that somebody
         // made large with a hole would take hours to read.
         let end = sealed.unwrap_or(self.len).min(self.len).min(SEGMENT_LEN_MAX);
-        Frame::of(&self.header, end)
+        ReadContext::of(&self.header, end)
     }
 
     /// The State batch alone; `sealed` as for [`Self::frame`].
@@ -101,14 +104,15 @@ impl SegmentFile {
     /// # Errors
     /// `Corrupt` where it is not there or bad; `Io`.
     pub(crate) fn state(&self, sealed: Option<u64>) -> Result<LogState> {
-        let born = Evidence::BornEnd(self.header.born_end);
-        let bad = || Error::corrupt(&self.path, BATCHES_AT, Reason::State, born);
+        let born = Evidence::BornEnd(self.header.initial_synced_len);
+        let bad = || Error::corrupt(&self.path, BATCHES_OFFSET, Reason::State, born);
         let frame = self.frame(sealed);
-        let mut source = Source::new(&*self.file, frame.end.min(BATCHES_AT + frame.batch_max));
-        let at = head_at(&mut source, &frame, BATCHES_AT).map_err(|e| self.io(e))?;
+        let mut source =
+            BufferedReader::new(&*self.file, frame.end.min(BATCHES_OFFSET + frame.batch_max));
+        let at = batch_at(&mut source, &frame, BATCHES_OFFSET).map_err(|e| self.io(e))?;
         let at = at.filter(|at| at.state && at.bodies.is_ok()).ok_or_else(bad)?;
-        let bytes = source.get(BATCHES_AT, at.head.len()).map_err(|e| self.io(e))?;
-        state_of_batch(&at.head, bytes).ok().flatten().ok_or_else(bad)
+        let bytes = source.get(BATCHES_OFFSET, at.header.len()).map_err(|e| self.io(e))?;
+        decode_state(&at.header, bytes).ok().flatten().ok_or_else(bad)
     }
 
     /// Sequence that State carries, one below that of the first batch.

@@ -11,15 +11,18 @@
 //! proof by itself.
 
 use crate::{
-    batch::{HEAD_LEN, Head, PAGE, change::Change, groups::deeds::Deeds, marker_at},
+    batch::{
+        BATCH_HEADER_LEN, BatchHeader, PAGE, change::Change, groups::changes::GroupChanges,
+        marker_offset,
+    },
     error::Result,
     fs::read_full,
-    segment::{evidence::Suspect, file::SegmentFile, scan::HeadAt},
+    segment::{evidence::SuspectPoint, file::SegmentFile, scan::FoundBatch},
 };
 
 /// What the length of the newest segment says about lost data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Length {
+pub(crate) enum LengthVerdict {
     /// Nothing suggests that the file was truncated.
     #[default]
     Plausible,
@@ -30,7 +33,7 @@ pub(crate) enum Length {
     Truncated,
 }
 
-impl Length {
+impl LengthVerdict {
     /// The warning for reports.
     pub(crate) const fn warning(self) -> Option<&'static str> {
         match self {
@@ -59,28 +62,28 @@ pub(super) struct LengthCheck {
 
 impl LengthCheck {
     /// Records a valid batch.
-    pub(super) fn add(&mut self, segment: &SegmentFile, batch: &HeadAt, deeds: &Deeds) {
-        self.durable_seq = self.durable_seq.max(batch.head.durable);
+    pub(super) fn add(&mut self, segment: &SegmentFile, batch: &FoundBatch, deeds: &GroupChanges) {
+        self.durable_seq = self.durable_seq.max(batch.header.durable);
         let free = segment.len.saturating_sub(batch.end());
         let in_reserve = free < (segment.len / 8).clamp(PAGE, 1 << 20);
-        let mut changes = deeds.each().iter().flat_map(|done| done.changes.iter());
+        let mut changes = deeds.per_group().iter().flat_map(|done| done.changes.iter());
         if in_reserve
-            && batch.end() > segment.header.born_end
+            && batch.end() > segment.header.initial_synced_len
             && changes.any(|change| matches!(change, Change::Entries(_)))
         {
-            self.seq_in_reserve.get_or_insert(batch.head.seq);
+            self.seq_in_reserve.get_or_insert(batch.header.seq);
             if free < PAGE {
-                self.seq_in_last_page.get_or_insert(batch.head.seq);
+                self.seq_in_last_page.get_or_insert(batch.header.seq);
             }
         }
     }
 
     /// Classifies the length of a segment whose valid data ends at `end`.
-    pub(super) fn finish(&self, segment: &SegmentFile, end: Suspect) -> Result<Length> {
-        let marker = marker_at(end.x);
-        let lacks_header = |offset: u64| offset + HEAD_LEN as u64 > segment.len;
-        let ends_in_write = lacks_header(if end.vow { marker } else { end.x })
-            || crosses_end(segment, end.x, end.seq)?
+    pub(super) fn finish(&self, segment: &SegmentFile, end: SuspectPoint) -> Result<LengthVerdict> {
+        let marker = marker_offset(end.valid_end);
+        let lacks_header = |offset: u64| offset + BATCH_HEADER_LEN as u64 > segment.len;
+        let ends_in_write = lacks_header(if end.marker_due { marker } else { end.valid_end })
+            || crosses_end(segment, end.valid_end, end.seq)?
             || crosses_end(segment, marker, end.seq.wrapping_sub(1))?;
         // If a crash cut a write short, the file was about to grow, so the configured segment size
         // and its reserve are at least those of this length.
@@ -88,20 +91,20 @@ impl LengthCheck {
         let lacks_reserve = too_close.is_some_and(|seq| seq <= self.durable_seq);
         let is_unaligned = !segment.len.is_multiple_of(PAGE);
         Ok(if lacks_reserve || is_unaligned && (ends_in_write || lacks_header(marker)) {
-            Length::Truncated
+            LengthVerdict::Truncated
         } else if ends_in_write || is_unaligned {
-            Length::Suspicious
+            LengthVerdict::Suspicious
         } else {
-            Length::Plausible
+            LengthVerdict::Plausible
         })
     }
 }
 
 /// Returns whether a batch with sequence `seq` starts at `offset` and extends past the file's end.
 fn crosses_end(segment: &SegmentFile, offset: u64, seq: u64) -> Result<bool> {
-    let mut bytes = [0; HEAD_LEN];
+    let mut bytes = [0; BATCH_HEADER_LEN];
     let len = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;
-    Ok(Head::peek(&bytes[..len], segment.header.salt, offset).is_some_and(|head| {
+    Ok(BatchHeader::peek(&bytes[..len], segment.header.salt, offset).is_some_and(|head| {
         let len = head.len() as u64;
         head.seq == seq && len <= segment.header.batch_max && offset + len > segment.len
     }))

@@ -18,8 +18,8 @@ pub(crate) mod evidence;
 pub(crate) mod file;
 pub(crate) mod header;
 pub(crate) mod length;
+pub(crate) mod page_checksums;
 pub(crate) mod scan;
-pub(crate) mod sums;
 pub(crate) mod verdict;
 pub(crate) mod walk;
 
@@ -38,34 +38,34 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
-    segment::{header::Header, scan::Frame, sums::Sums},
+    segment::{header::SegmentHeader, page_checksums::PageChecksums, scan::ReadContext},
 };
 
 /// Zeros given to the disk at once while batches are written as well.
-pub(crate) const STEP: u64 = 64 << 10;
+pub(crate) const FILL_STEP: u64 = 64 << 10;
 /// Most zeros prepared at once.
 const FILL_MAX: u64 = 1 << 20;
 
 /// A segment file that has its name.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    pub(crate) header: Header,
+    pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
     /// One past the last entry that stands in older segments, as State says; 0 where none does.
-    pub(crate) older: u64,
+    pub(crate) older_end: u64,
     /// P, once there is a successor: nothing beyond counts.
     sealed_end: OnceLock<(u64, u64)>,
-    fence: AtomicU64,
+    preallocated_len: AtomicU64,
     /// The length that this process has allocated; 0 before the first allocation.
     allocated: AtomicU64,
     /// Held while space is prepared.
     filling: Mutex<()>,
     map: OnceLock<Bytes>,
     /// What stands behind the batches in a file that was used before, once somebody has read it.
-    pub(crate) sums: OnceLock<Arc<Sums>>,
+    pub(crate) page_checksums: OnceLock<Arc<PageChecksums>>,
     /// Made by this process: then it is known that everything before the fence was written once.
-    pub(crate) made_here: bool,
+    pub(crate) created_by_process: bool,
     /// Trimmed, and without its name: nobody need begin to read it.
     gone: AtomicBool,
     /// A write, a sync or a read of it failed.
@@ -75,7 +75,7 @@ pub(crate) struct Segment {
 impl Segment {
     /// A segment whose space is prepared up to `fence`.
     pub(crate) fn new(
-        header: Header,
+        header: SegmentHeader,
         (file, path): (Arc<dyn File>, PathBuf),
         older: u64,
         fence: u64,
@@ -84,21 +84,21 @@ impl Segment {
             header,
             file,
             path,
-            older,
+            older_end: older,
             sealed_end: OnceLock::new(),
-            fence: AtomicU64::new(fence),
+            preallocated_len: AtomicU64::new(fence),
             allocated: AtomicU64::new(0),
             filling: Mutex::new(()),
             map: OnceLock::new(),
-            sums: OnceLock::new(),
-            made_here: false,
+            page_checksums: OnceLock::new(),
+            created_by_process: false,
             gone: AtomicBool::new(false),
             suspect: AtomicBool::new(false),
         }
     }
 
     /// Says that a write, a sync or a read of the file failed: some of its sectors may be bad.
-    pub(crate) fn distrust(&self) {
+    pub(crate) fn mark_suspect(&self) {
         self.suspect.store(true, Ordering::Release);
     }
 
@@ -112,13 +112,13 @@ impl Segment {
     ///
     /// # Errors
     /// `Io` where they could not: the name must stay.
-    pub(crate) fn leave(&self) -> Result<()> {
+    pub(crate) fn mark_unlinked(&self) -> Result<()> {
         self.gone.store(true, Ordering::Release);
         self.file.hold().map_err(|e| Error::io("hold", &self.path, e))
     }
 
     /// Whether the file has lost its name.
-    pub(crate) fn has_left(&self) -> bool {
+    pub(crate) fn is_unlinked(&self) -> bool {
         self.gone.load(Ordering::Acquire)
     }
 
@@ -132,8 +132,8 @@ impl Segment {
     }
 
     /// What reading its batches up to `end` needs to know.
-    pub(crate) fn frame(&self, end: u64) -> Frame {
-        Frame::of(&self.header, end)
+    pub(crate) fn frame(&self, end: u64) -> ReadContext {
+        ReadContext::of(&self.header, end)
     }
 
     /// States that nothing beyond `end` counts any more, and the last sequence before it.
@@ -180,7 +180,7 @@ impl Segment {
     /// Beyond the fence.
     pub(crate) fn write(&self, pieces: &[&[u8]], offset: u64) -> Result<()> {
         let len = pieces.iter().map(|piece| piece.len()).sum::<usize>();
-        let (end, fence) = (offset + len as u64, self.fence());
+        let (end, fence) = (offset + len as u64, self.preallocated_len());
         assert!(end <= fence, "write up to {end} beyond the fence {fence}");
         let written = match pieces {
             [all] => self.file.write_at(all, offset),
@@ -200,18 +200,18 @@ impl Segment {
     }
 
     /// What an end mark says of the pages from `offset` on, behind the last batch; 0 where that is not known.
-    pub(crate) fn rest(&self, offset: u64) -> u32 {
-        self.sums.get().map_or(0, |sums| sums.at(offset))
+    pub(crate) fn tail_checksum(&self, offset: u64) -> u32 {
+        self.page_checksums.get().map_or(0, |sums| sums.at(offset))
     }
 
     /// How far the space is prepared.
-    pub(crate) fn fence(&self) -> u64 {
-        self.fence.load(Ordering::Acquire)
+    pub(crate) fn preallocated_len(&self) -> u64 {
+        self.preallocated_len.load(Ordering::Acquire)
     }
 
     /// The disk space that the file occupies, including preallocated space.
     pub(crate) fn disk_len(&self) -> u64 {
-        self.fence().max(self.allocated.load(Ordering::Relaxed))
+        self.preallocated_len().max(self.allocated.load(Ordering::Relaxed))
     }
 
     /// Frees the preallocated space of a sealed segment from `len` on. Returns the bytes freed.
@@ -225,7 +225,7 @@ impl Segment {
         }
         // DURABILITY: no sync: nothing after the sealed length is read, so either length is valid.
         file.truncate(len)?;
-        self.fence.fetch_min(len, Ordering::AcqRel);
+        self.preallocated_len.fetch_min(len, Ordering::AcqRel);
         self.allocated.store(len, Ordering::Relaxed);
         Ok(unused)
     }
@@ -256,7 +256,7 @@ impl Segment {
     /// Gives the file `len` bytes of space, and moves the fence to where `fill` says.
     fn prepare(&self, len: u64, fill: impl FnOnce(u64) -> std::io::Result<u64>) -> Result<()> {
         let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
-        let from = self.fence();
+        let from = self.preallocated_len();
         if from >= len || self.sealed().is_some() {
             return Ok(());
         }
@@ -265,7 +265,7 @@ impl Segment {
             self.file.allocate(len).map_err(wrap)?;
             self.allocated.store(len, Ordering::Relaxed);
         }
-        self.fence.store(fill(from).map_err(wrap)?, Ordering::Release);
+        self.preallocated_len.store(fill(from).map_err(wrap)?, Ordering::Release);
         if self.sealed().is_some() {
             self.only_read(); // sealed meanwhile
         }
@@ -273,17 +273,17 @@ impl Segment {
     }
 }
 
-/// `len` zeros, at most [`STEP`].
+/// `len` zeros, at most [`FILL_STEP`].
 pub(crate) fn zeros(len: usize) -> &'static [u8] {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     &ZEROS[..len.min(ZEROS.len())]
 }
 
-/// Writes zeros over `from..to`, in pieces that end at multiples of [`STEP`]: so the system caches the file.
+/// Writes zeros over `from..to`, in pieces that end at multiples of [`FILL_STEP`]: so the system caches the file.
 /// With smaller pieces, each later sync of 64 KiB takes a third longer; with larger ones, small syncs do.
 pub(crate) fn fill(file: &dyn File, mut from: u64, to: u64) -> std::io::Result<()> {
     while from < to {
-        let step = (STEP - from % STEP).min(to - from);
+        let step = (FILL_STEP - from % FILL_STEP).min(to - from);
         write_full(file, zeros(usize::try_from(step).unwrap_or(usize::MAX)), from)?;
         from += step;
     }

@@ -16,20 +16,20 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
     batch::{
-        Flaw, HEAD_LEN, Head,
+        BATCH_HEADER_LEN, BatchHeader, DecodeError,
         end_mark::{END_MARK_LEN, EndMark},
-        groups::read::Only,
-        is_rewrite, is_state, is_zero, magic_at, marker_at,
+        groups::read::PlainAppend,
+        is_rewrite, is_state, is_zero, magic_at, marker_offset,
     },
     fs::{File, read_full},
-    segment::header::{Header, rewrite_len_max},
+    segment::header::{SegmentHeader, rewrite_len_max},
 };
 
 /// Bytes read at once.
 const CHUNK: usize = 256 << 10;
 
 /// Forward reads of one file through a buffer.
-pub(crate) struct Source<'a> {
+pub(crate) struct BufferedReader<'a> {
     file: &'a dyn File,
     /// Nothing at or beyond this offset is read.
     limit: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Source<'a> {
     start: u64,
 }
 
-impl<'a> Source<'a> {
+impl<'a> BufferedReader<'a> {
     pub(crate) fn new(file: &'a dyn File, limit: u64) -> Self {
         Self { file, limit, buf: Vec::new(), start: 0 }
     }
@@ -82,23 +82,23 @@ impl<'a> Source<'a> {
 
 /// A batch whose head is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HeadAt {
+pub(crate) struct FoundBatch {
     pub(crate) offset: u64,
-    pub(crate) head: Head,
+    pub(crate) header: BatchHeader,
     pub(crate) state: bool,
     /// Whether its bodies check too; and the entries, where it brings a run of those alone.
-    pub(crate) bodies: Result<Option<Only>, Flaw>,
+    pub(crate) bodies: Result<Option<PlainAppend>, DecodeError>,
 }
 
-impl HeadAt {
+impl FoundBatch {
     pub(crate) const fn end(&self) -> u64 {
-        self.offset + self.head.len() as u64
+        self.offset + self.header.len() as u64
     }
 }
 
 /// Which file, as far as reading its batches needs to know.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Frame {
+pub(crate) struct ReadContext {
     pub(crate) salt: u64,
     /// Largest batch that may stand there.
     pub(crate) batch_max: u64,
@@ -108,9 +108,9 @@ pub(crate) struct Frame {
     pub(crate) groups: bool,
 }
 
-impl Frame {
-    pub(crate) const fn of(header: &Header, end: u64) -> Self {
-        let Header { salt, batch_max, groups, .. } = *header;
+impl ReadContext {
+    pub(crate) const fn of(header: &SegmentHeader, end: u64) -> Self {
+        let SegmentHeader { salt, batch_max, groups, .. } = *header;
         Self { salt, batch_max, end, groups }
     }
 
@@ -122,29 +122,29 @@ impl Frame {
 
 /// What stands where the next batch should begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum ScanStep {
     /// A valid batch or marker of the expected sequence.
-    Batch(HeadAt),
+    Batch(FoundBatch),
     /// A batch of the expected sequence whose head is valid and whose bodies are not.
-    BadBody(HeadAt),
+    BadBody(FoundBatch),
     /// No valid batch here: this is X.
-    Stop(Stop),
+    Stop(ScanEnd),
 }
 
 /// X, and what is seen there at first sight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stop {
+pub(crate) struct ScanEnd {
     pub(crate) offset: u64,
     /// The file or the frame ends here.
     pub(crate) at_end: bool,
     /// A zero head stands here.
-    pub(crate) zero_head: bool,
+    pub(crate) zero_header: bool,
 }
 
 /// Walks the batches of one segment.
 pub(crate) struct Scan<'a> {
-    source: Source<'a>,
-    frame: Frame,
+    source: BufferedReader<'a>,
+    frame: ReadContext,
     /// Where the next batch should begin.
     pub(crate) offset: u64,
     /// Sequence of the last batch.
@@ -153,18 +153,18 @@ pub(crate) struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     /// From `offset` on, after the batch of sequence `seq`.
-    pub(crate) fn new(file: &'a dyn File, frame: Frame, offset: u64, seq: u64) -> Self {
-        Self { source: Source::new(file, frame.end), frame, offset, seq }
+    pub(crate) fn new(file: &'a dyn File, frame: ReadContext, offset: u64, seq: u64) -> Self {
+        Self { source: BufferedReader::new(file, frame.end), frame, offset, seq }
     }
 
-    /// The next batch with its bytes, or X. Does not move beyond a bad body: see [`Self::pass`].
-    pub(crate) fn next(&mut self) -> io::Result<(Next, &[u8])> {
+    /// The next batch with its bytes, or X. Does not move beyond a bad body: see [`Self::skip_to`].
+    pub(crate) fn next(&mut self) -> io::Result<(ScanStep, &[u8])> {
         let here = self.offset;
         if let Some(at) = self.expected(here, false)? {
             return self.found(at);
         }
-        let zero_head = is_zero(self.source.get(here, HEAD_LEN)?);
-        let marker = marker_at(here);
+        let zero_head = is_zero(self.source.get(here, BATCH_HEADER_LEN)?);
+        let marker = marker_offset(here);
         if zero_head
             && marker < self.frame.end
             && let Some(at) = self.expected(marker, true)?
@@ -172,63 +172,64 @@ impl<'a> Scan<'a> {
             return self.found(at);
         }
         let at_end = here >= self.frame.end;
-        Ok((Next::Stop(Stop { offset: here, at_end, zero_head }), &[]))
+        Ok((ScanStep::Stop(ScanEnd { offset: here, at_end, zero_header: zero_head }), &[]))
     }
 
     /// Goes on behind a batch that [`Self::next`] yielded, or at a later place after missing
     /// markers.
-    pub(crate) fn pass(&mut self, offset: u64, seq: u64) {
+    pub(crate) fn skip_to(&mut self, offset: u64, seq: u64) {
         (self.offset, self.seq) = (offset, seq);
     }
 
-    fn found(&mut self, at: HeadAt) -> io::Result<(Next, &[u8])> {
+    fn found(&mut self, at: FoundBatch) -> io::Result<(ScanStep, &[u8])> {
         if at.bodies.is_ok() {
-            self.pass(at.end(), at.head.seq);
+            self.skip_to(at.end(), at.header.seq);
         }
-        let bytes = self.source.get(at.offset, at.head.len())?;
-        Ok((if at.bodies.is_ok() { Next::Batch(at) } else { Next::BadBody(at) }, bytes))
+        let bytes = self.source.get(at.offset, at.header.len())?;
+        Ok((if at.bodies.is_ok() { ScanStep::Batch(at) } else { ScanStep::BadBody(at) }, bytes))
     }
 
-    fn expected(&mut self, offset: u64, only_marker: bool) -> io::Result<Option<HeadAt>> {
-        let Some(at) = head_at(&mut self.source, &self.frame, offset)? else { return Ok(None) };
-        let stands_still = at.state || at.head.is_marker();
+    fn expected(&mut self, offset: u64, only_marker: bool) -> io::Result<Option<FoundBatch>> {
+        let Some(at) = batch_at(&mut self.source, &self.frame, offset)? else { return Ok(None) };
+        let stands_still = at.state || at.header.is_marker();
         let seq = if stands_still { self.seq } else { self.seq.wrapping_add(1) };
-        let fits = at.head.seq == seq && (!only_marker || at.head.is_marker());
+        let fits = at.header.seq == seq && (!only_marker || at.header.is_marker());
         Ok(fits.then_some(at))
     }
 }
 
 /// The valid head at `offset`, if one is there, with its bodies checked.
-pub(crate) fn head_at(
-    source: &mut Source<'_>,
-    frame: &Frame,
+pub(crate) fn batch_at(
+    source: &mut BufferedReader<'_>,
+    frame: &ReadContext,
     offset: u64,
-) -> io::Result<Option<HeadAt>> {
-    let Some(head) = Head::peek(source.get(offset, HEAD_LEN)?, frame.salt, offset) else {
+) -> io::Result<Option<FoundBatch>> {
+    let Some(head) = BatchHeader::peek(source.get(offset, BATCH_HEADER_LEN)?, frame.salt, offset)
+    else {
         return Ok(None);
     };
     let len = head.len() as u64;
-    let is_too_long =
-        len > frame.batch_max && len > frame.len_max(source.get(offset + HEAD_LEN as u64, 2)?);
+    let is_too_long = len > frame.batch_max
+        && len > frame.len_max(source.get(offset + BATCH_HEADER_LEN as u64, 2)?);
     if is_too_long || offset + len > frame.end {
         return Ok(None);
     }
     // The head alone first: a forged length makes nobody read a body.
-    let sections = source.get(offset, head.head_len())?;
-    let plausible = sections.get(HEAD_LEN..).is_some_and(|s| head.is_plausible(s));
-    if !plausible || !head.check(sections, frame.salt, offset) {
+    let sections = source.get(offset, head.metadata_len())?;
+    let plausible = sections.get(BATCH_HEADER_LEN..).is_some_and(|s| head.is_plausible(s));
+    if !plausible || !head.is_crc_valid(sections, frame.salt, offset) {
         return Ok(None);
     }
-    let state = is_state(&sections[HEAD_LEN..]);
+    let state = is_state(&sections[BATCH_HEADER_LEN..]);
     let bytes = source.get(offset, head.len())?;
-    let bodies = frame.bodies_check(&head, bytes);
-    Ok(Some(HeadAt { offset, head, state, bodies }))
+    let bodies = frame.verify_bodies(&head, bytes);
+    Ok(Some(FoundBatch { offset, header: head, state, bodies }))
 }
 
 /// What a search finds.
-pub(crate) enum Found<'a> {
+pub(crate) enum SearchHit<'a> {
     /// A valid head, and the bytes of its batch.
-    Head(HeadAt, &'a [u8]),
+    Batch(FoundBatch, &'a [u8]),
     EndMark(EndMark),
 }
 
@@ -238,12 +239,12 @@ pub(crate) enum Found<'a> {
 /// head. Ends when `each` says so.
 pub(crate) fn search(
     file: &dyn File,
-    frame: Frame,
+    frame: ReadContext,
     from: u64,
     seq: u64,
-    mut each: impl FnMut(Found<'_>) -> ControlFlow<()>,
+    mut each: impl FnMut(SearchHit<'_>) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    let mut source = Source::new(file, frame.end);
+    let mut source = BufferedReader::new(file, frame.end);
     let mut offset = from.next_multiple_of(8);
     while offset + END_MARK_LEN as u64 <= frame.end {
         let window = source.get(offset, CHUNK.min(64 << 10))?;
@@ -254,11 +255,11 @@ pub(crate) fn search(
             None => offset += (window.len() - END_MARK_LEN + 8) as u64 & !7,
             Some(skip) => {
                 offset += skip as u64;
-                let room = (frame.end - offset) / HEAD_LEN as u64 + 1;
-                match head_at(&mut source, &frame, offset)? {
-                    Some(at) if at.head.seq <= seq.saturating_add(room) => {
-                        let bytes = source.get(offset, at.head.len())?;
-                        if each(Found::Head(at, bytes)).is_break() {
+                let room = (frame.end - offset) / BATCH_HEADER_LEN as u64 + 1;
+                match batch_at(&mut source, &frame, offset)? {
+                    Some(at) if at.header.seq <= seq.saturating_add(room) => {
+                        let bytes = source.get(offset, at.header.len())?;
+                        if each(SearchHit::Batch(at, bytes)).is_break() {
                             return Ok(());
                         }
                         offset = at.end();
@@ -266,7 +267,7 @@ pub(crate) fn search(
                     _ => {
                         let bytes = source.get(offset, END_MARK_LEN)?;
                         let mark = EndMark::decode(bytes, frame.salt, offset);
-                        if mark.is_some_and(|mark| each(Found::EndMark(mark)).is_break()) {
+                        if mark.is_some_and(|mark| each(SearchHit::EndMark(mark)).is_break()) {
                             return Ok(());
                         }
                         offset += 8;
@@ -289,7 +290,7 @@ fn candidate(window: &[u8], salt: u64, offset: u64) -> Option<usize> {
 
 /// End of the last byte other than zero between `from` and `end`; `from` where there is none.
 pub(crate) fn content_end(file: &dyn File, from: u64, end: u64) -> io::Result<u64> {
-    let mut source = Source::new(file, end);
+    let mut source = BufferedReader::new(file, end);
     let (mut offset, mut content) = (from, from);
     while offset < end {
         let bytes = source.get(offset, CHUNK)?;
@@ -306,6 +307,6 @@ pub(crate) fn content_end(file: &dyn File, from: u64, end: u64) -> io::Result<u6
 }
 
 #[cfg(test)]
-pub(crate) mod tape;
+pub(crate) mod test_segment;
 #[cfg(test)]
 mod tests;

@@ -8,12 +8,12 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Observed {
     /// X lies before the segment's own `born_end`.
-    pub(crate) before_born_end: bool,
+    pub(crate) before_initial_synced_len: bool,
     /// X lies before the end P that the successor's header states, or the index file of the highest
     /// segment says that it was sealed and there is no successor.
     pub(crate) before_sealed_end: bool,
     /// A later valid head, a marker included, states a durable sequence ≥ s.
-    pub(crate) stated_durable: bool,
+    pub(crate) recorded_durable: bool,
     /// The corruption at X hit nothing but markers and their padding.
     pub(crate) only_markers_missing: bool,
     /// A zero head stands at X, and nothing behind it was written since the file is this segment: zeros
@@ -58,10 +58,10 @@ pub enum Row {
 /// The verdict, with the row it came from.
 ///
 /// Markers only repeat what State and batches record, so their loss is tolerated in every row.
-pub(crate) const fn judge(seen: &Observed) -> (Row, Verdict) {
+pub(crate) const fn classify(seen: &Observed) -> (Row, Verdict) {
     let excused =
         if seen.only_markers_missing { Verdict::MarkersMissing } else { Verdict::Corrupt };
-    match (seen.before_born_end, seen.before_sealed_end, seen.stated_durable) {
+    match (seen.before_initial_synced_len, seen.before_sealed_end, seen.recorded_durable) {
         (true, _, _) => (Row::BornEnd, excused),
         (false, true, _) => (Row::SealedEnd, excused),
         (false, false, true) => (Row::StatedDurable, excused),
@@ -78,9 +78,9 @@ mod tests {
 
     fn all() -> impl Iterator<Item = Observed> {
         (0u8..64).map(|bits| Observed {
-            before_born_end: bits & 1 != 0,
+            before_initial_synced_len: bits & 1 != 0,
             before_sealed_end: bits & 2 != 0,
-            stated_durable: bits & 4 != 0,
+            recorded_durable: bits & 4 != 0,
             only_markers_missing: bits & 8 != 0,
             untouched: bits & 16 != 0,
             marker_was_due: bits & 32 != 0,
@@ -89,12 +89,15 @@ mod tests {
 
     /// The rows as the document states them, each with what excludes the rows above it.
     fn rows(o: &Observed) -> [(Row, bool); 5] {
-        let damage = o.before_born_end || o.before_sealed_end || o.stated_durable;
+        let damage = o.before_initial_synced_len || o.before_sealed_end || o.recorded_durable;
         let clean = o.untouched && !o.marker_was_due;
         [
-            (Row::BornEnd, o.before_born_end),
-            (Row::SealedEnd, o.before_sealed_end && !o.before_born_end),
-            (Row::StatedDurable, o.stated_durable && !o.before_born_end && !o.before_sealed_end),
+            (Row::BornEnd, o.before_initial_synced_len),
+            (Row::SealedEnd, o.before_sealed_end && !o.before_initial_synced_len),
+            (
+                Row::StatedDurable,
+                o.recorded_durable && !o.before_initial_synced_len && !o.before_sealed_end,
+            ),
             (Row::Zeros, clean && !damage),
             (Row::Otherwise, !clean && !damage),
         ]
@@ -105,16 +108,17 @@ mod tests {
         for observed in all() {
             let fitting: Vec<Row> =
                 rows(&observed).iter().filter(|(_, fits)| *fits).map(|(row, _)| *row).collect();
-            assert_eq!(fitting, [judge(&observed).0], "{observed:?}");
+            assert_eq!(fitting, [classify(&observed).0], "{observed:?}");
         }
     }
 
     #[test]
     fn damage_is_never_forgiven_where_it_was_durable() {
         for observed in all() {
-            let durable =
-                observed.before_born_end || observed.before_sealed_end || observed.stated_durable;
-            let (_, verdict) = judge(&observed);
+            let durable = observed.before_initial_synced_len
+                || observed.before_sealed_end
+                || observed.recorded_durable;
+            let (_, verdict) = classify(&observed);
             match verdict {
                 Verdict::Corrupt => assert!(durable, "{observed:?}"),
                 Verdict::MarkersMissing => {
@@ -128,8 +132,8 @@ mod tests {
     #[test]
     fn zeros_where_a_marker_was_due_are_said_aloud() {
         let due = Observed { untouched: true, marker_was_due: true, ..Observed::default() };
-        assert_eq!(judge(&due), (Row::Otherwise, Verdict::Unproven));
+        assert_eq!(classify(&due), (Row::Otherwise, Verdict::Unproven));
         let not_due = Observed { marker_was_due: false, ..due };
-        assert_eq!(judge(&not_due), (Row::Zeros, Verdict::CleanEnd));
+        assert_eq!(classify(&not_due), (Row::Zeros, Verdict::CleanEnd));
     }
 }

@@ -21,9 +21,9 @@ use crc32fast::Hasher;
 use crate::entry::{EntryId, INDEX_MAX, LogId};
 
 /// Bytes of the fixed head.
-pub(crate) const HEAD_LEN: usize = 104;
+pub(crate) const HEADER_LEN: usize = 104;
 /// Bytes in front of each chunk: its length and its CRC.
-pub(crate) const CHUNK_HEAD_LEN: usize = 8;
+pub(crate) const CHUNK_HEADER_LEN: usize = 8;
 /// Bytes of the trailer.
 pub(crate) const TRAILER_LEN: usize = 36;
 /// Largest metadata of a snapshot, in bytes.
@@ -45,7 +45,7 @@ const CHECKSUM_CRC32: u16 = 1;
 
 /// The fixed head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct SnapshotHeader {
     pub(crate) log_id: LogId,
     /// Last entry that the snapshot covers.
     pub(crate) id: EntryId,
@@ -59,19 +59,19 @@ pub(crate) struct Head {
 
 /// Why bytes are no head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BadHead {
+pub(crate) enum SnapshotHeaderError {
     /// Too short, another magic, or the CRC does not check.
     Damaged,
     /// It checks, and says what no version writes.
-    Meaning,
+    Malformed,
     /// Written by a newer version.
     Newer { major: u16, minor: u16, incompat: u64 },
 }
 
-impl Head {
+impl SnapshotHeader {
     /// The head and its CRC, which seeds all others of the file.
-    pub(crate) fn encode(&self) -> ([u8; HEAD_LEN], u32) {
-        let mut out = [0; HEAD_LEN];
+    pub(crate) fn encode(&self) -> ([u8; HEADER_LEN], u32) {
+        let mut out = [0; HEADER_LEN];
         out[..8].copy_from_slice(&MAGIC);
         LE::write_u16(&mut out[8..10], MAJOR);
         LE::write_u16(&mut out[10..12], MINOR);
@@ -87,16 +87,16 @@ impl Head {
     }
 
     /// The head at the front of a file, and its CRC.
-    pub(crate) fn decode(front: &[u8]) -> Result<(Self, u32), BadHead> {
-        let raw = front.get(..HEAD_LEN).ok_or(BadHead::Damaged)?;
+    pub(crate) fn decode(front: &[u8]) -> Result<(Self, u32), SnapshotHeaderError> {
+        let raw = front.get(..HEADER_LEN).ok_or(SnapshotHeaderError::Damaged)?;
         let crc = LE::read_u32(&raw[100..]);
         if raw[..8] != MAGIC || crc != crc32fast::hash(&raw[..100]) {
-            return Err(BadHead::Damaged);
+            return Err(SnapshotHeaderError::Damaged);
         }
         let (major, minor) = (LE::read_u16(&raw[8..10]), LE::read_u16(&raw[10..12]));
         let incompat = LE::read_u64(&raw[24..32]);
         if major != MAJOR || incompat != 0 || LE::read_u16(&raw[12..14]) != CHECKSUM_CRC32 {
-            return Err(BadHead::Newer { major, minor, incompat });
+            return Err(SnapshotHeaderError::Newer { major, minor, incompat });
         }
         let mut log_id = LogId([0; 16]);
         log_id.0.copy_from_slice(&raw[40..56]);
@@ -110,7 +110,7 @@ impl Head {
             && meta_len as usize <= SNAPSHOT_META_MAX
             && index <= INDEX_MAX;
         if !sound {
-            return Err(BadHead::Meaning);
+            return Err(SnapshotHeaderError::Malformed);
         }
         let id = EntryId { index, term, tag };
         Ok((Self { log_id, id, salt, chunk_size, meta_len, meta_crc }, crc))
@@ -169,18 +169,18 @@ fn seeded(head_crc: u32, bytes: &[u8]) -> Hasher {
 /// What stands in front of chunk `number`, whose `len` bytes `body` has seen and nothing else.
 ///
 /// The hasher is combined, not fed: a payload byte is hashed once for all three checksums over it.
-pub(crate) fn chunk_head(
+pub(crate) fn chunk_header(
     head_crc: u32,
     number: u64,
     len: u32,
     body: &Hasher,
-) -> [u8; CHUNK_HEAD_LEN] {
+) -> [u8; CHUNK_HEADER_LEN] {
     let mut prefix = [0; 12];
     LE::write_u64(&mut prefix[..8], number);
     LE::write_u32(&mut prefix[8..], len);
     let mut crc = seeded(head_crc, &prefix);
     crc.combine(body);
-    let mut out = [0; CHUNK_HEAD_LEN];
+    let mut out = [0; CHUNK_HEADER_LEN];
     LE::write_u32_into(&[len, crc.finalize()], &mut out);
     out
 }
@@ -199,12 +199,12 @@ pub(crate) struct Geometry {
 
 impl Geometry {
     /// `None` where such a file would be longer than a file can be.
-    pub(crate) fn new(head: &Head, byte_count: u64) -> Option<Self> {
-        let base = HEAD_LEN as u64 + u64::from(head.meta_len);
+    pub(crate) fn new(head: &SnapshotHeader, byte_count: u64) -> Option<Self> {
+        let base = HEADER_LEN as u64 + u64::from(head.meta_len);
         let chunk_size = u64::from(head.chunk_size);
         let chunk_count = byte_count.div_ceil(chunk_size);
         let file_len = chunk_count
-            .checked_mul(CHUNK_HEAD_LEN as u64)?
+            .checked_mul(CHUNK_HEADER_LEN as u64)?
             .checked_add(byte_count)?
             .checked_add(base + TRAILER_LEN as u64)?;
         let fits = i64::try_from(file_len).is_ok();
@@ -216,7 +216,7 @@ impl Geometry {
         if number >= self.chunk_count {
             return self.file_len - TRAILER_LEN as u64;
         }
-        self.base + number * (self.chunk_size + CHUNK_HEAD_LEN as u64)
+        self.base + number * (self.chunk_size + CHUNK_HEADER_LEN as u64)
     }
 
     /// Payload bytes of chunk `number`.

@@ -43,7 +43,7 @@ pub use self::{
     writer::SnapshotWriter,
 };
 use crate::{
-    batch::{SnapshotMark, groups::Number},
+    batch::{SnapshotMark, groups::GroupNumber},
     directory::{self, WritePermit},
     entry::{EntryId, Index, LogId, Term},
     error::{Error, Evidence, Reason, Result},
@@ -68,7 +68,7 @@ pub struct SnapshotStore {
 pub(crate) struct Inner {
     fs: Arc<dyn Fs>,
     log_id: LogId,
-    group: Number,
+    group: GroupNumber,
     chunk_size: u32,
     omit_sync: Option<SyncPoint>,
     /// Numbers the unfinished files.
@@ -77,7 +77,7 @@ pub(crate) struct Inner {
 }
 
 /// Group, index and term that the name of a snapshot says, and the length of its file.
-type Named = (Number, Index, Term, u64);
+type Named = (GroupNumber, Index, Term, u64);
 
 /// What is known of one snapshot file.
 #[derive(Clone, Debug)]

@@ -20,8 +20,8 @@ use crc32fast::Hasher;
 use super::{
     SnapshotInfo, SnapshotOffer,
     format::{
-        BadHead, CHUNK_HEAD_LEN, Geometry, HEAD_LEN, Head, MAJOR, MINOR, TRAILER_LEN, Trailer,
-        chunk_head,
+        CHUNK_HEADER_LEN, Geometry, HEADER_LEN, MAJOR, MINOR, SnapshotHeader, SnapshotHeaderError,
+        TRAILER_LEN, Trailer, chunk_header,
     },
 };
 use crate::{
@@ -40,7 +40,7 @@ use crate::{
 pub struct SnapshotReader {
     file: Arc<dyn File>,
     path: PathBuf,
-    head: Head,
+    head: SnapshotHeader,
     head_crc: u32,
     meta: Bytes,
     trailer: Trailer,
@@ -63,12 +63,12 @@ impl SnapshotReader {
         let file_len = file.len().map_err(io("stat"))?;
         let damage = |offset, reason| damage(path.clone(), offset, reason);
 
-        let mut front = [0; HEAD_LEN];
+        let mut front = [0; HEADER_LEN];
         let got = read_full(&*file, &mut front, 0).map_err(io("read"))?;
-        let (head, head_crc) = Head::decode(&front[..got]).map_err(|bad| match bad {
-            BadHead::Damaged => damage(0, Reason::Snapshot),
-            BadHead::Meaning => damage(0, Reason::Meaning),
-            BadHead::Newer { major, minor, incompat } => Error::NewerFormat {
+        let (head, head_crc) = SnapshotHeader::decode(&front[..got]).map_err(|bad| match bad {
+            SnapshotHeaderError::Damaged => damage(0, Reason::Snapshot),
+            SnapshotHeaderError::Malformed => damage(0, Reason::Meaning),
+            SnapshotHeaderError::Newer { major, minor, incompat } => Error::NewerFormat {
                 path: path.clone(),
                 found: format!("{major}.{minor}, features {incompat:#x}"),
                 supported: format!("{MAJOR}.{MINOR}"),
@@ -80,9 +80,9 @@ impl SnapshotReader {
 
         // At most 64 KiB: the limit was checked with the head.
         let mut meta = vec![0; head.meta_len as usize];
-        let got = read_full(&*file, &mut meta, HEAD_LEN as u64).map_err(io("read"))?;
+        let got = read_full(&*file, &mut meta, HEADER_LEN as u64).map_err(io("read"))?;
         if got < meta.len() || crc32fast::hash(&meta) != head.meta_crc {
-            return Err(damage(HEAD_LEN as u64, Reason::Snapshot));
+            return Err(damage(HEADER_LEN as u64, Reason::Snapshot));
         }
 
         let mut raw = [0; TRAILER_LEN];
@@ -150,7 +150,7 @@ impl SnapshotReader {
         }
         let (number, within) = self.geometry.locate(position);
         self.load(number)?;
-        let chunk = self.buf.get(CHUNK_HEAD_LEN + within..).unwrap_or_default();
+        let chunk = self.buf.get(CHUNK_HEADER_LEN + within..).unwrap_or_default();
         let n = chunk.len().min(buf.len());
         buf[..n].copy_from_slice(&chunk[..n]);
         Ok(n)
@@ -165,7 +165,7 @@ impl SnapshotReader {
         for number in 0..self.geometry.chunk_count {
             self.loaded = None;
             let body = self.load(number)?.expect("a chunk that was not loaded is hashed");
-            whole.update(&self.buf[..CHUNK_HEAD_LEN]);
+            whole.update(&self.buf[..CHUNK_HEADER_LEN]);
             whole.combine(&body);
             payload.combine(&body);
         }
@@ -196,13 +196,13 @@ impl SnapshotReader {
         self.loaded = None;
         let (len, offset) = (self.geometry.chunk_len(number), self.geometry.chunk_offset(number));
         // At most one chunk, and the file is that long: both were checked when it was opened.
-        self.buf.resize(CHUNK_HEAD_LEN + len as usize, 0);
+        self.buf.resize(CHUNK_HEADER_LEN + len as usize, 0);
         let got = read_full(&*self.file, &mut self.buf, offset)
             .map_err(|e| Error::io("read", &self.path, e))?;
         let mut body = Hasher::new();
-        body.update(&self.buf[CHUNK_HEAD_LEN..]);
-        let head = chunk_head(self.head_crc, number, len, &body);
-        if got < self.buf.len() || self.buf[..CHUNK_HEAD_LEN] != head {
+        body.update(&self.buf[CHUNK_HEADER_LEN..]);
+        let head = chunk_header(self.head_crc, number, len, &body);
+        if got < self.buf.len() || self.buf[..CHUNK_HEADER_LEN] != head {
             return Err(damage(self.path.clone(), offset, Reason::Snapshot));
         }
         self.loaded = Some(number);

@@ -17,7 +17,7 @@ use crc32fast::Hasher;
 
 use super::{
     Inner,
-    format::{CHUNK_HEAD_LEN, Head, SNAPSHOT_META_MAX, Trailer, chunk_head},
+    format::{CHUNK_HEADER_LEN, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header},
 };
 use crate::{
     batch::SnapshotMark,
@@ -63,7 +63,7 @@ impl SnapshotWriter {
             return Err(Error::TooLarge { len, max });
         };
         let salt = store.fs.random().map_err(|e| Error::io("random", store.fs.root(), e))?;
-        let head = Head {
+        let head = SnapshotHeader {
             log_id: store.log_id,
             id,
             salt,
@@ -82,7 +82,7 @@ impl SnapshotWriter {
             id,
             head_crc,
             chunk_size,
-            buf: Vec::with_capacity(CHUNK_HEAD_LEN + chunk_size),
+            buf: Vec::with_capacity(CHUNK_HEADER_LEN + chunk_size),
             offset: 0,
             chunk_count: 0,
             byte_count: 0,
@@ -118,7 +118,7 @@ impl SnapshotWriter {
     /// CRC-32 of the payload bytes taken so far.
     pub(super) fn payload_crc(&self) -> u32 {
         let mut crc = self.payload.clone();
-        crc.update(self.buf.get(CHUNK_HEAD_LEN..).unwrap_or_default());
+        crc.update(self.buf.get(CHUNK_HEADER_LEN..).unwrap_or_default());
         crc.finalize()
     }
 
@@ -136,7 +136,7 @@ impl SnapshotWriter {
         if let Some(why) = &self.failed {
             return Err(Error::Poisoned { why: why.clone() });
         }
-        if self.buf.len() > CHUNK_HEAD_LEN {
+        if self.buf.len() > CHUNK_HEADER_LEN {
             self.put_chunk().map_err(|e| Error::io("write", &path, e))?;
         }
         let trailer = Trailer {
@@ -181,11 +181,11 @@ impl SnapshotWriter {
     /// Writes the chunk in `buf`, which is not empty, and empties it.
     fn put_chunk(&mut self) -> io::Result<()> {
         let mut body = Hasher::new();
-        body.update(&self.buf[CHUNK_HEAD_LEN..]);
-        let len = self.buf.len() - CHUNK_HEAD_LEN;
+        body.update(&self.buf[CHUNK_HEADER_LEN..]);
+        let len = self.buf.len() - CHUNK_HEADER_LEN;
         let stated = u32::try_from(len).expect("a chunk is at most 16 MiB");
-        let head = chunk_head(self.head_crc, self.chunk_count, stated, &body);
-        self.buf[..CHUNK_HEAD_LEN].copy_from_slice(&head);
+        let head = chunk_header(self.head_crc, self.chunk_count, stated, &body);
+        self.buf[..CHUNK_HEADER_LEN].copy_from_slice(&head);
         self.whole.update(&head);
         self.whole.combine(&body);
         self.payload.combine(&body);
@@ -199,7 +199,7 @@ impl SnapshotWriter {
 
     fn empty_buf(&mut self) {
         self.buf.clear();
-        self.buf.extend_from_slice(&[0; CHUNK_HEAD_LEN]);
+        self.buf.extend_from_slice(&[0; CHUNK_HEADER_LEN]);
     }
 
     /// Writes at the end of the file; a failure is remembered.
@@ -218,7 +218,7 @@ impl Write for SnapshotWriter {
         if let Some(why) = &self.failed {
             return Err(io::Error::other(why.clone()));
         }
-        let room = CHUNK_HEAD_LEN + self.chunk_size - self.buf.len();
+        let room = CHUNK_HEADER_LEN + self.chunk_size - self.buf.len();
         let taken = bytes.get(..room).unwrap_or(bytes);
         self.buf.extend_from_slice(taken);
         self.byte_count += taken.len() as u64;

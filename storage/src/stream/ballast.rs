@@ -13,14 +13,14 @@ mod file;
 
 use std::{io, sync::Arc};
 
-use self::file::Reserved;
+use self::file::BallastFile;
 use crate::{
     batch::PAGE,
     directory::BALLAST as NAMES,
     error::{Error, Result},
     fs::{Access, Dir, Fs},
     options::Options,
-    segment::{Segment, build::Blank, header::BATCHES_AT},
+    segment::{Segment, build::BlankFile, header::BATCHES_OFFSET},
 };
 
 /// The smallest standby file, in bytes and in file system blocks.
@@ -35,12 +35,12 @@ const STATE_FACTOR: u64 = 6;
 #[derive(Debug)]
 pub(crate) struct Ballast {
     fs: Arc<dyn Fs>,
-    standby: [Reserved; 2],
+    standby: [BallastFile; 2],
     /// The length of both standby files, also while one of them is the active segment.
     standby_len: u64,
     /// The length of a standby file if State is small.
     base_len: u64,
-    pool: Reserved,
+    pool: BallastFile,
     /// Bytes that were taken from the pool and have not been returned.
     pool_debt: u64,
 }
@@ -50,7 +50,7 @@ impl Ballast {
     pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
         let base_len = options.reserve().max(LEN_MIN).max(BLOCKS_MIN * fs.block());
         let base_len = base_len.next_multiple_of(PAGE);
-        let [first, second, pool] = NAMES.map(|name| Reserved::new(fs, name));
+        let [first, second, pool] = NAMES.map(|name| BallastFile::new(fs, name));
         let (fs, standby) = (Arc::clone(fs), [first, second]);
         Self { fs, standby, standby_len: base_len, base_len, pool, pool_debt: 0 }
     }
@@ -70,7 +70,7 @@ impl Ballast {
         if len < LEN_MIN || file.adopt().is_err() {
             return false;
         }
-        let lens = self.standby.iter().map(Reserved::len).filter(|len| *len > 0);
+        let lens = self.standby.iter().map(BallastFile::len).filter(|len| *len > 0);
         self.standby_len = lens.min().unwrap_or(self.base_len);
         true
     }
@@ -86,7 +86,7 @@ impl Ballast {
 
     /// An upper bound for the headers, State and first marker of a segment.
     pub(crate) fn segment_overhead(&self, state_len: u64) -> u64 {
-        BATCHES_AT + state_len + state_len / 64 + PAGE + self.fs.block()
+        BATCHES_OFFSET + state_len + state_len / 64 + PAGE + self.fs.block()
     }
 
     /// The bytes of batches that one standby file can pass on to the other.
@@ -170,8 +170,8 @@ impl Ballast {
     }
 
     /// A zero-filled standby file for the next segment.
-    pub(crate) fn take_standby(&mut self) -> Option<Blank> {
-        self.standby.iter_mut().find_map(Reserved::take)
+    pub(crate) fn take_standby(&mut self) -> Option<BlankFile> {
+        self.standby.iter_mut().find_map(BallastFile::take)
     }
 
     /// Turns the segment file `name`, which a successor has replaced, into the missing standby file.
@@ -190,12 +190,12 @@ impl Ballast {
 
     /// Repairs files that another program has deleted, replaced, linked, truncated or made sparse.
     pub(crate) fn audit(&mut self) {
-        self.standby.iter_mut().chain([&mut self.pool]).for_each(Reserved::audit);
+        self.standby.iter_mut().chain([&mut self.pool]).for_each(BallastFile::audit);
     }
 
     /// Whether `len` more bytes can be allocated. The free space alone does not show quotas.
     pub(crate) fn can_allocate(&self, len: u64) -> bool {
-        let mut probe = Reserved::new(&self.fs, file::SCRATCH);
+        let mut probe = BallastFile::new(&self.fs, file::SCRATCH);
         let fits = self.fs.free_space().is_ok_and(|free| free >= len) && probe.grow(len).is_ok();
         probe.shrink(0);
         fits

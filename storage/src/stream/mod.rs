@@ -7,32 +7,31 @@
 //! INVARIANT: after a failed write or sync the active segment takes no byte more.
 
 pub(crate) mod ballast;
-pub(crate) mod gather;
-pub(crate) mod reach;
-pub(crate) mod rounds;
-pub(crate) mod spares;
+pub(crate) mod buffer;
+pub(crate) mod file_pool;
+pub(crate) mod offsets;
 pub(crate) mod stall;
 pub(crate) mod watermark;
+pub(crate) mod write_queue;
 
 use std::{io::ErrorKind, sync::Arc};
 
 use self::{
-    gather::Gathered,
-    reach::{Covered, Reach},
+    buffer::WriteBuffer,
+    offsets::{SyncCoverage, WriteOffsets},
     stall::{IoSlot, PendingIo},
 };
 use crate::{
     batch::{
-        HEAD_LEN, LARGE, PAGE, Seal,
+        BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE,
         end_mark::{EndMark, untouched_from},
-        fill_block, filled_end, marker_at,
-        pieces::{Encoded, Held},
-        seal,
+        marker_offset, pad_to_block, padded_end, seal,
+        vectored::{CachedBytes, EncodedBatch},
     },
     error::{Error, Result},
     layout::SegmentId,
     options::Options,
-    segment::{STEP, Segment},
+    segment::{FILL_STEP, Segment},
 };
 
 /// Space prepared ahead of the writer in a segment that began small: as much as was written to it,
@@ -41,7 +40,7 @@ const AHEAD_MIN: u64 = 256 << 10;
 /// And this at most.
 const AHEAD_MAX: u64 = 8 << 20;
 /// Where a sync brings this much, it takes longer to write each byte twice than to give the file its blocks.
-const MUCH: u64 = 256 << 10;
+const LARGE_SYNC_LEN: u64 = 256 << 10;
 /// Begun to be written out at once, long before the sync that counts.
 const EARLY: u64 = 4 << 20;
 
@@ -51,14 +50,14 @@ pub(crate) struct Stream {
     options: Options,
     /// All segment files, oldest first, the active one last.
     chain: Vec<Arc<Segment>>,
-    reach: Reach,
+    offsets: WriteOffsets,
     halt: Option<Halt>,
     pub(crate) growth: Growth,
     /// An fdatasync is under way without the writer's lock, or will be at once: batches are gathered.
     syncing: bool,
-    gathered: Gathered,
+    buffer: WriteBuffer,
     /// Bytes of the last sync.
-    brought: u64,
+    last_sync_bytes: u64,
     /// Up to here the disk has begun to write.
     begun: u64,
     /// The least `batch_max` of future segments. Raised by a batch that exceeds the current one.
@@ -70,13 +69,13 @@ pub(crate) struct Stream {
 #[derive(Clone, Debug)]
 enum Halt {
     /// The active segment takes no byte more; a successor is tried at the next write.
-    Spent(String),
+    Unwritable(String),
     /// Nothing goes on until the log is opened again.
     Poisoned(String),
 }
 
 /// The active segment takes no byte more, and holds batches that are not durable.
-pub(crate) struct Spent;
+pub(crate) struct Unwritable;
 
 /// Whether there is room for a batch, or what makes room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,35 +107,35 @@ pub(crate) struct WriteLen {
 
 /// A batch as it stands in a segment.
 #[derive(Clone, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct WrittenBatch {
     pub(crate) segment: SegmentId,
     pub(crate) offset: u64,
     pub(crate) end: u64,
     pub(crate) seq: u64,
     /// The whole batch, padding included.
-    pub(crate) bytes: Held,
+    pub(crate) bytes: CachedBytes,
 }
 
 impl Stream {
     /// A stream that stands at `reach` of the last segment of `chain`, which is not empty.
-    pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, reach: Reach) -> Self {
+    pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, reach: WriteOffsets) -> Self {
         Self {
             options: options.clone(),
             chain,
             begun: reach.end(),
-            reach,
+            offsets: reach,
             halt: None,
             growth: Growth::WholeSegment,
             syncing: false,
-            gathered: Gathered::default(),
-            brought: 0,
+            buffer: WriteBuffer::default(),
+            last_sync_bytes: 0,
             batch_max_min: 0,
             pending_io: Arc::new(PendingIo::new()),
         }
     }
 
-    pub(crate) const fn reach(&self) -> &Reach {
-        &self.reach
+    pub(crate) const fn offsets(&self) -> &WriteOffsets {
+        &self.offsets
     }
 
     pub(crate) const fn batch_max_min(&self) -> u64 {
@@ -155,7 +154,7 @@ impl Stream {
 
     /// Why nothing can be written right now, if so.
     pub(crate) fn halted(&self) -> Option<&str> {
-        let (Halt::Spent(why) | Halt::Poisoned(why)) = self.halt.as_ref()?;
+        let (Halt::Unwritable(why) | Halt::Poisoned(why)) = self.halt.as_ref()?;
         Some(why)
     }
 
@@ -169,9 +168,9 @@ impl Stream {
     }
 
     /// The active segment takes no byte more.
-    pub(crate) fn spend(&mut self, why: String) {
+    pub(crate) fn mark_unwritable(&mut self, why: String) {
         if self.check_poison().is_ok() {
-            self.halt = Some(Halt::Spent(why));
+            self.halt = Some(Halt::Unwritable(why));
         }
     }
 
@@ -181,23 +180,23 @@ impl Stream {
     }
 
     /// Whether syncs bring so much at present that no zeros are written ahead of the batches.
-    pub(crate) fn brings_much(&self) -> bool {
-        self.would_bring_much(0)
+    pub(crate) fn has_large_syncs(&self) -> bool {
+        self.would_have_large_syncs(0)
     }
 
     /// The same, with so many bytes more.
-    fn would_bring_much(&self, more: u64) -> bool {
-        let much = MUCH.min(self.options.segment_size / 16);
-        self.brought.max(self.reach.unsynced() + more) >= much
+    fn would_have_large_syncs(&self, more: u64) -> bool {
+        let much = LARGE_SYNC_LEN.min(self.options.segment_size / 16);
+        self.last_sync_bytes.max(self.offsets.unsynced() + more) >= much
     }
 
     /// How many zeros should be written beyond the last batch: few at first, since the next sync takes
     /// them along.
-    pub(crate) fn ahead(&self) -> u64 {
-        if self.brings_much() {
+    pub(crate) fn zero_fill_len(&self) -> u64 {
+        if self.has_large_syncs() {
             return 0;
         }
-        ahead(self.reach.end().saturating_sub(self.active().header.born_end))
+        ahead(self.offsets.end().saturating_sub(self.active().header.initial_synced_len))
     }
 
     /// Whether a write fits in the active segment and leaves `keep_free` bytes after it. Prepares
@@ -213,32 +212,35 @@ impl Stream {
         }
         // A rewritten entry may predate the current options, and a marker may name many groups.
         let longest =
-            marker.map_or(0, |len| len as u64 + self.reach.block() + PAGE).max(batch as u64);
+            marker.map_or(0, |len| len as u64 + self.offsets.block() + PAGE).max(batch as u64);
         if longest > self.active().header.batch_max {
             self.batch_max_min = self.batch_max_min.max(longest);
             return Ok(Room::InSuccessor);
         }
-        let at = self.reach.end();
+        let at = self.offsets.end();
         let end = at + batch as u64;
-        let marked = |len| filled_end(marker_at(end), len as u64, self.reach.block());
+        let marked = |len| padded_end(marker_offset(end), len as u64, self.offsets.block());
         let end = self.written_to(marker.map_or(end, marked));
-        let unsynced = self.reach.unsynced();
+        let unsynced = self.offsets.unsynced();
         if unsynced > 0 && unsynced + (end - at) > self.options.write_window {
             return Ok(Room::AfterSync);
         }
         let needed = end + keep_free;
-        if needed > self.active().fence() {
+        if needed > self.active().preallocated_len() {
             if needed > self.options.segment_size && self.has_writes() {
                 return Ok(Room::InSuccessor);
             }
-            self.extend(needed, (!self.would_bring_much(end - at)).then(|| self.ahead()))?;
+            self.extend(
+                needed,
+                (!self.would_have_large_syncs(end - at)).then(|| self.zero_fill_len()),
+            )?;
         }
         Ok(Room::Here)
     }
 
     /// Whether anything was written to the active segment after it was created.
     pub(crate) fn has_writes(&self) -> bool {
-        self.reach.end() > self.active().header.born_end
+        self.offsets.end() > self.active().header.initial_synced_len
     }
 
     /// Prepares the active segment up to `end`, zero-filling it in steps of `zero_step` if given.
@@ -253,7 +255,7 @@ impl Stream {
             }
         };
         let _io = self.pending_io.begin(IoSlot::Writer);
-        while segment.fence() < end {
+        while segment.preallocated_len() < end {
             match zero_step {
                 Some(step) => segment.fill_step(len, step)?,
                 None => segment.reserve(len, end)?,
@@ -264,7 +266,11 @@ impl Stream {
 
     /// Up to where a write goes whose last batch or marker ends at `end`.
     fn written_to(&self, end: u64) -> u64 {
-        if self.active().header.reused { untouched_from(end) } else { end + HEAD_LEN as u64 }
+        if self.active().header.recycled {
+            untouched_from(end)
+        } else {
+            end + BATCH_HEADER_LEN as u64
+        }
     }
 
     /// Writes a batch, its marker if it has one, and what stands behind them, at once.
@@ -272,35 +278,40 @@ impl Stream {
     /// # Errors
     /// `Io`: whether the batch is there is unknown, and the segment is spent.
     #[inline(always)]
-    pub(crate) fn append(&mut self, mut bytes: Encoded, vow: Option<Vec<u8>>) -> Result<Placed> {
+    pub(crate) fn append(
+        &mut self,
+        mut bytes: EncodedBatch,
+        vow: Option<Vec<u8>>,
+    ) -> Result<WrittenBatch> {
         let (segment, salt) = (self.active().id(), self.active().header.salt);
-        let (offset, seq, durable) = (self.reach.end(), self.reach.seq() + 1, self.reach.durable());
-        seal(bytes.head_mut(), Seal { salt, offset, seq, durable, marker: false });
+        let (offset, seq, durable) =
+            (self.offsets.end(), self.offsets.seq() + 1, self.offsets.durable());
+        seal(bytes.prefix_mut(), HeaderParams { salt, offset, seq, durable, marker: false });
         let len = bytes.len();
         let end = offset + len as u64;
         let (mut last, mut marked) = (end, None);
         if let Some(mut marker) = vow {
-            let at = marker_at(end);
+            let at = marker_offset(end);
             // So that no later write touches the block with the promise.
-            fill_block(&mut marker, at, self.reach.block());
-            seal(&mut marker, Seal { salt, offset: at, seq, durable, marker: true });
+            pad_to_block(&mut marker, at, self.offsets.block());
+            seal(&mut marker, HeaderParams { salt, offset: at, seq, durable, marker: true });
             bytes.fill_to(usize::try_from(at - offset).expect("within a segment"));
             bytes.extend(&marker);
             last = at + marker.len() as u64;
             marked = Some(last);
         }
         self.give(&mut bytes, offset, (last, seq))?;
-        self.reach.wrote(end);
+        self.offsets.record_batch(end);
         if let Some(end) = marked {
-            self.reach.marked(end);
+            self.offsets.record_marker(end);
         }
         self.begin_early();
-        Ok(Placed { segment, offset, end, seq, bytes: bytes.keep(len) })
+        Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
     }
 
     /// Where many batches wait for one sync, lets the disk begin with them.
     fn begin_early(&mut self) {
-        let (from, end) = (self.begun, self.reach.end());
+        let (from, end) = (self.begun, self.offsets.end());
         if end - from >= EARLY {
             let _io = self.pending_io.begin(IoSlot::Writer);
             // DURABILITY: a hint, on which nothing relies: the sync has less to do.
@@ -318,55 +329,60 @@ impl Stream {
         if self.halt.is_some() {
             return Ok(false);
         }
-        let (offset, salt) = (marker_at(self.reach.end()), self.active().header.salt);
-        let (seq, durable) = (self.reach.seq(), self.reach.durable());
-        seal(&mut promises, Seal { salt, offset, seq, durable, marker: true });
+        let (offset, salt) = (marker_offset(self.offsets.end()), self.active().header.salt);
+        let (seq, durable) = (self.offsets.seq(), self.offsets.durable());
+        seal(&mut promises, HeaderParams { salt, offset, seq, durable, marker: true });
         let end = offset + promises.len() as u64;
         let (need, size) = (self.written_to(end), self.options.segment_size);
         // Where nothing prepares space ahead, a segment that is not full has room for it all the same.
-        if self.active().fence() < need
+        if self.active().preallocated_len() < need
             && need <= size
-            && let Err(e) = self.extend(need, Some(STEP))
+            && let Err(e) = self.extend(need, Some(FILL_STEP))
         {
             tracing::debug!(error = %e, "no room for a marker");
         }
-        if need > self.active().fence() {
+        if need > self.active().preallocated_len() {
             return Ok(false);
         }
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.
         self.give(&mut promises.into(), offset, (end, seq))?;
-        self.reach.marked(end);
+        self.offsets.record_marker(end);
         Ok(true)
     }
 
     /// Writes batches and what stands behind the last, which has this end and sequence; or keeps them back
     /// while a sync is under way: see `gather`.
-    fn give(&mut self, bytes: &mut Encoded, offset: u64, (end, seq): (u64, u64)) -> Result<()> {
-        self.reach.touch(offset);
+    fn give(
+        &mut self,
+        bytes: &mut EncodedBatch,
+        offset: u64,
+        (end, seq): (u64, u64),
+    ) -> Result<()> {
+        self.offsets.mark_dirty(offset);
         let segment = self.active();
-        let reused = segment.header.reused;
-        bytes.fill_to(bytes.len() + HEAD_LEN);
+        let reused = segment.header.recycled;
+        bytes.fill_to(bytes.len() + BATCH_HEADER_LEN);
         if reused {
-            let mark = EndMark { seq, rest: segment.rest(untouched_from(end)) };
-            let mark = mark.encode(segment.header.salt, end + HEAD_LEN as u64);
+            let mark = EndMark { seq, tail_checksum: segment.tail_checksum(untouched_from(end)) };
+            let mark = mark.encode(segment.header.salt, end + BATCH_HEADER_LEN as u64);
             bytes.extend(&mark);
         }
         let syncing = self.syncing || self.options.gather_always;
-        let keep = syncing && self.gathered.takes(bytes.len());
+        let keep = syncing && self.buffer.accepts(bytes.len());
         // A short one becomes whole pages in the buffer there: its own is kept for readers.
-        if keep || bytes.len() < LARGE && (reused || !self.gathered.is_empty()) {
-            self.gathered.add(bytes.short(), offset);
+        if keep || bytes.len() < LARGE_BATCH_LEN && (reused || !self.buffer.is_empty()) {
+            self.buffer.add(bytes.as_contiguous(), offset);
             return if keep { Ok(()) } else { self.flush() };
         }
         let segment = Arc::clone(segment);
         bytes.fill_to(written_len(&segment, bytes.len(), offset));
-        let before = self.gathered.up_to(offset);
-        let written = bytes.with(before, |all| {
+        let before = self.buffer.up_to(offset);
+        let written = bytes.with_slices(before, |all| {
             let _io = self.pending_io.begin(IoSlot::Writer);
             segment.write(all, offset - before.len() as u64)
         });
-        self.gathered.forget();
-        written.inspect_err(|e| self.spend(e.to_string()))
+        self.buffer.clear();
+        written.inspect_err(|e| self.mark_unwritable(e.to_string()))
     }
 
     /// Writes what was kept back; a spent segment takes none of it.
@@ -375,32 +391,34 @@ impl Stream {
     /// `Io`: the segment is spent.
     pub(crate) fn flush(&mut self) -> Result<()> {
         if self.halt.is_some() {
-            self.gathered.forget();
+            self.buffer.clear();
         }
         let segment = Arc::clone(self.active());
-        let written = self.gathered.give(|bytes, at| {
+        let written = self.buffer.flush(|bytes, at| {
             bytes.resize(written_len(&segment, bytes.len(), at), 0);
             let _io = self.pending_io.begin(IoSlot::Writer);
             segment.write(&[bytes], at)
         });
-        written.inspect_err(|e| self.spend(e.to_string()))
+        written.inspect_err(|e| self.mark_unwritable(e.to_string()))
     }
 
     /// Begins a sync of the active segment, for which the writer's lock is given up. None where there is
     /// nothing to sync.
-    pub(crate) fn begin_sync(&mut self) -> Result<Option<(Arc<Segment>, Covered)>, Spent> {
+    pub(crate) fn begin_sync(
+        &mut self,
+    ) -> Result<Option<(Arc<Segment>, SyncCoverage)>, Unwritable> {
         if self.halt.is_some() {
-            let is_durable = self.reach.durable() == self.reach.seq();
-            return if is_durable { Ok(None) } else { Err(Spent) };
+            let is_durable = self.offsets.durable() == self.offsets.seq();
+            return if is_durable { Ok(None) } else { Err(Unwritable) };
         }
-        if !self.reach.is_dirty() {
+        if !self.offsets.is_dirty() {
             self.syncing = false;
             return Ok(None);
         }
-        self.flush().map_err(|_| Spent)?;
-        (self.brought, self.begun) = (self.reach.unsynced(), self.reach.end());
+        self.flush().map_err(|_| Unwritable)?;
+        (self.last_sync_bytes, self.begun) = (self.offsets.unsynced(), self.offsets.end());
         self.syncing = true;
-        Ok(Some((Arc::clone(self.active()), self.reach.covers())))
+        Ok(Some((Arc::clone(self.active()), self.offsets.sync_coverage())))
     }
 
     /// The sync is over, and no other one begins at once: what was kept back is written.
@@ -413,18 +431,22 @@ impl Stream {
     }
 
     /// What `by` covers is durable.
-    pub(crate) fn synced(&mut self, by: Covered) {
-        self.reach.synced(by);
+    pub(crate) fn synced(&mut self, by: SyncCoverage) {
+        self.offsets.record_sync(by);
     }
 
     /// Goes on in `next`, which is named and durable and holds again all batches after P. P is the end of
     /// a batch, and its sequence: so far the segment before counts.
-    pub(crate) fn go_on(&mut self, p: (u64, u64), next: Arc<Segment>) {
+    pub(crate) fn switch_segment(&mut self, p: (u64, u64), next: Arc<Segment>) {
         // What was kept back of this file stands in the successor, from `recent`.
-        self.gathered.forget();
+        self.buffer.clear();
         self.active().seal(p.0, p.1);
-        self.reach = Reach::new(self.reach.block(), self.reach.seq(), next.header.born_end);
-        self.begun = self.reach.end();
+        self.offsets = WriteOffsets::new(
+            self.offsets.block(),
+            self.offsets.seq(),
+            next.header.initial_synced_len,
+        );
+        self.begun = self.offsets.end();
         self.chain.push(next);
         (self.halt, self.syncing) = (None, false);
     }
@@ -435,7 +457,7 @@ impl Stream {
     }
 
     /// Takes a segment out of the chain in whose place another one stands.
-    pub(crate) fn forget(&mut self, replaced: SegmentId) {
+    pub(crate) fn remove_replaced(&mut self, replaced: SegmentId) {
         self.chain.retain(|segment| segment.id() != replaced);
     }
 }
@@ -443,7 +465,7 @@ impl Stream {
 /// How many bytes are written where `len` are to stand at `offset`: in a used file up to the end of the page.
 /// The system would read the old rest of it first, and behind an end mark stand zeros.
 fn written_len(segment: &Segment, len: usize, offset: u64) -> usize {
-    if !segment.header.reused {
+    if !segment.header.recycled {
         return len;
     }
     let end = (offset + len as u64).next_multiple_of(PAGE);

@@ -8,7 +8,7 @@
 //!
 //! The first waiter syncs in its own thread. Whoever comes meanwhile shares the next sync: they are a round,
 //! and one call wakes them. The next leader is called before that, so that the disk never waits for the waking.
-//! It waits a moment for those who were just woken, as long as they come back: see [`Crowd`].
+//! It waits a moment for those who were just woken, as long as they come back: see [`CommitDelay`].
 //!
 //! In a crowd each call costs the disk a pause, until the called thread gets a processor. So a thread of the log
 //! leads there: it begins the next sync at once, and leaves the waking to the first of each round.
@@ -31,7 +31,7 @@ use prim::{
 
 use crate::{
     error::{Error, Result},
-    stream::rounds::{Crowd, Round},
+    stream::write_queue::{CommitDelay, WriteGroup},
 };
 
 /// The primitives, so that a model checker can put its own in their place.
@@ -71,7 +71,7 @@ mod prim {
 }
 
 /// So many who wait for one sync are a crowd, and it lasts while no fewer than [`FEW`] do.
-const CROWD: usize = if cfg!(loom) { 2 } else { 16 };
+const FLUSHER_WAITERS_MIN: usize = if cfg!(loom) { 2 } else { 16 };
 const FEW: usize = 2;
 
 /// What the first of a round is called for: to sync for all of it, or to wake the others.
@@ -84,22 +84,22 @@ type Callback = Box<dyn FnOnce(Result<()>) + Send>;
 /// The durable watermark and everybody who waits for it to rise.
 pub(crate) struct Watermark {
     durable: AtomicU64,
-    queue: Mutex<Queue>,
+    queue: Mutex<SyncQueue>,
     /// Tells the callback thread that there is work.
     work: Condvar,
     /// Tells the thread that leads in a crowd that there is one.
-    crowd: Condvar,
+    commit_delay: Condvar,
     /// There was a crowd, and no such thread.
-    misses_helper: AtomicBool,
+    needs_flusher: AtomicBool,
 }
 
-struct Queue {
+struct SyncQueue {
     /// Somebody is syncing on behalf of all.
     is_led: bool,
-    next: Waiting,
+    next: PendingSync,
     /// Whom the next sync waits for.
-    expected: Crowd,
-    helper: Helper,
+    expected: CommitDelay,
+    helper: FlusherState,
     callbacks: VecDeque<(u64, Callback)>,
     /// A callback thread was requested and has not exited.
     has_callback_thread: bool,
@@ -111,7 +111,7 @@ struct Queue {
 
 /// The thread that leads in a crowd.
 #[derive(Default, PartialEq, Eq)]
-enum Helper {
+enum FlusherState {
     #[default]
     Missing,
     Idle,
@@ -120,27 +120,27 @@ enum Helper {
 
 /// Those who share a sync that has not begun.
 #[derive(Default)]
-struct Waiting {
-    round: Arc<Shared>,
+struct PendingSync {
+    round: Arc<SyncOutcome>,
     first: Option<Thread>,
     count: usize,
 }
 
 /// What those who share a sync see of it.
 #[derive(Default)]
-struct Shared {
+struct SyncOutcome {
     /// What its first is called for.
     call: AtomicU8,
-    ended: Round<()>,
+    ended: WriteGroup<()>,
 }
 
-impl Queue {
+impl SyncQueue {
     fn new() -> Self {
         Self {
             is_led: false,
-            next: Waiting::default(),
-            expected: Crowd::new(),
-            helper: Helper::default(),
+            next: PendingSync::default(),
+            expected: CommitDelay::new(),
+            helper: FlusherState::default(),
             callbacks: VecDeque::new(),
             has_callback_thread: false,
             is_in_callback: false,
@@ -151,33 +151,33 @@ impl Queue {
 
     /// Whether a sync may begin, and need not wait for anybody.
     fn is_due(&self) -> bool {
-        !self.is_led && self.expected.is_here(self.next.count)
+        !self.is_led && self.expected.is_complete(self.next.count)
     }
 
     /// Begins a sync for all who wait.
-    fn begin(&mut self) -> Led {
+    fn begin(&mut self) -> RunningSync {
         self.is_led = true;
-        self.expected.begins(self.next.count);
-        Led { ours: std::mem::take(&mut self.next), begun: Instant::now() }
+        self.expected.record_start(self.next.count);
+        RunningSync { ours: std::mem::take(&mut self.next), begun: Instant::now() }
     }
 
     /// The lead is free: the first of those who wait sees to it, if there is one.
-    fn free(&mut self, ended: &Led) {
-        self.expected.ended(ended.ours.count, self.next.count, ended.begun.elapsed());
+    fn free(&mut self, ended: &RunningSync) {
+        self.expected.record_end(ended.ours.count, self.next.count, ended.begun.elapsed());
         self.is_led = false;
         self.next.call(LEAD);
     }
 }
 
 /// Those whom a sync serves that has begun.
-struct Led {
-    ours: Waiting,
+struct RunningSync {
+    ours: PendingSync,
     begun: Instant,
 }
 
-impl Waiting {
+impl PendingSync {
     /// The caller waits too: returns the round, and whether it is the first there.
-    fn join(&mut self) -> (Arc<Shared>, bool) {
+    fn join(&mut self) -> (Arc<SyncOutcome>, bool) {
         let is_first = self.first.is_none();
         self.first.get_or_insert_with(thread::current);
         self.count += 1;
@@ -193,7 +193,7 @@ impl Waiting {
     }
 }
 
-impl Shared {
+impl SyncOutcome {
     /// What the first is called for: it sleeps until then.
     fn called(&self) -> u8 {
         loop {
@@ -209,10 +209,10 @@ impl Watermark {
     pub(crate) fn new(durable: u64) -> Self {
         Self {
             durable: AtomicU64::new(durable),
-            queue: Mutex::new(Queue::new()),
+            queue: Mutex::new(SyncQueue::new()),
             work: Condvar::new(),
-            crowd: Condvar::new(),
-            misses_helper: AtomicBool::new(false),
+            commit_delay: Condvar::new(),
+            needs_flusher: AtomicBool::new(false),
         }
     }
 
@@ -262,7 +262,7 @@ impl Watermark {
     /// Waits for the sync of a round. Its first sees to it that somebody leads.
     fn share(
         &self,
-        round: &Arc<Shared>,
+        round: &Arc<SyncOutcome>,
         (is_first, is_free): (bool, bool),
         sync: &dyn Fn() -> Result<()>,
     ) -> Result<()> {
@@ -270,7 +270,7 @@ impl Watermark {
             round.ended.end(Ok(()));
         } else if is_first {
             let mut queue = self.lock();
-            let is_next = |queue: &Queue| Arc::ptr_eq(&queue.next.round, round);
+            let is_next = |queue: &SyncQueue| Arc::ptr_eq(&queue.next.round, round);
             if is_next(&queue) && !queue.is_due() {
                 let until = queue.expected.until;
                 drop(queue);
@@ -288,25 +288,25 @@ impl Watermark {
     }
 
     /// Syncs for all who wait, hands the lead on and wakes them.
-    fn lead(&self, led: Led, sync: &dyn Fn() -> Result<()>) -> Result<()> {
-        let lead = Lead { watermark: self, led };
+    fn lead(&self, led: RunningSync, sync: &dyn Fn() -> Result<()>) -> Result<()> {
+        let lead = SyncLeader { watermark: self, led };
         let result = sync();
         drop(lead);
         result
     }
 
     /// In a crowd the helper leads next, else whoever comes.
-    fn hand_on(&self, ended: &Led) {
+    fn hand_on(&self, ended: &RunningSync) {
         let mut queue = self.lock();
-        if queue.next.count >= CROWD {
+        if queue.next.count >= FLUSHER_WAITERS_MIN {
             match queue.helper {
-                Helper::Idle => {
-                    queue.helper = Helper::Leads;
+                FlusherState::Idle => {
+                    queue.helper = FlusherState::Leads;
                     drop(queue);
-                    return self.crowd.notify_one();
+                    return self.commit_delay.notify_one();
                 }
-                Helper::Missing => self.misses_helper.store(true, Ordering::Relaxed),
-                Helper::Leads => {}
+                FlusherState::Missing => self.needs_flusher.store(true, Ordering::Relaxed),
+                FlusherState::Leads => {}
             }
         }
         queue.free(ended);
@@ -317,37 +317,40 @@ impl Watermark {
         self.lock().next.count > 0
     }
 
-    /// Whether [`Self::help`] should run in a thread of its own.
-    pub(crate) fn misses_helper(&self) -> bool {
-        self.misses_helper.load(Ordering::Relaxed)
+    /// Whether [`Self::run_flusher`] should run in a thread of its own.
+    pub(crate) fn needs_flusher(&self) -> bool {
+        self.needs_flusher.load(Ordering::Relaxed)
     }
 
     /// Leads in each crowd, until the log is closed.
-    pub(crate) fn help(&self, sync: &dyn Fn() -> Result<()>) {
+    pub(crate) fn run_flusher(&self, sync: &dyn Fn() -> Result<()>) {
         let mut queue = self.lock();
-        queue.helper = Helper::Idle;
-        self.misses_helper.store(false, Ordering::Relaxed);
+        queue.helper = FlusherState::Idle;
+        self.needs_flusher.store(false, Ordering::Relaxed);
         loop {
-            if queue.helper == Helper::Leads {
-                queue.expected.forget();
+            if queue.helper == FlusherState::Leads {
+                queue.expected.reset();
                 let led = queue.begin();
                 drop(queue);
-                let mut lead = HelperLead { watermark: self, led, is_well: None };
+                let mut lead = FlusherLeader { watermark: self, led, is_well: None };
                 lead.is_well = Some(sync().is_ok());
                 drop(lead);
                 queue = self.lock();
             } else if queue.closed {
                 // A sync that is still running must hand off to a waiter, not to this thread.
-                queue.helper = Helper::Missing;
+                queue.helper = FlusherState::Missing;
                 return;
             } else {
-                queue = self.crowd.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner);
+                queue = self
+                    .commit_delay
+                    .wait(queue)
+                    .unwrap_or_else(std::sync::PoisonError::into_inner);
             }
         }
     }
 
     /// What is known about `ticket`: durable, failed for good, or (None) neither.
-    fn outcome(&self, queue: &Queue, ticket: u64) -> Option<Result<()>> {
+    fn outcome(&self, queue: &SyncQueue, ticket: u64) -> Option<Result<()>> {
         if self.durable() >= ticket {
             return Some(Ok(()));
         }
@@ -357,7 +360,7 @@ impl Watermark {
     /// Queues a callback after all callbacks with a lower or equal ticket.
     ///
     /// Returns true if no callback thread is running. The caller then starts one that runs
-    /// [`Self::serve`], or calls [`Self::cancel_callback_thread`].
+    /// [`Self::run_callback_thread`], or calls [`Self::cancel_callback_thread`].
     pub(crate) fn notify(&self, ticket: u64, callback: Callback) -> bool {
         let mut queue = self.lock();
         let at = queue.callbacks.partition_point(|(other, _)| *other <= ticket);
@@ -394,9 +397,9 @@ impl Watermark {
     /// Runs the first callback with the queue unlocked.
     fn run_first_callback<'a>(
         &'a self,
-        mut queue: MutexGuard<'a, Queue>,
+        mut queue: MutexGuard<'a, SyncQueue>,
         result: Result<()>,
-    ) -> MutexGuard<'a, Queue> {
+    ) -> MutexGuard<'a, SyncQueue> {
         let Some((_, callback)) = queue.callbacks.pop_front() else { return queue };
         queue.is_in_callback = true;
         drop(queue);
@@ -409,7 +412,7 @@ impl Watermark {
 
     /// The callback thread: syncs whenever a callback is waiting. Exits once the log is closed and
     /// the queue is empty.
-    pub(crate) fn serve(&self, sync: &dyn Fn() -> Result<()>) {
+    pub(crate) fn run_callback_thread(&self, sync: &dyn Fn() -> Result<()>) {
         loop {
             let mut queue = self.lock();
             let Some(&(ticket, _)) = queue.callbacks.front() else {
@@ -445,21 +448,21 @@ impl Watermark {
         queue.failed.get_or_insert_with(|| "the log was closed".to_owned());
         drop(queue);
         self.work.notify_all();
-        self.crowd.notify_all();
+        self.commit_delay.notify_all();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, SyncQueue> {
         self.queue.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
 /// The lead of a waiter. Once it is dropped another one leads, whatever became of this one.
-struct Lead<'a> {
+struct SyncLeader<'a> {
     watermark: &'a Watermark,
-    led: Led,
+    led: RunningSync,
 }
 
-impl Drop for Lead<'_> {
+impl Drop for SyncLeader<'_> {
     fn drop(&mut self) {
         self.watermark.hand_on(&self.led);
         self.led.ours.round.ended.end(Ok(()));
@@ -469,19 +472,20 @@ impl Drop for Lead<'_> {
 }
 
 /// The lead of the helper. Once it is dropped, the helper or another one leads.
-struct HelperLead<'a> {
+struct FlusherLeader<'a> {
     watermark: &'a Watermark,
-    led: Led,
+    led: RunningSync,
     /// Whether the sync succeeded; None should it panic.
     is_well: Option<bool>,
 }
 
-impl Drop for HelperLead<'_> {
+impl Drop for FlusherLeader<'_> {
     fn drop(&mut self) {
         let mut queue = self.watermark.lock();
         // After an error each of those who wait finds out for itself.
         if self.is_well != Some(true) || queue.next.count < FEW {
-            queue.helper = if self.is_well.is_some() { Helper::Idle } else { Helper::Missing };
+            queue.helper =
+                if self.is_well.is_some() { FlusherState::Idle } else { FlusherState::Missing };
             queue.free(&self.led);
         }
         drop(queue);

@@ -32,16 +32,16 @@ impl Wal {
     pub(super) fn delete_segments(&self, writer: &mut Writer) {
         let oldest = writer.retention.oldest;
         let count = writer.stream.chain().partition_point(|segment| segment.id() < oldest);
-        if count == 0 && writer.chores.undeleted.is_empty() || self.is_deletion_deferred(writer) {
+        if count == 0 && writer.tasks.undeleted.is_empty() || self.is_deletion_deferred(writer) {
             return;
         }
-        let _io = self.memory.pending_io.begin(IoSlot::Writer);
+        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
         // Space is freed only when a file is closed, so drop the versions that refer to the files.
-        writer.chores.unindexed.retain(|(segment, ..)| segment.id() >= oldest);
+        writer.tasks.unindexed.retain(|(segment, ..)| segment.id() >= oldest);
         if count > 0 {
-            self.memory.recent().let_go(oldest);
+            self.read_shared.recent().release_before(oldest);
         }
-        let mut segments = std::mem::take(&mut writer.chores.undeleted);
+        let mut segments = std::mem::take(&mut writer.tasks.undeleted);
         let retried = segments.len();
         segments.extend(writer.stream.drop_before(count));
         for (at, segment) in segments.into_iter().enumerate() {
@@ -49,21 +49,21 @@ impl Wal {
                 if at >= retried {
                     tracing::warn!(error = %e, "failed to delete an obsolete segment; retrying later");
                 }
-                writer.chores.undeleted.push(segment);
+                writer.tasks.undeleted.push(segment);
             }
         }
-        if writer.chores.turns.is_empty() {
-            drop(self.memory.recent().take_versions());
+        if writer.tasks.rotations.is_empty() {
+            drop(self.read_shared.recent().take_versions());
         }
     }
 
     fn delete_segment(&self, writer: &mut Writer, segment: &Arc<Segment>) -> Result<()> {
-        match segment.leave() {
+        match segment.mark_unlinked() {
             Err(e) if !e.is_not_found() => return Err(e),
             _ => {}
         }
         let active = writer.stream.active().id();
-        let is_recycled = writer.full.is_none() && writer.spares.put_by(segment, active);
+        let is_recycled = writer.full.is_none() && writer.file_pool.recycle(segment, active);
         // DURABILITY: no directory sync: if the name reappears, the next open finds that the chain
         // does not include it and deletes it again.
         if !is_recycled

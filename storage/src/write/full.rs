@@ -16,7 +16,7 @@ use std::io::{self, ErrorKind};
 use crate::{
     batch::PAGE,
     error::{Error, Result},
-    group::Need,
+    group::SpaceClass,
     stream::{Growth, Room, WriteLen, stall::IoSlot},
     write::{Wal, Writer, usage::pool_target},
 };
@@ -38,9 +38,12 @@ impl Writer {
     }
 
     /// Runs `allocate`, and once more without the preallocated segments if the disk is full.
-    fn retry_without_spares<T>(&mut self, allocate: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
+    fn retry_without_file_pool<T>(
+        &mut self,
+        allocate: impl Fn(&mut Self) -> Result<T>,
+    ) -> Result<T> {
         match allocate(self) {
-            Err(Error::Full { .. }) if self.spares.give_back() => allocate(self),
+            Err(Error::Full { .. }) if self.file_pool.release_all() => allocate(self),
             result => result,
         }
     }
@@ -52,9 +55,14 @@ impl Wal {
     /// # Errors
     /// `Full` or `Io`; nothing was written.
     #[inline(always)]
-    pub(super) fn admit(&self, writer: &mut Writer, len: WriteLen, need: Need) -> Result<Room> {
+    pub(super) fn admit(
+        &self,
+        writer: &mut Writer,
+        len: WriteLen,
+        need: SpaceClass,
+    ) -> Result<Room> {
         if writer.full.is_none() {
-            let keep_free = if need >= Need::Rewrite { self.options.reserve() } else { 0 };
+            let keep_free = if need >= SpaceClass::Rewrite { self.options.reserve() } else { 0 };
             match writer.stream.room(len, keep_free) {
                 Err(Error::Full { .. }) => {}
                 room => return room,
@@ -64,21 +72,30 @@ impl Wal {
     }
 
     #[cold]
-    fn admit_on_full_disk(&self, writer: &mut Writer, len: WriteLen, need: Need) -> Result<Room> {
-        let _io = self.memory.pending_io.begin(IoSlot::Writer);
+    fn admit_on_full_disk(
+        &self,
+        writer: &mut Writer,
+        len: WriteLen,
+        need: SpaceClass,
+    ) -> Result<Room> {
+        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
         let is_in_pass = self.set_full(writer).pass_allowance.is_some();
         match need {
-            Need::Vote | Need::Trim | Need::Reclaim => self.admit_metadata(writer, len, need),
-            Need::Rewrite if is_in_pass => self.admit_rewrite(writer, len),
-            Need::Entries if is_in_pass => Err(self.no_room("space is being reclaimed; retry")),
-            Need::Rewrite | Need::Entries => self.admit_entries(writer, len),
+            SpaceClass::Vote | SpaceClass::Trim | SpaceClass::Reclaim => {
+                self.admit_metadata(writer, len, need)
+            }
+            SpaceClass::Rewrite if is_in_pass => self.admit_rewrite(writer, len),
+            SpaceClass::Entries if is_in_pass => {
+                Err(self.no_room("space is being reclaimed; retry"))
+            }
+            SpaceClass::Rewrite | SpaceClass::Entries => self.admit_entries(writer, len),
         }
     }
 
     /// Leaves the full-disk state if the ballast and a whole segment can be allocated.
     fn admit_entries(&self, writer: &mut Writer, len: WriteLen) -> Result<Room> {
         self.restock(writer)?;
-        let room = writer.retry_without_spares(|writer| {
+        let room = writer.retry_without_file_pool(|writer| {
             if writer.stream.halted().is_none() {
                 writer.stream.active().reserve(self.options.segment_size, 0)?;
             }
@@ -97,24 +114,24 @@ impl Wal {
             );
         }
         loop {
-            match writer.retry_without_spares(|writer| writer.stream.room(len, 0)) {
-                Err(Error::Full { .. }) if writer.spares.ballast.draw_from_pool() => {}
+            match writer.retry_without_file_pool(|writer| writer.stream.room(len, 0)) {
+                Err(Error::Full { .. }) if writer.file_pool.ballast.draw_from_pool() => {}
                 room => return room,
             }
         }
     }
 
-    fn admit_metadata(&self, writer: &mut Writer, len: WriteLen, need: Need) -> Result<Room> {
-        let capacity = writer.spares.ballast.batch_capacity(writer.state_len);
+    fn admit_metadata(&self, writer: &mut Writer, len: WriteLen, need: SpaceClass) -> Result<Room> {
+        let capacity = writer.file_pool.ballast.batch_capacity(writer.state_len);
         let share = match need {
-            Need::Vote => capacity / 2,
-            Need::Trim => capacity / 4 * 3,
-            Need::Reclaim | Need::Rewrite | Need::Entries => capacity,
+            SpaceClass::Vote => capacity / 2,
+            SpaceClass::Trim => capacity / 4 * 3,
+            SpaceClass::Reclaim | SpaceClass::Rewrite | SpaceClass::Entries => capacity,
         };
         if writer.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
             // Space may have been freed meanwhile.
             let _ = self.restock_standby(writer, writer.state_len);
-            if need == Need::Reclaim {
+            if need == SpaceClass::Reclaim {
                 self.complete_standby(writer);
             }
             if writer.standby_used().is_some() {
@@ -129,9 +146,10 @@ impl Wal {
             return Ok(Room::AfterReclaim);
         }
         // Trims must fit even while a hold or a reader prevents the segment's replacement.
-        let protects_trims = need == Need::Vote && writer.stream.growth == Growth::Fixed;
+        let protects_trims = need == SpaceClass::Vote && writer.stream.growth == Growth::Fixed;
         let keep_free = if protects_trims { capacity / 4 } else { 0 };
-        let room = match writer.retry_without_spares(|writer| writer.stream.room(len, keep_free)) {
+        let room = match writer.retry_without_file_pool(|writer| writer.stream.room(len, keep_free))
+        {
             Err(Error::Full { .. }) if writer.stream.has_writes() || !full.has_rotated => {
                 Room::InSuccessor
             }
@@ -169,8 +187,9 @@ impl Wal {
     pub(super) fn set_standby_used(&self, writer: &mut Writer, used: Option<u64>) {
         let Some(full) = &mut writer.full else { return };
         full.standby_used = used;
-        self.memory.recent().keeps_active = used.is_some();
-        let is_standby = writer.stream.active().fence() >= writer.spares.ballast.standby_len();
+        self.read_shared.recent().keeps_active = used.is_some();
+        let is_standby =
+            writer.stream.active().preallocated_len() >= writer.file_pool.ballast.standby_len();
         let is_fixed = used.is_some() && is_standby;
         writer.stream.growth = if is_fixed { Growth::Fixed } else { Growth::AsNeeded };
     }
@@ -184,7 +203,7 @@ impl Wal {
     ) -> Result<()> {
         let Err(e) = self.restock_standby(writer, state_len) else { return Ok(()) };
         // A metadata slot may hold a vote, so it may grow while that leaves enough room for trims.
-        let capacity = writer.spares.ballast.batch_capacity(state_len);
+        let capacity = writer.file_pool.ballast.batch_capacity(state_len);
         let fits = capacity >= state_len + writer.standby_used().unwrap_or(0);
         if fits && !adds_groups { Ok(()) } else { Err(e) }
     }
@@ -196,27 +215,27 @@ impl Wal {
     pub(crate) fn restock(&self, writer: &mut Writer) -> Result<()> {
         let target = pool_target(writer, self.options.segment_size);
         if writer.full.is_some() {
-            writer.spares.ballast.shrink_pool(target);
+            writer.file_pool.ballast.shrink_pool(target);
         }
         self.restock_standby(writer, writer.state_len)?;
-        writer.retry_without_spares(|writer| writer.spares.ballast.restock_pool(target))
+        writer.retry_without_file_pool(|writer| writer.file_pool.ballast.restock_pool(target))
     }
 
     /// Grows the rewrite pool along with the data in the active segment.
     pub(super) fn top_up_pool(&self, writer: &mut Writer) {
         if writer.full.is_none() {
-            let _io = self.memory.pending_io.begin(IoSlot::Writer);
+            let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
             let target = pool_target(writer, self.options.segment_size);
             // If this fails, entries may still fill the space that the segment has allocated.
-            let _ = writer.spares.ballast.restock_pool(target);
+            let _ = writer.file_pool.ballast.restock_pool(target);
         }
     }
 
     pub(super) fn restock_standby(&self, writer: &mut Writer, state_len: u64) -> Result<()> {
-        let _io = self.memory.pending_io.begin(IoSlot::Writer);
-        let restocked =
-            writer.retry_without_spares(|writer| writer.spares.ballast.restock_standby(state_len));
-        if writer.spares.ballast.standby_count() == 2 {
+        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
+        let restocked = writer
+            .retry_without_file_pool(|writer| writer.file_pool.ballast.restock_standby(state_len));
+        if writer.file_pool.ballast.standby_count() == 2 {
             self.set_standby_used(writer, None);
         }
         restocked
@@ -224,11 +243,11 @@ impl Wal {
 
     /// Recreates missing standby files, from the pool if necessary. Returns whether both exist.
     pub(super) fn complete_standby(&self, writer: &mut Writer) -> bool {
-        let is_complete = |writer: &Writer| writer.spares.ballast.standby_count() == 2;
+        let is_complete = |writer: &Writer| writer.file_pool.ballast.standby_count() == 2;
         while !is_complete(writer)
             && self.restock_standby(writer, writer.state_len).is_err()
             && !is_complete(writer)
-            && writer.spares.ballast.draw_from_pool()
+            && writer.file_pool.ballast.draw_from_pool()
         {}
         is_complete(writer)
     }
@@ -238,10 +257,10 @@ impl Wal {
     pub(super) fn release_sealed_tail(&self, writer: &mut Writer, written: u64) {
         let [.., sealed, _] = writer.stream.chain() else { return };
         let is_short =
-            writer.spares.ballast.pool_len() < pool_target(writer, self.options.segment_size);
+            writer.file_pool.ballast.pool_len() < pool_target(writer, self.options.segment_size);
         if is_short && !self.is_held() {
             let len = (written + PAGE).next_multiple_of(self.fs.block());
-            writer.spares.ballast.owe_pool(sealed.release_tail(&*self.fs, len).unwrap_or(0));
+            writer.file_pool.ballast.owe_pool(sealed.release_tail(&*self.fs, len).unwrap_or(0));
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Writes the index files of sealed segments.
 
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     fs::{Dir, write_full},
     group::index::{
-        Summary,
-        file::{Identity, encode as encode_index},
+        SegmentIndex,
+        file::{SegmentIdentity, encode as encode_index},
         groups,
-        load::{read_as, read_index},
+        load::{read_index, read_with_identity},
     },
     layout::index_name,
     segment::Segment,
@@ -17,7 +17,7 @@ use crate::{
 impl Wal {
     /// Like [`Self::write_indexes`], without holding the writer lock.
     pub(super) fn write_pending_indexes(&self) {
-        let queue = std::mem::take(&mut self.writer().chores.unindexed);
+        let queue = std::mem::take(&mut self.writer().tasks.unindexed);
         for (segment, identity, summaries) in queue {
             self.write_index(segment.id(), &self.index_of(&segment, identity, &summaries));
             // The segment may have been deleted before its index file existed.
@@ -29,7 +29,7 @@ impl Wal {
 
     /// Writes the index files of all segments sealed since the last time.
     pub(crate) fn write_indexes(&self, writer: &mut Writer) {
-        for (segment, identity, summaries) in std::mem::take(&mut writer.chores.unindexed) {
+        for (segment, identity, summaries) in std::mem::take(&mut writer.tasks.unindexed) {
             self.write_index(segment.id(), &self.index_of(&segment, identity, &summaries));
         }
     }
@@ -37,8 +37,8 @@ impl Wal {
     fn index_of(
         &self,
         segment: &Segment,
-        identity: Identity,
-        summaries: &[(Number, Summary)],
+        identity: SegmentIdentity,
+        summaries: &[(GroupNumber, SegmentIndex)],
     ) -> Vec<u8> {
         let identity = self.stated(identity);
         match summaries {
@@ -48,16 +48,16 @@ impl Wal {
     }
 
     /// What the index file of a segment says of its state.
-    fn stated(&self, identity: Identity) -> Identity {
-        if self.published.holes.is_marked(identity.id) { identity.damaged() } else { identity }
+    fn stated(&self, identity: SegmentIdentity) -> SegmentIdentity {
+        if self.group0.faulty.is_marked(identity.id) { identity.damaged() } else { identity }
     }
 
     /// The index file of a sealed segment, with what is known of its state now.
     fn index_again(&self, segment: &Segment) -> Option<Vec<u8>> {
         // What the file states may be of a damaged segment already.
-        let identity = self.stated(Identity::of(&segment.header, segment.sealed()?));
+        let identity = self.stated(SegmentIdentity::of(&segment.header, segment.sealed()?));
         if segment.header.groups {
-            return read_as(&*self.fs, segment.id(), &identity);
+            return read_with_identity(&*self.fs, segment.id(), &identity);
         }
         let (_, summary) = read_index(&*self.fs, segment.id())?;
         Some(encode_index(&identity, &summary))
@@ -66,12 +66,12 @@ impl Wal {
     /// Has the index files of segments with bad payloads say so, so that the next open finds them again.
     /// It also finds out whether they were refilled: here the segments stay marked.
     pub(crate) fn mark_damaged(&self) {
-        let unwritten = self.published.holes.unwritten();
+        let unwritten = self.group0.faulty.unwritten_marks();
         if unwritten.is_empty() {
             return;
         }
         for segment in self.sealed_segments().iter().filter(|s| unwritten.contains(&s.id())) {
-            let (id, is_scanned) = (segment.id(), self.published.holes.is_marked(segment.id()));
+            let (id, is_scanned) = (segment.id(), self.group0.faulty.is_marked(segment.id()));
             if let Some(index) = self.index_again(segment) {
                 self.write_index(id, &index);
                 // DURABILITY: else a power cut may bring back the old file, and with it the belief that
@@ -81,7 +81,7 @@ impl Wal {
                     continue;
                 }
             }
-            self.published.holes.wrote(id, is_scanned);
+            self.group0.faulty.mark_written(id, is_scanned);
         }
     }
 

@@ -14,19 +14,19 @@
 //! INVARIANT: after a failed write or sync the active segment takes no byte more; the log goes on in a
 //! successor that holds again all that was not proven durable, or it stops.
 
-pub(crate) mod aside;
-mod chores;
+pub(crate) mod append;
 mod delete;
 mod full;
 mod index_files;
-pub(crate) mod members;
 mod preallocate;
-pub(crate) mod put;
+pub(crate) mod quarantine;
 mod reclaim;
+pub(crate) mod registry;
 mod rewrite;
 pub(crate) mod scrub;
 pub(crate) mod successor;
 mod sync;
+mod tasks;
 mod usage;
 pub(crate) mod wake;
 pub(crate) mod worker;
@@ -36,21 +36,21 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
 };
 
-use self::{chores::Chores, full::DiskFull, members::Members, wake::Wake};
+use self::{full::DiskFull, registry::GroupRegistry, tasks::PendingTasks, wake::Wake};
 use crate::{
-    batch::groups::said_of,
+    batch::groups::state_bytes_of,
     entry::LogId,
     fs::Fs,
-    group::{Roster, retention::Retention},
+    group::{GroupList, retention::Retention},
     options::Options,
     read::{
-        published::{Memory, Published},
-        recent::Recent,
+        batch_cache::BatchCache,
+        published::{PublishedLog, ReadShared},
     },
     snapshot::SnapshotStore,
     stream::{
         Stream,
-        spares::{Spares, Waiting},
+        file_pool::{FilePool, TrimmedFile},
         watermark::Watermark,
     },
 };
@@ -59,10 +59,10 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) stream: Stream,
-    pub(crate) members: Members,
+    pub(crate) groups: GroupRegistry,
     pub(crate) retention: Retention,
-    pub(crate) spares: Spares,
-    pub(crate) chores: Chores,
+    pub(crate) file_pool: FilePool,
+    pub(crate) tasks: PendingTasks,
     /// Bytes of the next State and its marker.
     state_len: u64,
     /// Set from a failed allocation until entries can be written again.
@@ -71,12 +71,12 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// The file of a trimmed segment that may be written over now.
-    pub(crate) fn take_unnamed(&mut self) -> Option<Waiting> {
-        self.spares.take_unnamed(self.stream.active().id())
+    pub(crate) fn take_recyclable(&mut self) -> Option<TrimmedFile> {
+        self.file_pool.take_recyclable(self.stream.active().id())
     }
 }
 
-/// The engine under [`Log`](crate::Log), shared by its handles and threads.
+/// The engine under [`Log`](crate::GroupSnapshots), shared by its handles and threads.
 #[derive(Debug)]
 pub(crate) struct Wal {
     pub(crate) fs: Arc<dyn Fs>,
@@ -85,22 +85,22 @@ pub(crate) struct Wal {
     pub(crate) snapshots: SnapshotStore,
     /// Held while a thread rewrites entries or deletes files to reclaim space.
     reclaiming: Mutex<()>,
-    lane: Mutex<()>,
+    sync_lock: Mutex<()>,
     writer: Mutex<Writer>,
     /// What all groups share in memory.
-    pub(crate) memory: Arc<Memory>,
+    pub(crate) read_shared: Arc<ReadShared>,
     /// The log that every directory has.
-    pub(crate) published: Arc<Published>,
+    pub(crate) group0: Arc<PublishedLog>,
     pub(crate) watermark: Watermark,
     pub(crate) wake: Wake,
     pub(crate) scrub_wake: Wake,
-    pub(crate) helper: Once,
+    pub(crate) flusher: Once,
     /// Whoever has a share in it keeps all files: see [`Wal::hold`].
     holds: Arc<()>,
 }
 
 /// The sync lane: held during each fdatasync and each rotation.
-pub(crate) struct Lane<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
+pub(crate) struct SyncGuard<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
 
 impl Wal {
     /// A directory whose writer stands where `stream` does, with the logs that `roster` has there.
@@ -108,24 +108,24 @@ impl Wal {
         (fs, options): (Arc<dyn Fs>, Options),
         log_id: LogId,
         stream: Stream,
-        (roster, recent): (Roster, Recent),
+        (roster, recent): (GroupList, BatchCache),
     ) -> Self {
         let snapshots = SnapshotStore::new(Arc::clone(&fs), log_id, &options);
         let root = fs.root().to_path_buf();
-        let mut memory = Memory::new(root, &options, recent);
+        let mut memory = ReadShared::new(root, &options, recent);
         memory.pending_io = Arc::clone(&stream.pending_io);
         let memory = Arc::new(memory);
         let oldest = stream.chain()[0].id();
-        let members = Members::new(roster, &memory, oldest);
-        let published = Arc::clone(members.first());
-        let durable = stream.reach().durable();
-        let state_len = members.logs().map(|log| said_of(&log.version().state)).sum();
+        let members = GroupRegistry::new(roster, &memory, oldest);
+        let published = Arc::clone(members.group0());
+        let durable = stream.offsets().durable();
+        let state_len = members.logs().map(|log| state_bytes_of(&log.version().state)).sum();
         let writer = Writer {
             stream,
-            members,
+            groups: members,
             retention: Retention::new(oldest),
-            spares: Spares::new(&fs, &options),
-            chores: Chores::default(),
+            file_pool: FilePool::new(&fs, &options),
+            tasks: PendingTasks::default(),
             state_len,
             full: None,
         };
@@ -136,13 +136,13 @@ impl Wal {
             options,
             log_id,
             reclaiming: Mutex::new(()),
-            lane: Mutex::new(()),
+            sync_lock: Mutex::new(()),
             writer: Mutex::new(writer),
-            memory,
-            published,
+            read_shared: memory,
+            group0: published,
             wake: Wake::default(),
             scrub_wake: Wake::default(),
-            helper: Once::new(),
+            flusher: Once::new(),
             holds: Arc::default(),
         }
     }
@@ -151,8 +151,8 @@ impl Wal {
         self.reclaiming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn lane(&self) -> Lane<'_> {
-        Lane(self.lane.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn sync_lock(&self) -> SyncGuard<'_> {
+        SyncGuard(self.sync_lock.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn writer(&self) -> MutexGuard<'_, Writer> {
@@ -171,14 +171,14 @@ impl Wal {
     }
 
     /// Stops all writes and syncs, and completes the remaining waiters and callbacks.
-    pub(crate) fn shut(&self) {
+    pub(crate) fn shut_down(&self) {
         self.wake.stop();
         self.scrub_wake.stop();
         {
             let _reclaiming = self.reclaiming();
             // Wait for a running sync: if it fails, it creates a segment, and that must not happen
             // after the directory lock is released.
-            let (_lane, mut writer) = (self.lane(), self.writer());
+            let (_lane, mut writer) = (self.sync_lock(), self.writer());
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }

@@ -7,10 +7,10 @@ use crate::{
     batch::end_mark::untouched_from,
     error::{Error, Result},
     fs::{Dir, SyncPoint},
-    group::Need,
+    group::SpaceClass,
     layout::segment_name,
-    segment::{STEP, build::Blank, fill, sums::Sums},
-    stream::spares::reuse,
+    segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
+    stream::file_pool::reuse,
     write::{Wal, worker::report},
 };
 
@@ -26,7 +26,7 @@ const ROUND_MAX: u64 = 1 << 20;
 /// A writer that comes back from a pause, being `idle`, should not meet the longest rounds.
 const fn round(due: u64, idle: bool) -> (u64, bool) {
     if due < ROUND {
-        (STEP, false)
+        (FILL_STEP, false)
     } else if due < FAR || idle {
         (ROUND, true)
     } else {
@@ -37,7 +37,7 @@ const fn round(due: u64, idle: bool) -> (u64, bool) {
 impl Wal {
     /// Runs all preallocation tasks. `partial` is the unfinished file for the next segment. If the
     /// log is idle, `idle_after` is the number of writes so far.
-    pub(super) fn preallocate(&self, partial: &mut Option<Blank>, idle_after: Option<u64>) {
+    pub(super) fn preallocate(&self, partial: &mut Option<BlankFile>, idle_after: Option<u64>) {
         if self.writer().full.is_some() {
             if let Some(unused) = partial.take() {
                 // DURABILITY: no sync: the next open deletes leftovers in tmp/.
@@ -49,10 +49,10 @@ impl Wal {
             return;
         }
         report("zero-fill the active segment", self.fill_ahead());
-        report("recycle a segment", self.reuse_trimmed(partial));
+        report("recycle a segment", self.recycle_trimmed(partial));
         // The tasks above can take long enough for the writer to resume.
-        let is_idle = idle_after == Some(self.writer().chores.writes());
-        report("preallocate the next segment", self.prepare_spare(partial, is_idle));
+        let is_idle = idle_after == Some(self.writer().tasks.writes());
+        report("preallocate the next segment", self.prepare_next_file(partial, is_idle));
         report("checksum a recycled segment", self.sum_active());
     }
 
@@ -60,48 +60,49 @@ impl Wal {
         loop {
             let (segment, offset, ahead) = {
                 let stream = &self.writer().stream;
-                (Arc::clone(stream.active()), stream.reach().end(), stream.ahead())
+                (Arc::clone(stream.active()), stream.offsets().end(), stream.zero_fill_len())
             };
-            let (size, from) = (self.options.segment_size, segment.fence());
+            let (size, from) = (self.options.segment_size, segment.preallocated_len());
             if from >= size.min(offset + ahead) || self.wake.is_stopped() {
                 return Ok(());
             }
             // Where much was written already, few syncs that take much along.
-            segment.fill_step(size, (ahead / 4).max(STEP))?;
+            segment.fill_step(size, (ahead / 4).max(FILL_STEP))?;
             // DURABILITY: a hint: the next sync of batches has less to do for what is begun now.
-            segment.file.write_back(from, segment.fence() - from);
+            segment.file.write_back(from, segment.preallocated_len() - from);
         }
     }
 
     /// Makes the next spare of a trimmed file, as soon as there is one: nothing of it need be filled.
-    fn reuse_trimmed(&self, partial: &mut Option<Blank>) -> Result<()> {
+    fn recycle_trimmed(&self, partial: &mut Option<BlankFile>) -> Result<()> {
         let newest = {
             let writer = self.writer();
-            writer.spares.wants_sync(writer.stream.active().id())
+            writer.file_pool.wants_sync(writer.stream.active().id())
         };
         if let Some(newest) = newest {
             // DURABILITY: the loss of the old names, before anybody writes over the files.
             if self.options.omit_sync != Some(SyncPoint::LostName) {
                 self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
             }
-            self.writer().spares.synced(newest);
+            self.writer().file_pool.synced(newest);
         }
-        if self.writer().spares.is_ready() || partial.as_ref().is_some_and(|half| half.reused) {
+        if self.writer().file_pool.is_ready() || partial.as_ref().is_some_and(|half| half.recycled)
+        {
             return Ok(());
         }
-        let Some(mut spare) = reuse(&*self.fs, || self.writer().take_unnamed()) else {
+        let Some(mut spare) = reuse(&*self.fs, || self.writer().take_recyclable()) else {
             return Ok(());
         };
         if let Some(half) = partial.take() {
             // DURABILITY: none needed: nobody relies on a name in tmp/.
             let _ = self.fs.unlink(Dir::Tmp, &half.name);
         }
-        if let Err(e) = spare.read_sums(&*self.fs, |read| self.may_read_on(read)) {
+        if let Err(e) = spare.read_page_checksums(&*self.fs, |read| self.may_read_on(read)) {
             let _ = self.fs.unlink(Dir::Tmp, &spare.name);
             return Err(e);
         }
         if spare.len >= self.options.segment_size {
-            self.writer().spares.put(spare);
+            self.writer().file_pool.put(spare);
         } else {
             *partial = Some(spare);
         }
@@ -113,19 +114,20 @@ impl Wal {
     fn sum_active(&self) -> Result<()> {
         let (segment, end) = {
             let stream = &self.writer().stream;
-            (Arc::clone(stream.active()), stream.reach().end())
+            (Arc::clone(stream.active()), stream.offsets().end())
         };
-        if !segment.header.reused || segment.sums.get().is_some() {
+        if !segment.header.recycled || segment.page_checksums.get().is_some() {
             return Ok(());
         }
         // Meanwhile the writer goes on. What it writes over counts for no later mark.
         let from = untouched_from(end);
         let read = segment.file.len();
-        let read = read
-            .and_then(|len| Sums::read(&*segment.file, from, len, |read| self.may_read_on(read)));
+        let read = read.and_then(|len| {
+            PageChecksums::read(&*segment.file, from, len, |read| self.may_read_on(read))
+        });
         match read {
             Ok(sums) => {
-                sums.and_then(|sums| segment.sums.set(Arc::new(sums)).err());
+                sums.and_then(|sums| segment.page_checksums.set(Arc::new(sums)).err());
                 Ok(())
             }
             Err(e) => {
@@ -137,9 +139,9 @@ impl Wal {
                     if writer.stream.active().id() != segment.id() {
                         return Ok(());
                     }
-                    writer.stream.spend(e.to_string());
+                    writer.stream.mark_unwritable(e.to_string());
                 }
-                self.rotate(Need::Reclaim)
+                self.rotate(SpaceClass::Reclaim)
             }
         }
     }
@@ -157,11 +159,11 @@ impl Wal {
     /// eighths of the segment are used, complete at seven, or as soon as the writer pauses. Whatever
     /// is on its way to the disk holds up the writer's next sync, so each step is small, and handed
     /// to the disk at once.
-    fn prepare_spare(&self, partial: &mut Option<Blank>, idle: bool) -> Result<()> {
-        let Some(due) = self.spare_due(idle) else { return Ok(()) };
+    fn prepare_next_file(&self, partial: &mut Option<BlankFile>, idle: bool) -> Result<()> {
+        let Some(due) = self.next_file_due(idle) else { return Ok(()) };
         let mut half = match partial.take() {
             Some(half) => half,
-            None => self.begin_spare()?,
+            None => self.begin_next_file()?,
         };
         let len = self.options.segment_size;
         while half.len < due && !self.wake.is_stopped() {
@@ -181,7 +183,7 @@ impl Wal {
             half.len = to;
         }
         if half.len >= len {
-            self.writer().spares.put(half);
+            self.writer().file_pool.put(half);
         } else {
             *partial = Some(half);
         }
@@ -189,26 +191,28 @@ impl Wal {
     }
 
     /// How much of a spare should be made by now; None where none is needed yet.
-    fn spare_due(&self, idle: bool) -> Option<u64> {
+    fn next_file_due(&self, idle: bool) -> Option<u64> {
         let writer = self.writer();
         let size = self.options.segment_size;
         // A segment that is hardly used needs no successor yet.
         let room = size - self.options.reserve();
         let used = writer
             .stream
-            .reach()
+            .offsets()
             .end()
             .checked_sub(3 * room / 8)
             // Skip zero-filling when syncs are large: it writes every byte twice.
-            .filter(|_| !writer.spares.is_ready() && (idle || !writer.stream.brings_much()))?;
+            .filter(|_| {
+                !writer.file_pool.is_ready() && (idle || !writer.stream.has_large_syncs())
+            })?;
         Some(if idle { size } else { (2 * used * size / room).min(size) })
     }
 
     /// An empty file in `tmp/` that will be a spare.
-    fn begin_spare(&self) -> Result<Blank> {
+    fn begin_next_file(&self) -> Result<BlankFile> {
         let name = format!("spare-{}", segment_name(self.writer().stream.active().id() + 1));
         // DURABILITY: names in tmp/ need no directory sync; the next open removes what is left there.
-        let blank = Blank::create(&*self.fs, name)?;
+        let blank = BlankFile::create(&*self.fs, name)?;
         blank.file.allocate(self.options.segment_size).map_err(|e| {
             let _ = self.fs.unlink(Dir::Tmp, &blank.name);
             Error::io("create", self.root().join(Dir::Tmp.name()).join(&blank.name), e)

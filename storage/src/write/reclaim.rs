@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::{
     error::{Error, Result},
     fs::SyncPoint,
-    group::Need,
+    group::SpaceClass,
     layout::SegmentId,
     write::{Wal, Writer},
 };
@@ -26,7 +26,7 @@ const IDLE_RATE: u64 = 1 << 20;
 
 /// The writer's position, in bytes over all segments, at a point in time.
 #[derive(Clone, Copy, Debug)]
-struct Progress {
+struct WriterPosition {
     position: u64,
     at: Instant,
 }
@@ -34,8 +34,8 @@ struct Progress {
 /// Paces the background worker's reclamation.
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
-    last_round: Option<Progress>,
-    last_scan: Option<Progress>,
+    last_round: Option<WriterPosition>,
+    last_scan: Option<WriterPosition>,
     last_snapshot_check: Option<Instant>,
     /// Bytes that may be rewritten. It grows by as much as the application writes.
     budget: i64,
@@ -45,16 +45,17 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// Adds to the budget, and returns whether the segments should be measured again.
-    fn advance(&mut self, now: Progress, segment_size: u64, interval: Duration) -> bool {
-        let written = |since: Progress| now.position.saturating_sub(since.position);
+    fn advance(&mut self, now: WriterPosition, segment_size: u64, interval: Duration) -> bool {
+        let written = |since: WriterPosition| now.position.saturating_sub(since.position);
         if let Some(last) = self.last_round.replace(now) {
             let idle_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
             let earned = written(last).max(idle_ms.saturating_mul(IDLE_RATE) / 1000);
             self.budget =
                 self.budget.saturating_add_unsigned(earned).min(segment_size.cast_signed());
         }
-        let is_due =
-            |last: Progress| written(last) >= segment_size / 8 || now.at - last.at >= interval;
+        let is_due = |last: WriterPosition| {
+            written(last) >= segment_size / 8 || now.at - last.at >= interval
+        };
         let is_due = self.last_scan.is_none_or(is_due);
         if is_due {
             self.last_scan = Some(now);
@@ -83,7 +84,7 @@ impl Wal {
 
     /// Reclaims on behalf of a write that found the disk full, unless that is known to be futile.
     pub(super) fn reclaim_if_released(&self) {
-        let is_exhausted = self.writer().chores.is_exhausted;
+        let is_exhausted = self.writer().tasks.is_exhausted;
         if !is_exhausted && let Err(e) = self.reclaim() {
             tracing::debug!(error = %e, "failed to reclaim space for a write");
         }
@@ -95,17 +96,17 @@ impl Wal {
         let size = self.options.segment_size;
         let mut writer = self.writer();
         self.delete_segments(&mut writer);
-        let Writer { stream, members, retention, chores, full, .. } = &*writer;
-        let end = stream.reach().end();
+        let Writer { stream, groups: members, retention, tasks: chores, full, .. } = &*writer;
+        let end = stream.offsets().end();
         let position = stream.active().id().wrapping_mul(size).wrapping_add(end);
         let interval = SCAN_INTERVAL + SCAN_PER_GROUP * members.count();
-        let is_scan_due = pacer.advance(Progress { position, at: now }, size, interval);
+        let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, interval);
         // Deleting snapshots lists their directory, which is slow with many groups.
         let checks_snapshots = pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
         let needs_proof = retention.trim_frees_segment(stream.chain())
             || checks_snapshots && retention.has_unproven_snapshots();
         let needs_pass = full.is_some() && is_scan_due && !chores.is_exhausted;
-        let may_rewrite = full.is_none() && members.are_many() && stream.chain().len() > 1;
+        let may_rewrite = full.is_none() && members.is_multi_group() && stream.chain().len() > 1;
         if is_scan_due {
             self.top_up_pool(&mut writer);
         }
@@ -134,7 +135,7 @@ impl Wal {
     fn rotation_frees(&self, count: usize) -> bool {
         let is_possible = {
             let writer = self.writer();
-            writer.members.are_many() && writer.chores.has_released
+            writer.groups.is_multi_group() && writer.tasks.has_released
         };
         is_possible && self.usage().dead_count() >= count
     }
@@ -149,16 +150,16 @@ impl Wal {
         let mut writer = self.writer();
         if matches!(omitted, Some(SyncPoint::Trim | SyncPoint::TrimMarker)) {
             let Writer { retention, stream, .. } = &mut *writer;
-            retention.prove(stream.reach().seq(), stream.chain());
+            retention.prove(stream.offsets().seq(), stream.chain());
         }
         self.delete_segments(&mut writer);
         let unproven = writer.retention.unproven();
-        let needs_marker = unproven.is_some_and(|seq| seq > writer.stream.reach().said());
+        let needs_marker = unproven.is_some_and(|seq| seq > writer.stream.offsets().marker_seq());
         // If no marker fits, the State of a new segment serves as the proof.
         let rotates = rotates || needs_marker && !self.marker(&mut writer)?;
         drop(writer);
         match (rotates, unproven) {
-            (true, _) => self.rotate(Need::Reclaim),
+            (true, _) => self.rotate(SpaceClass::Reclaim),
             // DURABILITY: the marker, before the files are deleted.
             (false, Some(_)) => self.sync(),
             (false, None) => Ok(()),
@@ -224,13 +225,13 @@ impl Wal {
         self.finish_rotations();
         {
             let mut writer = self.writer();
-            writer.chores.is_exhausted = true;
+            writer.tasks.is_exhausted = true;
             self.set_full(&mut writer).pass_allowance = Some(self.options.segment_size / 16);
         }
         let is_done = self.free_segments(now);
         let mut writer = self.writer();
         self.set_full(&mut writer).pass_allowance = None;
-        writer.chores.is_exhausted &= matches!(is_done, Ok(true));
+        writer.tasks.is_exhausted &= matches!(is_done, Ok(true));
         self.resume_if_room(&mut writer);
         match is_done {
             // The trims are durable. Later trims, or a reader that closes a file, may still help.
@@ -253,7 +254,7 @@ impl Wal {
                 break false;
             }
             // Seal the source if it is the active segment.
-            self.leave(source.id, Need::Reclaim)?;
+            self.rotate_if_active(source.id, SpaceClass::Reclaim)?;
             match self.rewrite_segment(source.id, now) {
                 Ok(true) => last = Some(source.id),
                 Ok(false) => break false,
@@ -271,7 +272,7 @@ impl Wal {
         // The segment that the first rotation seals may be dead as well.
         for _ in 0..2 {
             if self.usage().dead_count() > 0 && !self.is_held() {
-                self.rotate(Need::Reclaim)?;
+                self.rotate(SpaceClass::Reclaim)?;
             }
         }
         Ok(self.writer().retention.oldest > oldest)
@@ -280,7 +281,7 @@ impl Wal {
     /// Whether the ballast is complete and the disk has room for `count` more segments.
     fn has_free_segments(&self, writer: &mut Writer, count: u64) -> bool {
         self.restock(writer).is_ok()
-            && writer.spares.ballast.can_allocate(count * self.options.segment_size)
+            && writer.file_pool.ballast.can_allocate(count * self.options.segment_size)
     }
 
     /// Leaves the full-disk state if space has become available.

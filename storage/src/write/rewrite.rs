@@ -14,23 +14,23 @@ use std::{
 
 use crate::{
     batch::{
-        change::Appended,
+        change::AppendedRun,
         groups::{
-            Number,
-            write::{Carry, carry},
+            GroupNumber,
+            write::{RewriteOp, encode_rewrite},
         },
     },
     entry::{Entry, EntryId, Lack},
     error::Result,
-    group::{Need, Version},
+    group::{SpaceClass, Version},
     layout::SegmentId,
     read::{
         LogReader,
-        published::Published,
-        recent::{Kept, Replaced},
+        batch_cache::{CachedBatch, ReplacedVersions},
+        published::PublishedLog,
     },
-    stream::{Placed, WriteLen},
-    write::{Wal, Writer, aside},
+    stream::{WriteLen, WrittenBatch},
+    write::{Wal, Writer, quarantine},
 };
 
 /// The most bytes that one batch rewrites, unless a single entry is larger.
@@ -42,13 +42,13 @@ const PAUSE: Duration = Duration::from_secs(60);
 
 /// A segment of which something cannot be read that is left there: how often that was tried, and when last.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stuck {
+pub(super) struct UnreadableSegment {
     segment: SegmentId,
     tries: u32,
     last: Instant,
 }
 
-impl Stuck {
+impl UnreadableSegment {
     /// One more try, unless the last one was just now.
     fn again(before: Option<Self>, segment: SegmentId, pause: Duration, now: Instant) -> Self {
         match before.filter(|before| before.segment == segment) {
@@ -60,55 +60,57 @@ impl Stuck {
 }
 
 /// What a batch carries of one group.
-struct Taken {
-    log: Arc<Published>,
-    what: What,
+struct RewriteItem {
+    log: Arc<PublishedLog>,
+    what: RewriteContent,
 }
 
-enum What {
+enum RewriteContent {
     /// As they were read; one at least.
     Entries(Vec<Entry>),
     /// One that cannot be read.
     Lost(Lack),
 }
 
-impl Taken {
-    fn item(&self) -> Carry<'_> {
+impl RewriteItem {
+    fn item(&self) -> RewriteOp<'_> {
         let number = self.log.number;
         match &self.what {
-            What::Entries(entries) => Carry::Entries(number, entries),
-            What::Lost(Lack { id, checksum, .. }) => Carry::Lost(number, *id, *checksum),
+            RewriteContent::Entries(entries) => RewriteOp::Entries(number, entries),
+            RewriteContent::Lost(Lack { id, checksum, .. }) => {
+                RewriteOp::Lost(number, *id, *checksum)
+            }
         }
     }
 
     /// Runs of one term and tag.
-    fn runs(&self) -> Vec<Appended> {
-        let run = |run: &[Entry]| Appended {
+    fn runs(&self) -> Vec<AppendedRun> {
+        let run = |run: &[Entry]| AppendedRun {
             first: run[0].id,
             count: run.len() as u64,
             bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
         };
         let kind = |entry: &Entry| (entry.id.term, entry.id.tag);
         match &self.what {
-            What::Entries(entries) => {
+            RewriteContent::Entries(entries) => {
                 entries.chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
             }
-            What::Lost(lack) => vec![Appended { first: lack.id, count: 1, bytes: 0 }],
+            RewriteContent::Lost(lack) => vec![AppendedRun { first: lack.id, count: 1, bytes: 0 }],
         }
     }
 
     fn ends(&self) -> (EntryId, EntryId) {
         match &self.what {
-            What::Entries(entries) => (entries[0].id, entries[entries.len() - 1].id),
-            What::Lost(lack) => (lack.id, lack.id),
+            RewriteContent::Entries(entries) => (entries[0].id, entries[entries.len() - 1].id),
+            RewriteContent::Lost(lack) => (lack.id, lack.id),
         }
     }
 
     /// Whether all of them still count in the segment.
     fn count_in(&self, segment: SegmentId) -> bool {
-        let Version { state, map, .. } = &*self.log.version();
+        let Version { state, index: map, .. } = &*self.log.version();
         let (first, last) = self.ends();
-        let held = map.held_by(segment, state.first);
+        let held = map.first_live_range(segment, state.first);
         held.is_some_and(|(from, next)| from == first.index && last.index < next)
     }
 }
@@ -119,13 +121,13 @@ impl Wal {
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
-    pub(crate) fn carry(&self, from: SegmentId) -> Result<u64> {
-        self.carry_some(from, || self.take(from))
+    pub(crate) fn try_rewrite_batch(&self, from: SegmentId) -> Result<u64> {
+        self.rewrite_some(from, || self.take(from))
     }
 
-    /// Like [`Self::carry`], but eventually abandons the payloads of unreadable entries.
+    /// Like [`Self::try_rewrite_batch`], but eventually abandons the payloads of unreadable entries.
     pub(super) fn rewrite_batch(&self, from: SegmentId, now: Instant) -> Result<u64> {
-        match self.carry(from)? {
+        match self.try_rewrite_batch(from)? {
             0 if self.has_live_entries(from) => self.abandon_unreadable(from, now),
             len => Ok(len),
         }
@@ -141,54 +143,58 @@ impl Wal {
         let (tries, is_full) = {
             // Without a background worker, every call to `reclaim` counts as an attempt.
             let pause = if self.options.background { PAUSE } else { Duration::ZERO };
-            let Writer { chores, full, .. } = &mut *self.writer();
-            let stuck = Stuck::again(chores.stuck, from, pause, now);
+            let Writer { tasks: chores, full, .. } = &mut *self.writer();
+            let stuck = UnreadableSegment::again(chores.stuck, from, pause, now);
             (chores.stuck.insert(stuck).tries, full.is_some())
         };
         let is_due = tries >= TRIES && (is_full || self.usage().exceeds_limit(2));
         if !is_due || self.take_lost(from).is_empty() {
             return Ok(0);
         }
-        aside::keep(&*self.fs, &BTreeSet::from([from]))?;
-        let carried = self.carry_some(from, || self.take_lost(from))?;
+        quarantine::quarantine_segments(&*self.fs, &BTreeSet::from([from]))?;
+        let carried = self.rewrite_some(from, || self.take_lost(from))?;
         tracing::error!(segment = from, count = carried, "gave up entries that cannot be read");
         Ok(carried)
     }
 
     /// Writes a batch of what `take` finds in a sealed segment.
-    fn carry_some(&self, from: SegmentId, take: impl Fn() -> Vec<Taken>) -> Result<u64> {
+    fn rewrite_some(&self, from: SegmentId, take: impl Fn() -> Vec<RewriteItem>) -> Result<u64> {
         loop {
             let taken = take();
             if taken.is_empty() {
                 return Ok(0);
             }
-            let items: Vec<_> = taken.iter().map(Taken::item).collect();
+            let items: Vec<_> = taken.iter().map(RewriteItem::item).collect();
             // If the batch exceeds the active segment's limit, admission starts a suitable segment.
-            let bytes = carry(&items, u64::MAX)?;
+            let bytes = encode_rewrite(&items, u64::MAX)?;
             let writer = self.with_room(true, |writer| {
                 writer.stream.check_poison()?;
                 let counts = taken.iter().all(|taken| taken.count_in(from));
-                Ok(counts.then_some((WriteLen { batch: bytes.len(), marker: None }, Need::Rewrite)))
+                Ok(counts.then_some((
+                    WriteLen { batch: bytes.len(), marker: None },
+                    SpaceClass::Rewrite,
+                )))
             })?;
             // Some of it was trimmed, truncated or refilled meanwhile.
             let Some(mut writer) = writer else { continue };
-            let mut before = Replaced::default();
-            for Taken { log, .. } in &taken {
-                before.and(log.number, writer.follow(log));
+            let mut before = ReplacedVersions::default();
+            for RewriteItem { log, .. } in &taken {
+                before.and(log.number, writer.current_version(log));
             }
-            let Placed { segment, offset, end, seq, bytes } = writer.stream.append(bytes, None)?;
-            let kept = Kept { segment, offset, end, seq, bytes, before };
-            drop(self.memory.show(kept, writer.stream.reach().safe()));
+            let WrittenBatch { segment, offset, end, seq, bytes } =
+                writer.stream.append(bytes, None)?;
+            let kept = CachedBatch { segment, offset, end, seq, bytes, before };
+            drop(self.read_shared.cache_batch(kept, writer.stream.offsets().stable_end()));
             let mut carried = 0;
             for taken in &taken {
                 let mut after = Version::clone(&taken.log.version());
                 for run in taken.runs() {
-                    after.carry(&run, offset);
+                    after.record_rewrite(&run, offset);
                     carried += run.bytes + run.count;
                 }
                 taken.log.publish(Arc::new(after));
             }
-            writer.chores.has_released = true;
+            writer.tasks.has_released = true;
             return Ok(carried);
         }
     }
@@ -198,13 +204,13 @@ impl Wal {
     fn held(
         &self,
         from: SegmentId,
-        first: Number,
-    ) -> impl Iterator<Item = (Arc<Published>, (u64, u64))> {
+        first: GroupNumber,
+    ) -> impl Iterator<Item = (Arc<PublishedLog>, (u64, u64))> {
         /// Logs that are taken at once, while everybody waits.
         const SOME: usize = 256;
-        let mut next = self.writer().members.are_many().then_some(first);
+        let mut next = self.writer().groups.is_multi_group().then_some(first);
         let some = move || {
-            let members = &self.writer().members;
+            let members = &self.writer().groups;
             let mut logs = members.logs_from(next?);
             let some: Vec<_> = logs.by_ref().take(SOME).cloned().collect();
             next = logs.next().map(|log| log.number);
@@ -212,25 +218,25 @@ impl Wal {
         };
         std::iter::from_fn(some).flatten().filter_map(move |log| {
             let version = log.version();
-            let held = version.map.held_by(from, version.state.first)?;
+            let held = version.index.first_live_range(from, version.state.first)?;
             Some((log, held))
         })
     }
 
     /// Reads what fits a batch of the entries that count in a segment. Goes on with the group that came last. An
     /// entry that has no bytes there is taken as it is.
-    fn take(&self, from: SegmentId) -> Vec<Taken> {
-        let last = self.writer().chores.carried.filter(|(segment, _)| *segment == from);
+    fn take(&self, from: SegmentId) -> Vec<RewriteItem> {
+        let last = self.writer().tasks.last_rewritten.filter(|(segment, _)| *segment == from);
         let first = last.map_or(0, |(_, number)| number);
-        let mut taken = self.take_behind(from, first);
+        let mut taken = self.take_following(from, first);
         if taken.is_empty() && first > 0 {
-            taken = self.take_behind(from, 0);
+            taken = self.take_following(from, 0);
         }
-        self.writer().chores.carried = taken.last().map(|taken| (from, taken.log.number));
+        self.writer().tasks.last_rewritten = taken.last().map(|taken| (from, taken.log.number));
         taken
     }
 
-    fn take_behind(&self, from: SegmentId, first: Number) -> Vec<Taken> {
+    fn take_following(&self, from: SegmentId, first: GroupNumber) -> Vec<RewriteItem> {
         let (mut taken, mut left) = (Vec::new(), BATCH.min(self.options.segment_size / 16));
         for (log, (first, next)) in self.held(from, first) {
             let reader = LogReader { published: Arc::clone(&log) };
@@ -245,11 +251,11 @@ impl Wal {
                 break;
             }
             if !entries.is_empty() {
-                taken.push(Taken { log, what: What::Entries(entries) });
-            } else if log.version().map.has_no_bytes(first)
-                && let Some(lack) = log.lack(first)
+                taken.push(RewriteItem { log, what: RewriteContent::Entries(entries) });
+            } else if log.version().index.is_payload_lost(first)
+                && let Some(lack) = log.faulty_entry(first)
             {
-                taken.push(Taken { log, what: What::Lost(lack) });
+                taken.push(RewriteItem { log, what: RewriteContent::Lost(lack) });
             }
             left = left.saturating_sub(read);
             if left == 0 {
@@ -260,10 +266,10 @@ impl Wal {
     }
 
     /// Of each group the first entry that counts in a segment, if its bytes are known to be bad.
-    fn take_lost(&self, from: SegmentId) -> Vec<Taken> {
-        let lost = |(log, (first, _)): (Arc<Published>, _)| {
-            let what = What::Lost(log.lack(first)?);
-            Some(Taken { log, what })
+    fn take_lost(&self, from: SegmentId) -> Vec<RewriteItem> {
+        let lost = |(log, (first, _)): (Arc<PublishedLog>, _)| {
+            let what = RewriteContent::Lost(log.faulty_entry(first)?);
+            Some(RewriteItem { log, what })
         };
         self.held(from, 0).filter_map(lost).collect()
     }

@@ -12,16 +12,16 @@ use std::{
 };
 
 use crate::{
-    batch::{BadPayload, HEAD_LEN, Head},
+    batch::{BATCH_HEADER_LEN, BadPayload, BatchHeader},
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
     metrics,
     options::ReadMode,
-    read::published::Published,
+    read::published::PublishedLog,
     segment::{
         Segment,
-        header::BATCHES_AT,
-        scan::{Next, Scan},
+        header::BATCHES_OFFSET,
+        scan::{Scan, ScanStep},
     },
     write::Wal,
 };
@@ -32,14 +32,14 @@ const PAUSE: Duration = Duration::from_millis(200);
 const AGAIN: Duration = Duration::from_secs(24 * 3600);
 
 /// What the scrubber knows of a segment it has read.
-struct Seen {
+struct ScrubRecord {
     id: u64,
     at: Instant,
 }
 
 /// The scrubber's thread.
 pub(crate) fn run(wal: &Weak<Wal>) {
-    let mut seen: Vec<Seen> = Vec::new();
+    let mut seen: Vec<ScrubRecord> = Vec::new();
     let started = Instant::now();
     loop {
         let Some(wal) = wal.upgrade() else { return };
@@ -48,9 +48,9 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         }
         wal.fs.close_idle();
         let logs = wal.logs();
-        logs.iter().for_each(|log| log.try_again(Instant::now()));
-        logs.iter().for_each(|log| log.holes.tell_late());
-        let suspects: Vec<_> = logs.iter().flat_map(|log| log.holes.take_suspects()).collect();
+        logs.iter().for_each(|log| log.retry_failed_reads(Instant::now()));
+        logs.iter().for_each(|log| log.faulty.warn_if_due());
+        let suspects: Vec<_> = logs.iter().flat_map(|log| log.faulty.take_suspects()).collect();
         seen.retain(|s| !suspects.contains(&s.id));
         let sealed = wal.sealed_segments();
         seen.retain(|s| sealed.iter().any(|segment| segment.id() == s.id));
@@ -65,15 +65,15 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         drop(sealed);
         if let Some(segment) = due {
             seen.retain(|s| s.id != segment.id());
-            logs.iter().for_each(|log| log.holes.search());
+            logs.iter().for_each(|log| log.faulty.defer_warnings());
             if let Err(e) = wal.scrub(&segment, wal.options.scrub_rate) {
-                segment.distrust();
+                segment.mark_suspect();
                 let (error, segment) = (format_args!("{e:#}"), segment.id());
                 tracing::error!(%error, segment, "a sealed file is damaged, or cannot be read");
             }
-            logs.iter().for_each(|log| log.holes.tell());
-            logs.iter().for_each(|log| log.holes.scrubbed(segment.id()));
-            seen.push(Seen { id: segment.id(), at: Instant::now() });
+            logs.iter().for_each(|log| log.faulty.warn_pending());
+            logs.iter().for_each(|log| log.faulty.scrubbed(segment.id()));
+            seen.push(ScrubRecord { id: segment.id(), at: Instant::now() });
             continue;
         }
         if !wal.scrub_wake.wait(PAUSE) {
@@ -90,8 +90,8 @@ impl Wal {
     }
 
     /// The logs of all groups.
-    fn logs(&self) -> Vec<Arc<Published>> {
-        self.writer().members.logs().cloned().collect()
+    fn logs(&self) -> Vec<Arc<PublishedLog>> {
+        self.writer().groups.logs().cloned().collect()
     }
 
     /// Reads a sealed segment whole, at `rate` bytes per second, and each entry that is damaged once more, so
@@ -104,27 +104,29 @@ impl Wal {
         let _span = tracing::debug_span!("scrub", segment = segment.id()).entered();
         let started = Instant::now();
         let pred_seq = segment.header.predecessor.map_or(0, |p| p.last_seq);
-        let mut scan = Scan::new(&*segment.file, segment.frame(end), BATCHES_AT, pred_seq);
-        let (mut counted, mut damage) = (BATCHES_AT, None);
-        while scan.offset < end && !segment.has_left() {
+        let mut scan = Scan::new(&*segment.file, segment.frame(end), BATCHES_OFFSET, pred_seq);
+        let (mut counted, mut damage) = (BATCHES_OFFSET, None);
+        while scan.offset < end && !segment.is_unlinked() {
             let offset = scan.offset;
             let found = match scan.next() {
-                Ok((Next::Batch(_), _)) => None,
-                Ok((Next::BadBody(at), bytes)) => {
-                    let bad = segment.frame(end).bad(&at.head, bytes);
+                Ok((ScanStep::Batch(_), _)) => None,
+                Ok((ScanStep::BadBody(at), bytes)) => {
+                    let bad = segment.frame(end).bad_bodies(&at.header, bytes);
                     self.look_at(&bad.map(|bad| bad.payloads).unwrap_or_default());
-                    scan.pass(at.end(), at.head.seq);
+                    scan.skip_to(at.end(), at.header.seq);
                     Some(scrub_damage(segment, at.offset, Reason::Payload))
                 }
-                Ok((Next::Stop(stop), _)) if stop.at_end => break,
-                Ok((Next::Stop(_), _)) => Some(scrub_damage(segment, offset, Reason::BatchHead)),
+                Ok((ScanStep::Stop(stop), _)) if stop.at_end => break,
+                Ok((ScanStep::Stop(_), _)) => {
+                    Some(scrub_damage(segment, offset, Reason::BatchHead))
+                }
                 Err(e) => Some(Error::io("scrub", &segment.path, e)),
             };
             if let Some(found) = found {
                 damage.get_or_insert(found);
                 if scan.offset == offset {
                     let Some((next, seq)) = self.next_row(segment, offset) else { break };
-                    scan.pass(next, seq);
+                    scan.skip_to(next, seq);
                 }
             }
             let read = scan.offset - counted;
@@ -158,7 +160,7 @@ impl Wal {
             let window = version.state.first..version.state.next;
             let own = bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id);
             for id in own.filter(|id| window.contains(&id.index)) {
-                if version.map.id(id.index) == Some(id) {
+                if version.index.id(id.index) == Some(id) {
                     let _ = log.read(&version, id.index);
                 }
             }
@@ -173,16 +175,16 @@ impl Wal {
 }
 
 /// The next row of one group's index.
-fn next_row(log: &Published, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
+fn next_row(log: &PublishedLog, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
     let version = log.version();
-    let (mut at, hi) = version.map.span(segment.id(), version.state.first)?;
+    let (mut at, hi) = version.index.span(segment.id(), version.state.first)?;
     while at < hi {
-        let stretch = version.map.find(at, version.state.next).ok()??;
+        let stretch = version.index.find(at, version.state.next).ok()??;
         let row = u64::from(stretch.row.offset);
         if row > offset {
-            let mut head = [0; HEAD_LEN];
+            let mut head = [0; BATCH_HEADER_LEN];
             let read = read_full(&*segment.file, &mut head, row).ok();
-            let head = read.and_then(|_| Head::peek(&head, segment.header.salt, row));
+            let head = read.and_then(|_| BatchHeader::peek(&head, segment.header.salt, row));
             if let Some(head) = head {
                 return Some((row, head.seq.wrapping_sub(1)));
             }

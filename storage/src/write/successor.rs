@@ -13,7 +13,7 @@
 //! INVARIANT: before the rename is issued any failure leaves the old segment as it was. From the
 //! moment it is issued, whatever it returned, the old segment takes no byte more.
 
-pub(crate) mod make;
+pub(crate) mod create;
 pub(crate) mod standby;
 mod verify;
 
@@ -22,51 +22,54 @@ use std::{
     sync::Arc,
 };
 
-use self::make::{Begun, Failure, Plan, Site, Standing};
+use self::create::{CreateError, CreatedSegment, GroupSeed, SegmentFactory, SuccessorPlan};
 use crate::{
     batch::{
-        groups::{Number, Shared, harm::Harm},
-        promises::Promises,
+        groups::{GroupNumber, SharedState, corruption::GroupCorruption},
+        hard_state::GroupHardState,
         state::LogState,
     },
     error::{Error, Result},
     fs::{Access, Dir, SyncPoint},
-    group::{Did, Need, Version, index::file::Identity, retention::Release, tell_deeds},
+    group::{
+        ReplayedChange, SpaceClass, Version, for_each_change, index::file::SegmentIdentity,
+        retention::Release,
+    },
     layout::{SegmentId, segment_name},
     metrics,
     options::Options,
-    read::recent::{Kept, Proven, Replaced},
+    read::batch_cache::{CachedBatch, DurablePoint, ReplacedVersions},
     segment::{
         Segment,
-        header::{Header, Predecessor},
+        header::{Predecessor, SegmentHeader},
         segment_path,
     },
-    stream::{Placed, stall::IoSlot},
-    write::{Lane, Wal, Writer, chores::Turn, members::Living},
+    stream::{WrittenBatch, stall::IoSlot},
+    write::{SyncGuard, Wal, Writer, registry::RegisteredGroup, tasks::Rotation},
 };
 
 /// Where a successor takes over, and what it names as the segment before it.
-pub(crate) struct Takeover {
-    pub(crate) p: Proven,
+pub(crate) struct Handover {
+    pub(crate) sealed_at: DurablePoint,
     /// Batches after P.
-    pub(crate) again: Vec<Kept>,
+    pub(crate) tail: Vec<CachedBatch>,
     pub(crate) predecessor: Option<Predecessor>,
 }
 
-impl Takeover {
+impl Handover {
     /// Whether the successor names `old` as the segment before it, or stands in its place.
     fn names(&self, old: &Segment) -> bool {
         self.predecessor.is_some_and(|p| p.id == old.id())
     }
 
-    fn again_len(&self) -> u64 {
-        self.again.iter().map(|kept| kept.bytes.len() as u64).sum()
+    fn tail_len(&self) -> u64 {
+        self.tail.iter().map(|kept| kept.bytes.len() as u64).sum()
     }
 
     /// The logs as of P of the groups that wrote behind it. All others are as they are now.
-    fn as_of_p(&self) -> BTreeMap<Number, Arc<Version>> {
+    fn at_sealed_len(&self) -> BTreeMap<GroupNumber, Arc<Version>> {
         let mut first = BTreeMap::new();
-        for (number, version) in self.again.iter().flat_map(|kept| kept.before.all()) {
+        for (number, version) in self.tail.iter().flat_map(|kept| kept.before.all()) {
             first.entry(*number).or_insert_with(|| Arc::clone(version));
         }
         first
@@ -80,18 +83,18 @@ pub(crate) fn replace_max(options: &Options) -> u64 {
 }
 
 impl Wal {
-    fn site(&self) -> Site<'_> {
-        Site { fs: &*self.fs, options: &self.options, log_id: self.log_id }
+    fn factory(&self) -> SegmentFactory<'_> {
+        SegmentFactory { fs: &*self.fs, options: &self.options, log_id: self.log_id }
     }
 
     /// Goes on in a new segment.
-    pub(crate) fn rotate(&self, need: Need) -> Result<()> {
-        self.rotate_from(&self.lane(), &mut self.writer(), need)
+    pub(crate) fn rotate(&self, need: SpaceClass) -> Result<()> {
+        self.rotate_from(&self.sync_lock(), &mut self.writer(), need)
     }
 
     /// The same where `left` is full or spent. Threads that find it so at once make one new segment, not one each.
-    pub(super) fn leave(&self, left: SegmentId, need: Need) -> Result<()> {
-        let (lane, mut writer) = (self.lane(), self.writer());
+    pub(super) fn rotate_if_active(&self, left: SegmentId, need: SpaceClass) -> Result<()> {
+        let (lane, mut writer) = (self.sync_lock(), self.writer());
         if writer.stream.active().id() != left {
             return Ok(());
         }
@@ -102,20 +105,25 @@ impl Wal {
     ///
     /// # Errors
     /// As for any segment; there is a single log then as before.
-    pub(crate) fn become_many(&self) -> Result<()> {
-        let (lane, mut writer) = (self.lane(), self.writer());
-        if writer.members.are_many() {
+    pub(crate) fn enable_groups(&self) -> Result<()> {
+        let (lane, mut writer) = (self.sync_lock(), self.writer());
+        if writer.groups.is_multi_group() {
             return Ok(());
         }
-        writer.members.become_many(true);
-        let begun = self.rotate_from(&lane, &mut writer, Need::Vote);
+        writer.groups.enable_groups(true);
+        let begun = self.rotate_from(&lane, &mut writer, SpaceClass::Vote);
         if !writer.stream.active().header.groups {
-            writer.members.become_many(false);
+            writer.groups.enable_groups(false);
         }
         begun
     }
 
-    fn rotate_from(&self, lane: &Lane<'_>, writer: &mut Writer, need: Need) -> Result<()> {
+    fn rotate_from(
+        &self,
+        lane: &SyncGuard<'_>,
+        writer: &mut Writer,
+        need: SpaceClass,
+    ) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = writer.stream.active().id()).entered();
         writer.stream.check_poison()?;
         if writer.stream.halted().is_some() {
@@ -123,23 +131,23 @@ impl Wal {
         }
         let started = std::time::Instant::now();
         if writer.stream.flush().is_err() {
-            return self.go_on(lane, writer);
+            return self.replace_failed_segment(lane, writer);
         }
-        if writer.stream.reach().is_dirty() {
+        if writer.stream.offsets().is_dirty() {
             // DURABILITY: the successor will state that all of this segment was durable.
             if let Err(e) = self.sync_file(writer.stream.active(), SyncPoint::Seal) {
                 return self.sync_failed(lane, writer, &e);
             }
-            let covered = writer.stream.reach().covers();
+            let covered = writer.stream.offsets().sync_coverage();
             drop(self.synced(writer, covered));
         }
         if self.is_removed(writer) {
             return self.restore(writer);
         }
-        let reach = writer.stream.reach();
-        let p = Proven { end: reach.end(), seq: reach.seq() };
+        let reach = writer.stream.offsets();
+        let p = DurablePoint { end: reach.end(), seq: reach.seq() };
         let predecessor = named(&writer.stream.active().header, p);
-        let next = Takeover { p, again: Vec::new(), predecessor };
+        let next = Handover { sealed_at: p, tail: Vec::new(), predecessor };
         self.succeed(writer, next, need)?;
         metrics::rotated(started.elapsed());
         Ok(())
@@ -147,31 +155,43 @@ impl Wal {
 
     /// Goes on in a new segment after a failed write or sync: State as of P, everything after P
     /// written again from memory. Only the lane's holder may.
-    pub(crate) fn go_on(&self, _lane: &Lane<'_>, writer: &mut Writer) -> Result<()> {
-        self.succeed(writer, self.after_failure(writer), Need::Reclaim)
+    pub(crate) fn replace_failed_segment(
+        &self,
+        _lane: &SyncGuard<'_>,
+        writer: &mut Writer,
+    ) -> Result<()> {
+        self.succeed(writer, self.after_failure(writer), SpaceClass::Reclaim)
     }
 
     /// A successor that copies every batch which a failed writeback may have damaged.
-    fn after_failure(&self, writer: &Writer) -> Takeover {
-        writer.stream.active().distrust();
-        let (p, again) = self.memory.recent().since(writer.stream.reach().proven_to());
-        Takeover { p, again, predecessor: named(&writer.stream.active().header, p) }
+    fn after_failure(&self, writer: &Writer) -> Handover {
+        writer.stream.active().mark_suspect();
+        let (p, again) = self.read_shared.recent().since(writer.stream.offsets().sealable_end());
+        Handover {
+            sealed_at: p,
+            tail: again,
+            predecessor: named(&writer.stream.active().header, p),
+        }
     }
 
     /// A successor that replaces the active segment and copies all of its batches. None if they
     /// exceed `max` bytes or are not all in memory.
-    fn replacement(&self, writer: &Writer, max: u64) -> Option<Takeover> {
-        let (p, again) = self.memory.recent().all(max)?;
-        Some(Takeover { p, again, predecessor: writer.stream.active().header.predecessor })
+    fn replacement(&self, writer: &Writer, max: u64) -> Option<Handover> {
+        let (p, again) = self.read_shared.recent().all(max)?;
+        Some(Handover {
+            sealed_at: p,
+            tail: again,
+            predecessor: writer.stream.active().header.predecessor,
+        })
     }
 
     /// Creates the segment that commits an open. If `replaces`, it replaces the newest segment, so
     /// that restarts do not accumulate small files.
     pub(crate) fn begin_after_open(&self, replaces: bool) -> Result<()> {
-        let (_lane, mut writer) = (self.lane(), self.writer());
+        let (_lane, mut writer) = (self.sync_lock(), self.writer());
         let next = replaces.then(|| self.replacement(&writer, u64::MAX)).flatten();
         let next = next.unwrap_or_else(|| self.after_failure(&writer));
-        self.succeed(&mut writer, next, Need::Vote)
+        self.succeed(&mut writer, next, SpaceClass::Vote)
     }
 
     /// Whether somebody has removed the active segment's file. What is written there is lost with the
@@ -186,7 +206,7 @@ impl Wal {
         let path = segment_path(&*self.fs, writer.stream.active().id());
         if let Some(next) = self.replacement(writer, u64::MAX) {
             tracing::error!(path = %path.display(), "somebody removed it: it is written again");
-            return self.succeed(writer, next, Need::Reclaim);
+            return self.succeed(writer, next, SpaceClass::Reclaim);
         }
         let why = format!("{} was removed by somebody: what it held is lost", path.display());
         self.poison(writer, why.clone());
@@ -198,43 +218,45 @@ impl Wal {
         if !self.is_removed(&self.writer()) {
             return Ok(());
         }
-        let _lane = self.lane();
+        let _lane = self.sync_lock();
         let mut writer = self.writer();
         let removed = writer.stream.halted().is_none() && self.is_removed(&writer);
         if removed { self.restore(&mut writer) } else { Ok(()) }
     }
 
     /// Makes the successor, and goes on in it.
-    fn succeed(&self, writer: &mut Writer, next: Takeover, need: Need) -> Result<()> {
-        let _io = self.memory.pending_io.begin(IoSlot::Writer);
+    fn succeed(&self, writer: &mut Writer, next: Handover, need: SpaceClass) -> Result<()> {
+        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
         if !self.options.background {
-            writer.spares.ballast.audit();
+            writer.file_pool.ballast.audit();
         }
         // The standby files have the first claim on any free space.
         let restocked = self.restock_standby(writer, writer.state_len);
-        let lacks_standby = restocked.is_err() && writer.spares.ballast.standby_count() < 2;
+        let lacks_standby = restocked.is_err() && writer.file_pool.ballast.standby_count() < 2;
         let made = match restocked {
-            Err(e) if lacks_standby => Err(Failure::Before(e)),
-            _ if writer.full.is_some() && need != Need::Entries => {
-                Err(Failure::Before(self.no_room("the disk is full; trim or free disk space")))
+            Err(e) if lacks_standby => Err(CreateError::BeforeRename(e)),
+            _ if writer.full.is_some() && need != SpaceClass::Entries => {
+                Err(CreateError::BeforeRename(
+                    self.no_room("the disk is full; trim or free disk space"),
+                ))
             }
             _ => self.begin_in_free_space(writer, &next),
         };
-        let is_full = matches!(made, Err(Failure::Before(Error::Full { .. })));
+        let is_full = matches!(made, Err(CreateError::BeforeRename(Error::Full { .. })));
         let made = match made {
-            Err(Failure::Before(full)) if is_full => {
+            Err(CreateError::BeforeRename(full)) if is_full => {
                 self.begin_in_standby(writer, next, need, full)
             }
             made => made.map(|(logs, begun)| (next, logs, begun)),
         };
         let (next, logs, begun) = made.map_err(|failure| match failure {
-            Failure::Before(e) => e,
-            Failure::AfterRename(e) => {
+            CreateError::BeforeRename(e) => e,
+            CreateError::AfterRename(e) => {
                 self.poison(writer, e.to_string());
                 e
             }
         })?;
-        let (copied, written) = (next.again_len(), writer.stream.reach().end());
+        let (copied, written) = (next.tail_len(), writer.stream.offsets().end());
         let seals = next.names(writer.stream.active());
         self.adopt(writer, next, logs, begun);
         if let Some(full) = &mut writer.full {
@@ -259,155 +281,165 @@ impl Wal {
     fn begin_in_free_space(
         &self,
         writer: &mut Writer,
-        next: &Takeover,
-    ) -> Result<(Logs, Begun), Failure> {
-        let logs = Logs::of(writer, next);
+        next: &Handover,
+    ) -> Result<(SuccessorLogs, CreatedSegment), CreateError> {
+        let logs = SuccessorLogs::of(writer, next);
         let plan = logs.plan(writer, next);
         let mut made =
-            self.site().begin(&plan, writer.spares.take(writer.stream.active().id()), None);
-        if matches!(&made, Err(Failure::Before(e)) if e.is_not_found()) {
+            self.factory().create(&plan, writer.file_pool.take(writer.stream.active().id()), None);
+        if matches!(&made, Err(CreateError::BeforeRename(e)) if e.is_not_found()) {
             // Another program has deleted the preallocated file.
-            made = self.site().begin(&plan, None, None);
+            made = self.factory().create(&plan, None, None);
         }
-        if matches!(&made, Err(Failure::Before(Error::Full { .. }))) && writer.spares.give_back() {
-            made = self.site().begin(&plan, None, None);
+        if matches!(&made, Err(CreateError::BeforeRename(Error::Full { .. })))
+            && writer.file_pool.release_all()
+        {
+            made = self.factory().create(&plan, None, None);
         }
         made.map(|begun| (logs, begun))
     }
 
     /// The successor is named and durable: the writer stands in it.
-    fn adopt(&self, writer: &mut Writer, next: Takeover, logs: Logs, begun: Begun) {
-        let p = (next.p.end, next.p.seq);
+    fn adopt(
+        &self,
+        writer: &mut Writer,
+        next: Handover,
+        logs: SuccessorLogs,
+        begun: CreatedSegment,
+    ) {
+        let p = (next.sealed_at.end, next.sealed_at.seq);
         let old = Arc::clone(writer.stream.active());
         let segment = begun.segment;
         let many = segment.header.groups;
-        writer.stream.go_on(p, Arc::clone(&segment));
+        writer.stream.switch_segment(p, Arc::clone(&segment));
         // Groups that wrote behind P go on from there. All others find the new segment when they write.
-        let behind = logs.at_p.iter().map(|(&number, (at_p, state))| {
+        let behind = logs.at_seal.iter().map(|(&number, (at_p, state))| {
             (number, Version { state: state.clone(), ..at_p.in_successor(&segment) })
         });
-        let mut behind: BTreeMap<Number, Version> = behind.collect();
-        let state = Proven { end: begun.state_end, seq: next.p.seq };
-        let mut again = Vec::with_capacity(begun.moved.len());
+        let mut behind: BTreeMap<GroupNumber, Version> = behind.collect();
+        let state = DurablePoint { end: begun.state_end, seq: next.sealed_at.seq };
+        let mut again = Vec::with_capacity(begun.copied.len());
         // Of a corrupt group only what was carried counts.
         let stopped =
-            logs.newest.iter().filter(|log| log.harm.is_some_and(|harm| harm.is_lasting()));
-        let stopped: BTreeSet<Number> = stopped.map(|log| log.number).collect();
-        for Placed { segment, offset, end, seq, bytes } in begun.moved {
-            let mut replaced = Replaced::default();
-            tell_deeds(&bytes.whole(), many, |number, did| {
-                let counts = matches!(did, Did::Carry(_)) || !stopped.contains(&number);
+            logs.newest.iter().filter(|log| log.harm.is_some_and(|harm| harm.is_permanent()));
+        let stopped: BTreeSet<GroupNumber> = stopped.map(|log| log.number).collect();
+        for WrittenBatch { segment, offset, end, seq, bytes } in begun.copied {
+            let mut replaced = ReplacedVersions::default();
+            for_each_change(&bytes.contiguous(), many, |number, did| {
+                let counts =
+                    matches!(did, ReplayedChange::Rewrite(_)) || !stopped.contains(&number);
                 // Nor does anything of a group that is gone meanwhile.
                 if let Some(last) = behind.get_mut(&number).filter(|_| counts) {
-                    let after = last.and_again(&did, seq, offset);
+                    let after = last.after_copy(&did, seq, offset);
                     replaced.and(number, Arc::new(std::mem::replace(last, after)));
                 }
             });
-            again.push(Kept { segment, offset, end, seq, bytes, before: replaced });
+            again.push(CachedBatch { segment, offset, end, seq, bytes, before: replaced });
         }
-        self.memory.recent().go_on(next.p.end, (segment.id(), state), again);
+        self.read_shared.recent().switch_segment(next.sealed_at.end, (segment.id(), state), again);
         for (number, last) in behind {
-            let Some(log) = writer.members.log(number) else { continue };
+            let Some(log) = writer.groups.log(number) else { continue };
             // What the newest version says beyond the batches written again stays.
             let state = log.version().state.clone();
             log.publish(Arc::new(Version { state, ..last }));
         }
-        let seq = writer.stream.reach().seq();
+        let seq = writer.stream.offsets().seq();
         self.watermark.advance(seq);
-        let old_one = next.names(&old).then(|| (Arc::clone(&old), Identity::of(&old.header, p)));
+        let old_one =
+            next.names(&old).then(|| (Arc::clone(&old), SegmentIdentity::of(&old.header, p)));
         if old_one.is_none() {
             self.forget(writer, &old);
         }
-        writer.chores.turns.push(Turn { old: old_one, logs: logs.into_at_p() });
+        writer.tasks.rotations.push(Rotation { old: old_one, logs: logs.into_at_seal() });
         if !(many && self.options.background) || writer.full.is_some() {
             // This is cheap, or there is no worker, or the old files must be closed right away.
-            writer.follow_all(0, usize::MAX);
+            writer.advance_groups(0, usize::MAX);
             if many {
-                drop(self.memory.recent().take_versions());
+                drop(self.read_shared.recent().take_versions());
             }
-            let turns = std::mem::take(&mut writer.chores.turns);
-            writer.chores.unindexed.extend(turns.into_iter().filter_map(Turn::into_sealed));
+            let turns = std::mem::take(&mut writer.tasks.rotations);
+            writer
+                .tasks
+                .unindexed
+                .extend(turns.into_iter().filter_map(Rotation::into_pending_index));
         }
         self.release_files(writer, begun.shared);
     }
 
     /// Deletes the files that the new State has made obsolete. `shared` is its record for groups.
-    fn release_files(&self, writer: &mut Writer, shared: Option<Shared>) {
-        let seq = writer.stream.reach().seq();
+    fn release_files(&self, writer: &mut Writer, shared: Option<SharedState>) {
+        let seq = writer.stream.offsets().seq();
         if shared.is_none() && writer.full.is_some() {
             // An earlier trim may have emptied the segment that was active then.
-            writer.retention.record(seq, Release::Trim(self.published.version().state.first));
+            writer.retention.record(seq, Release::Trim(self.group0.version().state.first));
         }
         writer.retention.prove(seq, writer.stream.chain());
         if let Some(shared) = shared {
-            writer.members.begun(shared, seq);
-            writer.retention.oldest = shared.oldest;
+            writer.groups.record_new_segment(shared, seq);
+            writer.retention.oldest = shared.oldest_segment;
         }
-        (writer.chores.has_released, writer.chores.rotation_error) = (false, None);
-        writer.chores.is_exhausted &= writer.full.is_some();
+        (writer.tasks.has_released, writer.tasks.rotation_error) = (false, None);
+        writer.tasks.is_exhausted &= writer.full.is_some();
         self.delete_obsolete(writer);
     }
 
     /// Recycles a replaced segment as a standby file, or queues it for deletion.
     fn forget(&self, writer: &mut Writer, old: &Arc<Segment>) {
-        writer.stream.forget(old.id());
+        writer.stream.remove_replaced(old.id());
         let name = segment_name(old.id());
         // DURABILITY: no directory sync: if the name reappears, the chain skips it and the next
         // open deletes it.
-        let is_gone = old.leave().is_ok()
+        let is_gone = old.mark_unlinked().is_ok()
             && (writer.full.is_some()
-                && writer.spares.ballast.recycle(&name, old.disk_len(), Some(old))
+                && writer.file_pool.ballast.recycle(&name, old.disk_len(), Some(old))
                 || self.fs.unlink(Dir::Root, &name).is_ok());
         if !is_gone {
-            old.distrust();
-            writer.chores.undeleted.push(Arc::clone(old));
+            old.mark_suspect();
+            writer.tasks.undeleted.push(Arc::clone(old));
         }
     }
 }
 
 /// The logs that a successor begins with.
-pub(super) struct Logs {
+pub(super) struct SuccessorLogs {
     /// Those that live, in the order of their numbers.
-    newest: Vec<Newest>,
+    newest: Vec<CurrentLog>,
     /// Of those that wrote behind P: as of P, and that state with the newest promises.
-    at_p: BTreeMap<Number, (Arc<Version>, LogState)>,
+    at_seal: BTreeMap<GroupNumber, (Arc<Version>, LogState)>,
 }
 
 /// A log as it is now.
-struct Newest {
-    number: Number,
+struct CurrentLog {
+    number: GroupNumber,
     key: u64,
-    harm: Option<Harm>,
+    harm: Option<GroupCorruption>,
     log: Arc<Version>,
 }
 
-impl Logs {
-    fn of(writer: &Writer, next: &Takeover) -> Self {
-        let newest = |Living { key, log, harm, .. }: &Living| Newest {
-            number: log.number,
-            key: *key,
-            harm: *harm,
-            log: log.version(),
+impl SuccessorLogs {
+    fn of(writer: &Writer, next: &Handover) -> Self {
+        let newest = |RegisteredGroup { key, log, corruption: harm, .. }: &RegisteredGroup| {
+            CurrentLog { number: log.number, key: *key, harm: *harm, log: log.version() }
         };
-        let newest: Vec<Newest> = writer.members.all().map(newest).collect();
-        let at_p = next.as_of_p().into_iter().filter_map(|(number, at_p)| {
+        let newest: Vec<CurrentLog> = writer.groups.all().map(newest).collect();
+        let at_p = next.at_sealed_len().into_iter().filter_map(|(number, at_p)| {
             let at = newest.binary_search_by_key(&number, |newest| newest.number).ok()?;
             let newest = &newest[at].log.state;
             let mut state = LogState { maybe_lost: newest.maybe_lost, ..at_p.state.clone() };
-            Promises::of(newest).give(&mut state);
+            GroupHardState::of(newest).copy_to(&mut state);
             Some((number, (at_p, state)))
         });
-        Self { at_p: at_p.collect(), newest }
+        Self { at_seal: at_p.collect(), newest }
     }
 
-    fn plan<'a>(&'a self, writer: &Writer, next: &'a Takeover) -> Plan<'a> {
-        let standing = |&Newest { number, key, harm, ref log }: &'a Newest| {
-            let at_p = self.at_p.get(&number);
-            Standing {
+    fn plan<'a>(&'a self, writer: &Writer, next: &'a Handover) -> SuccessorPlan<'a> {
+        let standing = |&CurrentLog { number, key, harm, ref log }: &'a CurrentLog| {
+            let at_p = self.at_seal.get(&number);
+            GroupSeed {
                 number,
                 key,
-                harm,
-                wrote: (at_p.map_or(log.seq, |(at_p, _)| at_p.seq), log.seq),
+                corruption: harm,
+                last_write_seqs: (at_p.map_or(log.seq, |(at_p, _)| at_p.seq), log.seq),
                 state: at_p.map_or(&log.state, |(_, state)| state),
                 newest: &log.state,
             }
@@ -418,21 +450,21 @@ impl Logs {
         let needs_space = writer.full.is_some() && !next.names(writer.stream.active());
         let predecessor =
             next.predecessor.filter(|p| p.id >= writer.retention.oldest && !needs_space);
-        Plan {
+        SuccessorPlan {
             id,
             predecessor: next.predecessor,
             groups: self.newest.iter().map(standing).collect(),
-            shared: writer.members.next_shared(predecessor.map_or(id, |p| p.id)),
-            seq: next.p.seq,
-            again: &next.again,
+            shared: writer.groups.next_shared(predecessor.map_or(id, |p| p.id)),
+            seq: next.sealed_at.seq,
+            tail: &next.tail,
             batch_max_min: writer.stream.batch_max_min(),
         }
     }
 
     /// All logs as of P.
-    fn into_at_p(mut self) -> Vec<(Number, Arc<Version>)> {
-        let log = |Newest { number, log, .. }| {
-            let at_p = self.at_p.remove(&number);
+    fn into_at_seal(mut self) -> Vec<(GroupNumber, Arc<Version>)> {
+        let log = |CurrentLog { number, log, .. }| {
+            let at_p = self.at_seal.remove(&number);
             (number, at_p.map_or(log, |(at_p, _)| at_p))
         };
         self.newest.into_iter().map(log).collect()
@@ -444,6 +476,6 @@ fn is_missing(e: &std::io::Error) -> bool {
 }
 
 /// What a successor says of the segment with this header, which ends at `p`.
-fn named(header: &Header, p: Proven) -> Option<Predecessor> {
-    Some(Predecessor { id: header.id, salt: header.salt, end: p.end, last_seq: p.seq })
+fn named(header: &SegmentHeader, p: DurablePoint) -> Option<Predecessor> {
+    Some(Predecessor { id: header.id, salt: header.salt, sealed_len: p.end, last_seq: p.seq })
 }

@@ -7,10 +7,10 @@ use crate::{
     error::{Error, Result},
     fs::SyncPoint,
     metrics,
-    read::recent::Kept,
+    read::batch_cache::CachedBatch,
     segment::Segment,
-    stream::{Spent, reach::Covered, stall::IoSlot},
-    write::{Lane, Wal, Writer},
+    stream::{Unwritable, offsets::SyncCoverage, stall::IoSlot},
+    write::{SyncGuard, Wal, Writer},
 };
 
 impl Wal {
@@ -19,14 +19,14 @@ impl Wal {
     /// # Errors
     /// `Poisoned` and what the disk says; what was written is then unknown.
     pub(crate) fn sync(&self) -> Result<()> {
-        let lane = self.lane();
+        let lane = self.sync_lock();
         let (segment, covered) = {
             let mut writer = self.writer();
             writer.stream.check_poison()?;
             match writer.stream.begin_sync() {
                 Ok(Some(begun)) => begun,
                 Ok(None) => return Ok(()),
-                Err(Spent) => return self.go_on(&lane, &mut writer),
+                Err(Unwritable) => return self.replace_failed_segment(&lane, &mut writer),
             }
         };
         let started = std::time::Instant::now();
@@ -46,7 +46,7 @@ impl Wal {
             // What this sync was asked for is durable; what was kept back goes on in a successor, now
             // or when it is to be synced.
             tracing::warn!(error = %e, "what was gathered could not be written");
-            let _ = self.go_on(&lane, &mut writer);
+            let _ = self.replace_failed_segment(&lane, &mut writer);
         }
         drop(writer);
         drop(gone);
@@ -55,11 +55,14 @@ impl Wal {
 
     /// Records what a sync covered. Returns what is no longer kept in memory, for the caller to drop
     /// where nobody waits for it.
-    pub(crate) fn synced(&self, writer: &mut Writer, covered: Covered) -> Vec<Kept> {
+    pub(crate) fn synced(&self, writer: &mut Writer, covered: SyncCoverage) -> Vec<CachedBatch> {
         writer.stream.synced(covered);
-        let gone = self.memory.evict(writer.stream.reach().safe());
+        let gone = self.read_shared.evict(writer.stream.offsets().stable_end());
         self.watermark.advance(covered.seq);
-        if writer.retention.prove(writer.stream.reach().stated(), writer.stream.chain()) {
+        if writer
+            .retention
+            .prove(writer.stream.offsets().synced_marker_seq(), writer.stream.chain())
+        {
             self.delete_obsolete(writer);
         }
         gone
@@ -68,14 +71,14 @@ impl Wal {
     /// A failed sync ends the file; the log goes on in a successor or stops.
     pub(crate) fn sync_failed(
         &self,
-        lane: &Lane<'_>,
+        lane: &SyncGuard<'_>,
         writer: &mut Writer,
         e: &Error,
     ) -> Result<()> {
         tracing::error!(error = %e, segment = writer.stream.active().id(), "sync failed");
         metrics::sync_failed();
-        writer.stream.spend(e.to_string());
-        if let Err(next) = self.go_on(lane, writer) {
+        writer.stream.mark_unwritable(e.to_string());
+        if let Err(next) = self.replace_failed_segment(lane, writer) {
             self.poison(writer, format!("{e}; then {next}"));
             return Err(next);
         }
@@ -93,20 +96,20 @@ impl Wal {
         if self.options.omit_sync == Some(point) {
             return Ok(());
         }
-        let _io = self.memory.pending_io.begin(IoSlot::Sync);
+        let _io = self.read_shared.pending_io.begin(IoSlot::Sync);
         // DURABILITY: each caller says which promise rests on this call.
         segment.file.sync().map_err(|e| Error::io("sync", &segment.path, e))
     }
 
     /// Writes a marker that states what is durable by now. Not synced. False where none fits.
     pub(crate) fn marker(&self, writer: &mut Writer) -> Result<bool> {
-        if !writer.members.are_many() {
-            return writer.stream.marker(self.published.version().promises()?);
+        if !writer.groups.is_multi_group() {
+            return writer.stream.marker(self.group0.version().hard_state_ops()?);
         }
-        let seq = writer.stream.reach().seq();
-        let written = writer.stream.marker(writer.members.marker(seq, &[]))?;
+        let seq = writer.stream.offsets().seq();
+        let written = writer.stream.marker(writer.groups.marker(seq, &[]))?;
         if written {
-            writer.members.marked(seq);
+            writer.groups.record_marker(seq);
         }
         Ok(written)
     }

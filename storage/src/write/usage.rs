@@ -41,23 +41,23 @@ impl Wal {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(super) fn usage(&self) -> Usage {
         let writer = self.writer();
-        let logs: Vec<_> = writer.members.logs().cloned().collect();
+        let logs: Vec<_> = writer.groups.logs().cloned().collect();
         let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest);
         let segments = chain.map(|s| SegmentUsage { id: s.id(), len: s.disk_len(), live: 0 });
         let mut usage = Usage {
             segments: segments.collect(),
             segment_size: self.options.segment_size,
-            overhead: writer.spares.ballast.segment_overhead(writer.state_len),
-            standby_len: writer.spares.ballast.standby_len(),
-            can_rewrite: writer.members.are_many(),
+            overhead: writer.file_pool.ballast.segment_overhead(writer.state_len),
+            standby_len: writer.file_pool.ballast.standby_len(),
+            can_rewrite: writer.groups.is_multi_group(),
         };
         if let Some(active) = usage.segments.last_mut() {
             // Its preallocated space is not garbage.
-            active.len = writer.stream.reach().end();
+            active.len = writer.stream.offsets().end();
         }
         drop(writer);
         for log in logs {
-            let Version { state, map, .. } = &*log.version();
+            let Version { state, index: map, .. } = &*log.version();
             map.live_bytes(state.first, state.next, |id, bytes| {
                 if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {
                     let segment = &mut usage.segments[at];
@@ -120,18 +120,18 @@ impl Usage {
 /// The size of the rewrite pool: the most space that rewriting the segments in order can need at
 /// any point, assuming that everything in them is live.
 pub(super) fn pool_target(writer: &Writer, segment_size: u64) -> u64 {
-    if !writer.members.are_many() {
+    if !writer.groups.is_multi_group() {
         return 0;
     }
-    let ballast = &writer.spares.ballast;
+    let ballast = &writer.file_pool.ballast;
     let overhead = ballast.segment_overhead(writer.state_len);
     let capacity = segment_size.saturating_sub(overhead).max(segment_size / 4);
     let (mut written, mut freed, mut peak) = (0_u64, 0, 0);
     for segment in writer.stream.chain() {
         // Stay ahead of the writer in the active segment.
-        let active_end = || (2 * writer.stream.reach().end()).min(segment_size);
+        let active_end = || (2 * writer.stream.offsets().end()).min(segment_size);
         let end = segment.sealed().map_or_else(active_end, |(end, _)| end);
-        written += end.saturating_sub(segment.header.born_end.min(overhead));
+        written += end.saturating_sub(segment.header.initial_synced_len.min(overhead));
         peak = peak.max((written + written.div_ceil(capacity) * overhead).saturating_sub(freed));
         freed += segment.disk_len();
     }

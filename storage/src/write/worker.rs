@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     error::Result,
-    segment::build::Blank,
+    segment::build::BlankFile,
     write::{Wal, reclaim::Pacer},
 };
 
@@ -25,13 +25,19 @@ pub(crate) struct WorkerState {
     written_at: Instant,
     audited_at: Instant,
     /// A partly zero-filled file for the next segment.
-    spare: Option<Blank>,
+    next_file: Option<BlankFile>,
     pacer: Pacer,
 }
 
 impl WorkerState {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { writes: 0, written_at: now, audited_at: now, spare: None, pacer: Pacer::default() }
+        Self {
+            writes: 0,
+            written_at: now,
+            audited_at: now,
+            next_file: None,
+            pacer: Pacer::default(),
+        }
     }
 }
 
@@ -41,7 +47,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     while let Some(wal) = wal.upgrade()
         && wal.wake.wait(wal.options.idle_marker.min(Duration::from_millis(100)))
     {
-        wal.run_worker_round(&mut state, Instant::now());
+        wal.run_tasks(&mut state, Instant::now());
     }
 }
 
@@ -54,15 +60,15 @@ pub(super) fn report(task: &str, result: Result<()>) {
 
 impl Wal {
     /// Runs each task once. Reads no clock, so that tests can drive it.
-    pub(crate) fn run_worker_round(&self, state: &mut WorkerState, now: Instant) {
+    pub(crate) fn run_tasks(&self, state: &mut WorkerState, now: Instant) {
         report("unblock try_write", self.unblock_writers());
         {
             let writer = self.writer();
             if writer.stream.check_poison().is_err() {
                 return;
             }
-            if writer.chores.writes() != state.writes {
-                (state.writes, state.written_at) = (writer.chores.writes(), now);
+            if writer.tasks.writes() != state.writes {
+                (state.writes, state.written_at) = (writer.tasks.writes(), now);
             }
         }
         let is_idle = now - state.written_at >= self.options.idle_marker;
@@ -72,7 +78,7 @@ impl Wal {
             state.audited_at = now;
             report("restock the ballast", self.audit_ballast());
         }
-        self.preallocate(&mut state.spare, is_idle.then_some(state.writes));
+        self.preallocate(&mut state.next_file, is_idle.then_some(state.writes));
         self.write_pending_indexes();
         self.mark_damaged();
         report("reclaim space", self.reclaim_in_background(&mut state.pacer, now));
@@ -80,14 +86,14 @@ impl Wal {
 
     /// Runs the sync or rotation that `try_write` could not wait for.
     pub(super) fn unblock_writers(&self) -> Result<()> {
-        let (sync, rotate) = self.writer().chores.take_due();
+        let (sync, rotate) = self.writer().tasks.take_due();
         if sync {
             self.sync()?;
         }
         if let Some((segment, need)) = rotate
-            && let Err(e) = self.leave(segment, need)
+            && let Err(e) = self.rotate_if_active(segment, need)
         {
-            self.writer().chores.rotation_error = Some((need, e));
+            self.writer().tasks.rotation_error = Some((need, e));
         }
         Ok(())
     }
@@ -95,13 +101,13 @@ impl Wal {
     /// Syncs if the write window is half full. Otherwise proves the last batch of an idle log durable.
     fn sync_or_mark(&self, is_idle: bool) -> Result<()> {
         let mut writer = self.writer();
-        let reach = writer.stream.reach();
+        let reach = writer.stream.offsets();
         if writer.stream.halted().is_some() {
             Ok(())
         } else if reach.unsynced() > self.options.write_window / 2 {
             drop(writer);
             self.sync()
-        } else if is_idle && reach.durable() > reach.said() {
+        } else if is_idle && reach.durable() > reach.marker_seq() {
             self.marker(&mut writer)?;
             drop(writer);
             self.check_name()
@@ -112,7 +118,7 @@ impl Wal {
 
     fn audit_ballast(&self) -> Result<()> {
         let mut writer = self.writer();
-        writer.spares.ballast.audit();
+        writer.file_pool.ballast.audit();
         if writer.full.is_some() {
             self.resume_if_room(&mut writer);
             return Ok(());
@@ -125,18 +131,18 @@ impl Wal {
     pub(super) fn finish_rotations(&self) {
         /// Groups that are moved while the writer lock is held once.
         const STEP: usize = 64;
-        let turns = std::mem::take(&mut self.writer().chores.turns);
+        let turns = std::mem::take(&mut self.writer().tasks.rotations);
         if turns.is_empty() {
             return;
         }
         let mut from = Some(0);
         while let Some(number) = from {
-            from = self.writer().follow_all(number, STEP);
+            from = self.writer().advance_groups(number, STEP);
         }
-        drop(self.memory.recent().take_versions());
+        drop(self.read_shared.recent().take_versions());
         for turn in turns {
-            let sealed = turn.into_sealed();
-            self.writer().chores.unindexed.extend(sealed);
+            let sealed = turn.into_pending_index();
+            self.writer().tasks.unindexed.extend(sealed);
         }
     }
 }

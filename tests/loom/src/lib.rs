@@ -1,5 +1,5 @@
 //! The group commit (`storage/src/stream/watermark.rs`) and the rounds of many threads
-//! (`storage/src/stream/rounds.rs`) under loom, which runs every interleaving of a few threads and
+//! (`storage/src/stream/write_queue.rs`) under loom, which runs every interleaving of a few threads and
 //! every value that a relaxed load may see.
 //!
 //! The files themselves are compiled here, with loom's primitives in place of the standard ones; around
@@ -14,8 +14,8 @@
 #[cfg(test)]
 #[path = "../../../storage/src/stream"]
 mod stream {
-    pub(crate) mod rounds;
     pub(crate) mod watermark;
+    pub(crate) mod write_queue;
 }
 
 /// What the two need of the crate's errors.
@@ -33,9 +33,9 @@ mod error {
 }
 
 #[cfg(test)]
-mod rounds;
-#[cfg(test)]
 mod watermark;
+#[cfg(test)]
+mod write_queue;
 
 /// Runs `history` in every order, or in all that need no more than so many preemptions.
 #[cfg(test)]

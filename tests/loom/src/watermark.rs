@@ -149,7 +149,7 @@ fn a_sync_by_somebody_else_serves_who_waits() {
 /// Has a thread lead in crowds, which begin with two here.
 fn help(disk: &Arc<Disk>) -> thread::JoinHandle<()> {
     let disk = Arc::clone(disk);
-    thread::spawn(move || disk.watermark.help(&|| disk.sync()))
+    thread::spawn(move || disk.watermark.run_flusher(&|| disk.sync()))
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_helper_leads_in_a_crowd_and_ends_with_the_log() {
         assert!(!disk.watermark.is_awaited());
         disk.watermark.close();
         helper.join().unwrap();
-        assert!(!disk.watermark.misses_helper());
+        assert!(!disk.watermark.needs_flusher());
     });
 }
 
@@ -218,7 +218,7 @@ fn notify(disk: &Arc<Disk>, calls: &Calls) -> u64 {
 
 fn serve(disk: &Arc<Disk>) -> thread::JoinHandle<()> {
     let disk = Arc::clone(disk);
-    thread::spawn(move || disk.watermark.serve(&|| disk.sync()))
+    thread::spawn(move || disk.watermark.run_callback_thread(&|| disk.sync()))
 }
 
 #[test]

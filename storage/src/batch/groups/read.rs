@@ -1,11 +1,11 @@
 //! Bytes → the sections of a batch of many groups, safe on hostile bytes like the codec below.
 
-use super::{Created, Number};
+use super::{GroupNumber, NewGroup};
 use crate::{
     batch::{
-        BadPayload, Flaw, HEAD_LEN, Head, Run, Section,
-        change::Appended,
-        decode::{Fields, check_bodies, parse, split},
+        BATCH_HEADER_LEN, BadPayload, BatchHeader, DecodeError, EntryRun, Section,
+        change::AppendedRun,
+        decode::{FieldReader, check_bodies, parse, split},
         is_zero, kind,
     },
     entry::EntryId,
@@ -13,32 +13,32 @@ use crate::{
 
 /// One section, and whose it is.
 #[derive(Clone, Debug)]
-pub(crate) struct Told<'a> {
-    pub(crate) number: Number,
+pub(crate) struct GroupSection<'a> {
+    pub(crate) number: GroupNumber,
     pub(crate) link: u32,
-    pub(crate) what: What<'a>,
+    pub(crate) body: SectionBody<'a>,
 }
 
 /// What a section says.
 #[derive(Clone, Debug)]
-pub(crate) enum What<'a> {
+pub(crate) enum SectionBody<'a> {
     /// What a single log has too.
-    Own(Section<'a>),
+    Log(Section<'a>),
     /// State of a group: the section, and the bytes in it that a single log does not use.
-    Row(Section<'a>, &'a [u8]),
-    Create(Created),
+    StateRow(Section<'a>, &'a [u8]),
+    Create(NewGroup),
     Destroy,
-    Carry(Run<'a>),
-    CarryLost(EntryId, Option<u32>),
+    Rewrite(EntryRun<'a>),
+    RewriteLost(EntryId, Option<u32>),
     /// The content of a marker's first section.
     Summary(&'a [u8]),
 }
 
 /// The sections of a batch whose head CRC was checked, in order.
 ///
-/// Yields `Err(Flaw::Meaning)` once and ends where they say what no writer writes.
+/// Yields `Err(DecodeError::Meaning)` once and ends where they say what no writer writes.
 #[derive(Clone, Debug)]
-pub(crate) struct Tellings<'a> {
+pub(crate) struct GroupSections<'a> {
     sections: &'a [u8],
     /// Where the next body begins, counted from the start of the batch.
     body: usize,
@@ -46,15 +46,15 @@ pub(crate) struct Tellings<'a> {
     end: usize,
 }
 
-impl<'a> Tellings<'a> {
+impl<'a> GroupSections<'a> {
     /// Of the batch whose head and sections are at the start of `bytes`.
-    pub(crate) fn of(head: &Head, bytes: &'a [u8]) -> Self {
-        let sections = bytes.get(HEAD_LEN..head.head_len()).unwrap_or_default();
-        Self { sections, body: head.head_len(), end: head.content_len() }
+    pub(crate) fn of(head: &BatchHeader, bytes: &'a [u8]) -> Self {
+        let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len()).unwrap_or_default();
+        Self { sections, body: head.metadata_len(), end: head.content_len() }
     }
 
     /// Bytes of the sections that were not yielded yet.
-    pub(crate) const fn left(&self) -> usize {
+    pub(crate) const fn remaining_len(&self) -> usize {
         self.sections.len()
     }
 
@@ -63,24 +63,24 @@ impl<'a> Tellings<'a> {
         self.sections.is_empty() && self.body == self.end
     }
 
-    fn step(&mut self) -> Option<Told<'a>> {
+    fn step(&mut self) -> Option<GroupSection<'a>> {
         let (kind, owner, content, rest) = split(self.sections)?;
-        let what = What::parse(kind, content, self.body)?;
+        let what = SectionBody::parse(kind, content, self.body)?;
         let len = match &what {
-            What::Own(section) | What::Row(section, _) => section.body_len()?,
-            What::Carry(run) => Section::Entries(*run).body_len()?,
+            SectionBody::Log(section) | SectionBody::StateRow(section, _) => section.body_len()?,
+            SectionBody::Rewrite(run) => Section::Entries(*run).body_len()?,
             _ => 0,
         };
         self.sections = rest;
         self.body = self.body.checked_add(len)?;
         #[expect(clippy::cast_possible_truncation, reason = "the two halves")]
         let (number, link) = (owner as u32, (owner >> 32) as u32);
-        (self.body <= self.end).then_some(Told { number, link, what })
+        (self.body <= self.end).then_some(GroupSection { number, link, body: what })
     }
 }
 
-impl<'a> Iterator for Tellings<'a> {
-    type Item = Result<Told<'a>, Flaw>;
+impl<'a> Iterator for GroupSections<'a> {
+    type Item = Result<GroupSection<'a>, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.is_done() {
@@ -89,29 +89,29 @@ impl<'a> Iterator for Tellings<'a> {
         let told = if self.sections.is_empty() { None } else { self.step() };
         Some(told.ok_or_else(|| {
             (self.sections, self.end) = (&[], self.body);
-            Flaw::Meaning
+            DecodeError::Malformed
         }))
     }
 }
 
-impl<'a> What<'a> {
+impl<'a> SectionBody<'a> {
     fn parse(kind: u16, content: &'a [u8], body: usize) -> Option<Self> {
-        let mut at = Fields::of(content);
+        let mut at = FieldReader::of(content);
         let what = match kind {
-            kind::CREATE => Self::Create(Created { key: at.u64()?, first: at.u64()? }),
+            kind::CREATE => Self::Create(NewGroup { key: at.u64()?, first: at.u64()? }),
             kind::DESTROY => Self::Destroy,
-            kind::CARRY => Self::Carry(at.run(body)?),
-            kind::CARRY_LOST => {
+            kind::REWRITE => Self::Rewrite(at.run(body)?),
+            kind::REWRITE_LOST => {
                 let (id, crc, known) = (at.id()?, at.u32()?, at.u32()?);
                 let fits = known == 1 || (known == 0 && crc == 0);
-                fits.then_some(Self::CarryLost(id, (known == 1).then_some(crc)))?
+                fits.then_some(Self::RewriteLost(id, (known == 1).then_some(crc)))?
             }
             kind::SUMMARY => return Some(Self::Summary(content)),
             kind::STATE => {
                 let section = parse(kind, content, body)?;
-                return Some(Self::Row(section, content.get(128..160)?));
+                return Some(Self::StateRow(section, content.get(128..160)?));
             }
-            _ => return parse(kind, content, body).map(Self::Own),
+            _ => return parse(kind, content, body).map(Self::Log),
         };
         at.is_done().then_some(what)
     }
@@ -121,18 +121,20 @@ impl<'a> What<'a> {
 /// checked.
 ///
 /// # Errors
-/// `Flaw::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Meaning` where the sections say what no writer writes.
 pub(crate) fn bad_payloads(
-    head: &Head,
+    head: &BatchHeader,
     bytes: &[u8],
-) -> Result<(Vec<BadPayload>, Vec<Number>), Flaw> {
+) -> Result<(Vec<BadPayload>, Vec<GroupNumber>), DecodeError> {
     let (mut payloads, mut slots) = (Vec::new(), Vec::new());
-    for told in Tellings::of(head, bytes) {
-        let Told { number, what, .. } = told?;
+    for told in GroupSections::of(head, bytes) {
+        let GroupSection { number, body: what, .. } = told?;
         let mut note = |payload| payloads.push(BadPayload { number, ..payload });
         let slots_check = match what {
-            What::Own(section) | What::Row(section, _) => check_bodies(&section, bytes, &mut note),
-            What::Carry(run) => check_bodies(&Section::Entries(run), bytes, &mut note),
+            SectionBody::Log(section) | SectionBody::StateRow(section, _) => {
+                check_bodies(&section, bytes, &mut note)
+            }
+            SectionBody::Rewrite(run) => check_bodies(&Section::Entries(run), bytes, &mut note),
             _ => true,
         };
         if !slots_check {
@@ -144,31 +146,36 @@ pub(crate) fn bad_payloads(
 
 /// A batch that is nothing but one run of entries of one group, as nearly all are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Only {
-    pub(crate) number: Number,
+pub(crate) struct PlainAppend {
+    pub(crate) number: GroupNumber,
     pub(crate) link: u32,
-    pub(crate) run: Appended,
+    pub(crate) run: AppendedRun,
 }
 
 /// Whether all bodies of a batch check. Where it appends one run to one group and does nothing else, it
 /// says so: nobody need parse it again.
 ///
 /// # Errors
-/// `Flaw::Body`, and `Flaw::Meaning` as for [`bad_payloads`].
-pub(crate) fn bodies_check(head: &Head, bytes: &[u8]) -> Result<Option<Only>, Flaw> {
-    let mut all = Tellings::of(head, bytes);
+/// `DecodeError::Body`, and `DecodeError::Meaning` as for [`bad_payloads`].
+pub(crate) fn verify_bodies(
+    head: &BatchHeader,
+    bytes: &[u8],
+) -> Result<Option<PlainAppend>, DecodeError> {
+    let mut all = GroupSections::of(head, bytes);
     let first = all.next().transpose()?;
     let only = match first {
-        Some(Told { number, link, what: What::Own(Section::Entries(run)) }) if all.is_done() => {
-            Some((Only { number, link, run: run.appended() }, run))
+        Some(GroupSection { number, link, body: SectionBody::Log(Section::Entries(run)) })
+            if all.is_done() =>
+        {
+            Some((PlainAppend { number, link, run: run.appended() }, run))
         }
         _ => None,
     };
     let sound = match &only {
-        Some((_, run)) => run.checks(bytes),
+        Some((_, run)) => run.are_payloads_valid(bytes),
         None => bad_payloads(head, bytes)? == (Vec::new(), Vec::new()),
     };
     // The padding is part of the batch: it was written as zeros with it.
     let padding = bytes.get(head.content_len()..head.len()).is_some_and(is_zero);
-    if sound && padding { Ok(only.map(|(only, _)| only)) } else { Err(Flaw::Body) }
+    if sound && padding { Ok(only.map(|(only, _)| only)) } else { Err(DecodeError::BodyChecksum) }
 }

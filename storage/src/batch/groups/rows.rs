@@ -9,32 +9,32 @@
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
-    Number, Shared,
-    harm::Harm,
-    read::{Tellings, Told, What},
+    GroupNumber, SharedState,
+    corruption::GroupCorruption,
+    read::{GroupSection, GroupSections, SectionBody},
     summary,
 };
-use crate::batch::{Flaw, Head, Section, encode::Encoder, state::LogState};
+use crate::batch::{BatchHeader, DecodeError, Section, encode::Encoder, state::LogState};
 
 /// A batch of rows ends once it has so many bytes: one page that is bad hits some forty groups at most.
 const BATCH_LEN: usize = 4 << 10;
 
 /// What State says of one group. `S` is its log's state, or a reference to that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Row<S> {
-    pub(crate) number: Number,
+pub(crate) struct StateRow<S> {
+    pub(crate) number: GroupNumber,
     pub(crate) key: u64,
     /// Sequence of the last batch that the group wrote.
-    pub(crate) wrote: u64,
+    pub(crate) last_write_seq: u64,
     /// Why it is corrupt, if it is.
-    pub(crate) harm: Option<Harm>,
+    pub(crate) corruption: Option<GroupCorruption>,
     pub(crate) state: S,
 }
 
 /// The batches that hold `rows`, not sealed yet. `shared` stands behind the last.
 pub(crate) fn encode<'a>(
-    rows: impl IntoIterator<Item = Row<&'a LogState>>,
-    shared: Shared,
+    rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
+    shared: SharedState,
 ) -> Vec<Vec<u8>> {
     let mut batches = Vec::new();
     let mut rows = rows.into_iter().peekable();
@@ -42,16 +42,17 @@ pub(crate) fn encode<'a>(
         let mut out = Encoder::with_capacity(BATCH_LEN + 512);
         let (mut states, mut len) = (Vec::with_capacity(BATCH_LEN / 184 + 1), 0);
         while len < BATCH_LEN
-            && let Some(Row { number, key, wrote, harm, state }) = rows.next()
+            && let Some(StateRow { number, key, last_write_seq: wrote, corruption: harm, state }) =
+                rows.next()
         {
-            let [segment, more] = Harm::words(harm);
+            let [segment, more] = GroupCorruption::encode(harm);
             out.group = number;
             out.state(state, [key, wrote, segment, more]);
             len += 184 + state.slots.values().map(|slot| 24 + slot.value.len()).sum::<usize>();
             states.push(state);
         }
         if rows.peek().is_none() {
-            summary::share(&mut out, shared);
+            summary::encode_shared(&mut out, shared);
         }
         let slots = states.iter().flat_map(|state| state.slots.values());
         batches.push(out.finish(slots.map(|slot| &slot.value)).into_vec());
@@ -62,24 +63,26 @@ pub(crate) fn encode<'a>(
 /// The rows of one batch, and behind the last what is said for all; `bytes` is the whole batch, checked.
 ///
 /// # Errors
-/// `Flaw::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Meaning` where the sections say what no writer writes.
 pub(crate) fn decode(
-    head: &Head,
+    head: &BatchHeader,
     bytes: &[u8],
-) -> Result<(Vec<Row<LogState>>, Option<Shared>), Flaw> {
+) -> Result<(Vec<StateRow<LogState>>, Option<SharedState>), DecodeError> {
     let (mut rows, mut shared) = (Vec::new(), None);
-    for told in Tellings::of(head, bytes) {
+    for told in GroupSections::of(head, bytes) {
         let (number, said, more) = match told? {
-            Told { number, link: 0, what: What::Row(Section::State(said), more) }
+            GroupSection {
+                number,
+                link: 0,
+                body: SectionBody::StateRow(Section::State(said), more),
+            } if shared.is_none() => (number, said, more),
+            GroupSection { number: 0, link: 0, body: SectionBody::Summary(content) }
                 if shared.is_none() =>
             {
-                (number, said, more)
-            }
-            Told { number: 0, link: 0, what: What::Summary(content) } if shared.is_none() => {
-                shared = Some(summary::shared(content).ok_or(Flaw::Meaning)?);
+                shared = Some(summary::decode_shared(content).ok_or(DecodeError::Malformed)?);
                 continue;
             }
-            _ => return Err(Flaw::Meaning),
+            _ => return Err(DecodeError::Malformed),
         };
         let (mut state, slots) = *said;
         for slot in slots {
@@ -88,7 +91,13 @@ pub(crate) fn decode(
         let mut words = [0; 4];
         LE::read_u64_into(more, &mut words);
         let [key, wrote, segment, more]: [u64; 4] = words;
-        rows.push(Row { number, key, wrote, harm: Harm::of([segment, more]), state });
+        rows.push(StateRow {
+            number,
+            key,
+            last_write_seq: wrote,
+            corruption: GroupCorruption::decode([segment, more]),
+            state,
+        });
     }
     Ok((rows, shared))
 }

@@ -7,21 +7,23 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{
-    Created, Number, Shared, ago,
-    deeds::{Carried, Deeds, Done, deeds},
-    harm::Harm,
-    read::{Only, Tellings, What, bad_payloads, bodies_check},
-    rows::{self, Row},
-    summary::{self, Summary},
-    write::{Carry, Part, carry, draft, relink},
+    GroupNumber, NewGroup, SharedState,
+    changes::{GroupChange, GroupChanges, RewriteRecord, decode_changes},
+    corruption::GroupCorruption,
+    read::{GroupSections, PlainAppend, SectionBody, bad_payloads, verify_bodies},
+    rows::{self, StateRow},
+    seq_distance,
+    summary::{self, MarkerSummary},
+    write::{GroupOps, RewriteOp, encode_groups, encode_rewrite, relink},
 };
 use crate::{
     batch::{
-        self, Class, Flaw, HEAD_LEN, Head, Op, SECTION_LEN, Seal, Slot,
-        change::{Appended, changes_of_ops},
-        encode, kind,
-        promises::Promises,
-        seal,
+        self, BATCH_HEADER_LEN, BatchHeader, Class, DecodeError, HeaderParams, Op,
+        SECTION_HEADER_LEN, Slot,
+        change::{AppendedRun, changes_of_ops},
+        encode,
+        hard_state::GroupHardState,
+        kind, seal,
         state::LogState,
         tests::with_sections,
     },
@@ -31,13 +33,14 @@ use crate::{
 };
 
 const MAX: u64 = 1 << 20;
-const PLACE: Seal = Seal { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
+const PLACE: HeaderParams =
+    HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
 /// The head of a batch that is sealed and checks.
-fn checked(bytes: &mut [u8]) -> Head {
+fn checked(bytes: &mut [u8]) -> BatchHeader {
     seal(bytes, PLACE);
-    let head = Head::peek(bytes, PLACE.salt, PLACE.offset).expect("its magic");
-    assert!(head.check(bytes, PLACE.salt, PLACE.offset));
+    let head = BatchHeader::peek(bytes, PLACE.salt, PLACE.offset).expect("its magic");
+    assert!(head.is_crc_valid(bytes, PLACE.salt, PLACE.offset));
     assert_eq!((head.len(), bytes.len() % 8), (bytes.len(), 0));
     head
 }
@@ -47,50 +50,50 @@ fn append(first: u64, payloads: &[&'static str]) -> Op<'static> {
     Op::Entries(Cow::Owned(entries.collect()))
 }
 
-fn part<'a>(number: Number, ops: &'a [Op<'a>]) -> Part<'a> {
-    Part { number, created: None, ops, is_destroyed: false }
+fn part<'a>(number: GroupNumber, ops: &'a [Op<'a>]) -> GroupOps<'a> {
+    GroupOps { number, created: None, ops, is_destroyed: false }
 }
 
 #[test]
 fn a_joint_batch_says_what_it_did_to_each_group() {
-    let created = Some(Created { key: u64::MAX, first: 7 });
+    let created = Some(NewGroup { key: u64::MAX, first: 7 });
     let hard = HardState { term: 3, vote: Some(1), commit: 2 };
     let value = Bytes::from_static(b"value");
     let left = [Op::TruncateFrom(5), append(5, &["a", ""]), Op::HardState(hard)];
     let right = [append(7, &["b"]), Op::Meta { key: 1, class: Class::Promise, value }];
     let parts = [
         part(4, &left),
-        Part { created, ..part(u32::MAX, &right) },
-        Part { is_destroyed: true, ..part(2, &[]) },
+        GroupOps { created, ..part(u32::MAX, &right) },
+        GroupOps { is_destroyed: true, ..part(2, &[]) },
     ];
-    let mut bytes = draft(&parts, MAX).expect("fits").into_vec();
+    let mut bytes = encode_groups(&parts, MAX).expect("fits").into_vec();
     relink(&mut bytes, |number| if number == u32::MAX { 0 } else { number * 10 });
     let head = checked(&mut bytes);
-    assert_eq!(bodies_check(&head, &bytes), Ok(None));
-    let done = |number, link, ops: &[Op<'_>]| Done {
+    assert_eq!(verify_bodies(&head, &bytes), Ok(None));
+    let done = |number, link, ops: &[Op<'_>]| GroupChange {
         number,
         link,
         changes: changes_of_ops(ops),
-        ..Done::default()
+        ..GroupChange::default()
     };
     let wanted = vec![
         done(4, 40, &left),
-        Done { created: created.map(Box::new), ..done(u32::MAX, 0, &right) },
-        Done { is_destroyed: true, ..done(2, 20, &[]) },
+        GroupChange { created: created.map(Box::new), ..done(u32::MAX, 0, &right) },
+        GroupChange { is_destroyed: true, ..done(2, 20, &[]) },
     ];
-    assert_eq!(deeds(&head, &bytes), Ok(Deeds::Many(wanted)));
+    assert_eq!(decode_changes(&head, &bytes), Ok(GroupChanges::Many(wanted)));
     // A release without groups refuses it.
-    assert_eq!(batch::bodies_check(&head, &bytes), Err(Flaw::Meaning));
+    assert_eq!(batch::verify_bodies(&head, &bytes), Err(DecodeError::Malformed));
 }
 
 #[test]
 fn group_0_alone_has_the_bytes_of_a_single_log() {
     let ops = [append(1, &["x", "y"]), Op::AcknowledgeLoss];
-    let mut ours = draft(&[part(0, &ops)], MAX).expect("fits").into_vec();
+    let mut ours = encode_groups(&[part(0, &ops)], MAX).expect("fits").into_vec();
     let single = encode(&ops, MAX).expect("fits");
     assert_eq!(ours, single);
     relink(&mut ours, |_| 5);
-    let links = [HEAD_LEN + 12, HEAD_LEN + SECTION_LEN + 32 + 16 + 12];
+    let links = [BATCH_HEADER_LEN + 12, BATCH_HEADER_LEN + SECTION_HEADER_LEN + 32 + 16 + 12];
     let differ: Vec<usize> = (0..ours.len()).filter(|&i| ours[i] != single[i]).collect();
     assert_eq!(differ, links);
 }
@@ -98,18 +101,21 @@ fn group_0_alone_has_the_bytes_of_a_single_log() {
 #[test]
 fn a_batch_of_one_run_is_told_without_a_second_look() {
     let ops = [append(3, &["abc", "d"])];
-    let mut bytes = draft(&[part(6, &ops)], MAX).expect("fits").into_vec();
-    relink(&mut bytes, |_| ago(u64::MAX, 1));
+    let mut bytes = encode_groups(&[part(6, &ops)], MAX).expect("fits").into_vec();
+    relink(&mut bytes, |_| seq_distance(u64::MAX, 1));
     let head = checked(&mut bytes);
-    let run = Appended { first: EntryId::new(3, 1), count: 2, bytes: 4 };
-    assert_eq!(bodies_check(&head, &bytes), Ok(Some(Only { number: 6, link: u32::MAX, run })));
-    let body = head.head_len();
+    let run = AppendedRun { first: EntryId::new(3, 1), count: 2, bytes: 4 };
+    assert_eq!(
+        verify_bodies(&head, &bytes),
+        Ok(Some(PlainAppend { number: 6, link: u32::MAX, run }))
+    );
+    let body = head.metadata_len();
     bytes[body] ^= 1;
     let (bad, slots) = bad_payloads(&head, &bytes).expect("known");
     assert!(matches!(bad[..], [bad] if (bad.number, bad.id.index) == (6, 3)), "{bad:?}");
     assert!(slots.is_empty());
-    assert_eq!(bodies_check(&head, &bytes), Err(Flaw::Body));
-    assert!(matches!(draft(&[part(6, &ops)], 90), Err(Error::TooLarge { max: 90, .. })));
+    assert_eq!(verify_bodies(&head, &bytes), Err(DecodeError::BodyChecksum));
+    assert!(matches!(encode_groups(&[part(6, &ops)], 90), Err(Error::TooLarge { max: 90, .. })));
 }
 
 #[test]
@@ -117,32 +123,33 @@ fn carried_entries_come_back_with_those_that_lost_their_bytes() {
     let entries = [Entry::new(4, 1, "four"), Entry::new(5, 1, "five"), Entry::new(6, 2, "six")];
     let lost = EntryId { index: INDEX_MAX, term: u64::MAX, tag: u64::MAX };
     let items = [
-        Carry::Entries(3, &entries),
-        Carry::Lost(3, lost, Some(0)),
-        Carry::Lost(9, lost, None),
-        Carry::Entries(9, &entries[..1]),
+        RewriteOp::Entries(3, &entries),
+        RewriteOp::Lost(3, lost, Some(0)),
+        RewriteOp::Lost(9, lost, None),
+        RewriteOp::Entries(9, &entries[..1]),
     ];
-    let mut bytes = carry(&items, MAX).expect("fits").into_vec();
+    let mut bytes = encode_rewrite(&items, MAX).expect("fits").into_vec();
     let head = checked(&mut bytes);
-    assert_eq!(bodies_check(&head, &bytes), Ok(None), "nothing was appended");
+    assert_eq!(verify_bodies(&head, &bytes), Ok(None), "nothing was appended");
     let run =
-        |index, term, count, bytes| Appended { first: EntryId::new(index, term), count, bytes };
+        |index, term, count, bytes| AppendedRun { first: EntryId::new(index, term), count, bytes };
     let wanted = vec![
-        Carried::Entries(3, run(4, 1, 2, 8)),
-        Carried::Entries(3, run(6, 2, 1, 3)),
-        Carried::Lost(3, lost, Some(0)),
-        Carried::Lost(9, lost, None),
-        Carried::Entries(9, run(4, 1, 1, 4)),
+        RewriteRecord::Entries(3, run(4, 1, 2, 8)),
+        RewriteRecord::Entries(3, run(6, 2, 1, 3)),
+        RewriteRecord::Lost(3, lost, Some(0)),
+        RewriteRecord::Lost(9, lost, None),
+        RewriteRecord::Entries(9, run(4, 1, 1, 4)),
     ];
-    assert_eq!(deeds(&head, &bytes), Ok(Deeds::Carried(wanted)));
-    let payloads = Tellings::of(&head, &bytes).filter_map(|told| match told.expect("known").what {
-        What::Carry(run) => Some(bytes[run.payload(run.count - 1).0].to_vec()),
-        _ => None,
-    });
+    assert_eq!(decode_changes(&head, &bytes), Ok(GroupChanges::Rewritten(wanted)));
+    let payloads =
+        GroupSections::of(&head, &bytes).filter_map(|told| match told.expect("known").body {
+            SectionBody::Rewrite(run) => Some(bytes[run.payload(run.count - 1).0].to_vec()),
+            _ => None,
+        });
     assert_eq!(payloads.collect::<Vec<_>>(), [&b"five"[..], b"six", b"four"]);
 }
 
-fn state(number: Number, slots: usize) -> LogState {
+fn state(number: GroupNumber, slots: usize) -> LogState {
     let slot = |class| Slot { class, value: Bytes::from(vec![1; 4096]) };
     let slots = (0..slots as u64).map(|key| match key % 2 {
         0 => (key, slot(Class::Promise)),
@@ -160,16 +167,16 @@ fn state(number: Number, slots: usize) -> LogState {
 fn rows_of_many_groups_come_back_from_batches_of_some_length() {
     let states: Vec<LogState> = (0..2000).map(|number| state(number, 0)).collect();
     let with_slots = [state(2000, 16), state(2001, 16)];
-    let all: Vec<Row<&LogState>> = (0..)
+    let all: Vec<StateRow<&LogState>> = (0..)
         .zip(states.iter().chain(&with_slots))
         .map(|(number, state)| {
             let reason = Reason::Entries;
-            let harm = Harm { segment: u64::MAX, offset: u32::MAX.into(), reason };
+            let harm = GroupCorruption { segment: u64::MAX, offset: u32::MAX.into(), reason };
             let harm = (number % 3 == 0).then_some(harm);
-            Row { number, key: !u64::from(number), wrote: 3, harm, state }
+            StateRow { number, key: !u64::from(number), last_write_seq: 3, corruption: harm, state }
         })
         .collect();
-    let shared = Shared { next: u32::MAX, oldest: u64::MAX };
+    let shared = SharedState { next_group: u32::MAX, oldest_segment: u64::MAX };
     let mut batches = rows::encode(all.iter().cloned(), shared);
     assert!(
         batches.iter().all(|batch| batch.len() < 192 << 10),
@@ -179,32 +186,32 @@ fn rows_of_many_groups_come_back_from_batches_of_some_length() {
     let (mut found, mut said) = (Vec::new(), Vec::new());
     for bytes in &mut batches {
         let head = checked(bytes);
-        assert_eq!(bodies_check(&head, bytes), Ok(None));
-        assert_eq!(deeds(&head, bytes), Err(Flaw::Meaning), "State is no change");
+        assert_eq!(verify_bodies(&head, bytes), Ok(None));
+        assert_eq!(decode_changes(&head, bytes), Err(DecodeError::Malformed), "State is no change");
         let (rows, shared) = rows::decode(&head, bytes).expect("known");
         found.extend(rows);
         said.extend(shared);
     }
     assert_eq!(said, [shared]);
-    let owned = |row: Row<&LogState>| Row {
+    let owned = |row: StateRow<&LogState>| StateRow {
         number: row.number,
         key: row.key,
-        wrote: row.wrote,
-        harm: row.harm,
+        last_write_seq: row.last_write_seq,
+        corruption: row.corruption,
         state: row.state.clone(),
     };
     assert_eq!(found, all.into_iter().map(owned).collect::<Vec<_>>());
     assert!(rows::encode([], shared).is_empty());
 }
 
-fn summary_of(since: Option<u64>, states: &[(Number, LogState)]) -> Summary<&LogState> {
-    Summary {
+fn summary_of(since: Option<u64>, states: &[(GroupNumber, LogState)]) -> MarkerSummary<&LogState> {
+    MarkerSummary {
         since,
-        shared: Shared { next: 12, oldest: 3 },
-        wrote: vec![(0, 0), (7, 1), (9, u32::MAX)],
-        created: vec![(9, Created { key: 1, first: u64::MAX })],
+        shared: SharedState { next_group: 12, oldest_segment: 3 },
+        writers: vec![(0, 0), (7, 1), (9, u32::MAX)],
+        created: vec![(9, NewGroup { key: 1, first: u64::MAX })],
         destroyed: vec![2, 3],
-        promises: states.iter().map(|(number, state)| (*number, state)).collect(),
+        hard_states: states.iter().map(|(number, state)| (*number, state)).collect(),
     }
 }
 
@@ -215,20 +222,21 @@ fn a_marker_says_who_wrote_and_what_was_promised() {
         let said = summary_of(since, &states);
         let mut bytes = summary::encode(&said);
         let head = checked(&mut bytes);
-        assert_eq!(bodies_check(&head, &bytes), Ok(None));
-        let promises = said.promises.iter().map(|(number, state)| (*number, Promises::of(state)));
-        let wanted = Summary {
-            promises: promises.collect(),
+        assert_eq!(verify_bodies(&head, &bytes), Ok(None));
+        let promises =
+            said.hard_states.iter().map(|(number, state)| (*number, GroupHardState::of(state)));
+        let wanted = MarkerSummary {
+            hard_states: promises.collect(),
             since,
             shared: said.shared,
-            wrote: said.wrote.clone(),
+            writers: said.writers.clone(),
             created: said.created.clone(),
             destroyed: said.destroyed.clone(),
         };
         assert_eq!(summary::decode(&head, &bytes), Ok(wanted));
         // Filled up to the end of a block it says the same.
         let before = summary::decode(&head, &bytes);
-        batch::fill_block(&mut bytes, 8192, 64 << 10);
+        batch::pad_to_block(&mut bytes, 8192, 64 << 10);
         let head = checked(&mut bytes);
         assert_eq!(summary::decode(&head, &bytes), before);
     }
@@ -237,49 +245,49 @@ fn a_marker_says_who_wrote_and_what_was_promised() {
 #[test]
 fn no_marker_creates_or_destroys_group_0() {
     let said = summary_of(Some(1), &[]);
-    let created = Created { key: 1, first: 1 };
+    let created = NewGroup { key: 1, first: 1 };
     for (wrong, created) in [(false, vec![(9, created)]), (true, vec![(0, created)])] {
-        let mut bytes = summary::encode(&Summary { created, ..said.clone() });
+        let mut bytes = summary::encode(&MarkerSummary { created, ..said.clone() });
         let head = checked(&mut bytes);
         assert_eq!(summary::decode(&head, &bytes).is_err(), wrong);
     }
-    let mut bytes = summary::encode(&Summary { destroyed: vec![0], ..said });
+    let mut bytes = summary::encode(&MarkerSummary { destroyed: vec![0], ..said });
     let head = checked(&mut bytes);
-    assert_eq!(summary::decode(&head, &bytes), Err(Flaw::Meaning));
+    assert_eq!(summary::decode(&head, &bytes), Err(DecodeError::Malformed));
 }
 
 /// What reading a batch gives after `bend` changed its bytes from `at` on, with a good checksum.
-fn bent(bytes: &[u8], at: usize, value: u32) -> Result<Deeds, Flaw> {
+fn bent(bytes: &[u8], at: usize, value: u32) -> Result<GroupChanges, DecodeError> {
     let mut bytes = bytes.to_vec();
     LE::write_u32(&mut bytes[at..at + 4], value);
     let head = checked(&mut bytes);
-    deeds(&head, &bytes)
+    decode_changes(&head, &bytes)
 }
 
 #[test]
 fn what_no_writer_writes_is_no_meaning() {
     let ops = [append(1, &["x"]), Op::TruncateFrom(1)];
-    let created = Some(Created { key: 1, first: 1 });
-    let parts = [Part { created, ..part(4, &ops) }, part(5, &ops)];
-    let bytes = draft(&parts, MAX).expect("fits").into_vec();
+    let created = Some(NewGroup { key: 1, first: 1 });
+    let parts = [GroupOps { created, ..part(4, &ops) }, part(5, &ops)];
+    let bytes = encode_groups(&parts, MAX).expect("fits").into_vec();
     // Where the sections of group 4 begin: Create, Entries, TruncateFrom; then those of group 5.
-    let create = HEAD_LEN;
-    let entries = create + SECTION_LEN + 16;
-    let truncate = entries + SECTION_LEN + 40;
-    let fifth = truncate + SECTION_LEN + 8;
+    let create = BATCH_HEADER_LEN;
+    let entries = create + SECTION_HEADER_LEN + 16;
+    let truncate = entries + SECTION_HEADER_LEN + 40;
+    let fifth = truncate + SECTION_HEADER_LEN + 8;
     assert!(bent(&bytes, truncate + 8, 4).is_ok(), "as it was");
-    let meaning = Err(Flaw::Meaning);
+    let meaning = Err(DecodeError::Malformed);
     assert_eq!(bent(&bytes, entries + 8, 6), meaning, "group 4 in two places");
     assert_eq!(bent(&bytes, truncate + 12, 1), meaning, "two links of one group");
     assert_eq!(bent(&bytes, create + 8, 5), meaning, "group 5 in two places");
-    assert_eq!(bent(&bytes, entries, kind::CARRY.into()), meaning, "a carry beside changes");
+    assert_eq!(bent(&bytes, entries, kind::REWRITE.into()), meaning, "a carry beside changes");
     assert_eq!(bent(&bytes, fifth, kind::STATE.into()), meaning, "State that is none");
     assert_eq!(bent(&bytes, fifth, 0x7fff), meaning, "an unknown kind");
     assert_eq!(bent(&bytes, create + 4, 15), meaning, "a content that is too short");
-    let last = [Part { is_destroyed: true, ..part(4, &[]) }, part(4, &ops)];
-    let mut bytes = draft(&last, MAX).expect("fits").into_vec();
+    let last = [GroupOps { is_destroyed: true, ..part(4, &[]) }, part(4, &ops)];
+    let mut bytes = encode_groups(&last, MAX).expect("fits").into_vec();
     let head = checked(&mut bytes);
-    assert_eq!(deeds(&head, &bytes), meaning, "changed after it was destroyed");
+    assert_eq!(decode_changes(&head, &bytes), meaning, "changed after it was destroyed");
 }
 
 proptest! {
@@ -299,23 +307,23 @@ proptest! {
             runs.iter().map(run).collect()
         }).collect();
         let both = || parts.iter().zip(&ops);
-        let drafts: Vec<Part<'_>> = both().map(|((&number, (_, is_destroyed, _)), ops)| {
-            Part { is_destroyed: *is_destroyed, ..part(number, ops) }
+        let drafts: Vec<GroupOps<'_>> = both().map(|((&number, (_, is_destroyed, _)), ops)| {
+            GroupOps { is_destroyed: *is_destroyed, ..part(number, ops) }
         }).collect();
-        let mut bytes = draft(&drafts, MAX).expect("fits").into_vec();
+        let mut bytes = encode_groups(&drafts, MAX).expect("fits").into_vec();
         relink(&mut bytes, |number| parts[&number].0);
         let head = checked(&mut bytes);
-        prop_assert!(bodies_check(&head, &bytes).is_ok());
-        let wanted = both().map(|((&number, (link, is_destroyed, _)), ops)| Done {
+        prop_assert!(verify_bodies(&head, &bytes).is_ok());
+        let wanted = both().map(|((&number, (link, is_destroyed, _)), ops)| GroupChange {
             number,
             link: *link,
             created: None,
             changes: changes_of_ops(ops),
             is_destroyed: *is_destroyed,
         });
-        let told = deeds(&head, &bytes).expect("known");
-        prop_assert_eq!(told.each(), wanted.collect::<Vec<_>>());
-        prop_assert_eq!(matches!(told, Deeds::One(_)), parts.len() == 1);
+        let told = decode_changes(&head, &bytes).expect("known");
+        prop_assert_eq!(told.per_group(), wanted.collect::<Vec<_>>());
+        prop_assert_eq!(matches!(told, GroupChanges::One(_)), parts.len() == 1);
     }
 
     #[test]
@@ -325,10 +333,10 @@ proptest! {
         lens in (0..700u32, 0..700u32),
     ) {
         let (head, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = bodies_check(&head, &bytes);
-        let _ = deeds(&head, &bytes);
+        let _ = verify_bodies(&head, &bytes);
+        let _ = decode_changes(&head, &bytes);
         let _ = rows::decode(&head, &bytes);
         let _ = summary::decode(&head, &bytes);
-        prop_assert!(Tellings::of(&head, &bytes).count() <= bytes.len() / SECTION_LEN + 1);
+        prop_assert!(GroupSections::of(&head, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }

@@ -2,13 +2,13 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{Created, Number};
+use super::{GroupNumber, NewGroup};
 use crate::{
     batch::{
-        HEAD_LEN, Op, SECTION_LEN,
-        encode::{bodies, draft_with, entry_lens, op_len},
+        BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN,
+        encode::{bodies, encode_with, entry_lens, op_len},
         kind,
-        pieces::Encoded,
+        vectored::EncodedBatch,
     },
     entry::{Entry, EntryId},
     error::Result,
@@ -16,23 +16,23 @@ use crate::{
 
 /// What a batch does to one group, in this order.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Part<'a> {
-    pub(crate) number: Number,
-    pub(crate) created: Option<Created>,
+pub(crate) struct GroupOps<'a> {
+    pub(crate) number: GroupNumber,
+    pub(crate) created: Option<NewGroup>,
     pub(crate) ops: &'a [Op<'a>],
     pub(crate) is_destroyed: bool,
 }
 
 /// What is carried from an old segment, of one group.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Carry<'a> {
+pub(crate) enum RewriteOp<'a> {
     /// Consecutive entries.
-    Entries(Number, &'a [Entry]),
+    Entries(GroupNumber, &'a [Entry]),
     /// An entry whose bytes cannot be read, and their checksum, if that is known.
-    Lost(Number, EntryId, Option<u32>),
+    Lost(GroupNumber, EntryId, Option<u32>),
 }
 
-impl<'a> Carry<'a> {
+impl<'a> RewriteOp<'a> {
     const fn entries(&self) -> &'a [Entry] {
         match *self {
             Self::Entries(_, entries) => entries,
@@ -45,18 +45,18 @@ impl<'a> Carry<'a> {
 ///
 /// # Errors
 /// `TooLarge` when the batch would be longer than `max` bytes.
-pub(crate) fn draft(parts: &[Part<'_>], max: u64) -> Result<Encoded> {
-    const EMPTY: u64 = SECTION_LEN as u64;
-    let len = |part: &Part<'_>| {
+pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedBatch> {
+    const EMPTY: u64 = SECTION_HEADER_LEN as u64;
+    let len = |part: &GroupOps<'_>| {
         let created = if part.created.is_some() { EMPTY + 16 } else { 0 };
         let destroyed = if part.is_destroyed { EMPTY } else { 0 };
         created + part.ops.iter().map(op_len).sum::<u64>() + destroyed
     };
     let bodies = parts.iter().flat_map(|part| part.ops).flat_map(bodies);
-    draft_with((parts.iter().map(len).sum(), max), bodies, |out| {
+    encode_with((parts.iter().map(len).sum(), max), bodies, |out| {
         for part in parts {
             out.group = part.number;
-            if let Some(Created { key, first }) = part.created {
+            if let Some(NewGroup { key, first }) = part.created {
                 out.section(kind::CREATE, 16);
                 out.u64s([key, first]);
             }
@@ -71,25 +71,25 @@ pub(crate) fn draft(parts: &[Part<'_>], max: u64) -> Result<Encoded> {
 /// A batch that carries entries. It changes nothing but where they stand.
 ///
 /// # Errors
-/// As [`draft`].
-pub(crate) fn carry(items: &[Carry<'_>], max: u64) -> Result<Encoded> {
-    let len = |item: &Carry<'_>| match item {
-        Carry::Entries(_, entries) => entry_lens(entries).sum(),
-        Carry::Lost(..) => SECTION_LEN as u64 + 32,
+/// As [`encode_groups`].
+pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<EncodedBatch> {
+    let len = |item: &RewriteOp<'_>| match item {
+        RewriteOp::Entries(_, entries) => entry_lens(entries).sum(),
+        RewriteOp::Lost(..) => SECTION_HEADER_LEN as u64 + 32,
     };
-    let bodies = items.iter().flat_map(Carry::entries).map(|entry| &entry.payload);
-    draft_with((items.iter().map(len).sum(), max), bodies, |out| {
+    let bodies = items.iter().flat_map(RewriteOp::entries).map(|entry| &entry.payload);
+    encode_with((items.iter().map(len).sum(), max), bodies, |out| {
         for item in items {
             match *item {
-                Carry::Entries(number, entries) => {
+                RewriteOp::Entries(number, entries) => {
                     out.group = number;
                     entries
                         .chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag))
-                        .for_each(|run| out.entries(kind::CARRY, run));
+                        .for_each(|run| out.entries(kind::REWRITE, run));
                 }
-                Carry::Lost(number, id, crc) => {
+                RewriteOp::Lost(number, id, crc) => {
                     out.group = number;
-                    out.section(kind::CARRY_LOST, 32);
+                    out.section(kind::REWRITE_LOST, 32);
                     out.id(&id);
                     out.u32(crc.unwrap_or(0));
                     out.u32(crc.is_some().into());
@@ -99,12 +99,12 @@ pub(crate) fn carry(items: &[Carry<'_>], max: u64) -> Result<Encoded> {
     })
 }
 
-/// Writes into each section how many sequences ago its group wrote, as [`ago`](super::ago) counts them.
-/// `batch` begins with head and sections of a [`draft`], before it is sealed.
-pub(crate) fn relink(batch: &mut [u8], mut back: impl FnMut(Number) -> u32) {
-    let end = HEAD_LEN + LE::read_u32(&batch[8..12]) as usize;
-    let mut rest = &mut batch[HEAD_LEN..end];
-    while let Some((head, behind)) = rest.split_at_mut_checked(SECTION_LEN) {
+/// Writes into each section how many sequences ago its group wrote, as [`ago`](super::seq_distance) counts them.
+/// `batch` begins with head and sections of a [`encode_groups`], before it is sealed.
+pub(crate) fn relink(batch: &mut [u8], mut back: impl FnMut(GroupNumber) -> u32) {
+    let end = BATCH_HEADER_LEN + LE::read_u32(&batch[8..12]) as usize;
+    let mut rest = &mut batch[BATCH_HEADER_LEN..end];
+    while let Some((head, behind)) = rest.split_at_mut_checked(SECTION_HEADER_LEN) {
         let link = back(LE::read_u32(&head[8..12]));
         LE::write_u32(&mut head[12..16], link);
         rest = &mut behind[LE::read_u32(&head[4..8]) as usize..];

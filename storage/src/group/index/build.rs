@@ -7,7 +7,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Map, Span, Summary, TermRun, carried::Moved, stored::Stored};
+use super::{
+    EntryIndex, SealedSpan, SegmentIndex, TermRun, lazy_rows::LazyRows, rewritten::RewrittenRun,
+};
 use crate::{
     entry::{EntryId, Index},
     segment::Segment,
@@ -15,52 +17,52 @@ use crate::{
 
 /// A map in the making.
 #[derive(Debug)]
-pub(crate) struct MapBuilder {
+pub(crate) struct EntryIndexBuilder {
     /// A newer segment dropped everything from here on.
     clip: Index,
-    spans: Vec<Span>,
+    spans: Vec<SealedSpan>,
     runs: Vec<TermRun>,
     refills: BTreeMap<Index, (Arc<Segment>, u32)>,
-    carried: Vec<(Arc<Segment>, Moved)>,
+    rewritten: Vec<(Arc<Segment>, RewrittenRun)>,
 }
 
-impl Default for MapBuilder {
+impl Default for EntryIndexBuilder {
     fn default() -> Self {
         let (spans, runs, carried) = (Vec::new(), Vec::new(), Vec::new());
-        Self { clip: Index::MAX, spans, runs, refills: BTreeMap::new(), carried }
+        Self { clip: Index::MAX, spans, runs, refills: BTreeMap::new(), rewritten: carried }
     }
 }
 
-impl MapBuilder {
+impl EntryIndexBuilder {
     /// Adds the segment before those that were added. `stored` are its rows, where they are not in the summary.
     pub(crate) fn add(
         &mut self,
         segment: &Arc<Segment>,
-        summary: Summary,
-        stored: Option<Arc<Stored>>,
+        summary: SegmentIndex,
+        stored: Option<Arc<LazyRows>>,
     ) {
         let clip = self.clip;
         for &(index, offset) in summary.refills.iter().rev().filter(|r| r.0 < clip) {
             self.refills.entry(index).or_insert((Arc::clone(segment), offset));
         }
-        for moved in summary.carried.iter().filter(|moved| moved.first.index < clip) {
-            let moved = Moved { next: moved.next.min(clip), ..*moved };
-            self.carried.push((Arc::clone(segment), moved));
+        for moved in summary.rewritten.iter().filter(|moved| moved.first.index < clip) {
+            let moved = RewrittenRun { next: moved.next.min(clip), ..*moved };
+            self.rewritten.push((Arc::clone(segment), moved));
         }
         let hi = summary.next.min(clip);
-        let rows = stored.or_else(|| Stored::in_memory(summary.rows, summary.next));
-        if let Some(rows) = rows.filter(|rows| rows.about.first < hi) {
+        let rows = stored.or_else(|| LazyRows::in_memory(summary.rows, summary.next));
+        if let Some(rows) = rows.filter(|rows| rows.info.first < hi) {
             let own = summary.runs.iter().filter(|run| run.first < hi).rev();
             self.runs.extend(own.copied());
-            self.spans.push(Span { segment: Arc::clone(segment), hi, rows });
+            self.spans.push(SealedSpan { segment: Arc::clone(segment), hi, rows });
         }
-        self.clip = clip.min(summary.lowest_cut.unwrap_or(Index::MAX));
+        self.clip = clip.min(summary.lowest_truncation.unwrap_or(Index::MAX));
     }
 
     /// The map, before anything in `active` counts.
-    pub(crate) fn build(self, active: Arc<Segment>) -> Map {
-        let Self { mut spans, mut runs, mut refills, carried, .. } = self;
-        let mut map = Map::new(active);
+    pub(crate) fn build(self, active: Arc<Segment>) -> EntryIndex {
+        let Self { mut spans, mut runs, mut refills, rewritten: carried, .. } = self;
+        let mut map = EntryIndex::new(active);
         spans.reverse();
         runs.reverse();
         // The newest place counts. Where both are there, they tell of the same entries.
@@ -70,7 +72,7 @@ impl MapBuilder {
             refills.retain(|index, (refill, _): &mut (Arc<Segment>, u32)| {
                 !(first..moved.next).contains(index) || refill.id() > segment.id()
             });
-            map.carried.put(segment, *moved);
+            map.rewritten.insert(segment, *moved);
         }
         if !carried.is_empty() {
             runs.sort_by_key(|run| run.first);

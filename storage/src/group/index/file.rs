@@ -6,23 +6,23 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{Row, Summary, TermRun};
+use super::{IndexRow, SegmentIndex, TermRun};
 use crate::{
     entry::{Index, LogId},
     layout::SegmentId,
-    segment::header::Header,
+    segment::header::SegmentHeader,
 };
 
 pub(super) const INDEX_MAGIC: [u8; 8] = *b"hlindex\n";
 const VERSION: u32 = 1;
 /// Bytes before the tables.
-pub(crate) const FIXED: usize = 112;
+pub(crate) const FIXED_LEN: usize = 112;
 /// Limit of an index file; a larger one is ignored.
 pub(super) const INDEX_FILE_MAX: u64 = 256 << 20;
 
 /// Which segment an index file speaks of, and in which state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct SegmentIdentity {
     pub(crate) log_id: LogId,
     pub(crate) id: SegmentId,
     pub(crate) salt: u64,
@@ -31,9 +31,9 @@ pub(crate) struct Identity {
     pub(crate) last_seq: u64,
 }
 
-impl Identity {
+impl SegmentIdentity {
     /// The segment with this header, which was sealed at `end` behind the batch `last_seq`.
-    pub(crate) const fn of(header: &Header, (end, last_seq): (u64, u64)) -> Self {
+    pub(crate) const fn of(header: &SegmentHeader, (end, last_seq): (u64, u64)) -> Self {
         Self { log_id: header.log_id, id: header.id, salt: header.salt, end, last_seq }
     }
 
@@ -45,15 +45,18 @@ impl Identity {
 }
 
 /// The whole file.
-pub(crate) fn encode(identity: &Identity, summary: &Summary) -> Vec<u8> {
+pub(crate) fn encode(identity: &SegmentIdentity, summary: &SegmentIndex) -> Vec<u8> {
     let (rows, runs, refills) = (&summary.rows, &summary.runs, &summary.refills);
     let mut out =
-        Vec::with_capacity(FIXED + 16 * rows.len() + 24 * runs.len() + 16 * refills.len() + 4);
+        Vec::with_capacity(FIXED_LEN + 16 * rows.len() + 24 * runs.len() + 16 * refills.len() + 4);
     out.extend_from_slice(&INDEX_MAGIC);
     u32s(&mut out, &[VERSION, 0]);
     out.extend_from_slice(&identity.log_id.0);
     u64s(&mut out, &[identity.id, identity.salt, identity.end, identity.last_seq, summary.next]);
-    u64s(&mut out, &[u64::from(summary.lowest_cut.is_some()), summary.lowest_cut.unwrap_or(0)]);
+    u64s(
+        &mut out,
+        &[u64::from(summary.lowest_truncation.is_some()), summary.lowest_truncation.unwrap_or(0)],
+    );
     let count = |len: usize| u64::try_from(len).expect("a usize fits 64 bits");
     u64s(&mut out, &[count(rows.len()), count(runs.len()), count(refills.len())]);
     write_tables(&mut out, summary);
@@ -63,7 +66,7 @@ pub(crate) fn encode(identity: &Identity, summary: &Summary) -> Vec<u8> {
 }
 
 /// Rows, term runs and refills.
-pub(super) fn write_tables(out: &mut Vec<u8>, summary: &Summary) {
+pub(super) fn write_tables(out: &mut Vec<u8>, summary: &SegmentIndex) {
     for row in &summary.rows {
         u64s(out, &[row.first]);
         u32s(out, &[row.offset, row.bytes]);
@@ -78,35 +81,37 @@ pub(super) fn write_tables(out: &mut Vec<u8>, summary: &Summary) {
 }
 
 /// Whether a file of `len` bytes that begins so can be an index: asked before so much is allocated.
-pub(crate) fn can_be(front: &[u8], len: u64) -> bool {
-    let Some(fixed) = front.get(..FIXED).filter(|_| len <= INDEX_FILE_MAX) else { return false };
+pub(crate) fn is_plausible(front: &[u8], len: u64) -> bool {
+    let Some(fixed) = front.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX) else {
+        return false;
+    };
     let count = |at: usize, each: u64| LE::read_u64(&fixed[at..at + 8]).checked_mul(each);
     let tables = [count(88, 16), count(96, 24), count(104, 16)];
-    let sum = tables.into_iter().try_fold(FIXED as u64 + 4, |sum, one| sum.checked_add(one?));
+    let sum = tables.into_iter().try_fold(FIXED_LEN as u64 + 4, |sum, one| sum.checked_add(one?));
     fixed[..8] == INDEX_MAGIC && sum == Some(len)
 }
 
 /// A file whose checksum holds, whose lengths fit, and whose rows and runs rise.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Checked<'a> {
-    pub(crate) identity: Identity,
+pub(crate) struct VerifiedIndexFile<'a> {
+    pub(crate) identity: SegmentIdentity,
     next: Index,
     lowest_cut: Option<Index>,
-    tables: Tables<'a>,
+    tables: IndexTables<'a>,
 }
 
-/// The tables of an index file. They may say anything before [`Tables::is_ordered`] was asked.
+/// The tables of an index file. They may say anything before [`IndexTables::is_ordered`] was asked.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tables<'a> {
+pub(super) struct IndexTables<'a> {
     rows: &'a [[u8; 16]],
     runs: &'a [[u8; 24]],
     refills: &'a [[u8; 16]],
 }
 
 /// Checks a whole file.
-pub(crate) fn check(bytes: &[u8]) -> Option<Checked<'_>> {
+pub(crate) fn check(bytes: &[u8]) -> Option<VerifiedIndexFile<'_>> {
     let (content, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
-    let fixed = content.get(..FIXED)?;
+    let fixed = content.get(..FIXED_LEN)?;
     if fixed[..8] != INDEX_MAGIC
         || LE::read_u32(crc) != crc32fast::hash(content)
         || LE::read_u32(&fixed[8..12]) != VERSION
@@ -118,9 +123,9 @@ pub(crate) fn check(bytes: &[u8]) -> Option<Checked<'_>> {
     let mut words = [0; 10];
     LE::read_u64_into(&fixed[32..112], &mut words);
     let [id, salt, end, last_seq, next, cut_present, cut, rows, runs, refills] = words;
-    let tables = Tables::split(&content[FIXED..], [rows, runs, refills])?;
-    let checked = Checked {
-        identity: Identity { log_id, id, salt, end, last_seq },
+    let tables = IndexTables::split(&content[FIXED_LEN..], [rows, runs, refills])?;
+    let checked = VerifiedIndexFile {
+        identity: SegmentIdentity { log_id, id, salt, end, last_seq },
         next,
         lowest_cut: (cut_present == 1).then_some(cut),
         tables,
@@ -128,18 +133,18 @@ pub(crate) fn check(bytes: &[u8]) -> Option<Checked<'_>> {
     tables.is_ordered(next).then_some(checked)
 }
 
-impl Checked<'_> {
+impl VerifiedIndexFile<'_> {
     /// Everything.
-    pub(crate) fn whole(&self) -> (Identity, Summary) {
-        (self.identity, Summary { rows: self.rows(), ..self.without_rows() })
+    pub(crate) fn to_index(&self) -> (SegmentIdentity, SegmentIndex) {
+        (self.identity, SegmentIndex { rows: self.rows(), ..self.without_rows() })
     }
 
     /// Everything but the rows, which are most of it.
-    pub(crate) fn without_rows(&self) -> Summary {
+    pub(crate) fn without_rows(&self) -> SegmentIndex {
         self.tables.without_rows(self.next, self.lowest_cut)
     }
 
-    pub(crate) fn rows(&self) -> Vec<Row> {
+    pub(crate) fn rows(&self) -> Vec<IndexRow> {
         self.tables.rows()
     }
 
@@ -154,7 +159,7 @@ impl Checked<'_> {
     }
 }
 
-impl<'a> Tables<'a> {
+impl<'a> IndexTables<'a> {
     /// Tables with so many rows, term runs and refills, which must fill `bytes`.
     pub(super) fn split(bytes: &'a [u8], [rows, runs, refills]: [u64; 3]) -> Option<Self> {
         let len = |count: u64, each: usize| usize::try_from(count).ok()?.checked_mul(each);
@@ -172,18 +177,18 @@ impl<'a> Tables<'a> {
         self.rows.first().map(|first| row(first).first)
     }
 
-    pub(super) fn rows(&self) -> Vec<Row> {
+    pub(super) fn rows(&self) -> Vec<IndexRow> {
         self.rows.iter().map(row).collect()
     }
 
-    pub(super) fn without_rows(&self, next: Index, lowest_cut: Option<Index>) -> Summary {
-        Summary {
+    pub(super) fn without_rows(&self, next: Index, lowest_cut: Option<Index>) -> SegmentIndex {
+        SegmentIndex {
             rows: Vec::new(),
             runs: self.runs.iter().map(run).collect(),
             next,
-            lowest_cut,
+            lowest_truncation: lowest_cut,
             refills: self.refills.iter().map(|r| (row(r).first, row(r).offset)).collect(),
-            carried: Vec::new(),
+            rewritten: Vec::new(),
         }
     }
 
@@ -196,8 +201,8 @@ impl<'a> Tables<'a> {
     }
 }
 
-fn row(bytes: &[u8; 16]) -> Row {
-    Row {
+fn row(bytes: &[u8; 16]) -> IndexRow {
+    IndexRow {
         first: LE::read_u64(&bytes[..8]),
         offset: LE::read_u32(&bytes[8..12]),
         bytes: LE::read_u32(&bytes[12..]),

@@ -12,18 +12,18 @@ use std::ops::Range;
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
-    Row, Summary,
-    carried::Moved,
-    file::{INDEX_FILE_MAX, INDEX_MAGIC, Identity, Tables, u32s, u64s, write_tables},
+    IndexRow, SegmentIndex,
+    file::{INDEX_FILE_MAX, INDEX_MAGIC, IndexTables, SegmentIdentity, u32s, u64s, write_tables},
+    rewritten::RewrittenRun,
 };
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     entry::{EntryId, Index, LogId},
 };
 
 const VERSION: u32 = 2;
 /// Bytes before the list of groups.
-pub(crate) const FIXED: usize = 80;
+pub(crate) const FIXED_LEN: usize = 80;
 /// Bytes of a group in the list.
 const LISTED: usize = 60;
 /// Bytes of a run of carried entries.
@@ -31,26 +31,26 @@ const MOVED: usize = 40;
 
 /// The front of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Front {
-    pub(crate) identity: Identity,
+pub(crate) struct IndexPrefix {
+    pub(crate) identity: SegmentIdentity,
     /// Offset of the last batch that begins a row; 0 where none does.
     pub(crate) last: u64,
     /// In the order of their numbers.
-    pub(crate) groups: Vec<Listed>,
+    pub(crate) groups: Vec<GroupListing>,
 }
 
 /// What the front says of a group that wrote in the segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
-    pub(crate) number: Number,
+pub(crate) struct GroupListing {
+    pub(crate) number: GroupNumber,
     /// Everything but the rows.
-    pub(crate) summary: Summary,
-    pub(crate) rows: Rows,
+    pub(crate) index: SegmentIndex,
+    pub(crate) rows: RowsInfo,
 }
 
 /// What is known of a group's rows without reading them, and where they stand in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rows {
+pub(crate) struct RowsInfo {
     /// Index of the first entry, and one past the last: the same where there are no rows.
     pub(crate) first: Index,
     pub(crate) next: Index,
@@ -61,22 +61,25 @@ pub(crate) struct Rows {
     at: u64,
 }
 
-impl Summary {
+impl SegmentIndex {
     /// Whether a segment brought nothing to a group.
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { rows, refills, carried, lowest_cut, .. } = self;
+        let Self { rows, refills, rewritten: carried, lowest_truncation: lowest_cut, .. } = self;
         rows.is_empty() && refills.is_empty() && carried.is_empty() && lowest_cut.is_none()
     }
 }
 
 /// The whole file; `groups` in the order of their numbers.
-pub(crate) fn encode(identity: &Identity, groups: &[(Number, Summary)]) -> Vec<u8> {
+pub(crate) fn encode(
+    identity: &SegmentIdentity,
+    groups: &[(GroupNumber, SegmentIndex)],
+) -> Vec<u8> {
     let count = |len: usize| u32::try_from(len).expect("bounded by what a segment holds");
     let fronts = groups.iter().map(|(_, summary)| {
-        let Summary { runs, refills, carried, .. } = summary;
+        let SegmentIndex { runs, refills, rewritten: carried, .. } = summary;
         LISTED + 24 * runs.len() + 16 * refills.len() + MOVED * carried.len()
     });
-    let front = FIXED + fronts.sum::<usize>() + 4;
+    let front = FIXED_LEN + fronts.sum::<usize>() + 4;
     let last = groups.iter().filter_map(|(_, summary)| summary.rows.last());
     let last = last.map(|row| row.offset).max().unwrap_or(0);
     let mut out = Vec::with_capacity(front);
@@ -88,19 +91,22 @@ pub(crate) fn encode(identity: &Identity, groups: &[(Number, Summary)]) -> Vec<u
     let mut rows = Vec::new();
     for (number, summary) in groups {
         let begin = rows.len();
-        write_tables(&mut rows, &Summary { rows: summary.rows.clone(), ..Summary::default() });
+        write_tables(
+            &mut rows,
+            &SegmentIndex { rows: summary.rows.clone(), ..SegmentIndex::default() },
+        );
         let first = summary.rows.first().map_or(summary.next, |row| row.first);
-        u32s(&mut out, &[*number, summary.lowest_cut.is_some().into()]);
-        let bytes = summary.rows.iter().filter_map(Row::payload_bytes).sum();
-        u64s(&mut out, &[first, summary.next, summary.lowest_cut.unwrap_or(0), bytes]);
-        let Summary { rows: own, runs, refills, carried, .. } = summary;
+        u32s(&mut out, &[*number, summary.lowest_truncation.is_some().into()]);
+        let bytes = summary.rows.iter().filter_map(IndexRow::payload_bytes).sum();
+        u64s(&mut out, &[first, summary.next, summary.lowest_truncation.unwrap_or(0), bytes]);
+        let SegmentIndex { rows: own, runs, refills, rewritten: carried, .. } = summary;
         let counts = [own.len(), runs.len(), refills.len(), carried.len()].map(count);
         u32s(&mut out, &counts);
         u32s(&mut out, &[crc32fast::hash(&rows[begin..])]);
     }
     for (_, summary) in groups {
-        write_tables(&mut out, &Summary { rows: Vec::new(), ..summary.clone() });
-        for Moved { first, next, offset, bytes } in &summary.carried {
+        write_tables(&mut out, &SegmentIndex { rows: Vec::new(), ..summary.clone() });
+        for RewrittenRun { first, next, offset, bytes } in &summary.rewritten {
             u64s(&mut out, &[first.index, first.term, first.tag, *next]);
             u32s(&mut out, &[*offset, *bytes]);
         }
@@ -111,27 +117,27 @@ pub(crate) fn encode(identity: &Identity, groups: &[(Number, Summary)]) -> Vec<u
     out
 }
 
-const fn words(identity: &Identity) -> [u64; 4] {
+const fn words(identity: &SegmentIdentity) -> [u64; 4] {
     [identity.id, identity.salt, identity.end, identity.last_seq]
 }
 
 /// Bytes of the front in a file of `len` bytes that begins with `fixed`, if it can be such an index: asked
 /// before so much is allocated.
-pub(crate) fn front_len(fixed: &[u8], len: u64) -> Option<usize> {
-    let fixed = fixed.get(..FIXED).filter(|_| len <= INDEX_FILE_MAX)?;
+pub(crate) fn prefix_len(fixed: &[u8], len: u64) -> Option<usize> {
+    let fixed = fixed.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX)?;
     let is_ours = fixed[..8] == INDEX_MAGIC && LE::read_u32(&fixed[8..12]) == VERSION;
     let front = LE::read_u64(&fixed[72..80]);
-    let fits = is_ours && front <= len && front >= FIXED as u64 + 4;
+    let fits = is_ours && front <= len && front >= FIXED_LEN as u64 + 4;
     usize::try_from(front).ok().filter(|_| fits)
 }
 
 /// Checks the front of a file of `len` bytes. The rows of all groups fill the rest of it.
-pub(crate) fn front(bytes: &[u8], len: u64) -> Option<Front> {
-    let (content, crc) = bytes.split_at_checked(front_len(bytes, len)? - 4)?;
+pub(crate) fn decode_prefix(bytes: &[u8], len: u64) -> Option<IndexPrefix> {
+    let (content, crc) = bytes.split_at_checked(prefix_len(bytes, len)? - 4)?;
     if crc.len() != 4 || LE::read_u32(crc) != crc32fast::hash(content) {
         return None;
     }
-    let (fixed, rest) = content.split_at(FIXED);
+    let (fixed, rest) = content.split_at(FIXED_LEN);
     let mut log_id = LogId([0; 16]);
     log_id.0.copy_from_slice(&fixed[16..32]);
     let mut words = [0; 5];
@@ -143,73 +149,73 @@ pub(crate) fn front(bytes: &[u8], len: u64) -> Option<Front> {
     let mut groups = Vec::with_capacity(count);
     for row in list.as_chunks::<LISTED>().0 {
         let (listed, behind) = listed(row, rest, at)?;
-        at = listed.rows.place().end;
+        at = listed.rows.byte_range().end;
         rest = behind;
         groups.push(listed);
     }
     let is_ordered = groups.is_sorted_by(|a, b| a.number < b.number);
-    let identity = Identity { log_id, id, salt, end, last_seq };
-    (is_ordered && rest.is_empty() && at == len).then_some(Front { identity, last, groups })
+    let identity = SegmentIdentity { log_id, id, salt, end, last_seq };
+    (is_ordered && rest.is_empty() && at == len).then_some(IndexPrefix { identity, last, groups })
 }
 
 /// A group of the list. Its term runs, refills and carried entries stand first in `tables`; returns what stands
 /// behind them.
-fn listed<'a>(row: &[u8; LISTED], tables: &'a [u8], at: u64) -> Option<(Listed, &'a [u8])> {
+fn listed<'a>(row: &[u8; LISTED], tables: &'a [u8], at: u64) -> Option<(GroupListing, &'a [u8])> {
     let (mut words, mut counts) = ([0; 4], [0; 5]);
     LE::read_u64_into(&row[8..40], &mut words);
     LE::read_u32_into(&row[40..60], &mut counts);
     let ([first, next, cut, bytes], [count, runs, refills, carried, crc]) = (words, counts);
     let (runs, refills) = (u64::from(runs), u64::from(refills));
     let (own, behind) = tables.split_at_checked(usize::try_from(24 * runs + 16 * refills).ok()?)?;
-    let tables = Tables::split(own, [0, runs, refills])?;
+    let tables = IndexTables::split(own, [0, runs, refills])?;
     let len = usize::try_from(carried).ok()?.checked_mul(MOVED)?;
     let (carried, behind) = behind.split_at_checked(len)?;
-    let carried: Vec<Moved> = carried.as_chunks::<MOVED>().0.iter().map(moved).collect();
+    let carried: Vec<RewrittenRun> = carried.as_chunks::<MOVED>().0.iter().map(moved).collect();
     let cut = (LE::read_u32(&row[4..8]) == 1).then_some(cut);
     let fits = tables.is_ordered(next)
         && first <= next
         && (count > 0) == (first < next)
         && carried.iter().all(|moved| moved.first.index < moved.next);
-    let listed = Listed {
+    let listed = GroupListing {
         number: LE::read_u32(&row[..4]),
-        summary: Summary { carried, ..tables.without_rows(next, cut) },
-        rows: Rows { first, next, bytes, count, crc, at },
+        index: SegmentIndex { rewritten: carried, ..tables.without_rows(next, cut) },
+        rows: RowsInfo { first, next, bytes, count, crc, at },
     };
     fits.then_some((listed, behind))
 }
 
-fn moved(bytes: &[u8; MOVED]) -> Moved {
+fn moved(bytes: &[u8; MOVED]) -> RewrittenRun {
     let mut words = [0; 4];
     LE::read_u64_into(&bytes[..32], &mut words);
     let [index, term, tag, next] = words;
     let (offset, bytes) = (LE::read_u32(&bytes[32..36]), LE::read_u32(&bytes[36..]));
-    Moved { first: EntryId { index, term, tag }, next, offset, bytes }
+    RewrittenRun { first: EntryId { index, term, tag }, next, offset, bytes }
 }
 
 /// Has a whole file speak of another state of its segment. None where it is no such index.
-pub(crate) fn restate(bytes: &mut [u8], identity: &Identity) -> Option<()> {
+pub(crate) fn set_identity(bytes: &mut [u8], identity: &SegmentIdentity) -> Option<()> {
     let len = bytes.len() as u64;
-    let end = front_len(bytes, len)? - 4;
-    front(bytes.get(..end + 4)?, len)?;
+    let end = prefix_len(bytes, len)? - 4;
+    decode_prefix(bytes.get(..end + 4)?, len)?;
     LE::write_u64_into(&words(identity), &mut bytes[32..64]);
     let crc = crc32fast::hash(&bytes[..end]);
     LE::write_u32(&mut bytes[end..end + 4], crc);
     Some(())
 }
 
-impl Rows {
+impl RowsInfo {
     /// Those of a log that has its segment to itself: the index file has no others.
     pub(crate) const fn of_log((first, next): (Index, Index), bytes: u64) -> Self {
         Self { first, next, bytes, count: 0, crc: 0, at: 0 }
     }
 
-    pub(crate) fn place(&self) -> Range<u64> {
+    pub(crate) fn byte_range(&self) -> Range<u64> {
         self.at..self.at + 16 * u64::from(self.count)
     }
 
-    /// The rows, if the bytes at their [`place`](Self::place) are those.
-    pub(crate) fn read(&self, bytes: &[u8]) -> Option<Vec<Row>> {
-        let tables = Tables::split(bytes, [self.count.into(), 0, 0])?;
+    /// The rows, if the bytes at their [`place`](Self::byte_range) are those.
+    pub(crate) fn read(&self, bytes: &[u8]) -> Option<Vec<IndexRow>> {
+        let tables = IndexTables::split(bytes, [self.count.into(), 0, 0])?;
         let fits = crc32fast::hash(bytes) == self.crc
             && tables.first().unwrap_or(self.next) == self.first
             && tables.is_ordered(self.next);
@@ -224,46 +230,46 @@ mod tests {
     use super::*;
     use crate::group::index::TermRun;
 
-    const IDENTITY: Identity =
-        Identity { log_id: LogId([7; 16]), id: 1, salt: 2, end: 3, last_seq: 4 };
+    const IDENTITY: SegmentIdentity =
+        SegmentIdentity { log_id: LogId([7; 16]), id: 1, salt: 2, end: 3, last_seq: 4 };
 
     /// Some groups, with as many rows, runs and refills as the numbers say.
-    fn summaries(groups: &[(u32, [u8; 3], bool)]) -> Vec<(Number, Summary)> {
+    fn summaries(groups: &[(u32, [u8; 3], bool)]) -> Vec<(GroupNumber, SegmentIndex)> {
         let summary = |&(number, [rows, runs, refills], is_cut): &(u32, [u8; 3], bool)| {
-            let row = |i: u8| Row { first: i.into(), offset: 9000 + u32::from(i), bytes: 5 };
+            let row = |i: u8| IndexRow { first: i.into(), offset: 9000 + u32::from(i), bytes: 5 };
             let run = |i: u8| TermRun { first: i.into(), term: number.into(), tag: 0 };
-            let summary = Summary {
+            let summary = SegmentIndex {
                 rows: (0..rows).map(row).collect(),
                 runs: (0..runs).map(run).collect(),
                 next: 300,
-                lowest_cut: is_cut.then_some(number.into()),
+                lowest_truncation: is_cut.then_some(number.into()),
                 refills: (0..refills).map(|i| (i.into(), 77)).collect(),
-                carried: (0..refills).map(|i| moved(&[i / 2 + 1; MOVED])).map(in_order).collect(),
+                rewritten: (0..refills).map(|i| moved(&[i / 2 + 1; MOVED])).map(in_order).collect(),
             };
             (number, summary)
         };
         groups.iter().map(summary).collect()
     }
 
-    fn in_order(moved: Moved) -> Moved {
-        Moved { next: moved.first.index + 1, ..moved }
+    fn in_order(moved: RewrittenRun) -> RewrittenRun {
+        RewrittenRun { next: moved.first.index + 1, ..moved }
     }
 
-    fn bytes_of(groups: &[(Number, Summary)]) -> Vec<u8> {
+    fn bytes_of(groups: &[(GroupNumber, SegmentIndex)]) -> Vec<u8> {
         encode(&IDENTITY, groups)
     }
 
     /// Of each group what the file says of it, or None where its rows do not check.
-    type Found = Vec<(Number, Option<Summary>)>;
+    type Found = Vec<(GroupNumber, Option<SegmentIndex>)>;
 
-    fn decode(bytes: &[u8]) -> Option<(Identity, Found)> {
+    fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, Found)> {
         let len = bytes.len() as u64;
-        let found = front(&bytes[..front_len(bytes, len)?], len)?;
-        let whole = |Listed { number, summary, rows }: Listed| {
-            let Range { start, end } = rows.place();
+        let found = decode_prefix(&bytes[..prefix_len(bytes, len)?], len)?;
+        let whole = |GroupListing { number, index: summary, rows }: GroupListing| {
+            let Range { start, end } = rows.byte_range();
             let place =
                 usize::try_from(start).expect("in the file")..usize::try_from(end).expect("too");
-            (number, rows.read(&bytes[place]).map(|rows| Summary { rows, ..summary }))
+            (number, rows.read(&bytes[place]).map(|rows| SegmentIndex { rows, ..summary }))
         };
         Some((found.identity, found.groups.into_iter().map(whole).collect()))
     }
@@ -273,10 +279,10 @@ mod tests {
         let groups = summaries(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true)]);
         let mut bytes = bytes_of(&groups);
         let before = decode(&bytes).expect("an index");
-        restate(&mut bytes, &IDENTITY.damaged()).expect("an index");
+        set_identity(&mut bytes, &IDENTITY.damaged()).expect("an index");
         assert_eq!(decode(&bytes), Some((IDENTITY.damaged(), before.1)));
         bytes[100] ^= 1;
-        assert_eq!(restate(&mut bytes, &IDENTITY), None);
+        assert_eq!(set_identity(&mut bytes, &IDENTITY), None);
     }
 
     #[test]
@@ -284,7 +290,7 @@ mod tests {
         let groups =
             summaries(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true), (9, [1, 1, 0], false)]);
         let good = bytes_of(&groups);
-        let table = front_len(&good, good.len() as u64).expect("an index");
+        let table = prefix_len(&good, good.len() as u64).expect("an index");
         for at in 0..good.len() {
             let mut bent = good.clone();
             bent[at] ^= 1;
@@ -315,7 +321,7 @@ mod tests {
             words in prop::collection::vec(prop_oneof![Just(0), 0..4u32, any::<u32>()], 0..80),
         ) {
             let mut bytes = bytes_of(&[]);
-            bytes.truncate(FIXED);
+            bytes.truncate(FIXED_LEN);
             LE::write_u32(&mut bytes[12..16], u32::try_from(words.len() / 20).expect("few"));
             u32s(&mut bytes, &words);
             let front = bytes.len() as u64 + 4;

@@ -4,9 +4,9 @@
 //! missing, too large or bad is none.
 
 use super::{
-    Row, Summary,
-    file::{Checked, FIXED, Identity, can_be, check},
-    groups::{self, Front, Rows, front, front_len, restate},
+    IndexRow, SegmentIndex,
+    file::{FIXED_LEN, SegmentIdentity, VerifiedIndexFile, check, is_plausible},
+    groups::{self, IndexPrefix, RowsInfo, decode_prefix, prefix_len, set_identity},
 };
 use crate::{
     fs::{Access, Dir, Fs, read_full},
@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// The index file of segment `id`, if it is there and checks.
-pub(crate) fn read_index(fs: &dyn Fs, id: SegmentId) -> Option<(Identity, Summary)> {
+pub(crate) fn read_index(fs: &dyn Fs, id: SegmentId) -> Option<(SegmentIdentity, SegmentIndex)> {
     let mut buf = Vec::new();
-    read_index_into(fs, id, &mut buf).map(|checked| checked.whole())
+    read_index_into(fs, id, &mut buf).map(|checked| checked.to_index())
 }
 
 /// As [`read_index`], through a buffer for many of them: the first touch of fresh memory takes longer
@@ -25,12 +25,12 @@ pub(crate) fn read_index_into<'a>(
     fs: &dyn Fs,
     id: SegmentId,
     buf: &'a mut Vec<u8>,
-) -> Option<Checked<'a>> {
+) -> Option<VerifiedIndexFile<'a>> {
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
     let len = file.len().ok()?;
-    let mut front = [0; FIXED];
+    let mut front = [0; FIXED_LEN];
     let read = read_full(&*file, &mut front, 0).ok()?;
-    if !can_be(&front[..read], len) {
+    if !is_plausible(&front[..read], len) {
         return None;
     }
     buf.resize(usize::try_from(len).ok()?, 0);
@@ -39,19 +39,19 @@ pub(crate) fn read_index_into<'a>(
 }
 
 /// The front of the index file of segment `id`, in which many groups wrote, if it is there and checks.
-pub(crate) fn read_front(fs: &dyn Fs, id: SegmentId) -> Option<Front> {
+pub(crate) fn read_prefix(fs: &dyn Fs, id: SegmentId) -> Option<IndexPrefix> {
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
     let len = file.len().ok()?;
-    let mut fixed = [0; groups::FIXED];
+    let mut fixed = [0; groups::FIXED_LEN];
     let read = read_full(&*file, &mut fixed, 0).ok()?;
-    let mut bytes = vec![0; front_len(&fixed[..read], len)?];
+    let mut bytes = vec![0; prefix_len(&fixed[..read], len)?];
     let read = read_full(&*file, &mut bytes, 0).ok()?;
-    front(&bytes[..read], len)
+    decode_prefix(&bytes[..read], len)
 }
 
 /// The rows of one group in that file, if they are still what its front said.
-pub(crate) fn read_rows(fs: &dyn Fs, id: SegmentId, rows: &Rows) -> Option<Vec<Row>> {
-    let place = rows.place();
+pub(crate) fn read_rows(fs: &dyn Fs, id: SegmentId, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
+    let place = rows.byte_range();
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
     file.len().ok().filter(|&len| place.end <= len)?;
     let mut bytes = vec![0; usize::try_from(place.end - place.start).ok()?];
@@ -60,14 +60,18 @@ pub(crate) fn read_rows(fs: &dyn Fs, id: SegmentId, rows: &Rows) -> Option<Vec<R
 }
 
 /// The index file of segment `id`, in which many groups wrote, as it is to speak of another state of that.
-pub(crate) fn read_as(fs: &dyn Fs, id: SegmentId, identity: &Identity) -> Option<Vec<u8>> {
+pub(crate) fn read_with_identity(
+    fs: &dyn Fs,
+    id: SegmentId,
+    identity: &SegmentIdentity,
+) -> Option<Vec<u8>> {
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
     let len = file.len().ok()?;
-    let mut fixed = [0; groups::FIXED];
+    let mut fixed = [0; groups::FIXED_LEN];
     let read = read_full(&*file, &mut fixed, 0).ok()?;
-    front_len(&fixed[..read], len)?;
+    prefix_len(&fixed[..read], len)?;
     let mut bytes = vec![0; usize::try_from(len).ok()?];
     let read = read_full(&*file, &mut bytes, 0).ok()?;
     bytes.truncate(read);
-    restate(&mut bytes, identity).map(|()| bytes)
+    set_identity(&mut bytes, identity).map(|()| bytes)
 }

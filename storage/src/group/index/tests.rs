@@ -5,22 +5,22 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 use proptest::prelude::*;
 
 use super::{
-    build::MapBuilder,
-    file::{Identity, check, encode},
-    groups::Rows,
-    stored::Load,
+    build::EntryIndexBuilder,
+    file::{SegmentIdentity, check, encode},
+    groups::RowsInfo,
+    lazy_rows::LoadRows,
     *,
 };
 use crate::{
     batch::{change::Change, state::LogState},
     entry::LogId,
     error::Error,
-    group::rules::place,
-    segment::{header::Header, scan::tape::Image},
+    group::rules::index_changes,
+    segment::{header::SegmentHeader, scan::test_segment::CountingFile},
 };
 
-fn decode(bytes: &[u8]) -> Option<(Identity, Summary)> {
-    check(bytes).map(|checked| checked.whole())
+fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, SegmentIndex)> {
+    check(bytes).map(|checked| checked.to_index())
 }
 
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ impl Model {
                 }
                 self.written.entry(here).or_default().push(self.next..self.next + count);
                 self.next += count;
-                Change::Entries(Appended { first, count, bytes: count * 10 })
+                Change::Entries(AppendedRun { first, count, bytes: count * 10 })
             }
             Act::Truncate(share) => {
                 let from = self.share(share);
@@ -131,7 +131,7 @@ impl Model {
         Change::Trim(to, None)
     }
 
-    fn check(&self, map: &Map, what: &str) {
+    fn check(&self, map: &EntryIndex, what: &str) {
         assert!(map.covers(self.first, self.next), "{what}: a hole in {self:?}");
         for (&index, &((segment, offset), id)) in &self.entries {
             assert_eq!(map.id(index), Some(id), "{what}: id of {index}");
@@ -144,12 +144,13 @@ impl Model {
             let holds = |runs: &[std::ops::Range<u64>]| runs.iter().any(|run| run.contains(&index));
             let first = self.written.range(from..to).find(|(_, runs)| holds(runs));
             assert_eq!(first.map(|(place, _)| place.1), Some(offset), "{what}: place of {index}");
-            let refill = map.refilled(index).map(|(segment, at)| (segment.id(), u64::from(at)));
+            let refill =
+                map.refill_location(index).map(|(segment, at)| (segment.id(), u64::from(at)));
             assert_eq!(refill, self.refills.get(&index).copied(), "{what}: refill of {index}");
         }
-        let stretches = map.stretches(self.first, self.next).unwrap();
+        let stretches = map.row_locations(self.first, self.next).unwrap();
         // The last row of an older version may have grown since.
-        for Stretch { row, next, .. } in stretches.iter().filter(|s| s.sealed) {
+        for RowLocation { row, next, .. } in stretches.iter().filter(|s| s.sealed) {
             let known = row.payload_bytes().is_none_or(|bytes| bytes == (next - row.first) * 10);
             assert!(known, "{what}: {row:?} up to {next}");
         }
@@ -160,60 +161,61 @@ impl Model {
 }
 
 fn segment(id: u64) -> Arc<Segment> {
-    let header = Header {
+    let header = SegmentHeader {
         log_id: LogId::default(),
         id,
         salt: id * 7,
         created: 0,
         batch_max: 0,
         predecessor: None,
-        born_end: 0,
-        reused: false,
+        initial_synced_len: 0,
+        recycled: false,
         groups: false,
     };
-    let file = (Arc::new(Image::default()) as _, PathBuf::new());
+    let file = (Arc::new(CountingFile::default()) as _, PathBuf::new());
     Arc::new(Segment::new(header, file, 0, 0))
 }
 
-fn identity(segment: &Segment) -> Identity {
-    let Header { log_id, id, salt, .. } = segment.header;
-    Identity { log_id, id, salt, end: 9000, last_seq: 3 }
+fn identity(segment: &Segment) -> SegmentIdentity {
+    let SegmentHeader { log_id, id, salt, .. } = segment.header;
+    SegmentIdentity { log_id, id, salt, end: 9000, last_seq: 3 }
 }
 
 /// What a sealed segment brought.
-type Part = (Arc<Segment>, Summary);
+type Part = (Arc<Segment>, SegmentIndex);
 
 /// Rows that somebody else has.
 struct Disk<F>(F);
 
-impl<F: Fn() -> Result<Vec<Row>> + Send + Sync> Load for Disk<F> {
-    fn load(&self, _: u32, _: &Rows) -> Result<Vec<Row>> {
+impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for Disk<F> {
+    fn load(&self, _: u32, _: &RowsInfo) -> Result<Vec<IndexRow>> {
         self.0()
     }
 }
 
-fn from_sealed(parts: &[Part], active: &Arc<Segment>) -> Map {
-    let mut map = MapBuilder::default();
+fn from_sealed(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
+    let mut map = EntryIndexBuilder::default();
     parts.iter().rev().for_each(|(segment, summary)| map.add(segment, summary.clone(), None));
     map.build(Arc::clone(active))
 }
 
 /// As an open leaves it: the rows are loaded when somebody needs them.
-fn from_disk(parts: &[Part], active: &Arc<Segment>) -> Map {
-    let mut map = MapBuilder::default();
+fn from_disk(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
+    let mut map = EntryIndexBuilder::default();
     for (segment, summary) in parts.iter().rev() {
         let stored = summary.rows.first().map(|row| {
-            let (rows, about) = (summary.rows.clone(), Rows::of_log((row.first, summary.next), 0));
-            Arc::new(Stored::new(0, about, Arc::new(Disk(move || Ok(rows.clone())))))
+            let (rows, about) =
+                (summary.rows.clone(), RowsInfo::of_log((row.first, summary.next), 0));
+            Arc::new(LazyRows::new(0, about, Arc::new(Disk(move || Ok(rows.clone())))))
         });
-        map.add(segment, Summary { rows: Vec::new(), ..summary.clone() }, stored);
+        map.add(segment, SegmentIndex { rows: Vec::new(), ..summary.clone() }, stored);
     }
     map.build(Arc::clone(active))
 }
 
 /// Plays the events on the map and the model; checks each, and what the index files say, too.
 fn play(events: &[Event]) {
-    let mut map = Map::new(segment(1));
+    let mut map = EntryIndex::new(segment(1));
     let mut model = Model { first: 1, next: 1, ..Model::default() };
     let mut parts: Vec<Part> = Vec::new();
     let mut offset = 8416;
@@ -225,13 +227,13 @@ fn play(events: &[Event]) {
                 let old = (map.clone(), model.clone());
                 let steps: Vec<Change> =
                     acts.iter().filter_map(|act| model.act(act, here)).collect();
-                place(&mut map, &before, &steps, offset);
+                index_changes(&mut map, &before, &steps, offset);
                 offset += u64::from(*len);
                 old.1.check(&old.0, "an older version");
             }
             Event::Rotate => {
                 let old = Arc::clone(&map.active);
-                let summary = map.active_summary(model.next);
+                let summary = map.active_index(model.next);
                 let bytes = encode(&identity(&old), &summary);
                 assert_eq!(decode(&bytes), Some((identity(&old), summary.clone())));
                 let next = segment(old.id() + 1);
@@ -293,30 +295,30 @@ fn a_batch_that_drops_a_part_of_what_it_brought_stays_in_its_row() {
 
 #[test]
 fn rows_are_a_page_of_log_apart_and_so_few() {
-    let mut map = Map::new(segment(1));
+    let mut map = EntryIndex::new(segment(1));
     for i in 0..1000u64 {
         let first = EntryId::new(1 + i, 1);
-        map.append(&Appended { first, count: 1, bytes: 10 }, 8416 + i * 100);
+        map.append(&AppendedRun { first, count: 1, bytes: 10 }, 8416 + i * 100);
     }
-    let rows = map.active_summary(1001).rows;
+    let rows = map.active_index(1001).rows;
     assert_eq!(rows.len(), 1000 / 41 + 1);
     let bytes: u64 = rows.iter().map(|row| row.payload_bytes().expect("known")).sum();
     assert_eq!(bytes, 10_000);
 }
 
-fn sample() -> (Identity, Summary) {
-    let row = |first, offset| Row { first, offset, bytes: 9 };
+fn sample() -> (SegmentIdentity, SegmentIndex) {
+    let row = |first, offset| IndexRow { first, offset, bytes: 9 };
     let run = |first, term| TermRun { first, term, tag: 3 };
-    let summary = Summary {
+    let summary = SegmentIndex {
         rows: vec![row(5, 8416), row(9, 16_000)],
         runs: vec![run(5, 1), run(8, 4)],
         next: 12,
-        lowest_cut: Some(4),
+        lowest_truncation: Some(4),
         refills: vec![(6, 20_000)],
-        carried: Vec::new(),
+        rewritten: Vec::new(),
     };
     let log_id = LogId(*b"0123456789abcdef");
-    (Identity { log_id, id: 3, salt: u64::MAX, end: 24_000, last_seq: 40 }, summary)
+    (SegmentIdentity { log_id, id: 3, salt: u64::MAX, end: 24_000, last_seq: 40 }, summary)
 }
 
 #[test]
@@ -337,7 +339,7 @@ fn an_index_file_with_any_bit_flipped_or_any_part_missing_is_ignored() {
 }
 
 /// Changes one field and makes the checksum fit.
-fn bent(at: usize, value: u64) -> Option<(Identity, Summary)> {
+fn bent(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
     let (identity, summary) = sample();
     let mut bytes = encode(&identity, &summary);
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
@@ -379,7 +381,7 @@ proptest! {
         counts in prop::array::uniform3(0..6u64),
         tail in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        let mut bytes = encode(&sample().0, &Summary::default());
+        let mut bytes = encode(&sample().0, &SegmentIndex::default());
         for (i, count) in counts.iter().enumerate() {
             bytes[88 + 8 * i..96 + 8 * i].copy_from_slice(&count.to_le_bytes());
         }
@@ -402,7 +404,8 @@ fn a_row_is_found_wherever_it_stands_between_its_neighbours() {
                 *at += step;
                 Some(first)
             });
-            let rows: Vec<Row> = firsts.map(|first| Row { first, offset: 0, bytes: 0 }).collect();
+            let rows: Vec<IndexRow> =
+                firsts.map(|first| IndexRow { first, offset: 0, bytes: 0 }).collect();
             let end = rows.last().expect("at least one").first + 5;
             for index in 0..end {
                 let expected = rows.partition_point(|row| row.first <= index).checked_sub(1);
@@ -422,17 +425,17 @@ fn rows_that_cannot_be_loaded_are_an_error_until_they_can() {
         if broken {
             Err(Error::io("read", "x", io))
         } else {
-            Ok(vec![Row { first: 1, offset: 9000, bytes: 9 }])
+            Ok(vec![IndexRow { first: 1, offset: 9000, bytes: 9 }])
         }
     };
-    let stored = Arc::new(Stored::new(0, Rows::of_log((1, 9), 0), Arc::new(Disk(load))));
-    let mut map = MapBuilder::default();
-    map.add(&segment(1), Summary { next: 9, ..Summary::default() }, Some(stored));
+    let stored = Arc::new(LazyRows::new(0, RowsInfo::of_log((1, 9), 0), Arc::new(Disk(load))));
+    let mut map = EntryIndexBuilder::default();
+    map.add(&segment(1), SegmentIndex { next: 9, ..SegmentIndex::default() }, Some(stored));
     let map = map.build(segment(2));
     assert!(map.covers(1, 9), "known without rows");
     assert_eq!(map.sealed_at(3).map(|segment| segment.id()), Some(1), "without rows, too");
     assert!(matches!(map.find(3, 9), Err(Error::Io { .. })));
-    assert!(matches!(map.stretches(1, 9), Err(Error::Io { .. })));
+    assert!(matches!(map.row_locations(1, 9), Err(Error::Io { .. })));
     broken.store(false, std::sync::atomic::Ordering::Relaxed);
     assert_eq!(map.find(3, 9).unwrap().map(|found| found.row.offset), Some(9000));
 }

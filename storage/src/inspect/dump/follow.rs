@@ -8,17 +8,17 @@
 
 use std::ops::ControlFlow;
 
-use super::{DumpOptions, Position, Row, Show, dump_to};
+use super::{DumpOptions, ResumePoint, Row, RowEmitter, dump_to};
 use crate::{
-    batch::groups::Number,
+    batch::groups::GroupNumber,
     directory::look,
     error::Result,
     fs::Fs,
-    inspect::said::{is_of, state},
+    inspect::group_filter::{bytes_concern, state},
     segment::{
         file::SegmentFile,
-        header::BATCHES_AT,
-        scan::{Next, Scan},
+        header::BATCHES_OFFSET,
+        scan::{Scan, ScanStep},
     },
 };
 
@@ -40,89 +40,89 @@ pub fn follow(
     let options = DumpOptions { tail: None, ..options.clone() };
     loop {
         match step(fs, (&options, group), at, each)? {
-            Stepped::Enough => return Ok(()),
-            Stepped::On(next) => at = next,
-            Stepped::Nothing if wait().is_break() => return Ok(()),
-            Stepped::Nothing => {}
+            FollowStep::Enough => return Ok(()),
+            FollowStep::On(next) => at = next,
+            FollowStep::Nothing if wait().is_break() => return Ok(()),
+            FollowStep::Nothing => {}
         }
     }
 }
 
-enum Stepped {
+enum FollowStep {
     /// Somebody had enough.
     Enough,
     /// Something was shown, or another segment begins.
-    On(Position),
+    On(ResumePoint),
     Nothing,
 }
 
 fn step(
     fs: &dyn Fs,
-    (options, group): (&DumpOptions, Number),
-    from: Position,
+    (options, group): (&DumpOptions, GroupNumber),
+    from: ResumePoint,
     each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
-) -> Result<Stepped> {
+) -> Result<FollowStep> {
     // Asked first: a successor that is there now says where this one ended for good.
     let next = successor(fs, from.segment)?;
     let segment = match SegmentFile::open_any(fs, from.segment) {
         Ok(segment) => segment,
         Err(e) if e.is_not_found() => {
-            return Ok(next.map_or(Stepped::Nothing, |next| Stepped::On(next.at)));
+            return Ok(next.map_or(FollowStep::Nothing, |next| FollowStep::On(next.at)));
         }
         Err(e) => return Err(e),
     };
     let frame = segment.frame(next.as_ref().and_then(|next| next.sealed));
     let mut met = Vec::new();
     let mut show =
-        Show { options, group, segment: from.segment, fs, each, met: &mut met, live: true };
+        RowEmitter { options, group, segment: from.segment, fs, each, met: &mut met, live: true };
     let mut at = from;
     let mut scan = Scan::new(&*segment.file, frame, at.offset, at.seq);
     loop {
         let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
         // Anything else is being written, or is the end.
-        let Next::Batch(head) = step else { break };
+        let ScanStep::Batch(head) = step else { break };
         let mut flow = ControlFlow::Continue(());
         if head.state {
-            if let Some(state) = state(&frame, group, (&head.head, bytes)) {
+            if let Some(state) = state(&frame, group, (&head.header, bytes)) {
                 flow = show.batch(&head);
                 flow = if flow.is_continue() { show.state(&head, &state) } else { flow };
             }
-        } else if is_of(&frame, group, (&head.head, bytes)) {
+        } else if bytes_concern(&frame, group, (&head.header, bytes)) {
             flow = show.batch(&head);
             if flow.is_continue() {
                 flow = show.sections(&frame, (&head, bytes), &[]);
             }
         }
         if flow.is_break() {
-            return Ok(Stepped::Enough);
+            return Ok(FollowStep::Enough);
         }
-        at = Position { offset: head.end(), seq: head.head.seq, ..at };
+        at = ResumePoint { offset: head.end(), seq: head.header.seq, ..at };
     }
     let ended = next.filter(|next| next.sealed.is_none_or(|end| at.offset >= end));
     Ok(match ended {
-        Some(next) => Stepped::On(next.at),
-        None if at.offset > from.offset => Stepped::On(at),
-        None => Stepped::Nothing,
+        Some(next) => FollowStep::On(next.at),
+        None if at.offset > from.offset => FollowStep::On(at),
+        None => FollowStep::Nothing,
     })
 }
 
 /// The segment that comes after `id`.
-struct Successor {
-    at: Position,
+struct NextSegment {
+    at: ResumePoint,
     /// P of `id`; None where another segment came between that is gone.
     sealed: Option<u64>,
 }
 
-fn successor(fs: &dyn Fs, id: u64) -> Result<Option<Successor>> {
+fn successor(fs: &dyn Fs, id: u64) -> Result<Option<NextSegment>> {
     let found = look(fs)?;
     for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
         // One that goes under our eyes is passed over, like one that cannot be read.
         let Ok(opened) = SegmentFile::open_any(fs, newer) else { continue };
         let named = opened.header.predecessor;
         let seq = named.map_or(0, |named| named.last_seq);
-        let at = Position { segment: newer, offset: BATCHES_AT, seq };
-        let sealed = named.filter(|named| named.id == id).map(|named| named.end);
-        return Ok(Some(Successor { at, sealed }));
+        let at = ResumePoint { segment: newer, offset: BATCHES_OFFSET, seq };
+        let sealed = named.filter(|named| named.id == id).map(|named| named.sealed_len);
+        return Ok(Some(NextSegment { at, sealed }));
     }
     Ok(None)
 }

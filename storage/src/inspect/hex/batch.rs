@@ -4,12 +4,12 @@
 
 use std::io;
 
-use super::{Field, Good, Taker, entry_name, little, read};
+use super::{Field, FieldCollector, Good, entry_name, little, read};
 use crate::{
-    batch::{HEAD_LEN, Head, SECTION_LEN, is_zero, kind, magic_at, pad8},
+    batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
     entry::Index,
     fs::File,
-    segment::scan::Frame,
+    segment::scan::ReadContext,
 };
 
 /// Bytes of a batch that are read; what lies behind is said to be left out.
@@ -18,15 +18,21 @@ const READ_MAX: usize = 1 << 20;
 const ENTRIES_MAX: u64 = 1000;
 
 /// What stands at `offset`, read as a batch.
-pub(super) fn fields(file: &dyn File, frame: Option<Frame>, offset: u64) -> io::Result<Vec<Field>> {
+pub(super) fn fields(
+    file: &dyn File,
+    frame: Option<ReadContext>,
+    offset: u64,
+) -> io::Result<Vec<Field>> {
     let bytes = read(file, offset, READ_MAX)?;
     let salt = frame.map(|frame| frame.salt);
     let groups = frame.is_some_and(|frame| frame.groups);
-    let head = Head::peek_any(&bytes);
-    let mut at = Taker { bytes: &bytes, offset, out: Vec::new() };
+    let head = BatchHeader::peek_any(&bytes);
+    let mut at = FieldCollector { bytes: &bytes, offset, out: Vec::new() };
     at.out.push(Field::title(offset, "batch"));
-    if is_zero(bytes.get(..HEAD_LEN).unwrap_or_default()) {
-        at.push(HEAD_LEN, "zero head", |_| ("nothing was written here".to_owned(), Good::Unknown));
+    if is_zero(bytes.get(..BATCH_HEADER_LEN).unwrap_or_default()) {
+        at.push(BATCH_HEADER_LEN, "zero head", |_| {
+            ("nothing was written here".to_owned(), Good::Unknown)
+        });
         return Ok(at.out);
     }
     let magic = salt.map(|salt| u64::from(magic_at(salt, offset)));
@@ -35,7 +41,7 @@ pub(super) fn fields(file: &dyn File, frame: Option<Frame>, offset: u64) -> io::
         Some(_) => ("not that of a batch at this place".to_owned(), Good::No),
         None => ("cannot be checked without a header".to_owned(), Good::Unknown),
     });
-    let sums = head.zip(salt).and_then(|(head, salt)| head.sums(&bytes, salt, offset));
+    let sums = head.zip(salt).and_then(|(head, salt)| head.checksums(&bytes, salt, offset));
     at.crc("head CRC", sums.map(|(_, computed)| computed));
     let sections_len = at.number(4, "sections, bytes");
     let bodies_len = at.number(4, "bodies, bytes");
@@ -47,7 +53,7 @@ pub(super) fn fields(file: &dyn File, frame: Option<Frame>, offset: u64) -> io::
         other => (format!("{other:#x}: no such flags"), Good::No),
     });
     let limit = frame.map_or(u64::MAX, |frame| frame.len_max(at.bytes));
-    let total = pad8(HEAD_LEN) as u64 + sections_len + bodies_len;
+    let total = pad8(BATCH_HEADER_LEN) as u64 + sections_len + bodies_len;
     if total > limit {
         let says = format!("{total} bytes, where {limit} are the limit of this segment");
         at.out.push(Field { says, good: Good::No, ..Field::title(offset, "length") });
@@ -55,7 +61,7 @@ pub(super) fn fields(file: &dyn File, frame: Option<Frame>, offset: u64) -> io::
     }
     let mut bodies = Vec::new();
     let mut left = sections_len;
-    while left >= SECTION_LEN as u64 && at.bytes.len() >= SECTION_LEN {
+    while left >= SECTION_HEADER_LEN as u64 && at.bytes.len() >= SECTION_HEADER_LEN {
         left = left.saturating_sub(section(&mut at, (left, groups), &mut bodies));
     }
     if left > 0 {
@@ -88,9 +94,13 @@ struct Body {
 }
 
 /// Takes one section of at most `left` bytes; returns how many it took.
-fn section(at: &mut Taker<'_>, (left, groups): (u64, bool), bodies: &mut Vec<Body>) -> u64 {
+fn section(
+    at: &mut FieldCollector<'_>,
+    (left, groups): (u64, bool),
+    bodies: &mut Vec<Body>,
+) -> u64 {
     let begins = at.offset;
-    let number = |at: &Taker<'_>, from: usize, len: usize| {
+    let number = |at: &FieldCollector<'_>, from: usize, len: usize| {
         little(at.bytes.get(from..from + len).unwrap_or_default())
     };
     let kind = u16::try_from(number(at, 0, 2)).unwrap_or(u16::MAX);
@@ -104,15 +114,15 @@ fn section(at: &mut Taker<'_>, (left, groups): (u64, bool), bodies: &mut Vec<Bod
     at.number(4, "length");
     at.number(4, "group");
     at.number(4, if groups { "link" } else { "reserved" });
-    let len = usize::try_from(len.min(left - SECTION_LEN as u64)).unwrap_or(usize::MAX);
+    let len = usize::try_from(len.min(left - SECTION_HEADER_LEN as u64)).unwrap_or(usize::MAX);
     let content = at.bytes.get(..len).unwrap_or(at.bytes);
-    let mut inner = Taker { bytes: content, offset: at.offset, out: Vec::new() };
+    let mut inner = FieldCollector { bytes: content, offset: at.offset, out: Vec::new() };
     contents(&mut inner, kind, bodies);
     if !inner.bytes.is_empty() {
         let rest = inner.bytes.len();
         inner.raw(rest, "more", Good::Unknown);
     }
-    let Taker { out, .. } = inner;
+    let FieldCollector { out, .. } = inner;
     at.out.extend(out);
     at.take(len);
     at.offset - begins
@@ -132,21 +142,21 @@ fn kind_name(kind: u16) -> &'static str {
         kind::ACKNOWLEDGE_LOSS => "acknowledge loss",
         kind::CREATE => "create",
         kind::DESTROY => "destroy",
-        kind::CARRY => "carry",
-        kind::CARRY_LOST => "carry lost",
+        kind::REWRITE => "carry",
+        kind::REWRITE_LOST => "carry lost",
         kind::SUMMARY => "summary",
         _ => "unknown",
     }
 }
 
-fn contents(at: &mut Taker<'_>, kind: u16, bodies: &mut Vec<Body>) {
+fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<Body>) {
     match kind {
-        kind::ENTRIES | kind::CARRY => entries(at, bodies),
+        kind::ENTRIES | kind::REWRITE => entries(at, bodies),
         kind::CREATE => {
             at.number(8, "key");
             at.number(8, "first index");
         }
-        kind::CARRY_LOST => {
+        kind::REWRITE_LOST => {
             id(at);
             at.number(4, "CRC");
             at.number(4, "is the CRC known");
@@ -177,7 +187,7 @@ fn contents(at: &mut Taker<'_>, kind: u16, bodies: &mut Vec<Body>) {
     }
 }
 
-fn summary(at: &mut Taker<'_>) {
+fn summary(at: &mut FieldCollector<'_>) {
     at.number(8, "sequence of the marker before");
     at.number(8, "oldest segment that counts");
     at.number(4, "number of the next group");
@@ -191,21 +201,21 @@ fn summary(at: &mut Taker<'_>) {
     }
 }
 
-fn id(at: &mut Taker<'_>) -> Index {
+fn id(at: &mut FieldCollector<'_>) -> Index {
     let index = at.number(8, "index");
     at.number(8, "term");
     at.number(8, "tag");
     index
 }
 
-fn mark(at: &mut Taker<'_>) {
+fn mark(at: &mut FieldCollector<'_>) {
     id(at);
     at.number(8, "snapshot file, bytes");
     at.push(4, "snapshot file, CRC", |crc| (format!("{:08x}", little(crc)), Good::Unknown));
     at.number(4, "reserved");
 }
 
-fn slot(at: &mut Taker<'_>, bodies: &mut Vec<Body>) {
+fn slot(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
     let key = at.number(8, "key");
     at.number(4, "class (1 is a promise)");
     let crc = u32::try_from(at.number(4, "CRC")).unwrap_or(0);
@@ -214,7 +224,7 @@ fn slot(at: &mut Taker<'_>, bodies: &mut Vec<Body>) {
     bodies.push(Body { name: format!("slot {key}, its value"), len, crc });
 }
 
-fn entries(at: &mut Taker<'_>, bodies: &mut Vec<Body>) {
+fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
     let first = id(at);
     let count = at.number(4, "count");
     at.number(4, "codec");
@@ -233,7 +243,7 @@ fn entries(at: &mut Taker<'_>, bodies: &mut Vec<Body>) {
     }
 }
 
-fn state(at: &mut Taker<'_>, bodies: &mut Vec<Body>) {
+fn state(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
     for name in [
         "present, bits",
         "first index",

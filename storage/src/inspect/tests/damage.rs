@@ -1,7 +1,7 @@
 //! One kind of damage each: the code, the verdict, and that everything else is still seen.
 
 use super::*;
-use crate::segment::{header::BATCHES_AT, verdict::Verdict};
+use crate::segment::{header::BATCHES_OFFSET, verdict::Verdict};
 
 fn segments(fs: &SimFs) -> Vec<u64> {
     look(fs).expect("a log").segments.into_keys().collect()
@@ -173,7 +173,7 @@ fn one_bad_copy_of_a_header_is_a_warning_and_two_are_damage() {
 fn a_rotten_state_batch_is_damage_and_the_batches_behind_it_are_still_seen() {
     let fs = healthy(19);
     let id = *segments(&fs).last().expect("some");
-    flip(&fs, id, BATCHES_AT + 20);
+    flip(&fs, id, BATCHES_OFFSET + 20);
     let report = look_at(&fs);
     assert_eq!(report.outcome(), Outcome::Damaged, "{report}");
     assert_eq!(report.summary.window, None);

@@ -9,7 +9,7 @@ use crate::{
     inspect::{Code, Outcome, VerifyOptions, look, verify},
     layout::{index_name, segment_name},
     repair::{ApplyOptions, Ask, apply},
-    segment::{file::SegmentFile, walk::Met},
+    segment::{file::SegmentFile, walk::WalkEvent},
 };
 
 fn options() -> Options {
@@ -37,8 +37,8 @@ fn store(many: bool) -> SimFs {
 fn marker_offsets(fs: &SimFs, id: u64) -> Vec<u64> {
     let mut offsets = Vec::new();
     let walked = SegmentFile::open_any(fs, id).unwrap().walk(None, false, |met| {
-        if let Met::Batch(at, ..) = met
-            && at.head.is_marker()
+        if let WalkEvent::Batch(at, ..) = met
+            && at.header.is_marker()
         {
             offsets.extend([at.offset, at.offset + 20, at.offset + 60, at.end() - 1]);
         }

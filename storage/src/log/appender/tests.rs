@@ -113,8 +113,9 @@ fn an_entry_that_is_too_large_is_refused_alone_and_one_that_just_fits_is_not() {
     let fs = SimFs::new(2);
     let log = log_on(&fs);
     let appender = log.appender();
-    let most = usize::try_from(log.batch_max() - AROUND_RUN - entry_len(&Entry::new(0, 0, "")))
-        .expect("small");
+    let most =
+        usize::try_from(log.batch_max() - RUN_OVERHEAD_MAX - entry_len(&Entry::new(0, 0, "")))
+            .expect("small");
     assert_eq!(appender.commit(vec![7; most]).expect("fits").index, 1);
     let refused = appender.commit(vec![7; most + 1]);
     assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::{
-    batch::groups::SILENT,
+    batch::groups::IDLE_SEQS,
     entry::Entry,
     fs::{Dir, sim::SimFs},
     hard_state::HardState,
@@ -181,7 +181,7 @@ fn an_entry_that_cannot_be_read_keeps_its_file_until_it_is_trimmed() {
     // The two payloads stand behind each other.
     let at = bytes.windows(2).position(|pair| pair == b"ab").expect("holds them");
     fs.flip_bit(Dir::Root, &name, at as u64 + 1, 0);
-    groups.engine.wal().memory.recent().clear();
+    groups.engine.wal().read_shared.recent().clear();
     busy.reclaim().expect("reclaims");
     assert_eq!(groups.list()[0].oldest, Some(oldest), "the first was carried, the second is bad");
     assert_eq!(late.at(1).expect("was carried").payload, "a");
@@ -227,12 +227,12 @@ fn a_group_that_was_silent_for_long_gets_a_marker_at_once() {
     let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).expect("creates");
     let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
     let step = |log: &mut Log| {
-        let end = || groups.engine.wal().writer().stream.reach().end();
+        let end = || groups.engine.wal().writer().stream.offsets().end();
         let before = end();
         log.append_commands(1, ["a"]).expect("appends");
         end() - before
     };
-    let (alone, silent) = (step(&mut late), u64::from(SILENT));
+    let (alone, silent) = (step(&mut late), u64::from(IDLE_SEQS));
     for _ in 1..silent {
         busy.append_commands(1, ["a"]).expect("appends");
     }
@@ -249,7 +249,7 @@ fn a_busy_store_says_each_mebibyte_who_wrote() {
     hit.append_commands(1, ["bad"]).expect("appends");
     let (name, at) = {
         let writer = groups.engine.wal().writer();
-        (segment_name(writer.stream.active().id()), writer.stream.reach().end() - 40)
+        (segment_name(writer.stream.active().id()), writer.stream.offsets().end() - 40)
     };
     for _ in 0..300 {
         busy.append_commands(1, [vec![7; 4000]]).expect("appends");

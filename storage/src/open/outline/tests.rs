@@ -6,16 +6,16 @@ use crate::{
     entry::{Entry, EntryId},
     hard_state::HardState,
     segment::{
-        scan::tape::{Image, Tape, with_groups},
+        scan::test_segment::{CountingFile, TestSegment, with_groups},
         verdict::{Row, Verdict},
     },
 };
 
-fn read(tape: &Tape, sealed: Option<u64>) -> Result<Outline> {
-    let file = Image::of(tape).file(tape.header);
+fn read(tape: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
+    let file = CountingFile::of(tape).file(tape.header);
     let outline = read_segment(&file, sealed)?;
     // Where there are many groups, somebody else says whom damage stops.
-    let Lost { first, gaps, slots, .. } = &outline.lost;
+    let SegmentLoss { first, gaps, slots, .. } = &outline.lost;
     let missing = outline.missing_markers.first().map_or(0, |missing| missing.from);
     let at = gaps.first().map_or(missing, |gap| gap.from);
     let slot = slots.first().map(|(_, at)| (*at, (Reason::BatchHead, Evidence::Chain)));
@@ -25,19 +25,19 @@ fn read(tape: &Tape, sealed: Option<u64>) -> Result<Outline> {
     }
 }
 
-fn open(tape: &Tape) -> Outline {
+fn open(tape: &TestSegment) -> SegmentOutline {
     read(tape, None).expect("no corruption")
 }
 
-fn refused(tape: &Tape, sealed: Option<u64>) -> (u64, Reason, Evidence) {
+fn refused(tape: &TestSegment, sealed: Option<u64>) -> (u64, Reason, Evidence) {
     match read(tape, sealed) {
         Err(Error::Corrupt(damage)) => (damage.offset, damage.reason, damage.evidence),
         other => panic!("not refused: {other:?}"),
     }
 }
 
-fn ended(outline: &Outline) -> (u64, Option<Row>, Verdict) {
-    (outline.ending.x, outline.ending.row, outline.ending.verdict)
+fn ended(outline: &SegmentOutline) -> (u64, Option<Row>, Verdict) {
+    (outline.ending.valid_end, outline.ending.row, outline.ending.verdict)
 }
 
 fn term(term: u64) -> HardState {
@@ -45,7 +45,7 @@ fn term(term: u64) -> HardState {
 }
 
 /// A batch that changes a promise, and its marker: where each begins.
-fn vote(tape: &mut Tape, number: u64) -> (u64, u64) {
+fn vote(tape: &mut TestSegment, number: u64) -> (u64, u64) {
     tape.state.hard_state = term(number);
     let at = tape.batch(&[Op::HardState(term(number))]);
     (at, tape.marker())
@@ -53,34 +53,34 @@ fn vote(tape: &mut Tape, number: u64) -> (u64, u64) {
 
 #[test]
 fn row_1_what_was_born_with_the_file_may_not_be_bad() {
-    let mut state = Tape::fresh();
-    state.flip(BATCHES_AT + 50);
-    let born = Evidence::BornEnd(state.header.born_end);
-    assert_eq!(refused(&state, None), (BATCHES_AT, Reason::State, born));
+    let mut state = TestSegment::fresh();
+    state.flip(BATCHES_OFFSET + 50);
+    let born = Evidence::BornEnd(state.header.initial_synced_len);
+    assert_eq!(refused(&state, None), (BATCHES_OFFSET, Reason::State, born));
 
     // The marker only repeats State, and the next batch proves that nothing else is missing.
-    let mut marker = Tape::fresh();
-    let end = marker.header.born_end;
+    let mut marker = TestSegment::fresh();
+    let end = marker.header.initial_synced_len;
     marker.entry(1, 10);
-    marker.zero(marker.born.1, end);
+    marker.zero(marker.initial_offsets.1, end);
     let outline = open(&marker);
-    assert_eq!((outline.ending.x, outline.ending.verdict), (marker.at, Verdict::CleanEnd));
+    assert_eq!((outline.ending.valid_end, outline.ending.verdict), (marker.at, Verdict::CleanEnd));
     assert_eq!(outline.missing_markers[0].evidence, Evidence::BornEnd(end));
 }
 
 #[test]
 fn row_1_covers_batches_that_were_written_again() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let at = tape.entry(1, 10);
-    tape.header.born_end = tape.at;
+    tape.header.initial_synced_len = tape.at;
     tape.flip(at + 8);
-    let evidence = Evidence::BornEnd(tape.header.born_end);
+    let evidence = Evidence::BornEnd(tape.header.initial_synced_len);
     assert_eq!(refused(&tape, None), (at, Reason::BatchHead, evidence));
 }
 
 #[test]
 fn row_2_what_lies_before_the_stated_end_was_durable() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.entry(1, 10);
     let bad = tape.entry(2, 10);
     tape.entry(3, 10);
@@ -97,33 +97,36 @@ fn row_2_what_lies_before_the_stated_end_was_durable() {
 
 #[test]
 fn row_2_excuses_missing_markers() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let (_, marker) = vote(&mut tape, 1);
     let behind = tape.at;
     let last = tape.entry(1, 10);
     let p = tape.at;
     tape.zero(marker, behind);
     let outline = read(&tape, Some(p)).expect("only a marker is missing");
-    assert_eq!((outline.ending.x, outline.missing_markers.len()), (p, 1));
-    assert_eq!(outline.items.iter().last().map(|item| item.offset), Some(last));
+    assert_eq!((outline.ending.valid_end, outline.missing_markers.len()), (p, 1));
+    assert_eq!(outline.batches.iter().last().map(|item| item.offset), Some(last));
 }
 
 #[test]
 fn nothing_beyond_the_stated_end_counts() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.entry(1, 10);
     let p = tape.at;
     tape.durable = 1;
     vote(&mut tape, 9);
     let outline = read(&tape, Some(p)).expect("whole");
-    assert_eq!((outline.ending.x, outline.ending.seq, outline.ending.heads), (p, 1, 0));
-    assert_eq!(outline.heard.own.hard, Some((0, None)));
+    assert_eq!(
+        (outline.ending.valid_end, outline.ending.seq, outline.ending.header_count),
+        (p, 1, 0)
+    );
+    assert_eq!(outline.hard_states.group0.term_and_vote, Some((0, None)));
 }
 
 #[test]
 fn row_3_a_later_head_that_states_it_durable_is_proof() {
     for by_marker in [false, true] {
-        let mut tape = Tape::fresh();
+        let mut tape = TestSegment::fresh();
         tape.entry(1, 10);
         let bad = tape.entry(2, 10);
         tape.entry(3, 10);
@@ -141,7 +144,7 @@ fn row_3_a_later_head_that_states_it_durable_is_proof() {
 /// The marker carries the sequence of the batch that is gone: it must not be taken for that batch.
 #[test]
 fn row_3_a_marker_is_no_excuse_for_the_batch_before_it() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.entry(1, 10);
     let bad = tape.entry(2, 10);
     let end = tape.at;
@@ -154,7 +157,7 @@ fn row_3_a_marker_is_no_excuse_for_the_batch_before_it() {
 
 #[test]
 fn row_3_excuses_missing_markers_that_a_later_batch_proves() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let (_, marker) = vote(&mut tape, 1);
     let behind = tape.at;
     tape.entry(1, 10);
@@ -162,13 +165,13 @@ fn row_3_excuses_missing_markers_that_a_later_batch_proves() {
     let last = tape.entry(2, 10);
     tape.zero(marker, behind);
     let outline = open(&tape);
-    assert_eq!((outline.ending.x, outline.ending.verdict), (tape.at, Verdict::CleanEnd));
-    assert_eq!(outline.items.iter().last().map(|item| item.offset), Some(last));
+    assert_eq!((outline.ending.valid_end, outline.ending.verdict), (tape.at, Verdict::CleanEnd));
+    assert_eq!(outline.batches.iter().last().map(|item| item.offset), Some(last));
 }
 
 #[test]
 fn row_4_zeros_behind_a_batch_are_a_clean_end() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
     tape.entry(1, 10);
     assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
@@ -181,7 +184,7 @@ fn row_4_zeros_behind_a_batch_are_a_clean_end() {
 
 #[test]
 fn row_5_zeros_where_a_marker_was_due_are_said_aloud() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let (_, marker) = vote(&mut tape, 1);
     let end = tape.at;
     tape.zero(marker, end);
@@ -190,12 +193,16 @@ fn row_5_zeros_where_a_marker_was_due_are_said_aloud() {
         (outline.ending.row, outline.ending.verdict),
         (Some(Row::Otherwise), Verdict::Unproven)
     );
-    assert_eq!(outline.heard.own.hard, Some((1, Some(2))), "the batch itself is there");
+    assert_eq!(
+        outline.hard_states.group0.term_and_vote,
+        Some((1, Some(2))),
+        "the batch itself is there"
+    );
 }
 
 #[test]
 fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.entry(1, 10);
     let torn = tape.entry(2, 3000);
     tape.entry(3, 10);
@@ -205,10 +212,10 @@ fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
     tape.flip(torn + 8);
     let outline = open(&tape);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
-    assert_eq!((outline.ending.heads, outline.ending.dropped), (2, end - torn));
+    assert_eq!((outline.ending.header_count, outline.ending.dropped), (2, end - torn));
     assert_eq!((outline.ending.seq, outline.durable), (1, 1), "stated behind X: {last:#x}");
     // A single byte where zeros should be is enough.
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let x = tape.at;
     tape.flip(60_000);
     assert_eq!(ended(&open(&tape)), (x, Some(Row::Otherwise), Verdict::Unproven));
@@ -216,19 +223,19 @@ fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
 
 #[test]
 fn promises_are_the_newest_found_anywhere() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     vote(&mut tape, 1);
     let torn = tape.entry(1, 10);
     let (_, marker) = vote(&mut tape, 5);
     tape.flip(torn + 8);
-    assert_eq!(open(&tape).heard.own.hard, Some((5, Some(2))));
+    assert_eq!(open(&tape).hard_states.group0.term_and_vote, Some((5, Some(2))));
     tape.zero(marker, tape.at);
-    assert_eq!(open(&tape).heard.own.hard, Some((5, Some(2))), "the batch alone");
+    assert_eq!(open(&tape).hard_states.group0.term_and_vote, Some((5, Some(2))), "the batch alone");
 }
 
 #[test]
 fn payloads_that_rotted_after_they_were_durable_are_named() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let entries = [Entry::new(1, 4, "good"), Entry::new(2, 4, "bad"), Entry::new(3, 4, "")];
     let bad = tape.batch(&[Op::Entries(entries.as_slice().into())]);
     tape.durable = 1;
@@ -244,7 +251,7 @@ fn payloads_that_rotted_after_they_were_durable_are_named() {
 
 #[test]
 fn payloads_that_rotted_unproven_end_the_log_there_but_their_promise_counts() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.state.hard_state = term(3);
     let entries = vec![Entry::new(1, 3, "payload")];
     let torn = tape.batch(&[Op::Entries(entries.into()), Op::HardState(term(3))]);
@@ -252,13 +259,13 @@ fn payloads_that_rotted_unproven_end_the_log_there_but_their_promise_counts() {
     tape.flip(torn + 40 + 16 + 40 + 16 + 32 + 1);
     let outline = open(&tape);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
-    assert_eq!(outline.heard.own.hard, Some((3, Some(2))));
+    assert_eq!(outline.hard_states.group0.term_and_vote, Some((3, Some(2))));
     assert!(outline.bad.is_empty());
 }
 
 #[test]
 fn a_slot_that_rotted_is_no_payload() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let value = bytes::Bytes::from_static(b"vote");
     let at = tape.batch(&[Op::Meta { key: 1, class: Class::Ordered, value }]);
     tape.durable = 1;
@@ -269,12 +276,12 @@ fn a_slot_that_rotted_is_no_payload() {
 
 #[test]
 fn a_valid_batch_that_no_version_writes_is_refused() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let at = tape.batch(&[Op::SnapshotMark(SnapshotMark::default())]);
     // A kind that nobody knows, under a good checksum.
     let mut bytes = tape.bytes[usize::try_from(at).expect("small")..][..96].to_vec();
     bytes[40] = 0x77;
-    let place = crate::batch::Seal {
+    let place = crate::batch::HeaderParams {
         salt: tape.header.salt,
         offset: at,
         seq: 1,
@@ -288,13 +295,18 @@ fn a_valid_batch_that_no_version_writes_is_refused() {
 
 #[test]
 fn p_is_the_end_of_what_is_proven_before_the_page_of_the_first_unproven_byte() {
-    let p_of = |tape: &Tape| {
+    let p_of = |tape: &TestSegment| {
         let outline = open(tape);
-        outline.items.iter().nth(outline.proven(tape.header.born_end, PAGE)).expect("one").end
+        outline
+            .batches
+            .iter()
+            .nth(outline.proven(tape.header.initial_synced_len, PAGE))
+            .expect("one")
+            .end
     };
     // Nothing is proven but what the file was born with: State, and its marker if it ends in time.
-    let mut tape = Tape::fresh();
-    let state_end = tape.born.0;
+    let mut tape = TestSegment::fresh();
+    let state_end = tape.initial_offsets.0;
     assert_eq!(p_of(&tape), state_end, "the marker shares its page with what comes next");
     tape.next_page();
     let proven = tape.at;
@@ -305,7 +317,7 @@ fn p_is_the_end_of_what_is_proven_before_the_page_of_the_first_unproven_byte() {
     assert_eq!(p_of(&tape), proven, "entry 1 shares its page with entry 2, so only batch 1");
     tape.durable = 3;
     tape.marker();
-    let batches = open(&tape).items;
+    let batches = open(&tape).batches;
     let last = batches.iter().filter(|item| !item.marker).last().expect("one").end;
     assert!(last > proven + 100);
     assert_eq!(p_of(&tape), last);

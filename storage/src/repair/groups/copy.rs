@@ -9,16 +9,16 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
     batch::{
-        HEAD_LEN, Head, Section,
+        BATCH_HEADER_LEN, BatchHeader, Section,
         groups::{
-            Number,
-            read::{Tellings, Told, What},
+            GroupNumber,
+            read::{GroupSection, GroupSections, SectionBody},
         },
         pad8,
     },
     error::Result,
-    repair::build::Draft,
-    segment::{file::SegmentFile, walk::Met},
+    repair::build::SegmentWriter,
+    segment::{file::SegmentFile, walk::WalkEvent},
 };
 
 /// Copies the batches of a segment that count, up to its end: `sealed`, if that is known. `wanted` says of whom.
@@ -27,14 +27,16 @@ use crate::{
 /// asked for it.
 pub(super) fn copy(
     (segment, sealed): (&SegmentFile, Option<u64>),
-    draft: &mut Draft<'_>,
-    wanted: impl Fn(Number) -> bool,
+    draft: &mut SegmentWriter<'_>,
+    wanted: impl Fn(GroupNumber) -> bool,
 ) -> Result<()> {
     let mut copied = Ok(());
     segment.walk(sealed, true, |met| {
         let bytes = match met {
-            Met::Batch(at, bytes, _) if !at.head.is_marker() => bytes,
-            Met::BadBody(bad) if bad.is_known && !bad.at.head.is_marker() => bad.bytes,
+            WalkEvent::Batch(at, bytes, _) if !at.header.is_marker() => bytes,
+            WalkEvent::BadBody(bad) if bad.only_payloads_bad && !bad.at.header.is_marker() => {
+                bad.bytes
+            }
             _ => return ControlFlow::Continue(()),
         };
         if let Some((batch, groups)) = pick(bytes, &wanted) {
@@ -47,29 +49,29 @@ pub(super) fn copy(
 
 /// The sections of a batch that are wanted, as a batch without its place, and who wrote them. None where nothing
 /// is left. `bytes` is the whole batch, and its sections are known.
-fn pick(bytes: &[u8], wanted: impl Fn(Number) -> bool) -> Option<(Vec<u8>, Vec<Number>)> {
-    let head = Head::peek_any(bytes)?;
-    let (mut batch, mut bodies) = (vec![0; HEAD_LEN], Vec::new());
-    let mut groups: Vec<Number> = Vec::new();
-    let mut all = Tellings::of(&head, bytes);
+fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
+    let head = BatchHeader::peek_any(bytes)?;
+    let (mut batch, mut bodies) = (vec![0; BATCH_HEADER_LEN], Vec::new());
+    let mut groups: Vec<GroupNumber> = Vec::new();
+    let mut all = GroupSections::of(&head, bytes);
     loop {
-        let from = head.head_len() - all.left();
-        let Some(Ok(Told { number, what, .. })) = all.next() else { break };
+        let from = head.metadata_len() - all.remaining_len();
+        let Some(Ok(GroupSection { number, body: what, .. })) = all.next() else { break };
         // Whether something may be lost is said in State, for all that came before.
-        if !wanted(number) || matches!(what, What::Own(Section::AcknowledgeLoss)) {
+        if !wanted(number) || matches!(what, SectionBody::Log(Section::AcknowledgeLoss)) {
             continue;
         }
-        batch.extend_from_slice(&bytes[from..head.head_len() - all.left()]);
+        batch.extend_from_slice(&bytes[from..head.metadata_len() - all.remaining_len()]);
         bodies.extend(body(&what));
         // To carry does not count as written.
-        let carries = matches!(what, What::Carry(_) | What::CarryLost(..));
+        let carries = matches!(what, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..));
         if !carries && groups.last() != Some(&number) {
             groups.push(number);
         }
     }
-    let sections = batch.len() - HEAD_LEN;
+    let sections = batch.len() - BATCH_HEADER_LEN;
     bodies.into_iter().for_each(|body| batch.extend_from_slice(&bytes[body]));
-    let body = batch.len() - HEAD_LEN - sections;
+    let body = batch.len() - BATCH_HEADER_LEN - sections;
     let fits = "no more than it was";
     LE::write_u32(&mut batch[8..12], u32::try_from(sections).expect(fits));
     LE::write_u32(&mut batch[12..16], u32::try_from(body).expect(fits));
@@ -78,13 +80,13 @@ fn pick(bytes: &[u8], wanted: impl Fn(Number) -> bool) -> Option<(Vec<u8>, Vec<N
 }
 
 /// Where the bodies of a section stand in its batch.
-fn body(what: &What<'_>) -> Option<Range<usize>> {
+fn body(what: &SectionBody<'_>) -> Option<Range<usize>> {
     match what {
-        What::Own(Section::Entries(run)) | What::Carry(run) => {
+        SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
             Some(run.payload(0).0.start..run.payload(run.count - 1).0.end)
         }
-        What::Own(Section::Meta(slot)) => Some(slot.body.clone()),
-        What::Own(Section::Refill { body, .. }) => Some(body.clone()),
+        SectionBody::Log(Section::Meta(slot)) => Some(slot.body.clone()),
+        SectionBody::Log(Section::Refill { body, .. }) => Some(body.clone()),
         _ => None,
     }
 }

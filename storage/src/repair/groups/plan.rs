@@ -4,62 +4,62 @@
 
 use std::ops::ControlFlow;
 
-use super::Groups;
+use super::SalvagedGroups;
 use crate::{
     batch::state::LogState,
     error::Result,
     repair::{
         cursor,
-        plan::{Planning, Write},
+        plan::{RepairPlanner, SegmentSpec},
         replica::Source,
         salvage::Salvage,
     },
 };
 
-impl Groups {
+impl SalvagedGroups {
     /// Whether an open refuses something that a repair can mend: all groups, or group 0. `has_replica`: something
     /// could also be fetched for that.
     pub(crate) fn needs_repair(&self, ours: &Salvage, has_replica: bool) -> bool {
-        let lacks = ours.ledger.whole_to() < ours.ledger.state.next;
+        let lacks = ours.ledger.first_unusable() < ours.ledger.state.next;
         self.is_refused || self.is_own_harmed(ours) || (has_replica && lacks)
     }
 
     fn is_own_harmed(&self, ours: &Salvage) -> bool {
-        ours.ledger.is_broken() || self.members.get(&0).is_none_or(|own| own.harm.is_some())
+        ours.ledger.is_broken() || self.groups.get(&0).is_none_or(|own| own.corruption.is_some())
     }
 }
 
-impl Planning<'_> {
+impl RepairPlanner<'_> {
     /// The new segment where nothing of group 0 has to be mended. None in a log of its own, and where `mends_own` says
     /// otherwise.
-    pub(crate) fn copy_groups(&mut self, mends_own: bool) -> Option<Write> {
-        let groups = self.ours.groups.as_deref()?;
-        let mends_own = mends_own || groups.is_own_harmed(&self.ours);
-        let own = groups.members.get(&0).filter(|_| !mends_own)?;
+    pub(crate) fn copy_groups(&mut self, mends_own: bool) -> Option<SegmentSpec> {
+        let groups = self.local.groups.as_deref()?;
+        let mends_own = mends_own || groups.is_own_harmed(&self.local);
+        let own = groups.groups.get(&0).filter(|_| !mends_own)?;
         let (state, predecessor) = (own.row(), groups.header.predecessor);
-        self.plan.maybe_lost = own.now.maybe_lost;
-        self.plan.unproven = self.ours.unproven;
+        self.plan.maybe_lost = own.current.maybe_lost;
+        self.plan.unproven = self.local.unproven;
         let id = self.new_id();
-        Some(Write {
+        Some(SegmentSpec {
             id,
             predecessor,
             state,
             truncate: None,
             sources: Vec::new(),
-            copies_own: true,
+            copies_group0: true,
         })
     }
 
     /// The new segment where group 0 is mended: all of its entries stand there again, so that nothing of it counts on
     /// older segments.
-    pub(crate) fn write_among(
+    pub(crate) fn write_with_groups(
         &mut self,
         mut state: LogState,
         sources: Vec<Source>,
-    ) -> Result<Write> {
-        let predecessor = self.ours.groups.as_deref().and_then(|groups| groups.header.predecessor);
+    ) -> Result<SegmentSpec> {
+        let predecessor = self.local.groups.as_deref().and_then(|groups| groups.header.predecessor);
         // How the log stood where the new segment goes on.
-        let mut before = self.ours.parts.iter().rev().skip(1);
+        let mut before = self.local.segments.iter().rev().skip(1);
         let before = before.next().map_or((0, None), |part| (part.after.next, part.after.last));
         let first = state.first;
         (state.next, state.last) = if before.0 > first { before } else { (first, None) };
@@ -67,13 +67,13 @@ impl Planning<'_> {
         let mut bytes = 0;
         for source in sources.iter().filter(|source| !source.theirs) {
             let range = (source.first, source.last);
-            cursor::read((self.fs, &self.ours), range, &mut |entry| {
+            cursor::read((self.fs, &self.local), range, &mut |entry| {
                 bytes += entry.payload.len() as u64 + 64;
                 Ok(ControlFlow::Continue(()))
             })?;
         }
         self.plan.bytes += bytes;
         let id = self.new_id();
-        Ok(Write { id, predecessor, state, truncate, sources, copies_own: false })
+        Ok(SegmentSpec { id, predecessor, state, truncate, sources, copies_group0: false })
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::hard_state::HardState;
 
 fn run(first: Index, count: u64, term: Term) -> Change {
-    Change::Entries(Appended { first: EntryId::new(first, term), count, bytes: 0 })
+    Change::Entries(AppendedRun { first: EntryId::new(first, term), count, bytes: 0 })
 }
 
 fn hard(term: Term, commit: Index) -> Change {
@@ -13,19 +13,24 @@ fn hard(term: Term, commit: Index) -> Change {
 
 /// Entries 1..=4 of term 1, 5..=8 of term 2, commit 3; then batches are lost.
 fn broken() -> Ledger {
-    let mut ledger = Ledger::adrift();
+    let mut ledger = Ledger::unknown();
     assert!(ledger.reconcile(&LogState::new(1)));
     assert!(ledger.replay(&[hard(2, 3), run(1, 4, 1), run(5, 4, 2)], 1, 8192));
-    assert_eq!(ledger.whole_to(), 9);
-    ledger.gap();
+    assert_eq!(ledger.first_unusable(), 9);
+    ledger.add_gap();
     ledger
 }
 
 #[test]
 fn what_is_committed_is_kept_and_the_rest_is_doubtful() {
     let ledger = broken();
-    assert_eq!((ledger.whole_to(), ledger.lost), (4, true));
-    assert!(ledger.doubts(4) && ledger.doubts(8) && !ledger.doubts(3) && !ledger.doubts(9));
+    assert_eq!((ledger.first_unusable(), ledger.lost), (4, true));
+    assert!(
+        ledger.may_be_replaced(4)
+            && ledger.may_be_replaced(8)
+            && !ledger.may_be_replaced(3)
+            && !ledger.may_be_replaced(9)
+    );
 }
 
 #[test]
@@ -33,7 +38,7 @@ fn a_later_entry_of_the_same_term_vouches_for_all_before_it() {
     let mut ledger = broken();
     assert!(ledger.replay(&[run(12, 2, 2)], 1, 20_000));
     // 9..=11 were in the lost batches; what stood before them was not dropped.
-    assert_eq!((ledger.whole_to(), ledger.state.next, ledger.lost), (9, 14, false));
+    assert_eq!((ledger.first_unusable(), ledger.state.next, ledger.lost), (9, 14, false));
     assert_eq!(ledger.id(10), None);
     assert_eq!(ledger.id(12), Some(EntryId::new(12, 2)));
 }
@@ -42,28 +47,28 @@ fn a_later_entry_of_the_same_term_vouches_for_all_before_it() {
 fn a_later_entry_of_a_newer_term_vouches_for_nothing() {
     let mut ledger = broken();
     assert!(ledger.replay(&[run(9, 2, 3)], 1, 20_000));
-    assert_eq!(ledger.whole_to(), 4);
+    assert_eq!(ledger.first_unusable(), 4);
     // Nor does one more of that term: it says nothing of what the lost batches did.
     assert!(ledger.replay(&[run(11, 2, 3)], 1, 30_000));
-    assert_eq!(ledger.whole_to(), 4);
+    assert_eq!(ledger.first_unusable(), 4);
 }
 
 #[test]
 fn a_term_that_has_not_changed_vouches_and_a_newer_one_does_not() {
     let mut ledger = broken();
-    ledger.vouch(3);
-    assert_eq!(ledger.whole_to(), 4);
-    ledger.vouch(0);
-    assert_eq!(ledger.whole_to(), 4);
-    ledger.vouch(2);
-    assert_eq!(ledger.whole_to(), 9);
+    ledger.confirm_term(3);
+    assert_eq!(ledger.first_unusable(), 4);
+    ledger.confirm_term(0);
+    assert_eq!(ledger.first_unusable(), 4);
+    ledger.confirm_term(2);
+    assert_eq!(ledger.first_unusable(), 9);
 }
 
 #[test]
 fn entries_that_begin_lower_show_a_truncation_that_was_lost() {
     let mut ledger = broken();
     assert!(ledger.replay(&[run(6, 1, 3)], 1, 20_000));
-    assert_eq!((ledger.state.next, ledger.whole_to()), (7, 4));
+    assert_eq!((ledger.state.next, ledger.first_unusable()), (7, 4));
     assert_eq!((ledger.id(5), ledger.id(6)), (Some(EntryId::new(5, 2)), Some(EntryId::new(6, 3))));
 }
 
@@ -74,72 +79,74 @@ fn the_state_of_the_next_segment_says_where_the_log_stood() {
     said.last = Some(EntryId::new(11, 3));
     said.hard_state.term = 3;
     assert!(ledger.reconcile(&said));
-    assert_eq!((ledger.whole_to(), ledger.state.next), (4, 12));
+    assert_eq!((ledger.first_unusable(), ledger.state.next), (4, 12));
     // The very last entry is the one that stood there: nothing was dropped.
     let mut ledger = broken();
     let same = LogState { next: 9, last: Some(EntryId::new(8, 2)), ..LogState::new(1) };
     assert!(ledger.reconcile(&same));
-    assert_eq!(ledger.whole_to(), 9);
+    assert_eq!(ledger.first_unusable(), 9);
 }
 
 #[test]
 fn each_lost_stretch_is_doubted_on_its_own() {
     let mut ledger = broken();
     assert!(ledger.replay(&[run(9, 2, 3)], 1, 20_000));
-    ledger.gap();
+    ledger.add_gap();
     // Term 3 vouches for what came between the two, not for what came before the first.
     assert!(ledger.replay(&[run(11, 1, 3)], 1, 30_000));
-    assert_eq!(ledger.whole_to(), 4);
-    assert!(!ledger.doubts(9) && !ledger.doubts(10) && ledger.doubts(8));
+    assert_eq!(ledger.first_unusable(), 4);
+    assert!(!ledger.may_be_replaced(9) && !ledger.may_be_replaced(10) && ledger.may_be_replaced(8));
 }
 
 #[test]
 fn a_bad_payload_is_named_and_a_refill_replaces_it() {
-    let mut ledger = Ledger::adrift();
+    let mut ledger = Ledger::unknown();
     assert!(ledger.reconcile(&LogState::new(1)));
     assert!(ledger.replay(&[run(1, 5, 1)], 1, 8192));
-    ledger.spoil(EntryId::new(3, 1), 77);
-    assert_eq!((ledger.whole_to(), ledger.pieces.len()), (3, 3));
+    ledger.mark_bad_payload(EntryId::new(3, 1), 77);
+    assert_eq!((ledger.first_unusable(), ledger.ranges.len()), (3, 3));
     assert!(!ledger.replay(&[Change::Refill(EntryId::new(3, 2))], 1, 9000), "another term");
     assert!(ledger.replay(&[Change::Refill(EntryId::new(3, 1))], 1, 9000));
-    assert_eq!(ledger.whole_to(), 6);
+    assert_eq!(ledger.first_unusable(), 6);
 }
 
 #[test]
 fn the_pieces_cover_the_window_whatever_is_dropped() {
-    let mut ledger = Ledger::adrift();
+    let mut ledger = Ledger::unknown();
     assert!(ledger.reconcile(&LogState::new(1)));
     assert!(ledger.replay(&[run(1, 9, 1)], 1, 8192));
     let changes = [Change::Truncate(6), run(6, 3, 2), Change::Trim(4, None)];
     assert!(ledger.replay(&changes, 1, 9000));
-    let spans: Vec<_> = ledger.pieces.iter().map(|piece| (piece.first, piece.last)).collect();
+    let spans: Vec<_> = ledger.ranges.iter().map(|piece| (piece.first, piece.last)).collect();
     assert_eq!(spans, [(4, 5), (6, 8)]);
     assert_eq!(ledger.state.prev, Some(EntryId::new(3, 1)));
     assert!(ledger.replay(&[Change::Reset(20, None)], 1, 9500));
-    assert!(ledger.pieces.is_empty() && (ledger.state.first, ledger.state.next) == (20, 20));
+    assert!(ledger.ranges.is_empty() && (ledger.state.first, ledger.state.next) == (20, 20));
 }
 
 #[test]
 fn carried_entries_count_where_they_stand_now() {
-    let mut ledger = Ledger::adrift();
+    let mut ledger = Ledger::unknown();
     // Entries 1..=8 stand in segments that are gone.
     let said = LogState { next: 9, last: Some(EntryId::new(8, 2)), ..LogState::new(1) };
     assert!(ledger.reconcile(&said));
     assert!(ledger.replay(&[run(9, 4, 2)], 5, 8192));
-    assert_eq!(ledger.whole_to(), 1);
-    let carried = |first, count| Appended { first: EntryId::new(first, 2), count, bytes: 0 };
-    ledger.carry(&carried(5, 6), 6, 9000);
-    ledger.carry(&carried(1, 4), 6, 9100);
-    assert_eq!((ledger.whole_to(), ledger.pieces.len()), (13, 3));
-    let place = |index| match ledger.piece(index).map(|piece| piece.known) {
-        Some(Known::Held { spot: Spot { segment, offset, by }, .. }) => (segment, offset, by),
+    assert_eq!(ledger.first_unusable(), 1);
+    let carried = |first, count| AppendedRun { first: EntryId::new(first, 2), count, bytes: 0 };
+    ledger.record_rewrite(&carried(5, 6), 6, 9000);
+    ledger.record_rewrite(&carried(1, 4), 6, 9100);
+    assert_eq!((ledger.first_unusable(), ledger.ranges.len()), (13, 3));
+    let place = |index| match ledger.range_at(index).map(|piece| piece.status) {
+        Some(EntryStatus::Intact {
+            spot: EntryLocation { segment, offset, origin: by }, ..
+        }) => (segment, offset, by),
         other => panic!("{index}: {other:?}"),
     };
-    assert_eq!([place(1), place(4)], [(6, 9100, By::Carry); 2]);
-    assert_eq!([place(5), place(10)], [(6, 9000, By::Carry); 2]);
-    assert_eq!([place(11), place(12)], [(5, 8192, By::Append); 2]);
+    assert_eq!([place(1), place(4)], [(6, 9100, Origin::Rewrite); 2]);
+    assert_eq!([place(5), place(10)], [(6, 9000, Origin::Rewrite); 2]);
+    assert_eq!([place(11), place(12)], [(5, 8192, Origin::Append); 2]);
     // Nothing outside of the window comes back.
     assert!(ledger.replay(&[Change::Truncate(11), Change::Trim(3, None)], 6, 9500));
-    ledger.carry(&carried(1, 12), 7, 8192);
-    assert_eq!((ledger.pieces[0].first, ledger.pieces[0].last, ledger.pieces.len()), (3, 10, 1));
+    ledger.record_rewrite(&carried(1, 12), 7, 8192);
+    assert_eq!((ledger.ranges[0].first, ledger.ranges[0].last, ledger.ranges.len()), (3, 10, 1));
 }

@@ -8,11 +8,11 @@ use crate::{
     entry::{EntryId, Index},
     inspect::SnapshotReport,
     layout::{snapshot_name, snapshot_of},
-    repair::{Refusal, RepairError, Step, plan::Planning, salvage::Salvage},
+    repair::{Refusal, RepairError, Step, plan::RepairPlanner, salvage::Salvage},
     snapshot::SnapshotReader,
 };
 
-impl<'a> Planning<'a> {
+impl<'a> RepairPlanner<'a> {
     /// Updates the mark in `state`. Returns the snapshot to fetch from the replica, if any.
     pub(super) fn choose_snapshot(
         &mut self,
@@ -25,7 +25,7 @@ impl<'a> Planning<'a> {
             if self.own_snapshots().any(|file| file.sound && file.name == name) {
                 return Ok(None);
             }
-            if let Some((theirs, peer)) = theirs.zip(self.ask.replica)
+            if let Some((theirs, peer)) = theirs.zip(self.request.replica)
                 && let Ok(mut reader) = SnapshotReader::open(peer, theirs.log_id, &name)
                 && reader.verify().is_ok()
             {
@@ -38,7 +38,7 @@ impl<'a> Planning<'a> {
         let older = usable.filter(|id| id.index < mark.id.index && !self.is_truncated(*id)).last();
         if let Some(older) = older {
             let name = snapshot_name(older.index, older.term);
-            let reader = SnapshotReader::open(self.fs, self.ours.log_id, &name)?;
+            let reader = SnapshotReader::open(self.fs, self.local.log_id, &name)?;
             state.mark = Some(reader.mark());
             self.plan.steps.push(Step::FallBack(Some(reader.id())));
         } else if is_untrimmed(state) {
@@ -56,8 +56,8 @@ impl<'a> Planning<'a> {
 
     /// Refuses to truncate after `last` if the state as of that entry cannot be rebuilt.
     pub(super) fn check_reachable(&self, last: Index) -> Result<(), Refusal> {
-        let state = &self.ours.ledger.state;
-        let first = self.ask.keep_from.map_or(state.first, |first| first.max(state.first));
+        let state = &self.local.ledger.state;
+        let first = self.request.keep_from.map_or(state.first, |first| first.max(state.first));
         let earliest = match state.mark.filter(|_| first > state.first || !is_untrimmed(state)) {
             Some(mark) => {
                 self.replayable_snapshots(first).map(|id| id.index).fold(mark.id.index, Index::min)
@@ -76,7 +76,7 @@ impl<'a> Planning<'a> {
 
     /// Returns whether the operator asked to drop the entry `id`.
     pub(super) fn is_truncated(&self, id: EntryId) -> bool {
-        self.ask.keep_to.is_some_and(|last| id.index > last)
+        self.request.keep_to.is_some_and(|last| id.index > last)
     }
 
     /// The snapshot files of group 0, oldest first.
@@ -86,7 +86,7 @@ impl<'a> Planning<'a> {
 
     /// The intact snapshots on top of which a log that starts at `first` can be replayed.
     fn replayable_snapshots(&self, first: Index) -> impl Iterator<Item = EntryId> {
-        let ledger = &self.ours.ledger;
+        let ledger = &self.local.ledger;
         let intact = self.own_snapshots().filter(|file| file.sound).map(|file| file.id);
         intact.filter(move |id| {
             let prev = ledger.state.prev.filter(|prev| prev.index == id.index);

@@ -4,14 +4,14 @@ use std::ops::ControlFlow;
 
 use super::*;
 use crate::{
-    batch::end_mark::TAIL_LEN,
-    segment::scan::tape::{Image, Tape, with_groups},
+    batch::end_mark::END_TRAILER_LEN,
+    segment::scan::test_segment::{CountingFile, TestSegment, with_groups},
 };
 
 /// A file that was used before, with two batches in it.
-fn used(summed: bool) -> Tape {
-    let mut tape = Tape::fresh();
-    tape.age();
+fn used(summed: bool) -> TestSegment {
+    let mut tape = TestSegment::fresh();
+    tape.fill_with_stale_bytes();
     for (index, len) in [(1, 100), (2, 700)] {
         tape.entry(index, len);
         tape.end_mark(summed);
@@ -20,11 +20,11 @@ fn used(summed: bool) -> Tape {
 }
 
 /// Where the batches end, and the row that says why.
-fn ended(tape: &Tape) -> (u64, Row) {
-    let file = Image::of(tape).file(tape.header);
+fn ended(tape: &TestSegment) -> (u64, Row) {
+    let file = CountingFile::of(tape).file(tape.header);
     let (ending, _) = file.walk(None, false, |_| ControlFlow::Continue(())).expect("readable");
     assert_eq!(ending.verdict == Verdict::CleanEnd, ending.row == Some(Row::Zeros));
-    (ending.x, ending.row.expect("judged"))
+    (ending.valid_end, ending.row.expect("judged"))
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn the_end_of_a_used_file_is_clean_with_a_mark_alone() {
     for summed in [false, true] {
         let mut tape = used(summed);
         assert_eq!(ended(&tape), (tape.at, Row::Zeros), "summed: {summed}");
-        tape.zero(tape.at + HEAD_LEN as u64, tape.at + TAIL_LEN as u64);
+        tape.zero(tape.at + BATCH_HEADER_LEN as u64, tape.at + END_TRAILER_LEN as u64);
         assert_eq!(ended(&tape), (tape.at, Row::Otherwise), "no mark");
     }
 }
@@ -41,7 +41,7 @@ fn the_end_of_a_used_file_is_clean_with_a_mark_alone() {
 fn each_changed_bit_of_the_tail_takes_the_proof_away() {
     for summed in [false, true] {
         let tape = used(summed);
-        for at in tape.at..tape.at + TAIL_LEN as u64 {
+        for at in tape.at..tape.at + END_TRAILER_LEN as u64 {
             let mut bad = used(summed);
             bad.flip(at);
             assert_eq!(ended(&bad), (tape.at, Row::Otherwise), "byte {}", at - tape.at);
@@ -52,7 +52,7 @@ fn each_changed_bit_of_the_tail_takes_the_proof_away() {
 #[test]
 fn one_old_byte_that_changed_is_noticed_where_the_sum_is_known() {
     for (summed, row) in [(true, Row::Otherwise), (false, Row::Zeros)] {
-        for at in [TAIL_LEN as u64, 5000, 20_000, 40_000] {
+        for at in [END_TRAILER_LEN as u64, 5000, 20_000, 40_000] {
             let mut tape = used(summed);
             tape.flip(tape.at + at);
             assert_eq!(ended(&tape), (tape.at, row), "summed: {summed}, {at} behind the end");
@@ -91,11 +91,11 @@ fn the_last_mark_of_a_full_file_is_found() {
         let mut tape = used(summed);
         let x = tape.at;
         let before = tape.bytes.clone();
-        let head_and_section = HEAD_LEN as u64 + 16 + 32 + 8;
-        let room = tape.bytes.len() as u64 - x - head_and_section - TAIL_LEN as u64;
+        let head_and_section = BATCH_HEADER_LEN as u64 + 16 + 32 + 8;
+        let room = tape.bytes.len() as u64 - x - head_and_section - END_TRAILER_LEN as u64;
         tape.entry(3, usize::try_from(room).expect("small"));
         tape.end_mark(summed);
-        assert_eq!(tape.at + TAIL_LEN as u64, tape.bytes.len() as u64);
+        assert_eq!(tape.at + END_TRAILER_LEN as u64, tape.bytes.len() as u64);
         assert_eq!(ended(&tape), (tape.at, Row::Zeros), "summed: {summed}");
         // Only its last sector reached the disk.
         let last = tape.bytes.len() - 512;

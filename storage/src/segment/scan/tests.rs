@@ -3,36 +3,36 @@
 use std::{ops::ControlFlow, sync::atomic::Ordering};
 
 use super::{
-    tape::{Image, Tape, with_groups},
+    test_segment::{CountingFile, TestSegment, with_groups},
     *,
 };
 use crate::{
     batch::{MAGIC, Op, state::LogState},
     entry::Entry,
     hard_state::HardState,
-    segment::header::BATCHES_AT,
+    segment::header::BATCHES_OFFSET,
 };
 
 /// Offsets of all batches that the scan yields, and where it stops.
-fn walk(tape: &Tape) -> (Vec<u64>, Stop) {
-    let image = Image::of(tape);
-    let mut scan = Scan::new(&image, tape.frame(), BATCHES_AT, 0);
+fn walk(tape: &TestSegment) -> (Vec<u64>, ScanEnd) {
+    let image = CountingFile::of(tape);
+    let mut scan = Scan::new(&image, tape.frame(), BATCHES_OFFSET, 0);
     let mut offsets = Vec::new();
     loop {
         match scan.next().expect("readable").0 {
-            Next::Batch(at) => offsets.push(at.offset),
-            Next::BadBody(at) => panic!("bad body at {:#x}", at.offset),
-            Next::Stop(stop) => return (offsets, stop),
+            ScanStep::Batch(at) => offsets.push(at.offset),
+            ScanStep::BadBody(at) => panic!("bad body at {:#x}", at.offset),
+            ScanStep::Stop(stop) => return (offsets, stop),
         }
     }
 }
 
-fn found(tape: &Tape, from: u64, seq: u64) -> Vec<u64> {
-    let image = Image::of(tape);
+fn found(tape: &TestSegment, from: u64, seq: u64) -> Vec<u64> {
+    let image = CountingFile::of(tape);
     let mut offsets = Vec::new();
     search(&image, tape.frame(), from, seq, |found| {
-        let Found::Head(at, bytes) = found else { panic!("no end marks here") };
-        assert_eq!(bytes.len(), at.head.len());
+        let SearchHit::Batch(at, bytes) = found else { panic!("no end marks here") };
+        assert_eq!(bytes.len(), at.header.len());
         offsets.push(at.offset);
         ControlFlow::Continue(())
     })
@@ -41,9 +41,9 @@ fn found(tape: &Tape, from: u64, seq: u64) -> Vec<u64> {
 }
 
 /// Batches of many sizes, with markers between, to the end of the file.
-fn full(len: usize) -> (Tape, Vec<u64>) {
-    let mut tape = Tape::new(len, LogState::new(1), 0);
-    let mut offsets = vec![BATCHES_AT, tape.born.1];
+fn full(len: usize) -> (TestSegment, Vec<u64>) {
+    let mut tape = TestSegment::new(len, LogState::new(1), 0);
+    let mut offsets = vec![BATCHES_OFFSET, tape.initial_offsets.1];
     for index in 1.. {
         let size = usize::try_from(index * index * 37 % 3001).expect("small");
         if tape.at + size as u64 + 9000 > len as u64 {
@@ -63,7 +63,7 @@ fn the_scan_yields_every_batch_and_marker_in_order_and_stops_at_the_zero_head() 
     assert!(offsets.len() > 500);
     let (seen, stop) = walk(&tape);
     assert_eq!(seen, offsets);
-    assert_eq!(stop, Stop { offset: tape.at, at_end: false, zero_head: true });
+    assert_eq!(stop, ScanEnd { offset: tape.at, at_end: false, zero_header: true });
 }
 
 #[test]
@@ -75,18 +75,18 @@ fn a_file_that_ends_with_its_last_batch_ends_there() {
     assert_eq!((stop.offset, stop.at_end), (tape.at, true));
     // Some zeros, too few for a head, count as one.
     tape.bytes.resize(tape.bytes.len() + 16, 0);
-    assert!(walk(&tape).1.zero_head);
+    assert!(walk(&tape).1.zero_header);
 }
 
 #[test]
 fn the_scan_stops_where_the_sequence_does_not_fit() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.entry(1, 10);
     let x = tape.at;
     tape.seq += 1;
     tape.entry(2, 10);
     let (seen, stop) = walk(&tape);
-    assert_eq!((seen.len(), stop.offset, stop.zero_head), (3, x, false));
+    assert_eq!((seen.len(), stop.offset, stop.zero_header), (3, x, false));
 }
 
 #[test]
@@ -101,11 +101,11 @@ fn the_search_finds_every_head_wherever_it_begins() {
 
 #[test]
 fn the_search_goes_on_behind_a_bad_batch_and_steps_over_the_bodies_of_good_ones() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let first = tape.entry(1, 100);
     // A payload that is itself a valid head of this place: its writer knew the salt.
-    let mut inner = Tape::new(64 << 10, LogState::new(1), 0);
-    inner.at = Tape::payload_at(tape.at);
+    let mut inner = TestSegment::new(64 << 10, LogState::new(1), 0);
+    inner.at = TestSegment::payload_at(tape.at);
     inner.seq = 7;
     let from = inner.entry(8, 100);
     let len = usize::try_from(inner.at - from).expect("small");
@@ -123,7 +123,7 @@ fn the_search_goes_on_behind_a_bad_batch_and_steps_over_the_bodies_of_good_ones(
 
 #[test]
 fn a_sequence_that_the_rest_of_the_file_could_not_hold_is_no_head() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     let x = tape.at;
     tape.seq = 1 << 40;
     tape.entry(1, 10);
@@ -134,12 +134,12 @@ fn a_sequence_that_the_rest_of_the_file_could_not_hold_is_no_head() {
 #[test]
 fn a_payload_full_of_forged_heads_is_not_found_and_costs_one_read() {
     // Whoever does not know the salt can copy a head, or write the constant of the format.
-    let mut model = Tape::fresh();
+    let mut model = TestSegment::fresh();
     let at = model.entry(1, 0);
     let head = usize::try_from(at).expect("small");
     let copied = model.bytes[head..head + 104].to_vec();
     for forged in [copied, [&MAGIC.to_le_bytes()[..], &[0; 36]].concat()] {
-        let mut tape = Tape::new(4 << 20, LogState::new(1), 0);
+        let mut tape = TestSegment::new(4 << 20, LogState::new(1), 0);
         let x = tape.at;
         let entries = (1..9u64).map(|i| Entry::new(i, 1, forged.repeat(100 << 10 >> 7)));
         for entry in entries {
@@ -149,7 +149,7 @@ fn a_payload_full_of_forged_heads_is_not_found_and_costs_one_read() {
         let real = found(&tape, x, 1);
         assert_eq!(real.len(), 8);
         real.iter().for_each(|&at| tape.flip(at + 4));
-        let image = Image::of(&tape);
+        let image = CountingFile::of(&tape);
         search(&image, tape.frame(), x, 1, |_| panic!("found something")).expect("reads");
         let read = image.read.load(Ordering::Relaxed);
         assert!(read < 2 * image.bytes.len() as u64, "{read} bytes read");
@@ -158,7 +158,7 @@ fn a_payload_full_of_forged_heads_is_not_found_and_costs_one_read() {
 
 #[test]
 fn a_forged_length_makes_nobody_read_a_body() {
-    let mut tape = Tape::new(4 << 20, LogState::new(1), 0);
+    let mut tape = TestSegment::new(4 << 20, LogState::new(1), 0);
     let mut heads = 0;
     while tape.at < 1 << 20 {
         // The magic is right and the checksum is not: 120 KiB of sections are claimed each time.
@@ -167,17 +167,19 @@ fn a_forged_length_makes_nobody_read_a_body() {
         heads += 1;
     }
     assert!(heads > 5000);
-    let image = Image::of(&tape);
-    search(&image, tape.frame(), BATCHES_AT, 1, |_| ControlFlow::Continue(())).expect("readable");
+    let image = CountingFile::of(&tape);
+    search(&image, tape.frame(), BATCHES_OFFSET, 1, |_| ControlFlow::Continue(()))
+        .expect("readable");
     let read = image.read.load(Ordering::Relaxed);
     assert!(read < 3 * image.bytes.len() as u64, "{read} bytes read for {heads} heads");
 }
 
 #[test]
 fn zeros_are_told_from_a_single_bit() {
-    let mut tape = Tape::new(1 << 20, LogState::new(1), 0);
+    let mut tape = TestSegment::new(1 << 20, LogState::new(1), 0);
     let (from, end) = (tape.at, tape.bytes.len() as u64);
-    let content = |tape: &Tape| content_end(&Image::of(tape), from, end).expect("readable");
+    let content =
+        |tape: &TestSegment| content_end(&CountingFile::of(tape), from, end).expect("readable");
     assert_eq!(content(&tape), from);
     for at in [from, from + 1, end / 2, end - 1] {
         tape.flip(at);
@@ -188,25 +190,25 @@ fn zeros_are_told_from_a_single_bit() {
 
 #[test]
 fn a_body_that_rotted_is_told_from_a_head_that_did() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.entry(1, 10);
     let at = tape.entry(2, 10);
-    tape.flip(Tape::payload_at(at));
-    let image = Image::of(&tape);
-    let mut scan = Scan::new(&image, tape.frame(), BATCHES_AT, 0);
+    tape.flip(TestSegment::payload_at(at));
+    let image = CountingFile::of(&tape);
+    let mut scan = Scan::new(&image, tape.frame(), BATCHES_OFFSET, 0);
     for _ in 0..3 {
-        assert!(matches!(scan.next().expect("readable").0, Next::Batch(_)));
+        assert!(matches!(scan.next().expect("readable").0, ScanStep::Batch(_)));
     }
-    let Next::BadBody(bad) = scan.next().expect("readable").0 else { panic!("not noticed") };
-    assert_eq!((bad.offset, bad.head.seq, bad.bodies), (at, 2, Err(Flaw::Body)));
-    assert!(matches!(scan.next().expect("readable").0, Next::BadBody(_)), "it does not move");
-    scan.pass(bad.end(), bad.head.seq);
-    assert!(matches!(scan.next().expect("readable").0, Next::Stop(_)));
+    let ScanStep::BadBody(bad) = scan.next().expect("readable").0 else { panic!("not noticed") };
+    assert_eq!((bad.offset, bad.header.seq, bad.bodies), (at, 2, Err(DecodeError::BodyChecksum)));
+    assert!(matches!(scan.next().expect("readable").0, ScanStep::BadBody(_)), "it does not move");
+    scan.skip_to(bad.end(), bad.header.seq);
+    assert!(matches!(scan.next().expect("readable").0, ScanStep::Stop(_)));
 }
 
 #[test]
 fn a_marker_is_looked_for_only_behind_a_zero_head() {
-    let mut tape = Tape::fresh();
+    let mut tape = TestSegment::fresh();
     tape.entry(1, 10);
     tape.state.hard_state = HardState { term: 1, vote: None, commit: 0 };
     let x = tape.batch(&[Op::HardState(tape.state.hard_state)]);
@@ -215,7 +217,7 @@ fn a_marker_is_looked_for_only_behind_a_zero_head() {
     assert_eq!(walk(&tape).0.len(), 5);
     tape.flip(end + 3);
     let (seen, stop) = walk(&tape);
-    assert_eq!((seen.last(), stop.offset, stop.zero_head), (Some(&x), end, false));
+    assert_eq!((seen.last(), stop.offset, stop.zero_header), (Some(&x), end, false));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Damaged bytes: never handed out, never a panic, always named.
 
 use super::*;
-use crate::snapshot::format::{HEAD_LEN, TRAILER_LEN};
+use crate::snapshot::format::{HEADER_LEN, TRAILER_LEN};
 
 const ID: EntryId = EntryId { index: 40, term: 5, tag: 1 };
 
@@ -35,7 +35,7 @@ fn offset(error: &Error) -> u64 {
 #[test]
 fn every_flipped_bit_is_noticed_and_placed() {
     let (fs, store, file) = small();
-    let chunk_1 = HEAD_LEN + 4 + 8 + CHUNK;
+    let chunk_1 = HEADER_LEN + 4 + 8 + CHUNK;
     let trailer = file.len() - TRAILER_LEN;
     for bit in 0..file.len() * 8 {
         let mut bad = file.clone();
@@ -43,9 +43,9 @@ fn every_flipped_bit_is_noticed_and_placed() {
         with(&fs, &bad);
         let error = store.verify(ID).unwrap_err();
         let expected = match bit / 8 {
-            byte if byte < HEAD_LEN => 0,
-            byte if byte < HEAD_LEN + 4 => HEAD_LEN,
-            byte if byte < chunk_1 => HEAD_LEN + 4,
+            byte if byte < HEADER_LEN => 0,
+            byte if byte < HEADER_LEN + 4 => HEADER_LEN,
+            byte if byte < chunk_1 => HEADER_LEN + 4,
             byte if byte < trailer => chunk_1,
             _ => trailer,
         };
@@ -56,7 +56,7 @@ fn every_flipped_bit_is_noticed_and_placed() {
 #[test]
 fn a_reader_hands_out_no_byte_of_a_bad_chunk_and_all_of_a_good_one() {
     let (fs, store, mut file) = small();
-    let chunk_1 = HEAD_LEN + 4 + 8 + CHUNK;
+    let chunk_1 = HEADER_LEN + 4 + 8 + CHUNK;
     file[chunk_1 + 8 + 99] ^= 0x80;
     with(&fs, &file);
     let mut reader = store.open(ID).unwrap();
@@ -109,7 +109,7 @@ fn chunks_that_moved_or_belong_to_another_file_are_noticed_when_read() {
     let old = fs.get(Dir::Snapshots, &name(ID));
     put(&store, ID, &one);
     let new = fs.get(Dir::Snapshots, &name(ID));
-    let (at, step) = (HEAD_LEN + 4, CHUNK + 8);
+    let (at, step) = (HEADER_LEN + 4, CHUNK + 8);
 
     let mut swapped = new.clone();
     swapped.copy_within(at + step..at + 2 * step, at + 2 * step);
@@ -178,7 +178,7 @@ fn hostile_heads_are_refused_before_anything_is_allocated() {
 #[test]
 fn hostile_trailers_are_refused_by_arithmetic_that_cannot_overflow() {
     let (fs, store, file) = small();
-    let (_, head_crc) = format::Head::decode(&file).unwrap();
+    let (_, head_crc) = format::SnapshotHeader::decode(&file).unwrap();
     let trailer = file.len() - TRAILER_LEN;
     for byte_count in [0, CHUNK as u64, u64::MAX, u64::MAX - 4096, i64::MAX as u64] {
         for chunk_count in [0, 1, 2, u64::MAX] {
@@ -194,7 +194,7 @@ fn hostile_trailers_are_refused_by_arithmetic_that_cannot_overflow() {
 #[test]
 fn a_trailer_that_counts_wrong_is_refused_and_one_that_sums_wrong_fails_the_verify() {
     let (fs, store, file) = small();
-    let (_, head_crc) = format::Head::decode(&file).unwrap();
+    let (_, head_crc) = format::SnapshotHeader::decode(&file).unwrap();
     let at = file.len() - TRAILER_LEN;
     let good = format::Trailer::decode(&file[at..], head_crc).unwrap();
     let put = |trailer: format::Trailer| {

@@ -11,14 +11,14 @@ use std::{
 use crate::{
     batch::PAGE,
     fs::{Access, Dir, File, Fs, read_full, write_full},
-    segment::{Segment, build::Blank, fill},
+    segment::{Segment, build::BlankFile, fill},
 };
 
 /// The name of a short-lived file: a replacement or a probe for free space.
 pub(super) const SCRATCH: &str = "spare-ballast-new";
 
 #[derive(Debug)]
-pub(super) struct Reserved {
+pub(super) struct BallastFile {
     fs: Arc<dyn Fs>,
     name: &'static str,
     /// INVARIANT: the file had one name when it was opened. Any further link is therefore a copy's
@@ -31,7 +31,7 @@ pub(super) struct Reserved {
     counts_links: bool,
 }
 
-impl Reserved {
+impl BallastFile {
     pub(super) fn new(fs: &Arc<dyn Fs>, name: &'static str) -> Self {
         let fs = Arc::clone(fs);
         Self { fs, name, file: None, len: 0, former_segment: None, counts_links: true }
@@ -104,7 +104,7 @@ impl Reserved {
     }
 
     /// Hands the file over, filled with zeros. None if it is missing, unusable or still being read.
-    pub(super) fn take(&mut self) -> Option<Blank> {
+    pub(super) fn take(&mut self) -> Option<BlankFile> {
         let is_read = self.former_segment.as_ref().is_some_and(|old| old.strong_count() > 0);
         if self.len == 0 || is_read {
             return None;
@@ -117,7 +117,13 @@ impl Reserved {
         cleared.ok()?;
         self.former_segment = None;
         let (file, len) = (self.file.take()?, std::mem::take(&mut self.len));
-        Some(Blank { name: self.name.to_owned(), file, len, reused: false, sums: None })
+        Some(BlankFile {
+            name: self.name.to_owned(),
+            file,
+            len,
+            recycled: false,
+            page_checksums: None,
+        })
     }
 
     /// Checks that the name still refers to the open file, and fills the file with zeros.

@@ -4,7 +4,7 @@ use std::{sync::Arc, thread};
 
 use super::*;
 
-/// Lets the first sync finish only after [`CROWD`] more threads are waiting and `meanwhile` has
+/// Lets the first sync finish only after [`FLUSHER_WAITERS_MIN`] more threads are waiting and `meanwhile` has
 /// run. Returns the results of those threads and the number of syncs that they ran themselves.
 fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64) {
     let syncs = AtomicU64::new(0);
@@ -17,8 +17,8 @@ fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64
         let waiters = Mutex::new(Vec::new());
         let first_sync = || {
             let waiter = |_| scope.spawn(|| watermark.wait(2, &sync));
-            waiters.lock().unwrap().extend((0..CROWD).map(waiter));
-            wait_until(|| watermark.lock().next.count == CROWD);
+            waiters.lock().unwrap().extend((0..FLUSHER_WAITERS_MIN).map(waiter));
+            wait_until(|| watermark.lock().next.count == FLUSHER_WAITERS_MIN);
             meanwhile();
             watermark.advance(1);
             Ok(())
@@ -40,22 +40,22 @@ fn start_flusher(watermark: &Arc<Watermark>, sync: fn(&Watermark)) -> thread::Jo
     let shared = Arc::clone(watermark);
     let flusher = thread::spawn(move || {
         let syncs = AtomicU64::new(0);
-        shared.help(&|| {
+        shared.run_flusher(&|| {
             syncs.fetch_add(1, Ordering::Relaxed);
             sync(&shared);
             Ok(())
         });
         syncs.into_inner()
     });
-    wait_until(|| watermark.lock().helper == Helper::Idle);
+    wait_until(|| watermark.lock().helper == FlusherState::Idle);
     flusher
 }
 
 #[test]
 fn contention_requests_a_flusher_and_the_waiters_share_one_sync() {
     let watermark = Watermark::new(0);
-    let (results, syncs) = contend(&watermark, &|| assert!(!watermark.misses_helper()));
-    assert!(results.iter().all(Result::is_ok) && watermark.misses_helper());
+    let (results, syncs) = contend(&watermark, &|| assert!(!watermark.needs_flusher()));
+    assert!(results.iter().all(Result::is_ok) && watermark.needs_flusher());
     assert_eq!(syncs, 1);
 }
 
@@ -85,5 +85,5 @@ fn waiters_return_if_the_flusher_exits_during_a_sync() {
         watermark.close();
         wait_until(|| flusher.is_finished());
     });
-    assert_eq!((results.len(), flusher.join().unwrap()), (CROWD, 0));
+    assert_eq!((results.len(), flusher.join().unwrap()), (FLUSHER_WAITERS_MIN, 0));
 }

@@ -243,7 +243,7 @@ fn the_worker_reclaims_although_preallocation_fails() {
         let (wal, start) = (store.groups.engine.wal(), Instant::now());
         let mut state = WorkerState::new(start);
         for second in 1..4 {
-            wal.run_worker_round(&mut state, start + Duration::from_secs(second));
+            wal.run_tasks(&mut state, start + Duration::from_secs(second));
         }
         assert!(store.fs.free_space().unwrap() >= 2 * store.options.segment_size);
     }

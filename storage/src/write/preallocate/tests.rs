@@ -16,7 +16,7 @@ fn made() -> (SimFs, Log) {
 
 /// Appends and syncs until the last batch ends at or beyond `offset`.
 fn fill_to(log: &mut Log, offset: u64) {
-    while log.wal().writer().stream.reach().end() < offset {
+    while log.wal().writer().stream.offsets().end() < offset {
         let index = log.next_log_index();
         log.append(&[Entry::new(index, 1, vec![7; 16 << 10])]).expect("appends");
         log.sync().expect("syncs");
@@ -29,14 +29,14 @@ fn a_spare_is_made_in_step_with_the_writer_and_synced_once() {
     let mut partial = None;
     fill_to(&mut log, MIB);
     let writes = fs.count(Call::Write);
-    log.wal().prepare_spare(&mut partial, false).expect("prepares");
+    log.wal().prepare_next_file(&mut partial, false).expect("prepares");
     assert_eq!(fs.count(Call::Write), writes, "too early");
     let (mut rounds, mut syncs, mut at) = (0, 0, 21 * MIB / 16);
-    while !log.wal().writer().spares.is_ready() {
+    while !log.wal().writer().file_pool.is_ready() {
         fill_to(&mut log, at);
-        at += STEP;
+        at += FILL_STEP;
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        log.wal().prepare_spare(&mut partial, false).expect("prepares");
+        log.wal().prepare_next_file(&mut partial, false).expect("prepares");
         let steps = fs.count(Call::Write) - before.0;
         assert!(steps <= 4, "{steps} steps in round {rounds}");
         syncs += fs.count(Call::Sync) - before.1;
@@ -45,7 +45,7 @@ fn a_spare_is_made_in_step_with_the_writer_and_synced_once() {
     assert_eq!(syncs, 1);
     assert!((24..=36).contains(&rounds), "{rounds} rounds");
     assert!(
-        log.wal().writer().stream.reach().end() < 4 * MIB - MIB / 4,
+        log.wal().writer().stream.offsets().end() < 4 * MIB - MIB / 4,
         "complete before it is needed"
     );
 }
@@ -55,24 +55,24 @@ fn a_spare_that_is_late_waits_for_the_disk_after_each_quarter_of_a_mebibyte() {
     let (fs, mut log) = made();
     fill_to(&mut log, 5 * MIB / 2);
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
-    let due = log.wal().spare_due(false).expect("half of it");
+    let due = log.wal().next_file_due(false).expect("half of it");
     let mut late = None;
-    log.wal().prepare_spare(&mut late, false).expect("prepares");
+    log.wal().prepare_next_file(&mut late, false).expect("prepares");
     let to = late.as_ref().expect("half of it").len;
     assert!((5 * MIB / 2..3 * MIB).contains(&to), "{to}");
-    assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(STEP));
+    assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(FILL_STEP));
     assert_eq!(fs.count(Call::Sync) - syncs, due / ROUND);
     // The writer pauses: the rest at once.
-    log.wal().prepare_spare(&mut late, true).expect("prepares");
-    assert!(log.wal().writer().spares.is_ready() && late.is_none());
+    log.wal().prepare_next_file(&mut late, true).expect("prepares");
+    assert!(log.wal().writer().file_pool.is_ready() && late.is_none());
     assert_eq!(fs.count(Call::Sync) - syncs, due / ROUND + (4 * MIB - to).div_ceil(ROUND));
 }
 
 #[test]
 fn the_more_is_due_the_more_comes_at_once() {
     for idle in [false, true] {
-        assert_eq!(round(1, idle), (STEP, false));
-        assert_eq!(round(ROUND - 1, idle), (STEP, false));
+        assert_eq!(round(1, idle), (FILL_STEP, false));
+        assert_eq!(round(ROUND - 1, idle), (FILL_STEP, false));
         assert_eq!(round(ROUND, idle), (ROUND, true));
         assert_eq!(round(FAR - 1, idle), (ROUND, true));
     }

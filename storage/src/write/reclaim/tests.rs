@@ -29,7 +29,7 @@ fn run_worker(groups: &Groups) {
     let start = Instant::now();
     let mut state = WorkerState::new(start);
     for second in 0..4 {
-        groups.engine.wal().run_worker_round(&mut state, start + Duration::from_secs(second));
+        groups.engine.wal().run_tasks(&mut state, start + Duration::from_secs(second));
     }
 }
 

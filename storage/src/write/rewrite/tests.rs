@@ -48,7 +48,7 @@ fn a_file_whose_entries_were_carried_or_dropped_holds_up_nothing() {
     let old = a.incarnation();
     a.rotate_now().expect("rotates");
     // A batch that carries takes a part of what stands there.
-    assert!(groups.engine.wal().carry(old).expect("carries") > 0);
+    assert!(groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0);
     let oldest = |groups: &Groups, at: usize| groups.list()[at].oldest;
     assert_eq!(oldest(&groups, 0), None, "all are in the newest");
     a.rotate_now().expect("rotates");
@@ -61,7 +61,10 @@ fn a_file_whose_entries_were_carried_or_dropped_holds_up_nothing() {
     b.rotate_now().expect("rotates");
     b.truncate_from(60).expect("truncates");
     while oldest(&groups, 1) == Some(old) {
-        assert!(groups.engine.wal().carry(old).expect("carries") > 0, "nothing counts there");
+        assert!(
+            groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0,
+            "nothing counts there"
+        );
     }
 }
 
@@ -72,7 +75,7 @@ fn what_was_trimmed_of_a_run_that_was_carried_holds_up_nothing() {
     let carry = |a: &mut Log| {
         let old = a.incarnation();
         a.rotate_now().expect("rotates");
-        assert!(groups.engine.wal().carry(old).expect("carries") > 0);
+        assert!(groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0);
         assert_eq!(groups.list()[0].oldest, None, "all are in the newest");
     };
     carry(&mut a);
@@ -93,7 +96,7 @@ fn an_entry_that_stays_unreadable_is_carried_without_its_bytes() {
     let bytes = fs.read_file(Dir::Root, &name).expect("is there");
     let at = bytes.windows(3).position(|bytes| bytes == b"bad").expect("holds it");
     fs.flip_bit(Dir::Root, &name, at as u64, 0);
-    groups.engine.wal().memory.recent().clear();
+    groups.engine.wal().read_shared.recent().clear();
     for _ in 1..TRIES {
         busy.reclaim().expect("reclaims");
         assert_eq!(groups.list()[0].oldest, Some(old), "it may be read again");

@@ -6,13 +6,13 @@
 
 use crate::{
     error::Error,
-    group::Need,
+    group::SpaceClass,
     stream::ballast::TRIM_BLOCKS,
     write::{
         Wal, Writer,
         successor::{
-            Logs, Takeover,
-            make::{Begun, Failure},
+            Handover, SuccessorLogs,
+            create::{CreateError, CreatedSegment},
         },
     },
 };
@@ -26,30 +26,30 @@ impl Wal {
     pub(super) fn begin_in_standby(
         &self,
         writer: &mut Writer,
-        next: Takeover,
-        need: Need,
+        next: Handover,
+        need: SpaceClass,
         full: Error,
-    ) -> Result<(Takeover, Logs, Begun), Failure> {
+    ) -> Result<(Handover, SuccessorLogs, CreatedSegment), CreateError> {
         let is_first = !self.set_full(writer).has_rotated;
-        if need == Need::Entries {
-            return Err(Failure::Before(full));
+        if need == SpaceClass::Entries {
+            return Err(CreateError::BeforeRename(full));
         }
-        let capacity = writer.spares.ballast.batch_capacity(writer.state_len);
+        let capacity = writer.file_pool.ballast.batch_capacity(writer.state_len);
         let next = self.cheapest_takeover(writer, next, capacity);
         let replaces = !next.names(writer.stream.active());
         let is_writable = writer.stream.halted().is_none();
         if !replaces && is_writable && writer.standby_used().is_some() && self.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
-            return Err(Failure::Before(self.no_room(cause)));
+            return Err(CreateError::BeforeRename(self.no_room(cause)));
         }
-        let may_take = next.again_len() <= capacity
-            && (replaces || self.complete_standby(writer) || need == Need::Reclaim);
-        let blank = if may_take { writer.spares.ballast.take_standby() } else { None };
-        let logs = Logs::of(writer, &next);
+        let may_take = next.tail_len() <= capacity
+            && (replaces || self.complete_standby(writer) || need == SpaceClass::Reclaim);
+        let blank = if may_take { writer.file_pool.ballast.take_standby() } else { None };
+        let logs = SuccessorLogs::of(writer, &next);
         // Without a standby file, a minimal segment may still fit in the remaining free space.
         let room = Some(TRIM_BLOCKS * self.fs.block());
         let begun =
-            self.site().begin(&logs.plan(writer, &next), blank, room).inspect_err(|_| {
+            self.factory().create(&logs.plan(writer, &next), blank, room).inspect_err(|_| {
                 // The failed file was deleted. Reserve its space again before another process takes it.
                 let _ = self.restock(writer);
             })?;
@@ -60,9 +60,9 @@ impl Wal {
     }
 
     /// Chooses between replacing the active segment, copying its tail, and leaving the tail in place.
-    fn cheapest_takeover(&self, writer: &Writer, next: Takeover, capacity: u64) -> Takeover {
+    fn cheapest_takeover(&self, writer: &Writer, next: Handover, capacity: u64) -> Handover {
         let small = capacity / ENTRIES_DIVISOR;
-        let limit = if writer.spares.ballast.standby_count() < 2 { capacity } else { small };
+        let limit = if writer.file_pool.ballast.standby_count() < 2 { capacity } else { small };
         if !self.is_held()
             && let Some(replacement) = self.replacement(writer, limit)
         {
@@ -73,7 +73,7 @@ impl Wal {
         }
         let next =
             if next.names(writer.stream.active()) { next } else { self.after_failure(writer) };
-        if next.again_len() <= small {
+        if next.tail_len() <= small {
             return next;
         }
         self.verify_in_place(writer.stream.active(), &next).unwrap_or_else(|e| {

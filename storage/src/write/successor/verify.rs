@@ -7,14 +7,14 @@
 use std::io::{self, ErrorKind};
 
 use crate::{
-    batch::block_begin,
+    batch::block_start,
     fs::{Access, Dir, File, read_full, write_full},
     layout::segment_name,
-    read::recent::Proven,
+    read::batch_cache::DurablePoint,
     segment::Segment,
     write::{
         Wal,
-        successor::{Takeover, named},
+        successor::{Handover, named},
     },
 };
 
@@ -23,29 +23,36 @@ impl Wal {
     pub(super) fn verify_in_place(
         &self,
         segment: &Segment,
-        next: &Takeover,
-    ) -> io::Result<Takeover> {
-        let p = next.again.last().map_or(next.p, |last| Proven { end: last.end, seq: last.seq });
+        next: &Handover,
+    ) -> io::Result<Handover> {
+        let p = next
+            .tail
+            .last()
+            .map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
         let block = self.fs.block();
-        let start = block_begin(next.p.end, block);
+        let start = block_start(next.sealed_at.end, block);
         let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
         let file = self.fs.open(Dir::Root, &segment_name(segment.id()), Access::ReadWrite)?;
         let mut tail = vec![0; position(p.end.next_multiple_of(block))?];
         // DURABILITY: the successor will record that the tail is durable.
         file.sync()?;
         let is_direct = read_from_device(&*file, &mut tail, start)?;
-        for batch in &next.again {
-            if tail[position(batch.offset)?..position(batch.end)?] != *batch.bytes.whole() {
+        for batch in &next.tail {
+            if tail[position(batch.offset)?..position(batch.end)?] != *batch.bytes.contiguous() {
                 let cause = format!("the batch at offset {} is not on the device", batch.offset);
                 return Err(io::Error::new(ErrorKind::InvalidData, cause));
             }
         }
         if !is_direct {
-            write_full(&*file, &tail[position(next.p.end)?..position(p.end)?], next.p.end)?;
+            write_full(
+                &*file,
+                &tail[position(next.sealed_at.end)?..position(p.end)?],
+                next.sealed_at.end,
+            )?;
             // DURABILITY: as above. A torn write is harmless, because no byte changes.
             file.sync()?;
         }
-        Ok(Takeover { p, again: Vec::new(), predecessor: named(&segment.header, p) })
+        Ok(Handover { sealed_at: p, tail: Vec::new(), predecessor: named(&segment.header, p) })
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
     Batch, EntryId, Error, Groups, HardState, Options, SnapshotMark,
     fs::{Dir, sim::SimFs},
     layout::segment_name,
-    segment::header::{HEADER_LEN, Header},
+    segment::header::{HEADER_LEN, SegmentHeader},
 };
 
 fn options() -> Options {
@@ -31,11 +31,11 @@ fn an_entry_larger_than_the_current_batch_limit_survives_a_rewrite() {
     groups.close().unwrap();
     assert!(!fs.names(Dir::Root).contains(&source));
     let mut bytes = fs.read_file(Dir::Root, &destination).unwrap();
-    let header = Header::decode(&bytes).unwrap();
+    let header = SegmentHeader::decode(&bytes).unwrap();
     assert!(header.batch_max > large.len() as u64, "earlier releases must be able to read it");
 
     // Earlier releases left the limit in the header unchanged.
-    let header = Header { batch_max: 4 << 20, ..header }.encode();
+    let header = SegmentHeader { batch_max: 4 << 20, ..header }.encode();
     for offset in [0, 4096] {
         bytes[offset..][..HEADER_LEN].copy_from_slice(&header);
     }
@@ -62,7 +62,7 @@ fn a_store_opens_repeatedly_after_losing_the_state_of_fully_trimmed_groups() {
         let groups = open(&fs, options());
         assert_eq!(groups.list().iter().filter(|group| group.damage.is_some()).count(), 23);
         let wal = groups.engine.wal();
-        let states: Vec<_> = wal.writer().members.logs().map(|log| log.version()).collect();
+        let states: Vec<_> = wal.writer().groups.logs().map(|log| log.version()).collect();
         assert!(states.iter().all(|log| log.state.is_empty() == log.state.last.is_none()));
         assert_eq!(groups.get(0).unwrap().at(1).unwrap().payload, "x");
     }

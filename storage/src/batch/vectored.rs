@@ -1,0 +1,249 @@
+//! An encoded batch in pieces: a long payload is not copied, it stays where its owner has it.
+//!
+//! Above: `stream`, which writes the pieces with one call; `read::recent`, which keeps them for readers.
+//! Below: memory.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+
+use super::LARGE_BATCH_LEN;
+
+/// Most pieces of one batch: systems take 1024 with one call.
+const LONG_MAX: usize = 256;
+
+/// Whether a payload is written from where it is.
+pub(crate) fn is_large_payload(payload: &Bytes) -> bool {
+    payload.len() >= LARGE_BATCH_LEN
+}
+
+/// A batch that is to be written, and what stands behind it.
+#[derive(Debug, Default)]
+pub(crate) struct EncodedBatch {
+    /// Everything but the long payloads.
+    rest: Vec<u8>,
+    /// The long payloads, in order, each with the length of `rest` before it.
+    long: Vec<(usize, Bytes)>,
+    len: usize,
+}
+
+impl From<Vec<u8>> for EncodedBatch {
+    fn from(rest: Vec<u8>) -> Self {
+        Self { len: rest.len(), rest, long: Vec::new() }
+    }
+}
+
+impl EncodedBatch {
+    /// Bytes of all pieces.
+    pub(crate) const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Everything before the first long payload: the head and the sections at least.
+    pub(crate) fn prefix_mut(&mut self) -> &mut [u8] {
+        &mut self.rest
+    }
+
+    /// Adds a copy of `bytes`.
+    pub(crate) fn extend(&mut self, bytes: &[u8]) {
+        self.rest.extend_from_slice(bytes);
+        self.len += bytes.len();
+    }
+
+    /// Adds a payload, and copies it only where it is short.
+    pub(crate) fn payload(&mut self, payload: &Bytes) {
+        if !is_large_payload(payload) || self.long.len() == LONG_MAX {
+            return self.extend(payload);
+        }
+        self.long.push((self.rest.len(), payload.clone()));
+        self.len += payload.len();
+    }
+
+    /// Adds zeros up to `len` bytes.
+    ///
+    /// # Panics
+    /// Where there are more already.
+    pub(crate) fn fill_to(&mut self, len: usize) {
+        let more = len.checked_sub(self.len).expect("a batch only grows");
+        self.rest.resize(self.rest.len() + more, 0);
+        self.len = len;
+    }
+
+    /// All of a batch that is shorter than [`LARGE_BATCH_LEN`].
+    ///
+    /// # Panics
+    /// Where it has a long payload.
+    pub(crate) fn as_contiguous(&self) -> &[u8] {
+        assert!(self.long.is_empty(), "{} bytes are not short", self.len);
+        &self.rest
+    }
+
+    /// Everything in one piece.
+    pub(crate) fn into_vec(self) -> Vec<u8> {
+        if self.long.is_empty() {
+            return self.rest;
+        }
+        let mut all = Vec::with_capacity(self.len);
+        self.with_slices(&[], |pieces| {
+            pieces.iter().for_each(|piece| all.extend_from_slice(piece))
+        });
+        all
+    }
+
+    /// Hands `before` and then the pieces to `write`, in order.
+    pub(crate) fn with_slices<T>(&self, before: &[u8], write: impl FnOnce(&[&[u8]]) -> T) -> T {
+        if before.is_empty() && self.long.is_empty() {
+            return write(&[&self.rest]);
+        }
+        let mut pieces = Vec::with_capacity(2 * self.long.len() + 2);
+        pieces.push(before);
+        let mut from = 0;
+        for (at, payload) in &self.long {
+            pieces.extend([&self.rest[from..*at], payload]);
+            from = *at;
+        }
+        pieces.push(&self.rest[from..]);
+        write(&pieces)
+    }
+
+    /// The first `len` bytes, to be kept.
+    #[inline(always)]
+    pub(crate) fn into_cached(mut self, len: usize) -> CachedBytes {
+        if self.long.is_empty() {
+            self.rest.truncate(len);
+            return CachedBytes::Contiguous(self.rest.into());
+        }
+        let rest = Bytes::from(self.rest);
+        let mut pieces = Vec::with_capacity(2 * self.long.len() + 1);
+        let (mut from, mut left) = (0, len);
+        for (at, payload) in self.long {
+            left -= at - from + payload.len();
+            pieces.extend([rest.slice(from..at), payload]);
+            from = at;
+        }
+        pieces.push(rest.slice(from..from + left));
+        CachedBytes::Vectored(len, Arc::new(Mutex::new(pieces)))
+    }
+}
+
+/// A batch that was written, in memory.
+#[derive(Clone, Debug)]
+pub(crate) enum CachedBytes {
+    Contiguous(Bytes),
+    /// Its length, and its pieces. Who reads it first puts them together.
+    Vectored(usize, Arc<Mutex<Vec<Bytes>>>),
+}
+
+impl CachedBytes {
+    pub(crate) const fn len(&self) -> usize {
+        match self {
+            Self::Contiguous(bytes) => bytes.len(),
+            Self::Vectored(len, _) => *len,
+        }
+    }
+
+    /// The head with its sections, and what follows them up to the first long payload.
+    pub(crate) fn prefix(&self) -> Bytes {
+        match self {
+            Self::Contiguous(bytes) => bytes.clone(),
+            Self::Vectored(_, pieces) => {
+                pieces.lock().unwrap_or_else(PoisonError::into_inner)[0].clone()
+            }
+        }
+    }
+
+    /// A payload of the batch, which has `len` bytes at `from`. None where no piece has all of them.
+    pub(crate) fn payload(&self, mut from: usize, len: usize) -> Option<Bytes> {
+        let of = |piece: &Bytes, from| {
+            let to = usize::checked_add(from, len).filter(|to| *to <= piece.len())?;
+            Some(piece.slice(from..to))
+        };
+        match self {
+            Self::Contiguous(bytes) => of(bytes, from),
+            Self::Vectored(_, pieces) => {
+                let pieces = pieces.lock().unwrap_or_else(PoisonError::into_inner);
+                pieces.iter().find_map(|piece| {
+                    let found = of(piece, from);
+                    from = from.checked_sub(piece.len()).unwrap_or(usize::MAX);
+                    found
+                })
+            }
+        }
+    }
+
+    /// The whole batch, padding included.
+    pub(crate) fn contiguous(&self) -> Bytes {
+        match self {
+            Self::Contiguous(bytes) => bytes.clone(),
+            Self::Vectored(_, pieces) => {
+                let mut pieces = pieces.lock().unwrap_or_else(PoisonError::into_inner);
+                if pieces.len() > 1 {
+                    *pieces = vec![pieces.concat().into()];
+                }
+                pieces[0].clone()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all(batch: &EncodedBatch) -> Vec<u8> {
+        batch.with_slices(&[], |pieces| pieces.iter().flat_map(|piece| piece.to_vec()).collect())
+    }
+
+    #[test]
+    fn only_long_payloads_are_pieces_and_the_bytes_are_those_of_a_copy() {
+        let short = Bytes::from(vec![1; LARGE_BATCH_LEN - 1]);
+        let long = Bytes::from(vec![2; LARGE_BATCH_LEN]);
+        let mut batch = EncodedBatch::from(vec![9; 40]);
+        let mut copy = vec![9; 40];
+        for payload in [&long, &short, &long, &long] {
+            batch.payload(payload);
+            copy.extend_from_slice(payload);
+        }
+        copy.resize(copy.len() + 7, 0);
+        batch.fill_to(copy.len());
+        assert_eq!((batch.len(), batch.with_slices(&[], |pieces| pieces.len())), (copy.len(), 8));
+        assert_eq!(all(&batch), copy);
+        let payload = batch.long[0].1.as_ptr();
+        assert_eq!(payload, long.as_ptr(), "not copied");
+
+        let held = batch.into_cached(copy.len() - 3);
+        assert_eq!(held.len(), copy.len() - 3);
+        assert_eq!(held.prefix(), copy[..40]);
+        let mut from = 40;
+        for payload in [&long, &short, &long, &long] {
+            assert_eq!(held.payload(from, payload.len()).unwrap(), payload, "{from}");
+            assert_eq!(held.payload(from, payload.len() + LARGE_BATCH_LEN), None, "{from}");
+            from += payload.len();
+        }
+        assert_eq!(
+            held.payload(40, LARGE_BATCH_LEN).unwrap().as_ptr(),
+            long.as_ptr(),
+            "not copied"
+        );
+        let whole = held.clone().contiguous();
+        assert_eq!(whole, copy[..copy.len() - 3]);
+        assert_eq!(whole.as_ptr(), held.contiguous().as_ptr(), "put together once");
+    }
+
+    #[test]
+    fn more_long_payloads_than_a_call_takes_are_copied() {
+        let long = Bytes::from(vec![3; LARGE_BATCH_LEN]);
+        let mut batch = EncodedBatch::default();
+        (0..2 * LONG_MAX).for_each(|_| batch.payload(&long));
+        assert!(batch.with_slices(&[], |pieces| pieces.len()) <= 1024);
+        assert_eq!(all(&batch), vec![3; 2 * LONG_MAX * LARGE_BATCH_LEN]);
+    }
+
+    #[test]
+    fn short_payloads_leave_one_piece() {
+        let mut batch = EncodedBatch::from(vec![1, 2]);
+        batch.payload(&Bytes::from_static(&[3]));
+        assert_eq!(batch.with_slices(&[], |pieces| pieces.len()), 1);
+        assert_eq!(batch.into_cached(2).contiguous(), [1, 2][..]);
+    }
+}

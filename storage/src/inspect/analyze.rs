@@ -1,0 +1,520 @@
+//! Puts what the segments say together into one verdict, from the newest segment to the oldest:
+//! whether a bad payload counts depends on what newer segments truncated, refilled and trimmed.
+//!
+//! Above: `verify`. Below: `chain` and `tally`, which have read everything. Pure but for a look at
+//! names.
+
+mod attribution;
+mod log;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
+
+use self::log::{GroupAnalyses, GroupAnalysis, summary};
+use crate::{
+    batch::{groups::GroupNumber, hard_state::GroupHardState, state::LogState},
+    directory::Inventory,
+    entry::Index,
+    error::{Error, GroupError, Result},
+    fs::{Dir, Fs},
+    inspect::{
+        chain::SegmentHeaders,
+        contribution::{Contribution, LiveRange, live_ranges},
+        finding::{Code, Finding, Severity, Trouble},
+        prefetch::ScannedSegment,
+        report::{Condition, Contents, Role, SegmentReport, Summary, VerifyReport},
+        scan::SegmentScan,
+    },
+    layout::{SegmentId, index_name, segment_name},
+    segment::{length::LengthVerdict, segment_path, verdict::Verdict, walk::WalkEnd},
+};
+
+/// Findings kept of a directory; the rest is counted.
+const FINDINGS_MAX: usize = 10_000;
+/// How names of prepared segments in `tmp/` begin.
+const SPARE: &str = "spare-";
+
+/// What comes together while the segments are gone through.
+pub(crate) struct Analyzer<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) live: bool,
+    pub(crate) inventory: &'a Inventory,
+    pub(crate) headers: &'a SegmentHeaders,
+    /// Key of the group that was asked for.
+    pub(crate) group: Option<u64>,
+    /// What is found comes here.
+    pub(crate) report: VerifyReport,
+}
+
+impl Analyzer<'_> {
+    fn find(&mut self, finding: Finding) {
+        self.report.findings.push(finding);
+    }
+
+    /// Everything about the segments, newest first.
+    ///
+    /// # Errors
+    /// `Group` where there is no group with the key that was asked for.
+    pub(crate) fn analyze(&mut self, members: &[ScannedSegment]) -> Result<()> {
+        self.names(members);
+        let mut logs = members.first().map_or_else(BTreeMap::new, |top| self.top(top));
+        let asked = match self.group {
+            None => Some(0),
+            Some(key) => {
+                logs.iter().find(|(_, log)| log.key == Some(key)).map(|(&number, _)| number)
+            }
+        };
+        let unknown = || Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
+        let asked = asked.ok_or_else(unknown)?;
+        if let Some(log) = logs.get(&asked) {
+            self.report.summary = log.summary.clone();
+        }
+        self.report.segments = self.count(members, asked, &mut logs);
+        for (at, member) in members.iter().enumerate() {
+            let newer = at.checked_sub(1).and_then(|at| members.get(at));
+            self.member(member, newer, &mut logs);
+        }
+        if self.has_many() {
+            for (number, log) in logs {
+                match (&log.corruption, log.missing) {
+                    (Some(harm), _) => self.report_corrupt_group(number, harm),
+                    // The rest of one file that was sent stands elsewhere.
+                    (None, Some(hole)) if !self.fs.is_part() => self.nowhere(number, hole),
+                    _ => {}
+                }
+                self.report.groups.push(log.to_report(number));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the directory holds the logs of many groups.
+    fn has_many(&self) -> bool {
+        self.headers.valid.values().next_back().is_some_and(|(top, _)| top.groups)
+    }
+
+    /// One segment, when all newer ones were judged.
+    fn member(
+        &mut self,
+        member: &ScannedSegment,
+        newer: Option<&ScannedSegment>,
+        logs: &mut GroupAnalyses,
+    ) {
+        if let Some(tally) = &member.scan {
+            let is_closed = |finding: &Finding| {
+                // A bad head hides nothing where the index file knows the entries, and each has other bytes.
+                let hidden = member.indexed && finding.code == Code::W201;
+                let log = logs.get(finding.numbers.first().unwrap_or(&0));
+                let all = finding.indexes.filter(|_| hidden).zip(log);
+                all.is_some_and(|((a, b), log)| (a..=b).all(|i| log.refilled.contains(&i)))
+            };
+            let whose = self.gap_attribution(member, tally, newer);
+            let found = tally.findings.list.iter().cloned().map(|finding| {
+                let finding = self.attribute_gap(member, finding, (&whose, logs));
+                if is_closed(&finding) { finding.into_obsolete() } else { finding }
+            });
+            let found: Vec<Finding> = found.collect();
+            self.report.findings.extend(found);
+            self.report.omitted += tally.findings.omitted;
+            self.end_of(member, tally, newer);
+        }
+        for (&number, brought) in &member.logs {
+            let log = logs.get_mut(&number);
+            if let Some(log) = &log {
+                if log.corruption.is_none() {
+                    self.entries_end(member, newer, (number, brought));
+                }
+                for (id, finding) in &brought.bad {
+                    let finding = finding.clone();
+                    self.find(if log.is_obsolete(id) { finding.into_obsolete() } else { finding });
+                }
+            } else {
+                let dead = brought.bad.iter().map(|(_, finding)| finding.clone().into_obsolete());
+                self.report.findings.extend(dead);
+            }
+            if let Some(log) = log {
+                log.apply_segment(brought);
+            }
+        }
+    }
+
+    /// The newest segment: what each log says of itself, and what stands behind the last batch.
+    fn top(&mut self, top: &ScannedSegment) -> GroupAnalyses {
+        let log_id = top.header.log_id;
+        let unknown = |number| {
+            let log_id = Some(log_id.of_group(number));
+            GroupAnalysis {
+                summary: Summary { log_id, ..Summary::default() },
+                ..GroupAnalysis::default()
+            }
+        };
+        let Some(tally) = &top.scan else { return GroupAnalyses::from([(0, unknown(0))]) };
+        let others = tally.hard_states.others.iter();
+        let all = others.map(|(&number, other)| {
+            let judged = GroupAnalysis { key: Some(other.created.key), ..unknown(number) };
+            (number, (judged, &other.hard_state, LogState::new(other.created.first)))
+        });
+        let own = (0, (unknown(0), &tally.hard_states.group0, LogState::default()));
+        let all = [own].into_iter().chain(all);
+        if top.header.id != self.headers.newest {
+            // The newest segment cannot be read: what an older one says of the logs is out of date.
+            return all.map(|(number, (judged, ..))| (number, judged)).collect();
+        }
+        let path = segment_path(self.fs, top.header.id);
+        let torn = tally.ending.filter(|ending| ending.verdict == Verdict::Unproven);
+        if let Some(ending) = torn {
+            self.torn(top, ending);
+        }
+        let judged = |(number, (mut judged, promises, begun)): (
+            GroupNumber,
+            (GroupAnalysis, &GroupHardState, _),
+        )| {
+            let log = tally.logs.get(&number);
+            let mut state = log.map_or(begun, |log| log.current.clone());
+            promises.copy_to(&mut state);
+            if torn.is_some() && !self.live {
+                state.mark_tail_lost();
+            }
+            // What State says of damage was found by an open. All else is found now.
+            let harm = tally.corrupt_groups.get(&number).copied();
+            judged.corruption = harm.filter(|harm| harm.segment != top.header.id);
+            // A group of which only heads beyond the end know is empty.
+            let known =
+                log.map_or(number > 0 && !tally.may_hide_groups, |log| log.initial.is_some());
+            judged.summary = summary(&state, known, judged.summary.log_id);
+            if known && judged.corruption.is_none() && log.is_none_or(|log| !log.lost) {
+                self.meaning(number, &state, &path);
+            }
+            (number, judged)
+        };
+        all.map(judged).collect()
+    }
+
+    /// Bytes behind the last batch of which nothing proves that they were durable, or were not.
+    fn torn(&mut self, top: &ScannedSegment, ending: WalkEnd) {
+        let severity = if self.live { Severity::Note } else { Severity::Warning };
+        let mut says = match ending.later_header_count {
+            _ if self.live => "a write of the live process may be under way".to_owned(),
+            0 if top.header.recycled => {
+                "the file was used before, and behind its end stand bytes of an older \
+                 segment; nothing states whether any that are gone were durable"
+                    .to_owned()
+            }
+            0 => "nothing later states that it was durable".to_owned(),
+            n => format!("nothing later states that it was durable; valid heads behind it: {n}"),
+        };
+        let path = segment_path(self.fs, top.header.id);
+        // A live writer may have extended the file since its length was read.
+        match ending.length.warning().filter(|_| !self.live) {
+            Some(warning) if ending.length == LengthVerdict::Truncated => {
+                self.find(
+                    Finding::new(Code::W107, severity, &path)
+                        .at(ending.valid_end, 0)
+                        .with_detail(warning),
+                );
+            }
+            Some(warning) => says = format!("{says}; {warning}"),
+            None => {}
+        }
+        let finding = Finding::new(Code::W101, severity, path)
+            .at(ending.valid_end, ending.dropped)
+            .with_verdict(ending.verdict, ending.evidence)
+            .with_detail(says);
+        self.find(finding);
+    }
+
+    /// What Raft would stumble over.
+    fn meaning(&mut self, number: GroupNumber, state: &LogState, path: &Path) {
+        let hs = state.hard_state;
+        let finding = |code| Finding::new(code, Severity::Error, path).for_group(number);
+        if hs.commit > 0 && hs.commit >= state.next {
+            let says = format!("commit {} and the next entry is {}", hs.commit, state.next);
+            self.find(finding(Code::W403).with_detail(says));
+        }
+        // A term of 0 means that the embedder keeps its hard state elsewhere.
+        if let Some(last) = state.last_id().filter(|last| hs.term > 0 && last.term > hs.term) {
+            let says = format!("term {} and entry {} of term {}", hs.term, last.index, last.term);
+            let indexes = Some((last.index, last.index));
+            self.find(finding(Code::W404).entries(indexes, Some(last.term)).with_detail(says));
+        }
+        if let Some(mark) = state.mark
+            && mark.id.index.saturating_add(1) < state.first
+        {
+            let says = format!(
+                "the newest mark is of entry {} and the log begins at {}",
+                mark.id.index, state.first
+            );
+            let indexes = Some((mark.id.index + 1, state.first - 1));
+            self.find(finding(Code::W504).entries(indexes, None).with_detail(says));
+        }
+    }
+
+    /// Whether a sealed segment has all the batches that its successor counts on.
+    fn end_of(
+        &mut self,
+        member: &ScannedSegment,
+        tally: &SegmentScan,
+        newer: Option<&ScannedSegment>,
+    ) {
+        let Some((sealed, ending)) = member.sealed.zip(tally.ending).filter(|_| newer.is_some())
+        else {
+            return;
+        };
+        if tally.findings.list.iter().all(|f| f.severity < Severity::Error)
+            && ending.seq != sealed.last_seq
+        {
+            let says = format!(
+                "the batches end with sequence {} and the successor states {}",
+                ending.seq, sealed.last_seq
+            );
+            let path = segment_path(self.fs, member.header.id);
+            self.find(
+                Finding::new(Code::W205, Severity::Error, path)
+                    .at(ending.valid_end, 0)
+                    .with_detail(says),
+            );
+        }
+    }
+
+    /// Whether a segment that was read has the entries of a group up to where a newer one goes on.
+    fn entries_end(
+        &mut self,
+        member: &ScannedSegment,
+        newer: Option<&ScannedSegment>,
+        (number, brought): (GroupNumber, &Contribution),
+    ) {
+        // The index file of many groups does not say how each stood when its segment began.
+        let states = newer.filter(|newer| newer.scan.is_some() || !newer.header.groups);
+        let begins = states.and_then(|newer| newer.logs.get(&number)?.initial_range);
+        let next = begins.map(|(_, next)| next);
+        if member.scan.is_none() {
+            return;
+        }
+        if member.sealed.is_none() {
+            self.name_missing(newer, (number, brought), next);
+        } else if let Some((ended, next)) =
+            brought.next.zip(next).filter(|(ended, next)| ended != next)
+            // A repair starts its segment with an empty log if all older entries were trimmed.
+            && !(ended < next && begins == Some((next, next)))
+        {
+            let says =
+                format!("the entries end before {ended} and the successor goes on at {next}");
+            let path = segment_path(self.fs, member.header.id);
+            self.find(
+                Finding::new(Code::W401, Severity::Error, path).for_group(number).with_detail(says),
+            );
+        }
+    }
+
+    /// Which entries lay in a file that is missing: those between its neighbours.
+    fn name_missing(
+        &mut self,
+        newer: Option<&ScannedSegment>,
+        (number, brought): (GroupNumber, &Contribution),
+        next: Option<Index>,
+    ) {
+        let Some(named) = newer.and_then(|newer| newer.header.predecessor) else { return };
+        let from = brought.known_end();
+        let Some(last) = next.and_then(|next| next.checked_sub(1)).filter(|last| from <= *last)
+        else {
+            return;
+        };
+        let path = segment_path(self.fs, named.id);
+        let gone = self.report.findings.iter_mut().filter(|f| f.file == path && is_of_file(f));
+        gone.for_each(|finding| finding.affects_entries(number, (from, last)));
+    }
+
+    /// A row for each segment, with what it holds of each log.
+    fn count(
+        &self,
+        members: &[ScannedSegment],
+        asked: GroupNumber,
+        logs: &mut GroupAnalyses,
+    ) -> Vec<SegmentReport> {
+        let mut rows = self.rows(members, asked);
+        for (&number, log) in logs {
+            let all = members.iter().map(|member| member.logs.get(&number));
+            let places = live_ranges(all, log.summary.window.unwrap_or((0, Index::MAX)));
+            log.set_live_ranges(&places, |place| members[place.segment_pos].header.id);
+            let mut last = None;
+            for LiveRange { segment_pos: member, first, next, .. } in &places {
+                let id = members[*member].header.id;
+                let Ok(at) = rows.binary_search_by_key(&id, |row| row.id) else { continue };
+                let (row, end) = (&mut rows[at], next - 1);
+                if number == asked {
+                    let live = row.live.map_or((*first, end), |(a, b)| (a.min(*first), b.max(end)));
+                    row.live = Some(live);
+                }
+                row.needed.0 += usize::from(last.replace(member) != Some(member));
+                row.needed.1 = row.needed.1.saturating_add(next - first);
+            }
+        }
+        rows
+    }
+
+    /// Entries of a log stand in no segment. Where a file or a part of one is gone, they stood there.
+    fn nowhere(&mut self, number: GroupNumber, indexes: (Index, Index)) {
+        let errors = || self.report.findings.iter().filter(|f| f.severity == Severity::Error);
+        if errors().any(|finding| finding.numbers.contains(&number)) {
+            return;
+        }
+        if errors().any(is_of_file) {
+            let gone = self.report.findings.iter_mut().filter(|finding| is_of_file(finding));
+            return gone.for_each(|finding| finding.affects_entries(number, indexes));
+        }
+        let path = segment_path(self.fs, self.headers.newest);
+        let finding = Finding::new(Code::W401, Severity::Error, path).for_group(number);
+        self.find(finding.entries(Some(indexes), None).with_detail("no segment holds them"));
+    }
+
+    /// Files that the chain does not name, unfinished work, and names that should not be.
+    fn names(&mut self, members: &[ScannedSegment]) {
+        let chain: BTreeSet<SegmentId> = members.iter().map(|m| m.header.id).collect();
+        let newest = chain.last().copied().unwrap_or(0);
+        let leftover = if self.live { Severity::Note } else { Severity::Warning };
+        self.report.troubles.extend(self.headers.troubles.iter().cloned());
+        for (id, finding) in &self.headers.findings {
+            let needed =
+                chain.contains(id) || members.iter().any(|m| names(m, *id)) || *id > newest;
+            let mut finding = finding.clone();
+            if !needed {
+                finding = Finding { code: Code::W103, severity: leftover, ..finding };
+            }
+            self.find(finding);
+        }
+        let root = self.fs.root().to_path_buf();
+        let mut left = |name: String, says: &str| {
+            let finding = Finding::new(Code::W103, leftover, root.join(name)).with_detail(says);
+            self.report.findings.push(finding);
+        };
+        for id in self.headers.valid.keys().filter(|id| !chain.contains(id)) {
+            left(segment_name(*id), "the chain does not need it: it goes at the next open");
+        }
+        // Beside a segment that the chain misses it is no leftover but evidence.
+        let alone = |id: &&SegmentId| {
+            !self.inventory.segments.contains_key(id) && !members.iter().any(|m| names(m, **id))
+        };
+        for id in self.inventory.indexes.keys().filter(alone) {
+            left(index_name(*id), "an index file without its segment");
+        }
+        for (name, _) in &self.inventory.temporary {
+            let named = name.contains('/');
+            let path = if named { name.clone() } else { format!("{}/{name}", Dir::Tmp.name()) };
+            left(path, "unfinished work: it goes at the next open");
+        }
+        for finding in &mut self.report.findings {
+            // Every log that is being written has one ready, and leaves it when it stops.
+            if finding.file_name().starts_with(SPARE) && finding.code == Code::W103 {
+                finding.severity = Severity::Note;
+                finding.detail = "space prepared for the next segment".to_owned();
+            }
+        }
+        if self.inventory.segments.is_empty() {
+            let says = "there are files of a log, and no segment";
+            self.find(Finding::new(Code::W301, Severity::Error, root.clone()).with_detail(says));
+        }
+        for name in &self.inventory.irregular {
+            let file = root.join(name);
+            let message = format!("{}: not a regular file", file.display());
+            self.report.troubles.push(Trouble::Io { file, message });
+        }
+    }
+
+    /// A row for each segment, without what counts there. What was counted is of the group that was `asked` for;
+    /// where nobody asked for one of many, of all.
+    fn rows(&self, members: &[ScannedSegment], asked: GroupNumber) -> Vec<SegmentReport> {
+        let of_all = self.has_many() && self.group.is_none();
+        let row = |(&id, &len): (&SegmentId, &u64)| {
+            let header = self.headers.valid.get(&id).map(|(header, _)| header);
+            let at = members.iter().position(|member| member.header.id == id);
+            let member = at.map(|at| &members[at]);
+            let log = member.and_then(|member| member.logs.get(&asked));
+            let tally = member.and_then(|member| member.scan.as_ref());
+            let ended = tally.and_then(|tally| tally.ending).map(|ending| ending.valid_end);
+            let sealed = member.and_then(|member| member.sealed).map(|sealed| sealed.sealed_len);
+            let contents = tally.zip(member).map(|(tally, member)| {
+                let all = || member.logs.values().map(|log| log.contents);
+                let counted = if of_all {
+                    let (entries, bytes) =
+                        (all().map(|c| c.entries).sum(), all().map(|c| c.bytes).sum());
+                    Contents { entries, bytes, ..Contents::default() }
+                } else {
+                    log.map_or_else(Contents::default, |log| log.contents)
+                };
+                Contents { batches: tally.batches, markers: tally.markers, ..counted }
+            });
+            SegmentReport {
+                id,
+                file: segment_path(self.fs, id),
+                role: match (at, header) {
+                    (Some(0), _) => Role::Active,
+                    (Some(_), _) => Role::Sealed,
+                    (None, Some(_)) => Role::Leftover,
+                    (None, None) => Role::Unreadable,
+                },
+                len,
+                end: ended.or(sealed).unwrap_or(len),
+                created: Duration::from_nanos(header.map_or(0, |header| header.created)),
+                begins: log.and_then(|log| log.initial_range).map(|(_, next)| next),
+                live: None,
+                contents,
+                indexed: member.is_some_and(|member| member.indexed),
+                needed: (0, 0),
+                last_seq: member.and_then(|member| member.sealed).map(|sealed| sealed.last_seq),
+            }
+        };
+        self.inventory.segments.iter().map(row).collect()
+    }
+
+    /// Names the groups that each finding touches, says how each group is, and sorts the findings. Their list is
+    /// cut at its limit: the worst stay.
+    pub(crate) fn finish(mut self) -> VerifyReport {
+        let VerifyReport { findings, groups, omitted, .. } = &mut self.report;
+        for finding in findings.iter_mut().filter(|f| self.live && f.code == Code::W104) {
+            finding.severity = Severity::Note;
+        }
+        let many = !groups.is_empty();
+        for finding in findings.iter_mut().filter(|_| many) {
+            let condition = match (finding.severity, finding.code) {
+                (Severity::Error, Code::W202) => Condition::Lacking,
+                (Severity::Error, _) => Condition::Corrupt,
+                _ => Condition::Whole,
+            };
+            for number in &finding.numbers {
+                if let Ok(at) = groups.binary_search_by_key(number, |group| group.number) {
+                    groups[at].condition = groups[at].condition.max(condition);
+                    finding.groups.push(groups[at].key);
+                }
+            }
+            if finding.numbers.is_empty() {
+                // Nobody knows whom it touches.
+                groups
+                    .iter_mut()
+                    .for_each(|group| group.condition = group.condition.max(condition));
+            }
+        }
+        if findings.len() > FINDINGS_MAX {
+            findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+            *omitted += (findings.len() - FINDINGS_MAX) as u64;
+            findings.truncate(FINDINGS_MAX);
+        }
+        findings.sort_by(|a, b| {
+            (&a.file, a.offset, a.code, a.indexes).cmp(&(&b.file, b.offset, b.code, b.indexes))
+        });
+        self.report
+    }
+}
+
+/// Whether a file of the chain is missing, or is as good as that.
+fn is_of_file(finding: &Finding) -> bool {
+    let gone = [Code::W301, Code::W302, Code::W303, Code::W304];
+    finding.severity == Severity::Error && gone.contains(&finding.code)
+}
+
+/// Whether the segment says that `id` came before it.
+fn names(member: &ScannedSegment, id: SegmentId) -> bool {
+    member.header.predecessor.is_some_and(|named| named.id == id)
+}

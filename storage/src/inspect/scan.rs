@@ -1,0 +1,218 @@
+//! What a whole segment holds, in numbers, with everything that is wrong with it.
+//!
+//! Above: `verify` puts the tallies of all segments together, from the newest to the oldest. Below:
+//! `segment::walk`. Each segment is tallied alone, from its own State, so that many can be read at once.
+//! A single log is the case of group 0 alone.
+//! INVARIANT: memory does not follow the length of the file: lists that damage or a strange log could
+//! make long are cut at a limit, and what was cut off is counted.
+
+pub(crate) mod log;
+
+use std::{collections::BTreeMap, ops::ControlFlow, path::Path};
+
+use self::log::{FindingList, GroupScan};
+use crate::{
+    batch::{
+        change::Change,
+        groups::{
+            GroupNumber,
+            attribution::GapAttribution,
+            changes::{GroupChange, GroupChanges, RewriteRecord},
+            corruption::CorruptGroups,
+            hard_states::LatestHardStates,
+        },
+        state::LogState,
+    },
+    error::Result,
+    inspect::{
+        contribution::Contribution,
+        finding::{Code, Finding, Severity},
+    },
+    segment::{
+        codec::DecodedState,
+        file::SegmentFile,
+        verdict::Verdict,
+        walk::{BadBody, Gap, WalkEnd, WalkEvent},
+    },
+};
+
+/// The contents of one segment.
+#[derive(Debug, Default)]
+pub(crate) struct SegmentScan {
+    pub(crate) ending: Option<WalkEnd>,
+    /// Who lives, and the newest promises.
+    pub(crate) hard_states: LatestHardStates,
+    /// Batches, State and markers left out; and markers.
+    pub(crate) batches: u64,
+    pub(crate) markers: u64,
+    many: bool,
+    /// Each log that State names or that a batch changed; that of group 0 always.
+    pub(crate) logs: BTreeMap<GroupNumber, GroupScan>,
+    pub(crate) findings: FindingList,
+    /// Hears whose the missing batches were.
+    pub(crate) attribution: GapAttribution,
+    /// Groups that are corrupt, as State says, or of whose row a value is bad.
+    pub(crate) corrupt_groups: CorruptGroups,
+    /// Damage may hide which groups there are.
+    pub(crate) may_hide_groups: bool,
+}
+
+/// Walks a segment, up to `sealed` where its successor states an end, and adds it up.
+///
+/// # Errors
+/// `Io`.
+pub(crate) fn scan_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentScan> {
+    let logs = BTreeMap::from([(0, GroupScan::unknown(0))]);
+    let mut tally = SegmentScan { logs, many: segment.header.groups, ..SegmentScan::default() };
+    tally.attribution.begin_segment();
+    let (ending, heard) = segment.walk(sealed, true, |met| {
+        met.report_to(segment.header.id, &mut tally.attribution);
+        tally.met(&segment.path, met);
+        ControlFlow::Continue(())
+    })?;
+    (tally.ending, tally.hard_states) = (Some(ending), heard);
+    Ok(tally)
+}
+
+impl SegmentScan {
+    /// What the segment brought to each group; to group 0 also where that is nothing.
+    pub(crate) fn contributions(&mut self) -> BTreeMap<GroupNumber, Contribution> {
+        let all = self.logs.iter_mut().map(|(&number, log)| (number, log.into_contribution()));
+        all.filter(|(number, brought)| *number == 0 || !brought.is_empty()).collect()
+    }
+
+    fn met(&mut self, path: &Path, met: WalkEvent<'_>) {
+        match met {
+            WalkEvent::State(_, stated) => self.state(stated),
+            WalkEvent::Batch(at, _, deeds) => {
+                if at.header.is_marker() {
+                    self.markers += 1;
+                } else {
+                    self.batches += 1;
+                    self.replay((path, at.offset), &deeds);
+                }
+            }
+            WalkEvent::BadBody(bad) => self.bad_body(path, bad),
+            WalkEvent::Gap(gap) => self.gap(path, &gap),
+            WalkEvent::MarkersMissing { from, to, evidence } => {
+                self.findings.push(Finding::markers_missing(path, (from, to), evidence));
+            }
+            WalkEvent::NotZero { from, to } => {
+                self.findings.push(Finding::not_zero(path, from, to))
+            }
+        }
+    }
+
+    fn state(&mut self, stated: DecodedState) {
+        for row in stated.rows {
+            self.corrupt_groups.extend(row.corruption.map(|harm| (row.number, harm)));
+            self.logs.insert(row.number, GroupScan::from_state(row.number, row.state));
+        }
+    }
+
+    /// The log of a group that did something, if it lives.
+    fn log(&mut self, number: GroupNumber) -> Option<&mut GroupScan> {
+        if self.may_hide_groups {
+            // Its row, or its beginning, may be what is lost.
+            return Some(self.logs.entry(number).or_insert_with(|| GroupScan::unknown(number)));
+        }
+        self.logs.get_mut(&number)
+    }
+
+    fn replay(&mut self, place: (&Path, u64), deeds: &GroupChanges) {
+        let mut found = std::mem::take(&mut self.findings);
+        if let GroupChanges::Rewritten(all) = deeds {
+            for carried in all {
+                let Some(log) = self.log(carried.number()) else { continue };
+                match carried {
+                    RewriteRecord::Entries(_, run) => log.record_rewrite(run, place.1, &mut found),
+                    RewriteRecord::Lost(_, id, _) => {
+                        let damage = Finding::new(Code::W202, Severity::Error, place.0);
+                        log.record_lost_rewrite(*id, damage.at(place.1, 0), &mut found);
+                    }
+                }
+            }
+        }
+        for GroupChange { number, created, changes, is_destroyed, .. } in deeds.per_group() {
+            if let Some(created) = created {
+                let begun = || GroupScan::from_state(*number, LogState::new(created.first));
+                self.logs.entry(*number).or_insert_with(begun);
+            }
+            // What stands behind P is written again, also of a group that was destroyed since.
+            let is_stopped = self.corrupt_groups.contains_key(number);
+            let Some(log) = self.log(*number) else { continue };
+            if !is_stopped {
+                log.replay(place, changes, &mut found);
+            }
+            if *is_destroyed {
+                log.drop_bad(&mut found, |_| true);
+                self.logs.remove(number);
+            }
+        }
+        self.findings = found;
+    }
+
+    fn gap(&mut self, path: &Path, gap: &Gap) {
+        let count = gap.next_seq.map_or(0, |next| next.saturating_sub(gap.seq));
+        let mut finding = Finding::gap(path, gap);
+        if count > 0 {
+            let lost = if count == 1 { "batch is" } else { "batches are" };
+            finding.detail.push_str(&format!("; {count} {lost} lost"));
+        }
+        let at = self.findings.next_position();
+        self.logs.values_mut().for_each(|log| log.add_gap(at));
+        self.may_hide_groups = true;
+        self.findings.push(finding);
+    }
+
+    fn bad_body(&mut self, path: &Path, bad: BadBody<'_>) {
+        let BadBody {
+            at,
+            changes: deeds,
+            payloads,
+            only_payloads_bad: is_known,
+            slots,
+            evidence,
+            ..
+        } = bad;
+        let damage = |code, severity| {
+            Finding::new(code, severity, path)
+                .at(at.offset, at.end() - at.offset)
+                .with_verdict(Verdict::Corrupt, evidence)
+        };
+        if !is_known {
+            let says = "a body that is no entry's payload does not check";
+            let mut finding = damage(Code::W201, Severity::Error).with_detail(says);
+            finding.numbers.clone_from(&slots);
+            if self.many && at.header.is_marker() {
+                // What it repeats stands elsewhere too.
+                self.markers += 1;
+                return self.findings.push(finding.into_obsolete());
+            }
+            self.findings.push(finding);
+            let many = self.many;
+            let hit = self.logs.iter_mut().filter(|(number, _)| !many || slots.contains(number));
+            hit.for_each(|(_, log)| log.lost = true);
+            if at.state || !self.many {
+                // Rows of many groups are told next.
+                return;
+            }
+        }
+        self.batches += u64::from(!at.header.is_marker());
+        self.replay((path, at.offset), &deeds);
+        if payloads.is_empty() && is_known {
+            // Every payload checks: it is the padding, which is zeros and says nothing.
+            let says = "only the padding is damaged";
+            self.findings.push(damage(Code::W105, Severity::Warning).with_detail(says));
+        }
+        for bad in payloads {
+            let done = deeds.per_group().iter().find(|done| done.number == bad.number);
+            let mut changes = done.iter().flat_map(|done| done.changes.iter());
+            let refill = changes.any(|change| matches!(change, Change::Refill(_)));
+            if let Some(log) = self.logs.get_mut(&bad.number) {
+                let damage = damage(Code::W202, Severity::Error);
+                log.mark_bad_payloads(&bad, refill, damage, &mut self.findings);
+            }
+        }
+    }
+}

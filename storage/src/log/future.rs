@@ -1,0 +1,132 @@
+//! A ticket as a future, for programs on an async runtime. It needs no runtime of its own.
+//!
+//! Above: async programs. Below: [`Syncer::notify`], whose callback wakes the task.
+
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, Waker},
+};
+
+use crate::{
+    error::Result,
+    log::{Syncer, Ticket},
+};
+
+/// Resolves once a write is durable, or will never be: see [`Syncer::wait_async`].
+#[must_use = "the write is durable only once this has resolved to Ok"]
+#[derive(Debug)]
+pub struct Durable(Arc<Mutex<FutureState>>);
+
+#[derive(Debug)]
+enum FutureState {
+    Open(Option<Waker>),
+    Settled(Result<()>),
+    Taken,
+}
+
+impl Syncer {
+    /// [`Syncer::wait`] as a future. The sync begins at once, whether or not the future is polled, and
+    /// one sync serves all who wait.
+    ///
+    /// Without `Options::background` it resolves in the next [`Syncer::sync`], as [`Syncer::notify`].
+    ///
+    /// # Errors
+    /// The future resolves to what [`Syncer::wait`] returns.
+    ///
+    /// # Panics
+    /// The future panics if it is polled after it has resolved.
+    pub fn wait_async(&self, ticket: Ticket) -> Durable {
+        let state = Arc::new(Mutex::new(FutureState::Open(None)));
+        let told = Arc::clone(&state);
+        self.notify(ticket, move |result| {
+            let before = std::mem::replace(&mut *lock(&told), FutureState::Settled(result));
+            if let FutureState::Open(Some(task)) = before {
+                task.wake();
+            }
+        });
+        Durable(state)
+    }
+}
+
+impl Future for Durable {
+    type Output = Result<()>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        let mut state = lock(&self.0);
+        match std::mem::replace(&mut *state, FutureState::Taken) {
+            FutureState::Settled(result) => Poll::Ready(result),
+            FutureState::Open(_) => {
+                *state = FutureState::Open(Some(context.waker().clone()));
+                Poll::Pending
+            }
+            FutureState::Taken => panic!("a future of the log was polled after it had resolved"),
+        }
+    }
+}
+
+fn lock(state: &Mutex<FutureState>) -> MutexGuard<'_, FutureState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        sync::Arc,
+        task::{Context, Poll, Wake, Waker},
+        thread::{self, Thread},
+    };
+
+    use crate::{
+        Entry, Log, Options,
+        fs::sim::{Model, Rng, SimFs},
+    };
+
+    struct Unpark(Thread);
+
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+
+    /// The smallest runtime: one future in one thread.
+    fn block_on<T>(future: impl Future<Output = T>) -> T {
+        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let mut future = pin!(future);
+        loop {
+            match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                Poll::Ready(value) => return value,
+                Poll::Pending => thread::park(),
+            }
+        }
+    }
+
+    #[test]
+    fn a_write_that_is_awaited_survives_a_power_cut() {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), Options::new()).expect("creates");
+        let ticket = log.append(&[Entry::new(1, 1, "kept")]).expect("appends");
+        block_on(log.syncer().wait_async(ticket)).expect("durable");
+        assert!(log.durable() >= ticket);
+        for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(1)) {
+            let (after, _) = Log::open_on(Arc::new(image.fs), Options::new()).expect("opens");
+            assert_eq!(after.at(1).expect("there").payload, "kept");
+        }
+    }
+
+    #[test]
+    fn without_a_thread_of_the_log_it_resolves_in_the_next_sync() {
+        let fs = SimFs::new(2);
+        let options = Options::new().background(false);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).expect("creates");
+        let ticket = log.append(&[Entry::new(1, 1, "a")]).expect("appends");
+        let mut waits = pin!(log.syncer().wait_async(ticket));
+        let mut nobody = Context::from_waker(Waker::noop());
+        assert!(waits.as_mut().poll(&mut nobody).is_pending());
+        log.syncer().sync().expect("syncs");
+        assert!(matches!(waits.as_mut().poll(&mut nobody), Poll::Ready(Ok(()))));
+    }
+}

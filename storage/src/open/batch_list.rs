@@ -1,0 +1,261 @@
+//! The batches of a segment in their order, without their payloads, in as little memory as can be.
+//!
+//! A segment of small batches holds some hundred thousand, and nearly all of them are one run of
+//! entries that goes on where the batch before ended: 16 bytes say that. Whatever is not so is kept in
+//! full beside them.
+//!
+//! Above: `outline`, which fills it; `open`, `chain`, which go through it once, in order.
+//! Below: memory.
+
+use std::borrow::Cow;
+
+use crate::{
+    batch::{
+        change::{AppendedRun, Change, Changes},
+        groups::changes::{GroupChange, GroupChanges},
+    },
+    entry::EntryId,
+};
+
+/// A batch or marker of a segment, without its payloads.
+#[derive(Clone, Debug)]
+pub(crate) struct BatchRecord {
+    pub(crate) offset: u64,
+    pub(crate) end: u64,
+    pub(crate) seq: u64,
+    pub(crate) marker: bool,
+    /// None for State and markers, which change nothing but promises.
+    pub(crate) changes: Option<GroupChanges>,
+}
+
+/// Where one of them stands.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchPosition {
+    pub(crate) offset: u64,
+    pub(crate) end: u64,
+    pub(crate) seq: u64,
+    pub(crate) marker: bool,
+    /// It is neither State nor a marker.
+    pub(crate) is_batch: bool,
+}
+
+/// Batches and markers, State first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BatchList {
+    rows: Vec<PackedBatch>,
+    /// Those that a row cannot say, in their order.
+    others: Vec<BatchRecord>,
+    /// What the next one is expected to be.
+    expected: ExpectedBatch,
+}
+
+/// A batch of one run that is as expected; where `count` is 0, the next of the others.
+#[derive(Clone, Copy, Debug)]
+struct PackedBatch {
+    offset: u32,
+    len: u32,
+    count: u32,
+    bytes: u32,
+}
+
+/// What follows from the batches before, if the next one just goes on.
+#[derive(Clone, Copy, Debug, Default)]
+struct ExpectedBatch {
+    /// Sequence of the batch before.
+    seq: u64,
+    /// Id of the next entry, were it of the same term and tag.
+    next: EntryId,
+}
+
+impl BatchRecord {
+    /// What it changed in group 0.
+    fn group0_changes(&self) -> &[Change] {
+        self.changes.as_ref().map_or(&[], GroupChanges::group0_changes)
+    }
+}
+
+impl ExpectedBatch {
+    /// Passes a batch that is as expected.
+    const fn go_on(&mut self, packed: PackedBatch) {
+        self.seq = self.seq.wrapping_add(1);
+        self.next.index = self.next.index.wrapping_add(packed.count as u64);
+    }
+
+    fn pass(&mut self, item: &BatchRecord) {
+        self.seq = item.seq;
+        let last = item.group0_changes().iter().rev().find_map(|change| match change {
+            Change::Entries(run) => Some(run),
+            _ => None,
+        });
+        if let Some(run) = last {
+            self.next = EntryId { index: run.last().index.wrapping_add(1), ..run.first };
+        }
+    }
+}
+
+impl PackedBatch {
+    fn of(item: &BatchRecord, expected: &ExpectedBatch) -> Option<Self> {
+        let Some(GroupChanges::One(GroupChange { number: 0, link: 0, changes, .. })) =
+            &item.changes
+        else {
+            return None;
+        };
+        let Changes::One(Change::Entries(run)) = changes else { return None };
+        let goes_on =
+            !item.marker && item.seq == expected.seq.wrapping_add(1) && run.first == expected.next;
+        let u32_of = |number: u64| u32::try_from(number).ok();
+        let (offset, len) = (u32_of(item.offset)?, u32_of(item.end - item.offset)?);
+        let (count, bytes) = (u32_of(run.count)?, u32_of(run.bytes)?);
+        goes_on.then_some(Self { offset, len, count, bytes })
+    }
+
+    fn place(self, expected: &ExpectedBatch) -> BatchPosition {
+        let (offset, len) = (u64::from(self.offset), u64::from(self.len));
+        let seq = expected.seq.wrapping_add(1);
+        BatchPosition { offset, end: offset + len, seq, marker: false, is_batch: true }
+    }
+
+    fn item(self, expected: &ExpectedBatch) -> BatchRecord {
+        let BatchPosition { offset, end, seq, marker, .. } = self.place(expected);
+        let (count, bytes) = (self.count.into(), self.bytes.into());
+        let run = Change::Entries(AppendedRun { first: expected.next, count, bytes });
+        BatchRecord {
+            offset,
+            end,
+            seq,
+            marker,
+            changes: Some(GroupChanges::for_group0(Changes::One(run))),
+        }
+    }
+}
+
+impl BatchList {
+    pub(crate) fn push(&mut self, item: BatchRecord) {
+        if let Some(packed) = PackedBatch::of(&item, &self.expected) {
+            self.expected.go_on(packed);
+            self.rows.push(packed);
+        } else {
+            self.expected.pass(&item);
+            self.rows.push(PackedBatch { offset: 0, len: 0, count: 0, bytes: 0 });
+            self.others.push(item);
+        }
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// All changes of group 0 but runs of entries that just go on, in their order.
+    pub(crate) fn group0_changes(&self) -> impl Iterator<Item = &Change> {
+        self.others.iter().flat_map(BatchRecord::group0_changes)
+    }
+
+    /// Which is the last that ends at or before `floor`; the first where none does.
+    pub(crate) fn last_before(&self, floor: u64) -> usize {
+        let mut others = self.others.iter().rev();
+        let mut ends = self.rows.iter().enumerate().rev().filter_map(|(at, row)| {
+            let packed = u64::from(row.offset) + u64::from(row.len);
+            Some((at, if row.count > 0 { packed } else { others.next()?.end }))
+        });
+        ends.find(|(_, end)| *end <= floor).map_or(0, |(at, _)| at)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Cow<'_, BatchRecord>> {
+        let (mut expected, mut others) = (ExpectedBatch::default(), self.others.iter());
+        self.rows.iter().filter_map(move |&row| {
+            if row.count == 0 {
+                let item = others.next()?;
+                expected.pass(item);
+                return Some(Cow::Borrowed(item));
+            }
+            let item = row.item(&expected);
+            expected.go_on(row);
+            Some(Cow::Owned(item))
+        })
+    }
+
+    /// Where all of them stand, in order.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = BatchPosition> {
+        let (mut expected, mut others) = (ExpectedBatch::default(), self.others.iter());
+        self.rows.iter().filter_map(move |&row| {
+            if row.count == 0 {
+                let BatchRecord { offset, end, seq, marker, changes: ref deeds } =
+                    *others.next()?;
+                expected.seq = seq;
+                return Some(BatchPosition { offset, end, seq, marker, is_batch: deeds.is_some() });
+            }
+            let place = row.place(&expected);
+            expected.go_on(row);
+            Some(place)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hard_state::HardState;
+
+    fn run(offset: u64, seq: u64, (index, term): (u64, u64), count: u64) -> BatchRecord {
+        let first = EntryId::new(index, term);
+        let run = Change::Entries(AppendedRun { first, count, bytes: 10 * count });
+        let deeds = Some(GroupChanges::for_group0(Changes::One(run)));
+        BatchRecord { offset, end: offset + 100 * count, seq, marker: false, changes: deeds }
+    }
+
+    fn other(offset: u64, seq: u64, marker: bool, changes: Option<Vec<Change>>) -> BatchRecord {
+        let deeds = changes.map(|changes| GroupChanges::for_group0(Changes::Many(changes)));
+        BatchRecord { offset, end: offset + 88, seq, marker, changes: deeds }
+    }
+
+    fn sample() -> Vec<BatchRecord> {
+        let (first, hard) = (EntryId::new(90, 4), Change::HardState(HardState::default()));
+        let mixed = vec![hard, Change::Entries(AppendedRun { first, count: 2, bytes: 7 })];
+        vec![
+            other(8192, 7, false, None),
+            run(9000, 8, (1, 1), 3),
+            run(9300, 9, (4, 1), 1),
+            other(12_288, 9, true, None),
+            run(12_400, 10, (5, 1), 2),
+            run(12_600, 11, (7, 2), 1),
+            run(12_700, 12, (8, 2), 1),
+            run(12_800, 13, (20, 2), 1),
+            run(12_900, 15, (21, 2), 1),
+            other(13_000, 16, false, Some(mixed)),
+            run(13_100, 17, (92, 4), 1),
+            run(5 << 32, 18, (93, 4), 1),
+            run(13_300, 19, (94, 4), 1 << 40),
+            run(13_400, 20, (94 + (1 << 40), 4), 1),
+        ]
+    }
+
+    fn items(put: &[BatchRecord]) -> BatchList {
+        let mut items = BatchList::default();
+        put.iter().for_each(|item| items.push(item.clone()));
+        items
+    }
+
+    #[test]
+    fn what_was_put_in_comes_out() {
+        let put = sample();
+        let items = items(&put);
+        assert_eq!(format!("{:?}", items.iter().collect::<Vec<_>>()), format!("{put:?}"));
+        for (place, item) in items.positions().zip(&put) {
+            let BatchPosition { offset, end, seq, marker, is_batch } = place;
+            assert_eq!((offset, end, seq, marker), (item.offset, item.end, item.seq, item.marker));
+            assert_eq!(is_batch, item.changes.is_some());
+        }
+        let packed = items.rows.iter().filter(|row| row.count > 0).count();
+        assert_eq!(packed, 5, "those that just go on, and no others");
+    }
+
+    #[test]
+    fn the_last_before_a_place_is_the_last_that_ends_by_it() {
+        let put = &sample()[..11];
+        let items = items(put);
+        for floor in 8000..13_300 {
+            let last = put.iter().rposition(|item| item.end <= floor);
+            assert_eq!(items.last_before(floor), last.unwrap_or(0), "{floor}");
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! Directories of many groups, written with the codec alone, and what an open makes of them.
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+use proptest::prelude::*;
+
+use crate::{
+    Options,
+    batch::{
+        Op, Section,
+        groups::{
+            GroupNumber, NewGroup, SharedState,
+            attribution::GapAttribution,
+            read::{GroupSections, SectionBody},
+            rows::StateRow,
+            seq_distance,
+            summary::MarkerSummary,
+            write::GroupOps,
+        },
+        state::LogState,
+    },
+    entry::Entry,
+    error::Result,
+    fs::{Dir, Fs, sim::SimFs},
+    group::Version,
+    hard_state::HardState,
+    layout::segment_name,
+    open::{Diagnosis, diagnose},
+    segment::{
+        file::SegmentFile,
+        header::{BATCHES_OFFSET, Predecessor},
+        scan::{Scan, ScanStep, test_segment::TestSegment},
+        verdict::Verdict,
+    },
+};
+
+/// Bytes of a segment.
+const LEN: usize = 256 << 10;
+
+/// What a group holds: a plain list, which knows nothing of files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Log {
+    key: u64,
+    first: u64,
+    entries: Vec<Entry>,
+    hard: HardState,
+}
+
+impl Log {
+    fn new(key: u64, first: u64) -> Self {
+        Self { key, first, entries: Vec::new(), hard: HardState::default() }
+    }
+
+    fn next(&self) -> u64 {
+        self.first + self.entries.len() as u64
+    }
+
+    fn state(&self) -> LogState {
+        let last = self.entries.last().map(|entry| entry.id);
+        let mut state = LogState::new(self.first);
+        (state.next, state.last, state.hard_state) = (self.next(), last, self.hard);
+        state
+    }
+}
+
+/// A directory and its writer, as simple as can be: each segment but the last is on the disk.
+struct Store {
+    fs: SimFs,
+    tape: TestSegment,
+    logs: BTreeMap<GroupNumber, Log>,
+    /// Where the entries of each group stand.
+    places: BTreeMap<(GroupNumber, u64), u64>,
+    next: GroupNumber,
+    oldest: u64,
+    /// Since the last marker.
+    created: Vec<(GroupNumber, NewGroup)>,
+    destroyed: Vec<GroupNumber>,
+}
+
+/// One thing that happens to a group.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Append(u8),
+    Truncate(u8),
+    Trim(u8),
+    Vote,
+}
+
+impl Store {
+    fn new() -> Self {
+        let fs = SimFs::new(1);
+        fs.make_dirs().expect("makes them");
+        let logs = BTreeMap::from([(0, Log::new(0, 1))]);
+        let mut store = Self {
+            fs,
+            tape: TestSegment::fresh(),
+            logs,
+            places: BTreeMap::new(),
+            next: 1,
+            oldest: 1,
+            created: Vec::new(),
+            destroyed: Vec::new(),
+        };
+        store.begin(1, None);
+        store
+    }
+
+    fn begin(&mut self, id: u64, predecessor: Option<Predecessor>) {
+        let places = self.places.iter().filter(|((number, index), _)| {
+            let log = self.logs.get(number);
+            log.is_some_and(|log| (log.first..log.next()).contains(index))
+        });
+        let before = predecessor.map_or(id, |p| p.id);
+        self.oldest = places.map(|(_, segment)| *segment).min().map_or(before, |o| o.min(before));
+        let states: Vec<LogState> = self.logs.values().map(Log::state).collect();
+        let mut rows = Vec::new();
+        for ((&number, log), state) in self.logs.iter().zip(&states) {
+            let wrote = self.tape.last_write_seqs.get(&number).copied().unwrap_or(0);
+            rows.push(StateRow {
+                number,
+                key: log.key,
+                last_write_seq: wrote,
+                corruption: None,
+                state,
+            });
+        }
+        let shared = SharedState { next_group: self.next, oldest_segment: self.oldest };
+        self.tape = TestSegment::of_groups((LEN, id, predecessor), &rows, shared);
+        self.marker(true);
+        self.tape.header.initial_synced_len = self.tape.at;
+    }
+
+    fn rotate(&mut self) {
+        self.save();
+        let (header, seq) = (self.tape.header, self.tape.seq);
+        let end = self.tape.at;
+        let predecessor =
+            Predecessor { id: header.id, salt: header.salt, sealed_len: end, last_seq: seq };
+        self.begin(header.id + 1, Some(predecessor));
+    }
+
+    fn save(&self) {
+        self.fs.write_file(Dir::Root, &segment_name(self.tape.header.id), &self.tape.file());
+    }
+
+    /// A marker; `all`: of all groups.
+    fn marker(&mut self, all: bool) -> u64 {
+        let states: Vec<(GroupNumber, LogState)> =
+            self.logs.iter().map(|(&number, log)| (number, log.state())).collect();
+        let created = |(&number, log): (&GroupNumber, &Log)| {
+            (number, NewGroup { key: log.key, first: log.first })
+        };
+        let seq = self.tape.seq;
+        let wrote = self.logs.keys().filter_map(|number| {
+            Some((*number, seq_distance(seq, *self.tape.last_write_seqs.get(number)?)))
+        });
+        let summary = MarkerSummary {
+            since: (!all).then_some(0),
+            shared: SharedState { next_group: self.next, oldest_segment: self.oldest },
+            writers: wrote.collect(),
+            created: match all {
+                true => self.logs.iter().skip(1).map(created).collect(),
+                false => std::mem::take(&mut self.created),
+            },
+            destroyed: std::mem::take(&mut self.destroyed),
+            hard_states: states.iter().map(|(number, state)| (*number, state)).collect(),
+        };
+        self.tape.summary_marker(&summary)
+    }
+
+    fn add(&mut self, key: u64, first: u64) -> GroupNumber {
+        let (number, created) = (self.next, NewGroup { key, first });
+        self.next += 1;
+        self.tape.group_batch(&[GroupOps {
+            number,
+            created: Some(created),
+            ops: &[],
+            is_destroyed: false,
+        }]);
+        self.logs.insert(number, Log::new(key, first));
+        self.created.push((number, created));
+        self.marker(false);
+        number
+    }
+
+    fn remove(&mut self, number: GroupNumber) {
+        self.tape.group_batch(&[GroupOps { number, created: None, ops: &[], is_destroyed: true }]);
+        self.logs.remove(&number);
+        self.created.retain(|(created, _)| *created != number);
+        self.destroyed.push(number);
+        self.marker(false);
+    }
+
+    /// One batch of all these steps, each of another group.
+    fn write(&mut self, steps: &[(GroupNumber, Step)]) -> u64 {
+        let (mut ops, mut votes) = (Vec::new(), false);
+        for &(number, step) in steps {
+            let log = self.logs.get_mut(&number).expect("it lives");
+            let (len, next) = (log.entries.len() as u64, log.next());
+            ops.push(match step {
+                Step::Append(count) => {
+                    let entry = |index| {
+                        let payload = format!("{number}:{index}:{}", self.tape.seq).repeat(9);
+                        Entry::new(index, log.hard.term, payload)
+                    };
+                    let entries: Vec<Entry> = (next..next + u64::from(count)).map(entry).collect();
+                    log.entries.extend(entries.iter().cloned());
+                    let segment = self.tape.header.id;
+                    self.places.extend(entries.iter().map(|e| ((number, e.id.index), segment)));
+                    Op::Entries(entries.into())
+                }
+                Step::Truncate(from) => {
+                    let keep = usize::from(from) % (log.entries.len() + 1);
+                    log.entries.truncate(keep);
+                    Op::TruncateFrom(log.next())
+                }
+                Step::Trim(to) => {
+                    let count = u64::from(to) % (len + 1);
+                    let gone = log.entries.drain(..usize::try_from(count).expect("small"));
+                    let prev = gone.last().map(|entry| entry.id);
+                    log.first += count;
+                    Op::TrimBefore { first: log.first, prev }
+                }
+                Step::Vote => {
+                    let term = log.hard.term + 1;
+                    (log.hard, votes) = (HardState { term, vote: Some(9), commit: 0 }, true);
+                    Op::HardState(log.hard)
+                }
+            });
+        }
+        let part = |(step, op): (&(GroupNumber, Step), _)| GroupOps {
+            number: step.0,
+            created: None,
+            ops: std::slice::from_ref(op),
+            is_destroyed: false,
+        };
+        let parts: Vec<GroupOps<'_>> = steps.iter().zip(&ops).map(part).collect();
+        let at = self.tape.group_batch(&parts);
+        if votes {
+            self.marker(false);
+        }
+        at
+    }
+
+    fn open(&self) -> Result<Diagnosis> {
+        self.save();
+        let fs: std::sync::Arc<dyn Fs> = std::sync::Arc::new(self.fs.clone());
+        diagnose(&fs, &Options::new())
+    }
+}
+
+/// What an open found, read entry by entry from where its map says that they stand.
+fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, Log> {
+    let own = (0, 0, &opened.newest.group0);
+    let others = opened.newest.others.iter().map(|(&n, other)| (n, other.key, &other.version));
+    let log = |(number, key, version): (GroupNumber, u64, &Version)| {
+        let LogState { first, next, hard_state: hard, last, .. } = version.state;
+        let entries: Vec<Entry> = (first..next).map(|index| read(version, number, index)).collect();
+        assert_eq!(last, entries.last().map(|entry| entry.id), "of group {number}");
+        (number, Log { key, first, entries, hard })
+    };
+    std::iter::once(own).chain(others).map(log).collect()
+}
+
+fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
+    let stretch =
+        version.index.find(index, version.state.next).expect("in memory").expect("a hole");
+    let segment = stretch.segment;
+    let offset = u64::from(stretch.row.offset);
+    let mut scan = Scan::new(&*segment.file, segment.frame(LEN as u64), BATCHES_OFFSET, 0);
+    // The sequence before that batch is what its head says.
+    let bytes = &mut [0; 40];
+    segment.file.read_at(bytes, offset).expect("reads");
+    let seq = u64::from_le_bytes(bytes[16..24].try_into().expect("eight"));
+    scan.skip_to(offset, seq - 1);
+    loop {
+        let (ScanStep::Batch(at), bytes) = scan.next().expect("reads") else {
+            panic!("entry {index} of group {number} is not there")
+        };
+        for told in GroupSections::of(&at.header, bytes) {
+            let told = told.expect("known");
+            let SectionBody::Log(Section::Entries(run)) = told.body else { continue };
+            if told.number == number && (run.first.index..=run.last()).contains(&index) {
+                let i = u32::try_from(index - run.first.index).expect("small");
+                let id = run.id(index);
+                assert_eq!(version.index.id(index), Some(id));
+                return Entry { id, payload: bytes[run.payload(i).0].to_vec().into() };
+            }
+        }
+    }
+}
+
+#[test]
+fn an_open_finds_every_group_as_its_batches_left_it() {
+    let mut store = Store::new();
+    let (a, b) = (store.add(70, 1), store.add(u64::MAX, 100));
+    store.write(&[(0, Step::Append(2)), (a, Step::Append(3)), (b, Step::Vote)]);
+    store.write(&[(b, Step::Append(4))]);
+    store.rotate();
+    store.write(&[(a, Step::Truncate(1)), (b, Step::Trim(2))]);
+    let c = store.add(7, 0);
+    store.write(&[(c, Step::Append(1))]);
+    store.write(&[(a, Step::Append(2))]);
+    store.remove(b);
+    let opened = store.open().expect("opens");
+    assert_eq!(found(&opened), store.logs);
+    assert_eq!((opened.log_id, opened.x.seq), (store.tape.header.log_id, store.tape.seq));
+    assert_eq!(opened.report.verdict, Some(Verdict::CleanEnd));
+    assert_eq!(store.logs.keys().copied().collect::<Vec<_>>(), [0, a, c]);
+}
+
+fn steps() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        4 => (1..5u8).prop_map(Step::Append),
+        1 => any::<u8>().prop_map(Step::Truncate),
+        1 => any::<u8>().prop_map(Step::Trim),
+        1 => Just(Step::Vote),
+    ]
+}
+
+/// What is done to a store: a batch of up to three groups, or one of 0 add, 1 remove, 2 rotate, 3 marker.
+type Doing = (u8, Vec<(u8, Step)>);
+
+fn perform(store: &mut Store, (what, steps): &Doing) {
+    let numbers: Vec<GroupNumber> = store.logs.keys().copied().collect();
+    match what {
+        0 => drop(store.add(store.next.into(), 1)),
+        1 if numbers.len() > 1 => store.remove(numbers[1 + steps.len() % (numbers.len() - 1)]),
+        2 => store.rotate(),
+        3 => drop(store.marker(false)),
+        _ => {
+            let pick = |(at, step): &(u8, Step)| (numbers[usize::from(*at) % numbers.len()], *step);
+            let steps: BTreeMap<GroupNumber, Step> = steps.iter().map(pick).collect();
+            store.write(&steps.into_iter().collect::<Vec<_>>());
+        }
+    }
+}
+
+fn doings() -> impl Strategy<Value = Vec<Doing>> {
+    prop::collection::vec((0..16u8, prop::collection::vec((any::<u8>(), steps()), 1..4)), 1..60)
+}
+
+proptest! {
+    #[test]
+    fn an_open_finds_any_history_as_a_plain_list_does(doings in doings()) {
+        let mut store = Store::new();
+        doings.iter().for_each(|doing| perform(&mut store, doing));
+        let opened = store.open().expect("opens");
+        prop_assert_eq!(found(&opened), store.logs);
+        prop_assert_eq!(opened.newest.group0.seq, store.tape.last_write_seqs[&0]);
+    }
+}
+
+/// Groups that a tool finds to be hit, which asks no open.
+fn told(store: &Store) -> Vec<GroupNumber> {
+    let fs: &dyn Fs = &store.fs;
+    let segment = SegmentFile::open_any(fs, store.tape.header.id).expect("opens");
+    let mut whose = GapAttribution::default();
+    whose.begin_segment();
+    let walked = segment.walk(None, false, |met| {
+        met.report_to(segment.header.id, &mut whose);
+        ControlFlow::Continue(())
+    });
+    walked.expect("readable");
+    assert_eq!(whose.first_unattributed(), None);
+    whose.affected_groups().keys().copied().collect()
+}
+
+#[test]
+fn a_gap_stops_the_groups_that_wrote_there_and_no_others() {
+    let mut store = Store::new();
+    let (a, b, c) = (store.add(70, 1), store.add(71, 1), store.add(72, 1));
+    store.write(&[(a, Step::Append(3)), (b, Step::Append(3)), (c, Step::Append(1))]);
+    let before = store.logs.clone();
+    let bad = store.write(&[(a, Step::Append(2)), (c, Step::Vote)]);
+    let behind = store.write(&[(b, Step::Append(1))]);
+    store.write(&[(a, Step::Append(1))]);
+    store.tape.durable = store.tape.seq;
+    store.marker(false);
+    store.write(&[(b, Step::Append(1))]);
+    store.tape.zero(bad, behind);
+    let opened = store.open().expect("opens");
+    assert_eq!(opened.newest.corrupt_groups.keys().copied().collect::<Vec<_>>(), [a, c]);
+    assert_eq!(told(&store), [a, c]);
+    let found = found(&opened);
+    assert_eq!((&found[&b], &found[&0]), (&store.logs[&b], &store.logs[&0]));
+    assert_eq!(found[&a].entries, before[&a].entries, "as it was before");
+    assert_eq!(found[&c].hard, store.logs[&c].hard, "a promise is never forgotten");
+    assert_eq!(opened.aside, [1].into());
+}
+
+#[test]
+fn a_bad_page_of_state_stops_the_groups_whose_rows_stood_there() {
+    let mut store = Store::new();
+    let mut all: Vec<GroupNumber> = (0..30).map(|key| store.add(key, 1)).collect();
+    store.rotate();
+    all.extend((30..60).map(|key| store.add(key, 1)));
+    store.write(&all[..9].iter().map(|&n| (n, Step::Append(2))).collect::<Vec<_>>());
+    store.rotate();
+    store.write(&[(all[59], Step::Append(1))]);
+    // In the second batch of State.
+    store.tape.flip(BATCHES_OFFSET + 6000);
+    let opened = store.open().expect("opens");
+    let hit: Vec<GroupNumber> = opened.newest.corrupt_groups.keys().copied().collect();
+    assert!((10..30).contains(&hit.len()), "{hit:?}");
+    assert_eq!(told(&store), hit);
+    for (number, log) in found(&opened) {
+        assert!(hit.contains(&number) || log == store.logs[&number], "group {number}");
+    }
+    let keys: Vec<u64> = hit.iter().map(|number| opened.newest.others[number].key).collect();
+    assert!(keys.iter().zip(&hit).all(|(key, number)| key + 1 == u64::from(*number)), "{keys:?}");
+}

@@ -1,0 +1,336 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::{
+    EntryId, Log, Options,
+    error::Misfit,
+    fs::{
+        Dir,
+        sim::{Model, Rng, SimFs},
+    },
+};
+
+/// Entries of the sealed segment.
+const COUNT: u64 = 40;
+const SEALED: &str = "00000000000000000001.wal";
+
+fn options() -> Options {
+    Options::new().segment_size(64 << 10).background(false).on_damage(OnDamage::Faulty)
+}
+
+fn open(fs: &SimFs) -> (Log, Vec<EntryId>) {
+    let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
+    (log, report.faulty)
+}
+
+fn entry(index: Index) -> Entry {
+    Entry::new(index, 1, index.to_le_bytes().repeat(100))
+}
+
+fn lack(index: Index) -> Lack {
+    Lack::new(EntryId::new(index, 1), Some(crc32fast::hash(&entry(index).payload)))
+}
+
+/// A log with a sealed segment that has an index file, opened since.
+fn sealed() -> SimFs {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    for index in 1..=COUNT {
+        log.append(&[entry(index)]).unwrap();
+    }
+    log.rotate_now().unwrap();
+    log.append(&[entry(COUNT + 1)]).unwrap();
+    log.close().unwrap();
+    fs.settle();
+    assert!(fs.names(Dir::Root).iter().any(|name| name.ends_with("1.idx")));
+    fs
+}
+
+/// Where the payload of `index` stands.
+fn place(fs: &SimFs, index: Index) -> u64 {
+    let (bytes, payload) = (fs.read_file(Dir::Root, SEALED).unwrap(), entry(index).payload);
+    bytes.windows(payload.len()).position(|window| window == payload).unwrap() as u64
+}
+
+fn rot(fs: &SimFs, index: Index) {
+    fs.flip_bit(Dir::Root, SEALED, place(fs, index) + 3, 5);
+}
+
+#[test]
+fn a_hole_is_found_by_a_read_and_then_by_each_open_until_it_is_refilled() {
+    let fs = sealed();
+    rot(&fs, 7);
+    let (log, faulty) = open(&fs);
+    assert_eq!((faulty, log.lacks()), (vec![], vec![]), "the open believes the index file");
+    assert!(matches!(log.at(7), Err(Error::Faulty { id }) if id == lack(7).id));
+    assert_eq!(log.lacks(), [lack(7)]);
+    log.sync().unwrap();
+    for _ in 0..2 {
+        let (log, faulty) = open(&fs.kill_image());
+        assert_eq!((faulty, log.lacks()), (vec![lack(7).id], vec![lack(7)]));
+    }
+    drop(log);
+    let (mut log, _) = open(&fs);
+    let refused = |result| match result {
+        Err(Error::Invalid(misfit)) => misfit,
+        other => panic!("{other:?}"),
+    };
+    let other = Entry { payload: entry(8).payload, ..entry(7) };
+    assert_eq!(refused(log.refill(&other)), Misfit::OtherBytes(7));
+    let other = Entry::new(7, 2, entry(7).payload);
+    assert_eq!(refused(log.refill(&other)), Misfit::NotFaulty(7));
+    assert_eq!(refused(log.refill(&entry(8))), Misfit::NotFaulty(8), "it is whole");
+    log.refill(&entry(7)).unwrap();
+    assert_eq!((log.at(7).unwrap(), log.lacks()), (entry(7), vec![]));
+    log.close().unwrap();
+    let (log, faulty) = open(&fs);
+    assert_eq!((faulty, log.lacks(), log.at(7).unwrap()), (vec![], vec![], entry(7)));
+}
+
+#[test]
+fn a_hole_is_never_forgotten_before_the_refill_is_durable() {
+    let fs = sealed();
+    rot(&fs, 7);
+    let (log, _) = open(&fs);
+    log.at(7).unwrap_err();
+    log.close().unwrap();
+    fs.settle();
+    let (mut log, _) = open(&fs);
+    let mut rng = Rng::new(3);
+    let seen = Arc::new(Mutex::new((0_u32, 0_u32)));
+    let count = Arc::clone(&seen);
+    fs.on_step(move |fs, step| {
+        for image in fs.crash_images(Model::Strict, 40, &mut rng) {
+            let (log, faulty) = open(&image.fs);
+            let mut seen = count.lock().unwrap();
+            match log.at(7) {
+                Ok(found) => {
+                    assert_eq!((found, log.lacks()), (entry(7), vec![]), "{step}");
+                    seen.0 += 1;
+                }
+                Err(_) => {
+                    assert_eq!((faulty, log.lacks()), (vec![lack(7).id], vec![lack(7)]), "{step}");
+                    seen.1 += 1;
+                }
+            }
+        }
+    });
+    log.refill(&entry(7)).unwrap();
+    log.rotate_now().unwrap();
+    log.sync().unwrap();
+    let durable = *seen.lock().unwrap();
+    log.append(&[entry(COUNT + 2)]).unwrap();
+    log.close().unwrap();
+    fs.clear_hook();
+    let (whole, lacking) = *seen.lock().unwrap();
+    assert!(durable.0 > 0 && durable.1 > 0 && whole > durable.0, "{durable:?}, {whole}");
+    assert_eq!(lacking, durable.1, "once the refill was durable");
+}
+
+#[test]
+fn other_entries_in_the_place_close_a_hole() {
+    let fs = sealed();
+    [20, 30, 35].iter().for_each(|&index| rot(&fs, index));
+    let (mut log, _) = open(&fs);
+    assert!([20, 30, 35].iter().all(|&index| log.at(index).is_err()));
+    assert_eq!(log.lacks(), [20, 30, 35].map(lack));
+    log.truncate_from(30).unwrap();
+    assert_eq!(log.lacks(), [lack(20)]);
+    // The same entries again, as a leader sends them.
+    log.append(&(30..=36).map(entry).collect::<Vec<_>>()).unwrap();
+    assert_eq!((log.lacks(), log.at(30).unwrap()), (vec![lack(20)], entry(30)));
+    log.trim_before(21).unwrap();
+    assert_eq!(log.lacks(), []);
+}
+
+#[test]
+fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_read() {
+    let fs = sealed();
+    let (log, _) = open(&fs);
+    let sector = place(&fs, 7) / 512 + 1;
+    fs.make_unreadable(Dir::Root, SEALED, sector);
+    let neighbours: Vec<Entry> = log.entries(1..7, u64::MAX).map(Result::unwrap).collect();
+    assert_eq!(neighbours, (1..7).map(entry).collect::<Vec<_>>());
+    for _ in 0..5 {
+        assert!(matches!(log.at(7), Err(Error::Io { .. })), "at once is once");
+    }
+    assert_eq!(log.lacks(), []);
+    std::thread::sleep(APART);
+    assert!(matches!(log.at(7), Err(Error::Io { .. })));
+    std::thread::sleep(APART);
+    log.reader().published.retry_failed_reads(Instant::now());
+    assert!(matches!(log.at(7), Err(Error::Faulty { .. })));
+    assert_eq!(log.lacks(), [lack(7)], "its checksum stands in another sector");
+    assert_eq!(log.at(8).unwrap(), entry(8));
+}
+
+#[test]
+fn a_failure_that_passes_is_forgotten() {
+    let holes = FaultyEntries::default();
+    let start = Instant::now();
+    assert!(!holes.fails(7, start) && !holes.fails(7, start) && !holes.fails(7, start + APART / 2));
+    assert!(!holes.fails(7, start + APART));
+    assert_eq!((holes.due(start + APART), holes.due(start + 2 * APART)), (vec![], vec![7]));
+    assert!(!holes.fails(8, start + 2 * APART), "each entry by itself");
+    assert!(holes.fails(7, start + 2 * APART));
+}
+
+#[test]
+fn the_scrubber_finds_every_hole_behind_bad_payloads_bad_heads_and_unreadable_sectors() {
+    for (bad_head, bad_sector) in [(false, false), (true, false), (false, true), (true, true)] {
+        let fs = sealed();
+        let (log, _) = open(&fs);
+        [3, 4, 38].iter().for_each(|&index| rot(&fs, index));
+        if bad_head {
+            // The last byte of the table in front of the payload.
+            fs.flip_bit(Dir::Root, SEALED, place(&fs, 12) - 1, 0);
+        }
+        if bad_sector {
+            fs.make_unreadable(Dir::Root, SEALED, place(&fs, 25) / 512 + 1);
+        }
+        for _ in 0..3 {
+            let segment = Arc::clone(&log.wal().sealed_segments()[0]);
+            log.wal().scrub(&segment, u64::MAX).unwrap_err();
+            std::thread::sleep(APART);
+        }
+        let found = log.lacks();
+        let wanted: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();
+        assert_eq!(found.iter().map(|lack| lack.id.index).collect::<Vec<_>>(), wanted);
+        assert!([3, 4, 38].iter().all(|&index| found.contains(&lack(index))));
+        assert_eq!(found.contains(&Lack::new(EntryId::new(12, 1), None)), bad_head);
+        assert_eq!(found.contains(&lack(25)), bad_sector);
+    }
+}
+
+#[test]
+fn an_open_finds_each_hole_behind_the_commit_index() {
+    let fs = sealed();
+    let (mut log, _) = open(&fs);
+    log.save_commit(30).unwrap();
+    log.close().unwrap();
+    [7, 31, 35, 36].iter().for_each(|&index| rot(&fs, index));
+    let (log, faulty) = open(&fs);
+    assert_eq!(
+        (faulty, log.lacks()),
+        ([31, 35, 36].map(|i| lack(i).id).to_vec(), [31, 35, 36].map(lack).to_vec())
+    );
+}
+
+#[test]
+fn a_batch_refills_beside_other_changes_and_never_with_other_bytes() {
+    let fs = sealed();
+    rot(&fs, 7);
+    let (mut log, _) = open(&fs);
+    for index in [7, 8] {
+        let mut batch = crate::Batch::new();
+        batch.refill(Entry { payload: entry(9).payload, ..entry(index) });
+        let refused = log.write(&batch);
+        assert!(
+            matches!(refused, Err(Error::Invalid(Misfit::OtherBytes(found))) if found == index),
+            "{refused:?}"
+        );
+    }
+    let mut batch = crate::Batch::new();
+    batch.append([entry(COUNT + 2)]).refill(entry(7));
+    log.write(&batch).unwrap();
+    assert_eq!((log.lacks(), log.at(7).unwrap()), (vec![], entry(7)));
+    // Its segment is scanned alone, and knows nothing of older entries.
+    log.rotate_now().unwrap();
+    log.close().unwrap();
+    let indexes = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".idx"));
+    indexes.for_each(|name| fs.remove_file(Dir::Root, &name));
+    assert_eq!(open(&fs).0.at(7).unwrap(), entry(7));
+}
+
+/// The index file said that the segment must be scanned, for the bad payload. The scan ended at the bad head.
+#[test]
+fn a_segment_with_a_bad_payload_and_a_bad_head_still_opens() {
+    for reads in [[7, 12], [12, 7]] {
+        let fs = sealed();
+        let (mut log, _) = open(&fs);
+        rot(&fs, 7);
+        fs.flip_bit(Dir::Root, SEALED, place(&fs, 12) - 1, 0);
+        for index in reads {
+            assert!(log.at(index).is_err());
+            log.sync().unwrap();
+        }
+        let lacking: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();
+        for index in lacking {
+            log.refill(&entry(index)).unwrap();
+        }
+        log.close().unwrap();
+        let (log, _) = open(&fs);
+        assert!((1..=COUNT).all(|index| log.at(index).unwrap() == entry(index)), "{reads:?}");
+    }
+}
+
+#[test]
+fn a_bad_head_whose_entries_were_refilled_needs_no_operator() {
+    use crate::inspect::{Outcome, VerifyOptions, verify};
+
+    let fs = sealed();
+    let (mut log, _) = open(&fs);
+    fs.flip_bit(Dir::Root, SEALED, place(&fs, 12) - 1, 0);
+    let outcome = || verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap().outcome();
+    for index in 1..=COUNT {
+        assert_eq!(outcome(), Outcome::Damaged);
+        if log.at(index).is_err() {
+            log.refill(&entry(index)).unwrap();
+            if log.lacks().is_empty() && (1..=COUNT).all(|index| log.at(index).is_ok()) {
+                break;
+            }
+        }
+    }
+    log.close().unwrap();
+    assert_eq!(outcome(), Outcome::Heals);
+    let (log, _) = open(&fs);
+    assert!((1..=COUNT).all(|index| log.at(index).unwrap() == entry(index)));
+}
+
+/// Counts the errors that are logged.
+#[derive(Clone, Default)]
+struct Errors(Arc<std::sync::atomic::AtomicU64>);
+
+impl tracing::Subscriber for Errors {
+    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
+        tracing::span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
+
+    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
+
+    fn event(&self, event: &tracing::Event<'_>) {
+        let is_error = *event.metadata().level() == tracing::Level::ERROR;
+        self.0.fetch_add(u64::from(is_error), Ordering::Relaxed);
+    }
+
+    fn enter(&self, _: &tracing::span::Id) {}
+
+    fn exit(&self, _: &tracing::span::Id) {}
+}
+
+#[test]
+fn damage_of_many_entries_is_one_line() {
+    let errors = Errors::default();
+    // With a single one, `tracing` would ask the thread that logs first, perhaps that of another test,
+    // whether anybody listens.
+    let _another = tracing::Dispatch::new(Errors::default());
+    let lines = || errors.0.swap(0, Ordering::Relaxed);
+    tracing::subscriber::with_default(errors.clone(), || {
+        let fs = sealed();
+        let (log, _) = open(&fs);
+        (1..=COUNT).for_each(|index| rot(&fs, index));
+        (1..=COUNT).for_each(|index| assert!(log.at(index).is_err()));
+        assert_eq!((lines(), log.lacks().len() as u64), (1, COUNT), "reads");
+        log.reader().published.faulty.warn_pending();
+        assert_eq!(lines(), 1, "and the rest");
+        log.close().unwrap();
+        let (_, faulty) = open(&fs);
+        assert_eq!((lines(), faulty.len() as u64), (1, COUNT), "an open");
+    });
+}

@@ -1,0 +1,558 @@
+//! Damage of each kind, mended by what a healthy member gives.
+
+mod histories;
+mod sectors;
+
+use std::io::{Read, Write};
+
+use super::*;
+use crate::{
+    fs::sim::{EIO, Effect, Fault, Model, Rng, SimFs, When},
+    read::LogReader,
+};
+
+/// Entries of a log; each segment holds some ten.
+const COUNT: u64 = 60;
+
+fn options() -> Options {
+    Options::new().segment_size(32 << 10).background(false).snapshot_chunk(4096)
+}
+
+fn entry(index: Index) -> Entry {
+    Entry::new(index, 1 + index / 25, vec![u8::try_from(index).unwrap(); 2000])
+}
+
+/// A healthy log. All but the last three entries are committed.
+fn healthy(seed: u64) -> SimFs {
+    let fs = SimFs::new(seed);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    for index in 1..=COUNT {
+        if log.hard_state().term < entry(index).id.term {
+            log.save_vote(entry(index).id.term, 1).unwrap();
+        }
+        log.append(&[entry(index)]).unwrap();
+        log.sync().unwrap();
+        log.save_commit(index.saturating_sub(3)).unwrap();
+    }
+    log.close().unwrap();
+    fs
+}
+
+fn open(fs: &SimFs) -> Log {
+    Log::open_on(Arc::new(fs.clone()), options()).unwrap().0
+}
+
+fn examine(fs: &SimFs, aside: &SimFs) -> Examined {
+    Log::examine_on(Arc::new(fs.clone()), Arc::new(aside.clone()), options()).unwrap()
+}
+
+fn patient(fs: &SimFs, aside: &SimFs) -> Box<Patient> {
+    match examine(fs, aside) {
+        Examined::Patient(patient) => patient,
+        Examined::Open(_, report) => panic!("it opens: {report}"),
+    }
+}
+
+/// What a member answers, `most` entries at a time.
+fn give(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
+    match want {
+        Want::Between { from, anchor } => {
+            if !peer.id_at(anchor.index).is_ok_and(|id| id == anchor) {
+                return Vec::new();
+            }
+            let to = anchor.index.min(from + most);
+            peer.entries(from..to, u64::MAX).collect::<Result<_>>().unwrap()
+        }
+        Want::Entry(lack) => peer.at(lack.id.index).into_iter().filter(|e| lack.fits(e)).collect(),
+        Want::Snapshot { .. } => Vec::new(),
+    }
+}
+
+/// Asks until nothing is wanted; with a restart after each answer if it `stumbles`.
+fn heal(fs: &SimFs, aside: &SimFs, peer: &LogReader, stumbles: bool) -> Box<Patient> {
+    let mut patient = patient(fs, aside);
+    while let Some(want) = patient.wants() {
+        let given = give(peer, want, 4);
+        assert!(!given.is_empty(), "{want:?}");
+        patient.take(&given).unwrap();
+        if stumbles {
+            drop(patient);
+            patient = self::patient(fs, aside);
+        }
+    }
+    patient
+}
+
+fn segments(fs: &SimFs) -> Vec<String> {
+    let names = fs.names(Dir::Root).into_iter();
+    names.filter(|name| name.ends_with(".wal")).collect()
+}
+
+/// Where the payload of `index` begins, and in which file.
+fn place(fs: &SimFs, index: Index) -> (String, u64) {
+    let payload = entry(index).payload;
+    let found = segments(fs).into_iter().rev().find_map(|name| {
+        let bytes = fs.read_file(Dir::Root, &name).unwrap();
+        let at = bytes.windows(payload.len()).position(|window| window == payload)?;
+        Some((name, at as u64))
+    });
+    found.unwrap()
+}
+
+/// Spoils the head of the batch that brought the entry.
+fn spoil_head(fs: &SimFs, index: Index) {
+    let (name, at) = place(fs, index);
+    fs.flip_bit(Dir::Root, &name, at - 1, 0);
+    let _ = fs.names(Dir::Root).contains(&name.replace(".wal", ".idx")) && {
+        fs.remove_file(Dir::Root, &name.replace(".wal", ".idx"));
+        true
+    };
+}
+
+type Harm = fn(&SimFs);
+
+/// What is done to the disk, each hiding what stood there.
+fn harms() -> Vec<(&'static str, Harm)> {
+    vec![
+        ("a head in a sealed segment", |fs| spoil_head(fs, 14)),
+        ("heads in two segments", |fs| [8, 31].into_iter().for_each(|index| spoil_head(fs, index))),
+        ("a sealed segment is missing", |fs| fs.remove_file(Dir::Root, &segments(fs)[1])),
+        ("both headers of one", |fs| {
+            let name = &segments(fs)[2];
+            fs.zero(Dir::Root, name, 0..8192);
+        }),
+        ("a head, and payloads around it", |fs| {
+            spoil_head(fs, 20);
+            for index in [18, 22, 45] {
+                let (name, at) = place(fs, index);
+                fs.flip_bit(Dir::Root, &name, at + 9, 3);
+            }
+        }),
+    ]
+}
+
+fn check(log: &Log, what: &str) {
+    let entries: Vec<Entry> = log.entries(1..u64::MAX, u64::MAX).collect::<Result<_>>().unwrap();
+    assert!(entries == (1..=COUNT).map(entry).collect::<Vec<_>>(), "{what}");
+    assert_eq!((log.lacks(), log.maybe_lost()), (vec![], None), "{what}");
+    assert_eq!(log.hard_state().vote, Some(1), "{what}");
+}
+
+#[test]
+fn what_a_gap_hid_comes_from_a_member_and_then_the_log_is_as_it_was() {
+    let peer = open(&healthy(7));
+    for (what, harm) in harms() {
+        for stumbles in [false, true] {
+            let (fs, aside) = (healthy(1), SimFs::new(2));
+            harm(&fs);
+            let before = fs.digest();
+            let patient = heal(&fs, &aside, &peer.reader(), stumbles);
+            assert!(!patient.lost_end() && !patient.vote_in_doubt(), "{what}");
+            assert_eq!(fs.digest(), before, "{what}: changed before the mend");
+            let (log, _) = patient.mend(&[(8, Bytes::from_static(b"x"))]).unwrap();
+            check(&log, what);
+            assert_eq!(log.meta(8).as_deref(), Some(&b"x"[..]), "{what}");
+            assert!(aside.names(Dir::Root).iter().all(|name| name == "LOCK"), "{what}");
+            log.close().unwrap();
+            assert!(
+                matches!(examine(&fs, &aside), Examined::Open(log, _) if log.lacks().is_empty())
+            );
+        }
+    }
+}
+
+#[test]
+fn a_mend_that_is_cut_off_is_done_again_and_ends_the_same() {
+    let peer = open(&healthy(7));
+    let (fs, aside) = (healthy(1), SimFs::new(2));
+    spoil_head(&fs, 14);
+    drop(heal(&fs, &aside, &peer.reader(), false));
+    let (damaged, given) = (fs.kill_image(), aside.kill_image());
+    let start = fs.ops();
+    drop(patient(&fs, &aside).mend(&[]).unwrap());
+    let end = fs.ops();
+    let mut rng = Rng::new(1);
+    for cut in start..end {
+        let (fs, aside) = (damaged.kill_image(), given.kill_image());
+        let patient = patient(&fs, &aside);
+        fs.cut_at(fs.ops() + cut - start);
+        let _ = patient.mend(&[]);
+        for image in fs.crash_images(Model::Strict, 12, &mut rng) {
+            let aside = aside.kill_image();
+            let log = match examine(&image.fs, &aside) {
+                Examined::Open(log, _) => log,
+                Examined::Patient(patient) => {
+                    assert_eq!(patient.wants(), None, "it has everything");
+                    patient.mend(&[]).unwrap().0
+                }
+            };
+            check(&log, &format!("call {}", cut - start));
+        }
+    }
+}
+
+#[test]
+fn a_patient_gives_what_is_sound_and_nothing_else() {
+    let fs = healthy(1);
+    fs.remove_file(Dir::Root, &segments(&fs)[1]);
+    let patient = patient(&fs, &SimFs::new(2));
+    let Some(Want::Between { from, anchor }) = patient.wants() else { panic!("a gap") };
+    let reader = patient.reader().unwrap();
+    for index in 1..=COUNT {
+        let known = reader.id_at(index).ok();
+        if (from..anchor.index).contains(&index) {
+            assert!(known.is_none() && reader.at(index).is_err(), "{index}");
+        } else {
+            assert_eq!((known, reader.at(index).unwrap()), (Some(entry(index).id), entry(index)));
+        }
+    }
+    assert_eq!(reader.hard_state().commit, patient.hard_state().commit);
+    assert!(reader.hard_state().commit < from, "a later one may count replaced entries");
+}
+
+#[test]
+fn a_lost_end_is_left_out_and_the_log_says_so() {
+    let fs = healthy(1);
+    let (name, at) = place(&fs, COUNT);
+    fs.flip_bit(Dir::Root, &name, at - 1, 0);
+    let patient = patient(&fs, &SimFs::new(2));
+    assert_eq!((patient.wants(), patient.lost_end(), patient.vote_in_doubt()), (None, true, false));
+    assert_eq!((patient.hard_state().term, patient.hard_state().vote), (3, Some(1)));
+    let (log, _) = patient.mend(&[(8, Bytes::from_static(&[1, 3]))]).unwrap();
+    assert_eq!((log.last_log_index(), log.maybe_lost()), (Some(COUNT - 1), Some(COUNT)));
+    assert_eq!(log.meta(8).as_deref(), Some(&[1, 3][..]));
+}
+
+#[test]
+fn committed_entries_replace_what_stands_behind_a_gap() {
+    let mut log = open(&healthy(7));
+    // Others went on from entry 57, which was the last committed one.
+    log.truncate_from(58).unwrap();
+    let others: Vec<Entry> = (58..=63).map(|index| Entry::new(index, 5, "other")).collect();
+    log.append(&others).unwrap();
+    log.save_commit(63).unwrap();
+    // With a restart after each answer it remembers what it is to replace.
+    for stumbles in [false, true] {
+        let (fs, aside) = (healthy(1), SimFs::new(2));
+        spoil_head(&fs, 59);
+        let mut patient = patient(&fs, &aside);
+        let Some(want @ Want::Between { from: 59, anchor }) = patient.wants() else {
+            panic!("{:?}", patient.wants())
+        };
+        assert_eq!((anchor.index, give(&log.reader(), want, 9)), (60, vec![]));
+        patient.replace(log.id_at(60).unwrap()).unwrap();
+        while let Some(want) = patient.wants() {
+            patient.take(&give(&log.reader(), want, 1)).unwrap();
+            if stumbles {
+                drop(patient);
+                patient = self::patient(&fs, &aside);
+            }
+        }
+        let (mended, _) = patient.mend(&[]).unwrap();
+        assert_eq!((mended.last_log_index(), mended.maybe_lost()), (Some(60), None));
+        assert_eq!(mended.at(57).unwrap(), entry(57));
+        assert_eq!(mended.at(60).unwrap(), others[2]);
+    }
+}
+
+/// Three files; the second one begins with what replaced the last entries of the first.
+fn with_replaced(seed: u64) -> SimFs {
+    let fs = SimFs::new(seed);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    let entries = |term, range: std::ops::RangeInclusive<Index>| -> Vec<Entry> {
+        range.map(|index| Entry::new(index, term, format!("entry {index} of {term}"))).collect()
+    };
+    log.save_vote(1, 1).unwrap();
+    log.append(&entries(1, 1..=20)).unwrap();
+    log.save_commit(17).unwrap();
+    log.rotate_now().unwrap();
+    log.save_vote(2, 1).unwrap();
+    log.truncate_from(18).unwrap();
+    log.append(&entries(2, 18..=30)).unwrap();
+    log.save_commit(30).unwrap();
+    log.rotate_now().unwrap();
+    log.append(&entries(2, 31..=40)).unwrap();
+    log.save_commit(40).unwrap();
+    log.close().unwrap();
+    fs
+}
+
+#[test]
+fn what_a_missing_file_had_replaced_stays_so_though_a_hole_stands_before_it() {
+    let (peer, fs) = (open(&with_replaced(7)), with_replaced(1));
+    let bytes = fs.read_file(Dir::Root, &segments(&fs)[0]).unwrap();
+    let hole = bytes.windows(12).position(|window| window == b"entry 3 of 1").unwrap();
+    fs.flip_bit(Dir::Root, &segments(&fs)[0], hole as u64, 1);
+    fs.remove_file(Dir::Root, &segments(&fs)[1]);
+    let (mended, _) = heal(&fs, &SimFs::new(2), &peer.reader(), false).mend(&[]).unwrap();
+    let all = |log: &Log| -> Vec<Entry> {
+        log.entries(1..u64::MAX, u64::MAX).collect::<Result<_>>().unwrap()
+    };
+    assert_eq!(all(&mended), all(&peer));
+}
+
+/// A log that begins behind a snapshot of entry `index`.
+fn trimmed(seed: u64, index: Index) -> SimFs {
+    let fs = healthy(seed);
+    let mut log = open(&fs);
+    let mut writer = log.snapshots().begin(entry(index).id, b"meta").unwrap();
+    writer.write_all(&[7; 9000]).unwrap();
+    let mark = writer.commit().unwrap();
+    log.write(Batch::new().mark_snapshot(mark).trim_before(index + 1)).unwrap();
+    log.reclaim().unwrap();
+    log.close().unwrap();
+    fs
+}
+
+fn give_snapshot(patient: &mut Patient, peer: &Log) {
+    let mark = peer.snapshot_mark().unwrap();
+    let mut snapshot = peer.snapshots().open(mark.id).unwrap();
+    let mut bytes = Vec::new();
+    snapshot.read_to_end(&mut bytes).unwrap();
+    let mut receiver = patient.receive(snapshot.offer()).unwrap();
+    receiver.write_chunk(0, &bytes).unwrap();
+    patient.install(receiver).unwrap();
+}
+
+#[test]
+fn a_snapshot_serves_where_members_have_trimmed_the_entries() {
+    // It ends before the gap does, behind it, and behind the log.
+    for last in [16, 40, COUNT] {
+        let peer = open(&trimmed(7, last));
+        let (fs, aside) = (healthy(1), SimFs::new(2));
+        fs.remove_file(Dir::Root, &segments(&fs)[1]);
+        let mut patient = patient(&fs, &aside);
+        give_snapshot(&mut patient, &peer);
+        while let Some(want) = patient.wants() {
+            patient.take(&give(&peer.reader(), want, 9)).unwrap();
+        }
+        let (log, _) = patient.mend(&[]).unwrap();
+        assert_eq!((log.first_log_index(), log.next_log_index()), (last + 1, COUNT + 1), "{last}");
+        assert_eq!(log.prev_id(), Some(entry(last).id));
+        let id = log.snapshot_mark().unwrap().id;
+        assert_eq!((id, log.snapshots().verify(id).unwrap().id), (entry(last).id, id));
+        for index in last + 1..=COUNT {
+            assert_eq!(log.at(index).unwrap(), entry(index));
+        }
+    }
+}
+
+#[test]
+fn a_log_opens_without_its_snapshot_and_says_so() {
+    let fs = trimmed(1, 40);
+    let name = fs.names(Dir::Snapshots).pop().unwrap();
+    fs.remove_file(Dir::Snapshots, &name);
+    assert!(matches!(Log::open_on(Arc::new(fs.clone()), options()), Err(Error::Corrupt(_))));
+    let Examined::Open(log, report) = examine(&fs, &SimFs::new(2)) else { panic!("it is whole") };
+    assert_eq!(report.lost_snapshot, Some(entry(40).id));
+    assert_eq!(log.at(41).unwrap(), entry(41));
+}
+
+#[test]
+fn a_mend_in_which_any_call_fails_can_be_done_again() {
+    let peer = open(&healthy(7));
+    let (fs, aside) = (healthy(1), SimFs::new(2));
+    spoil_head(&fs, 14);
+    drop(heal(&fs, &aside, &peer.reader(), false));
+    let (damaged, given) = (fs.kill_image(), aside.kill_image());
+    let healed = patient(&fs, &aside);
+    let start = fs.calls();
+    drop(healed.mend(&[]).unwrap());
+    for call in 0..fs.calls() - start {
+        let (fs, aside) = (damaged.kill_image(), given.kill_image());
+        let patient = patient(&fs, &aside);
+        fs.inject(Fault::once(When::Any(fs.calls() + call), Effect::Fail(EIO)));
+        drop(patient.mend(&[]));
+        fs.clear_faults();
+        let log = match examine(&fs, &aside) {
+            Examined::Open(log, _) => log,
+            Examined::Patient(patient) => patient.mend(&[]).unwrap().0,
+        };
+        check(&log, &format!("call {call}"));
+    }
+}
+
+#[test]
+fn a_real_directory_heals_and_nothing_of_it_is_left() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().join("n1");
+    let mut log = Log::create(&dir, options()).unwrap();
+    for index in 1..=COUNT {
+        log.append(&[entry(index)]).unwrap();
+    }
+    log.close().unwrap();
+    std::fs::remove_file(dir.join("00000000000000000002.wal")).unwrap();
+    let peer = open(&healthy(7));
+    let examine = || match Log::examine(&dir, options()).unwrap() {
+        Examined::Patient(patient) => patient,
+        Examined::Open(..) => panic!("a segment is missing"),
+    };
+    let mut patient = examine();
+    while let Some(want) = patient.wants() {
+        patient.take(&give(&peer.reader(), want, 4)).unwrap();
+        drop(patient);
+        patient = examine();
+    }
+    let (log, report) = patient.mend(&[]).unwrap();
+    assert_eq!((report.foreign, log.lacks()), (Vec::<String>::new(), vec![]));
+    assert!((1..=COUNT).all(|index| log.at(index).unwrap() == entry(index)));
+    assert_eq!(
+        std::fs::read_dir(dir.join(PEER_REPAIR_DIR))
+            .unwrap()
+            .filter(|e| { e.as_ref().unwrap().path().is_file() })
+            .count(),
+        0
+    );
+}
+
+#[test]
+fn an_empty_log_whose_state_is_damaged_opens_again() {
+    /// Where the value of the only slot begins in State.
+    const VALUE: u64 = 8192 + 40 + 16 + 168 + 24;
+    // A value is bad, and everything else is known; or the head is, and nothing is.
+    for (slot, at, lost_end) in [(true, VALUE + 2, false), (false, 8192 + 20, true)] {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        log.save_vote(3, 2).unwrap();
+        if slot {
+            log.save_meta(5, Class::Ordered, b"members").unwrap();
+            log.rotate_now().unwrap();
+        }
+        log.close().unwrap();
+        fs.flip_bit(Dir::Root, &segments(&fs).pop().unwrap(), at, 1);
+        let patient = patient(&fs, &SimFs::new(2));
+        assert_eq!((patient.wants(), patient.lost_end()), (None, lost_end), "{at}");
+        let (log, _) = patient.mend(&[]).unwrap();
+        assert_eq!((log.first_log_index(), log.next_log_index()), (1, 1), "{at}");
+        assert_eq!((log.hard_state().term, log.hard_state().vote), (3, Some(2)), "{at}");
+        assert_eq!(log.meta(5).is_some(), slot, "as the segment before has it");
+    }
+}
+
+#[test]
+fn what_stood_in_a_missing_first_file_is_wanted_also_if_what_follows_was_replaced() {
+    let logs = [(7, 2), (1, 1)].map(|(seed, term)| {
+        let fs = SimFs::new(seed);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        log.append(&(1..=5).map(entry).collect::<Vec<_>>()).unwrap();
+        log.save_commit(5).unwrap();
+        log.rotate_now().unwrap();
+        log.append(&[Entry::new(6, term, "one"), Entry::new(7, term, "two")]).unwrap();
+        log.close().unwrap();
+        fs
+    });
+    let (peer, fs) = (open(&logs[0]), &logs[1]);
+    fs.remove_file(Dir::Root, &segments(fs)[0]);
+    let mut patient = patient(fs, &SimFs::new(2));
+    let anchor = EntryId::new(6, 1);
+    assert_eq!(patient.wants(), Some(Want::Between { from: 1, anchor }));
+    patient.replace(EntryId::new(6, 2)).unwrap();
+    while let Some(want) = patient.wants() {
+        patient.take(&give(&peer.reader(), want, 9)).unwrap();
+    }
+    let (mended, _) = patient.mend(&[]).unwrap();
+    assert_eq!(mended.last_log_index(), Some(6));
+    for index in 1..=6 {
+        assert_eq!(mended.at(index).unwrap(), peer.at(index).unwrap());
+    }
+}
+
+#[test]
+fn a_piece_of_a_snapshot_makes_no_log_whole() {
+    let peer = open(&trimmed(7, 40));
+    let fs = healthy(1);
+    fs.remove_file(Dir::Root, &segments(&fs)[1]);
+    let mut patient = patient(&fs, &SimFs::new(2));
+    let want = patient.wants();
+    let snapshot = peer.snapshots().open(peer.snapshot_mark().unwrap().id).unwrap();
+    let mut receiver = patient.receive(snapshot.offer()).unwrap();
+    receiver.write_chunk(0, &[7; 100]).unwrap();
+    assert!(want.is_some());
+    assert_eq!(patient.wants(), want);
+}
+
+#[test]
+fn a_missing_file_counts_also_if_its_entries_stand_elsewhere_by_now() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    for index in 1..=2 {
+        log.append(&[entry(index)]).unwrap();
+        log.save_commit(index).unwrap();
+        log.rotate_now().unwrap();
+    }
+    log.close().unwrap();
+    let (name, at) = place(&fs, 1);
+    fs.flip_bit(Dir::Root, &name, at + 9, 3);
+    let Examined::Open(mut log, _) = examine(&fs, &SimFs::new(2)) else { panic!("it opens") };
+    assert!(log.at(1).is_err());
+    log.refill(&entry(1)).unwrap();
+    log.rotate_now().unwrap();
+    log.append(&[entry(3)]).unwrap();
+    log.close().unwrap();
+    let harms: [fn(&SimFs, &str); 2] =
+        [|fs, name| fs.remove_file(Dir::Root, name), |fs, name| fs.zero(Dir::Root, name, 0..8192)];
+    for harm in harms {
+        let fs = fs.kill_image();
+        harm(&fs, &name);
+        let patient = patient(&fs, &SimFs::new(2));
+        assert_eq!((patient.wants(), patient.lost_end()), (None, false));
+        let (mended, _) = patient.mend(&[]).unwrap();
+        (1..=3).for_each(|index| assert_eq!(mended.at(index).unwrap(), entry(index)));
+    }
+}
+
+#[test]
+fn a_log_with_a_gap_and_an_end_that_nothing_proves_has_lost_it() {
+    let fs = healthy(1);
+    let mut log = open(&fs);
+    log.append(&[entry(COUNT + 1)]).unwrap();
+    log.sync().unwrap();
+    let fs = fs.kill_image();
+    drop(log);
+    spoil_head(&fs, COUNT + 1);
+    assert!(matches!(examine(&fs.kill_image(), &SimFs::new(2)), Examined::Open(..)));
+    spoil_head(&fs, 14);
+    let peer = open(&healthy(7));
+    assert!(heal(&fs, &SimFs::new(2), &peer.reader(), false).lost_end());
+}
+
+#[test]
+fn a_snapshot_is_found_where_the_state_that_named_it_is_lost() {
+    let fs = trimmed(1, COUNT);
+    let mut log = open(&fs);
+    log.rotate_now().unwrap();
+    log.append(&[entry(COUNT + 1)]).unwrap();
+    log.close().unwrap();
+    // The log begins in its newest file. The others may go at any time.
+    let newest = segments(&fs).pop().unwrap();
+    let others = fs.names(Dir::Root).into_iter().filter(|name| *name != newest && name != "LOCK");
+    others.for_each(|name| fs.remove_file(Dir::Root, &name));
+    fs.flip_bit(Dir::Root, &newest, 8192 + 20, 1);
+    let patient = patient(&fs, &SimFs::new(2));
+    assert_eq!(patient.wants(), None);
+    let (log, _) = patient.mend(&[]).unwrap();
+    assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 1, Some(entry(COUNT).id)));
+    assert_eq!(log.snapshot_mark().map(|mark| mark.id), Some(entry(COUNT).id));
+    assert_eq!(log.at(COUNT + 1).unwrap(), entry(COUNT + 1));
+}
+
+#[test]
+fn a_log_whose_state_is_lost_begins_behind_an_entry_that_is_known() {
+    let fs = trimmed(1, COUNT);
+    let mut log = open(&fs);
+    log.rotate_now().unwrap();
+    for index in COUNT + 1..COUNT + 4 {
+        log.append(&[entry(index)]).unwrap();
+    }
+    let mut snapshot = log.snapshots().begin(entry(COUNT + 2).id, b"").unwrap();
+    snapshot.write_all(b"state").unwrap();
+    log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+    log.close().unwrap();
+    let newest = segments(&fs).pop().unwrap();
+    let others = fs.names(Dir::Root).into_iter().filter(|name| *name != newest && name != "LOCK");
+    others.for_each(|name| fs.remove_file(Dir::Root, &name));
+    fs.flip_bit(Dir::Root, &newest, 8192 + 20, 1);
+    let (log, _) = patient(&fs, &SimFs::new(2)).mend(&[]).unwrap();
+    assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 2, Some(entry(COUNT + 1).id)));
+    assert_eq!(log.at(COUNT + 3).unwrap(), entry(COUNT + 3));
+}

@@ -1,0 +1,250 @@
+//! The log of group 0 in a directory of many: what each of its entries is worth, as `salvage` says it of a single
+//! log.
+//!
+//! A gap is a loss of group 0 only if a batch of it is missing: the next thing that is said of the group shows that.
+//!
+//! Above: `salvage`. Below: `read`, for the end of the log; `ledger`.
+
+use std::{collections::BTreeSet, ops::ControlFlow};
+
+use super::read::read;
+use crate::{
+    batch::{
+        BadPayload,
+        change::Change,
+        groups::{
+            attribution::{GapAttribution, LostRange},
+            changes::{GroupChanges, RewriteRecord},
+            seq_distance,
+        },
+        hard_state::GroupHardState,
+    },
+    error::Result,
+    fs::Fs,
+    group::index::load::read_prefix,
+    inspect::{chain::indexed_end, prefetch::ScannedSegment},
+    layout::SegmentId,
+    open::tail::ends_early,
+    repair::salvage::{HiddenHardState, Salvage, SalvagedSegment},
+    segment::{
+        file::SegmentFile,
+        header::{BATCHES_OFFSET, Predecessor, SegmentHeader},
+        scan::FoundBatch,
+        walk::{BadBody, Gap, WalkEvent},
+    },
+};
+
+/// The log of group 0, and what is left of all others. `members` is the chain, the newest first; `is_newest`: its first
+/// segment is the newest file that there is.
+pub(crate) fn salvage(
+    fs: &dyn Fs,
+    found: Salvage,
+    (members, is_newest): (&[ScannedSegment], bool),
+) -> Result<Salvage> {
+    let Some(top) = members.first() else { return Ok(found) };
+    // Where somebody else knows the end, there was a successor.
+    let gone = indexed_end(fs, &top.header).filter(|_| is_newest);
+    let mut own =
+        Group0Salvager { found, groups: false, wrote: None, whose: GapAttribution::default() };
+    for (at, member) in members.iter().enumerate().rev() {
+        let newer = at.checked_sub(1).map(|at| members[at].header);
+        let named = newer.and_then(|newer| newer.predecessor);
+        let sealed = member.sealed.or(gone.filter(|gone| gone.id == member.header.id));
+        own.part(fs, (member.header, sealed), named)?;
+    }
+    let is_newest = is_newest && gone.is_none();
+    let mut groups = read(fs, top.header, (gone.map(|gone| gone.sealed_len), is_newest))?;
+    let believed = members[1..].iter().filter(|member| is_believed(fs, member));
+    let believed: BTreeSet<SegmentId> = believed.map(|member| member.header.id).collect();
+    let is_read = |id| id != top.header.id && !believed.contains(&id);
+    let hits = own.whose.affected_groups().iter().filter(|(_, gap)| is_read(gap.segment));
+    groups.hits = hits.map(|(&number, gap)| (number, gap.segment)).collect();
+    let mut found = own.found;
+    if let Some(group) = groups.groups.get(&0) {
+        let ledger = &mut found.ledger;
+        if group.corruption.is_some() && group.tail_may_be_lost {
+            ledger.add_gap();
+            ledger.confirm_term(group.current.hard_state.term);
+        } else if group.tail_may_be_lost {
+            found.unproven = Some(ledger.state.first_uncommitted());
+            ledger.state.mark_tail_lost();
+        }
+        if group.may_hide_hard_state {
+            (found.hidden, found.slots_doubtful) = (HiddenHardState::ALL, true);
+        }
+        found.hard_state = GroupHardState::of(&group.current);
+        found.hard_state.copy_to(&mut ledger.state);
+    }
+    if found.ledger.start_unknown {
+        found.ledger.reset_as_lost();
+    }
+    found.groups = Some(Box::new(groups));
+    Ok(found)
+}
+
+/// Whether an open takes what the index file of an older segment says, whatever stands in that.
+fn is_believed(fs: &dyn Fs, member: &ScannedSegment) -> bool {
+    let Some(sealed) = member.sealed.filter(|_| member.indexed) else { return false };
+    let last = read_prefix(fs, sealed.id).map_or(0, |front| front.last).max(BATCHES_OFFSET);
+    let is_whole = |segment: &SegmentFile| !ends_early(segment, last, &sealed).unwrap_or(false);
+    !member.header.groups || SegmentFile::open_any(fs, sealed.id).is_ok_and(|s| is_whole(&s))
+}
+
+struct Group0Salvager {
+    found: Salvage,
+    /// The segment on its way is one of many groups.
+    groups: bool,
+    /// Sequence of the last batch of group 0; None before anything was said of it.
+    wrote: Option<u64>,
+    whose: GapAttribution,
+}
+
+impl Group0Salvager {
+    /// `named` is what the next newer segment says of the one before it. That may be another one, which is missing.
+    fn part(
+        &mut self,
+        fs: &dyn Fs,
+        (header, sealed): (SegmentHeader, Option<Predecessor>),
+        named: Option<Predecessor>,
+    ) -> Result<()> {
+        let segment = SegmentFile::open_any(fs, header.id)?.sealed_by(sealed);
+        self.whose.begin_segment();
+        self.groups = header.groups;
+        self.found.ledger.end_range();
+        let (ending, _) = segment.walk(sealed.map(|sealed| sealed.sealed_len), true, |met| {
+            met.report_to(header.id, &mut self.whose);
+            self.met(header.id, met);
+            ControlFlow::Continue(())
+        })?;
+        if let Some(named) = named.filter(|named| named.last_seq != ending.seq) {
+            let (from, before) = (ending.valid_end, Some(ending.seq));
+            self.whose.add_gap(LostRange {
+                segment: named.id,
+                from,
+                to: named.sealed_len,
+                prev_seq: before,
+            });
+        }
+        let found = &mut self.found;
+        found.batch_max = found.batch_max.max(header.batch_max);
+        found.last_seq = found.last_seq.max(ending.seq);
+        found.valid_end = ending.valid_end.max(header.initial_synced_len);
+        let (end, after) = (ending.valid_end, found.ledger.state.clone());
+        found.segments.push(SalvagedSegment { header, sealed, is_intact: true, end, after });
+        Ok(())
+    }
+
+    fn met(&mut self, segment: u64, met: WalkEvent<'_>) {
+        match met {
+            WalkEvent::State(_, stated) => {
+                let Some(row) = stated.rows.into_iter().find(|row| row.number == 0) else { return };
+                self.compare(row.last_write_seq);
+                let ledger = &mut self.found.ledger;
+                let _ = ledger.reconcile(&row.state);
+                if row.corruption.is_some() {
+                    // An open found the damage. The log is as it was before that.
+                    ledger.add_gap();
+                    ledger.confirm_term(row.state.hard_state.term);
+                }
+                self.see_commit(row.state.hard_state.commit);
+            }
+            WalkEvent::Batch(at, _, deeds) => self.batch((segment, at), &deeds, |_| true),
+            WalkEvent::BadBody(bad) => self.bad_body(segment, &bad),
+            WalkEvent::Gap(gap) => self.gap(&gap),
+            WalkEvent::MarkersMissing { .. } => self.found.ledger.end_range(),
+            WalkEvent::NotZero { .. } => {}
+        }
+    }
+
+    fn see_commit(&mut self, commit: u64) {
+        self.found.commit_seen = self.found.commit_seen.max(commit);
+    }
+
+    /// The last batch of the group has the sequence `wrote`. If that is not the one that was read, it is lost.
+    fn compare(&mut self, wrote: u64) {
+        if self.wrote.replace(wrote).is_some_and(|before| before != wrote) {
+            self.found.ledger.add_gap();
+            self.found.slots_doubtful = true;
+        }
+    }
+
+    fn batch(
+        &mut self,
+        (segment, at): (u64, &FoundBatch),
+        deeds: &GroupChanges,
+        counts: impl Fn(&Change) -> bool,
+    ) {
+        let seq = at.header.seq;
+        match deeds {
+            GroupChanges::Marker(summary) => {
+                if let Some((_, back)) = summary.writers.iter().find(|(number, _)| *number == 0) {
+                    let wrote =
+                        self.wrote.filter(|wrote| seq_distance(seq, seq.min(*wrote)) == *back);
+                    self.compare(wrote.unwrap_or_else(|| seq.saturating_sub((*back).into())));
+                }
+                let own = summary.hard_states.iter().find(|(number, _)| *number == 0);
+                if let Some((term, _)) = own.and_then(|(_, promises)| promises.term_and_vote) {
+                    self.found.ledger.confirm_term(term);
+                }
+            }
+            GroupChanges::Rewritten(all) => {
+                for carried in all {
+                    match carried {
+                        RewriteRecord::Entries(0, run) => {
+                            self.found.ledger.record_rewrite(run, segment, at.offset);
+                        }
+                        RewriteRecord::Lost(0, id, crc) => {
+                            self.found.ledger.mark_bad_payload(*id, crc.unwrap_or_default());
+                        }
+                        RewriteRecord::Entries(..) | RewriteRecord::Lost(..) => {}
+                    }
+                }
+            }
+            GroupChanges::One(_) | GroupChanges::Many(_) => {
+                let Some(own) = deeds.per_group().iter().find(|done| done.number == 0) else {
+                    return;
+                };
+                if at.header.is_marker() {
+                    return;
+                }
+                let before = self.wrote.filter(|wrote| *wrote < seq);
+                if own.link != 0
+                    && before.is_some_and(|before| seq_distance(seq, before) != own.link)
+                {
+                    self.compare(seq.saturating_sub(own.link.into()));
+                }
+                self.wrote = Some(seq);
+                let changes: Vec<Change> =
+                    own.changes.iter().filter(|change| counts(change)).cloned().collect();
+                let _ = self.found.ledger.replay(&changes, segment, at.offset);
+                self.see_commit(self.found.ledger.state.hard_state.commit);
+            }
+        }
+    }
+
+    fn bad_body(&mut self, segment: u64, bad: &BadBody<'_>) {
+        if bad.at.state {
+            return;
+        }
+        // Of a slot the value may be bad. All else stands in the head.
+        let is_known = bad.only_payloads_bad;
+        self.batch((segment, bad.at), &bad.changes, |change| {
+            is_known || !matches!(change, Change::Meta(..))
+        });
+        self.found.slots_doubtful |= !is_known;
+        for BadPayload { number, id, stored, .. } in &bad.payloads {
+            if *number == 0 {
+                self.found.ledger.mark_bad_payload(*id, *stored);
+            }
+        }
+    }
+
+    fn gap(&mut self, gap: &Gap) {
+        self.found.ledger.end_range();
+        if !self.groups && gap.lost != Some(0) {
+            // All batches there were of this log.
+            self.found.ledger.add_gap();
+            self.found.slots_doubtful = true;
+        }
+    }
+}

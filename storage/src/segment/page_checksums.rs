@@ -1,0 +1,137 @@
+//! What the old pages of a used file look like: for each page, a sum of it and of all behind it.
+//!
+//! ```text
+//!   page:  … 7    8    9    10 (zeros)  11 (zeros)
+//!   sum:     a ◀─ b ◀─ c ◀─ 1 ◀──────── 1
+//! ```
+//!
+//! Each sum is made of the page's CRC and the sum behind it, so one number stands for the rest of the file.
+//! Zeros at the end count as nothing: space that is prepared behind the last batch changes no sum.
+//! (FORMAT.md, "End mark".)
+//!
+//! Above: `evidence`, which compares; the keeper, which reads. Below: `scan`. Reads only.
+
+use std::io;
+
+use byteorder::{ByteOrder, LittleEndian as LE};
+
+use crate::{
+    batch::{PAGE, is_zero},
+    fs::File,
+    segment::scan::BufferedReader,
+};
+
+/// The sum where only zeros are left.
+const ZEROS: u32 = 1;
+/// Bytes read at once.
+const CHUNK: usize = 256 << 10;
+
+/// The sums of the pages of a file, from one of them on.
+#[derive(Debug)]
+pub(crate) struct PageChecksums {
+    from: u64,
+    sums: Vec<u32>,
+}
+
+impl PageChecksums {
+    /// Reads the pages of `file` between `from`, where one begins, and `end`. None where `go_on` says so
+    /// between two reads.
+    ///
+    /// # Errors
+    /// Whatever the disk says.
+    pub(crate) fn read(
+        file: &dyn File,
+        from: u64,
+        end: u64,
+        mut go_on: impl FnMut(u64) -> bool,
+    ) -> io::Result<Option<Self>> {
+        let mut source = BufferedReader::new(file, end);
+        let (mut sums, mut offset, mut content) = (Vec::new(), from, 0);
+        while offset < end {
+            let bytes = source.get(offset, CHUNK)?;
+            if bytes.is_empty() {
+                break;
+            }
+            for page in bytes.chunks(page_len()) {
+                sums.push(crc32fast::hash(page));
+                content = if is_zero(page) { content } else { sums.len() };
+            }
+            offset += bytes.len() as u64;
+            if !go_on(offset) {
+                return Ok(None);
+            }
+        }
+        sums.truncate(content);
+        let mut rest = ZEROS;
+        for sum in sums.iter_mut().rev() {
+            rest = with_page(*sum, rest);
+            *sum = rest;
+        }
+        Ok(Some(Self { from, sums }))
+    }
+
+    /// The sum of the page that begins at `offset` and of all behind it.
+    pub(crate) fn at(&self, offset: u64) -> u32 {
+        let page = offset.checked_sub(self.from).map(|at| at / PAGE);
+        let page = page.and_then(|page| usize::try_from(page).ok()).unwrap_or(usize::MAX);
+        self.sums.get(page).copied().unwrap_or(ZEROS)
+    }
+}
+
+/// The sum of a page with this CRC and of what lies behind it. Neither "not known" nor "only zeros".
+fn with_page(crc: u32, rest: u32) -> u32 {
+    let mut both = [0; 8];
+    LE::write_u32(&mut both[..4], crc);
+    LE::write_u32(&mut both[4..], rest);
+    crc32fast::hash(&both).max(ZEROS + 1)
+}
+
+fn page_len() -> usize {
+    usize::try_from(PAGE).expect("4096")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::segment::scan::test_segment::CountingFile;
+
+    fn sums(bytes: &[u8], from: u64) -> PageChecksums {
+        let image = CountingFile { bytes: bytes.to_vec(), ..CountingFile::default() };
+        let read = PageChecksums::read(&image, from, bytes.len() as u64, |_| true);
+        read.expect("readable").expect("not stopped")
+    }
+
+    #[test]
+    fn each_byte_counts_for_its_page_and_all_before_it() {
+        let bytes: Vec<u8> = (0..5 * 4096_u32).map(|i| (i * 7 % 251) as u8).collect();
+        let whole = sums(&bytes, 0);
+        for page in 0..5 {
+            let mut bad = bytes.clone();
+            bad[page * 4096 + 99] ^= 1;
+            let other = sums(&bad, 0);
+            for at in 0..5 {
+                let offset = at as u64 * PAGE;
+                assert_eq!(whole.at(offset) == other.at(offset), at > page, "{at}, {page} changed");
+            }
+        }
+        assert_eq!(sums(&bytes, 2 * PAGE).at(3 * PAGE), whole.at(3 * PAGE));
+    }
+
+    #[test]
+    fn zeros_at_the_end_change_nothing_and_zeros_between_do() {
+        let mut bytes = vec![1; 4096];
+        let short = sums(&bytes, 0).at(0);
+        bytes.resize(4 * 4096, 0);
+        let long = sums(&bytes, 0);
+        assert_eq!((long.at(0), long.at(PAGE), long.at(9 * PAGE)), (short, ZEROS, ZEROS));
+        bytes[3 * 4096] = 1;
+        assert_ne!(sums(&bytes, 0).at(PAGE), ZEROS);
+    }
+
+    #[test]
+    fn a_reader_that_is_told_to_stop_has_no_sums() {
+        let image = CountingFile { bytes: vec![1; 1 << 20], ..CountingFile::default() };
+        let read = PageChecksums::read(&image, 0, 1 << 20, |offset| offset < 512 << 10);
+        assert!(read.expect("readable").is_none());
+    }
+}

@@ -1,0 +1,333 @@
+//! Segments built in memory, byte by byte, for the tests of whoever reads segments.
+
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+
+use super::ReadContext;
+use crate::{
+    batch::{
+        BATCH_HEADER_LEN, HeaderParams, Op, PAGE, encode, encode_state,
+        end_mark::{EndMark, untouched_from},
+        groups::{
+            GroupNumber, SharedState,
+            rows::{self, StateRow},
+            seq_distance,
+            summary::{self, MarkerSummary},
+            write::{GroupOps, encode_groups, relink},
+        },
+        hard_state_ops, marker_offset, seal,
+        state::LogState,
+    },
+    entry::{Entry, LogId},
+    fs::File,
+    segment::{
+        file::SegmentFile,
+        header::{BATCHES_OFFSET, HEADER_LEN, Predecessor, SegmentHeader},
+        page_checksums::PageChecksums,
+    },
+};
+
+thread_local! {
+    static GROUPED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs tests once more, on segments of a directory with groups in which group 0 is alone: whatever holds of a
+/// log holds there.
+pub(crate) fn with_groups(tests: &[fn()]) {
+    GROUPED.set(true);
+    tests.iter().for_each(|test| test());
+    GROUPED.set(false);
+}
+
+/// A segment as its writer would leave it, up to `at`; zeros behind.
+pub(crate) struct TestSegment {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) header: SegmentHeader,
+    /// Where the next batch goes.
+    pub(crate) at: u64,
+    pub(crate) seq: u64,
+    /// What the next batch states durable.
+    pub(crate) durable: u64,
+    /// Whose promises the next marker holds.
+    pub(crate) state: LogState,
+    /// Where State ends, and where the marker behind it begins.
+    pub(crate) initial_offsets: (u64, u64),
+    /// When each group wrote last, and the sequence of the last marker.
+    pub(crate) last_write_seqs: BTreeMap<GroupNumber, u64>,
+    since: Option<u64>,
+}
+
+impl TestSegment {
+    /// A segment of `len` bytes that begins with `state`, after sequence `seq`.
+    pub(crate) fn new(len: usize, state: LogState, seq: u64) -> Self {
+        let mut tape = Self::blank(len, state, seq);
+        let state = if tape.header.groups {
+            let row = StateRow {
+                number: 0,
+                key: 0,
+                last_write_seq: seq,
+                corruption: None,
+                state: &tape.state,
+            };
+            rows::encode([row], tape.shared()).swap_remove(0)
+        } else {
+            encode_state(&tape.state)
+        };
+        tape.put(state, seq, false);
+        let state_end = tape.at;
+        tape.initial_offsets = (state_end, tape.marker());
+        tape.header.initial_synced_len = tape.at;
+        tape
+    }
+
+    fn blank(len: usize, state: LogState, seq: u64) -> Self {
+        let predecessor =
+            (seq > 0).then_some(Predecessor { id: 6, salt: 5, sealed_len: 9000, last_seq: seq });
+        let header = SegmentHeader {
+            log_id: LogId(*b"0123456789abcdef"),
+            id: 7,
+            salt: 0x1234_5678_9abc_def0,
+            created: 0,
+            batch_max: 128 << 10,
+            predecessor,
+            initial_synced_len: 0,
+            recycled: false,
+            groups: GROUPED.get(),
+        };
+        Self {
+            bytes: vec![0; len],
+            header,
+            at: BATCHES_OFFSET,
+            seq,
+            durable: seq,
+            state,
+            initial_offsets: (0, 0),
+            last_write_seqs: BTreeMap::from([(0, seq)]),
+            since: None,
+        }
+    }
+
+    /// A segment of many groups that begins with `rows`, that of group 0 last. Its marker is still to come.
+    pub(crate) fn of_groups(
+        (len, id, predecessor): (usize, u64, Option<Predecessor>),
+        rows: &[StateRow<&LogState>],
+        shared: SharedState,
+    ) -> Self {
+        let seq = predecessor.map_or(0, |p| p.last_seq);
+        let mut tape = Self::blank(len, LogState::new(0), seq);
+        let salt = tape.header.salt ^ id;
+        tape.header = SegmentHeader { id, salt, predecessor, groups: true, ..tape.header };
+        tape.last_write_seqs = rows.iter().map(|row| (row.number, row.last_write_seq)).collect();
+        for state in rows::encode(rows.iter().cloned(), shared) {
+            tape.put(state, seq, false);
+        }
+        tape
+    }
+
+    /// Writes a marker that says this; returns where it begins.
+    pub(crate) fn summary_marker(&mut self, summary: &MarkerSummary<&LogState>) -> u64 {
+        self.put_marker(summary::encode(summary))
+    }
+
+    /// All bytes of the file, with both copies of the header.
+    pub(crate) fn file(&self) -> Vec<u8> {
+        let mut bytes = self.bytes.clone();
+        for at in [0, 4096] {
+            bytes[at..at + HEADER_LEN].copy_from_slice(&self.header.encode());
+        }
+        bytes
+    }
+
+    /// What State and markers say for all groups.
+    fn shared(&self) -> SharedState {
+        SharedState {
+            next_group: 1,
+            oldest_segment: self.header.predecessor.map_or(self.header.id, |p| p.id),
+        }
+    }
+
+    /// The usual one: an empty log, 64 KiB.
+    pub(crate) fn fresh() -> Self {
+        Self::new(64 << 10, LogState::new(1), 0)
+    }
+
+    /// Writes a batch; returns where it begins.
+    pub(crate) fn batch(&mut self, ops: &[Op<'_>]) -> u64 {
+        self.group_batch(&[GroupOps { number: 0, created: None, ops, is_destroyed: false }])
+    }
+
+    /// Writes a batch of several groups; returns where it begins.
+    pub(crate) fn group_batch(&mut self, parts: &[GroupOps<'_>]) -> u64 {
+        self.seq += 1;
+        let (seq, here) = (self.seq, self.at);
+        let mut bytes = encode_groups(parts, 1 << 20).expect("fits").into_vec();
+        if self.header.groups {
+            let wrote = &self.last_write_seqs;
+            relink(&mut bytes, |number| {
+                wrote.get(&number).map_or(0, |wrote| seq_distance(seq, *wrote))
+            });
+            self.last_write_seqs.extend(parts.iter().map(|part| (part.number, seq)));
+        }
+        self.put(bytes, seq, false);
+        here
+    }
+
+    /// Writes one entry of `len` bytes; returns where its batch begins.
+    pub(crate) fn entry(&mut self, index: u64, len: usize) -> u64 {
+        self.batch(&[Op::Entries(vec![Entry::new(index, 1, payload(index, len))].into())])
+    }
+
+    /// Writes a marker, where a marker goes; returns where it begins.
+    pub(crate) fn marker(&mut self) -> u64 {
+        let marker = if self.header.groups {
+            let (seq, since) = (self.seq, self.since);
+            let is_named = |wrote: &&u64| since.is_none_or(|since| **wrote > since);
+            let named = self.last_write_seqs.iter().filter(|(_, wrote)| is_named(wrote));
+            summary::encode(&MarkerSummary {
+                since,
+                shared: self.shared(),
+                writers: named
+                    .map(|(&number, &wrote)| (number, seq_distance(seq, wrote)))
+                    .collect(),
+                created: Vec::new(),
+                destroyed: Vec::new(),
+                hard_states: vec![(0, &self.state)],
+            })
+        } else {
+            encode(&hard_state_ops(&self.state), 1 << 20).expect("fits")
+        };
+        self.put_marker(marker)
+    }
+
+    fn put_marker(&mut self, marker: Vec<u8>) -> u64 {
+        self.at = marker_offset(self.at);
+        let here = self.at;
+        self.since = Some(self.seq);
+        self.put(marker, self.seq, true);
+        here
+    }
+
+    fn put(&mut self, mut bytes: Vec<u8>, seq: u64, marker: bool) {
+        let (salt, offset, durable) = (self.header.salt, self.at, self.durable);
+        seal(&mut bytes, HeaderParams { salt, offset, seq, durable, marker });
+        let at = usize::try_from(offset).expect("small");
+        self.bytes[at..at + bytes.len()].copy_from_slice(&bytes);
+        self.at += bytes.len() as u64;
+    }
+
+    /// Old bytes behind the last batch, as in a file that was a segment before.
+    pub(crate) fn fill_with_stale_bytes(&mut self) {
+        let end = usize::try_from(self.at).expect("small");
+        for (at, byte) in self.bytes.iter_mut().enumerate().skip(end) {
+            *byte = u8::try_from(at % 251).expect("small") + 1;
+        }
+        self.header.recycled = true;
+    }
+
+    /// What the writer puts behind the last batch of such a file; `summed`: and it knows the old bytes.
+    pub(crate) fn end_mark(&mut self, summed: bool) {
+        let behind = untouched_from(self.at);
+        let sums =
+            PageChecksums::read(&CountingFile::of(self), behind, self.bytes.len() as u64, |_| true);
+        let sums = sums.expect("readable").expect("not stopped");
+        let rest = if summed { sums.at(behind) } else { 0 };
+        self.zero(self.at, behind);
+        let at = self.at + BATCH_HEADER_LEN as u64;
+        let mark = EndMark { seq: self.seq, tail_checksum: rest }.encode(self.header.salt, at);
+        let at = usize::try_from(at).expect("small");
+        self.bytes[at..at + mark.len()].copy_from_slice(&mark);
+    }
+
+    /// Zeros from `from` to `to`.
+    pub(crate) fn zero(&mut self, from: u64, to: u64) {
+        self.bytes[usize::try_from(from).expect("small")..usize::try_from(to).expect("small")]
+            .fill(0);
+    }
+
+    /// Flips one bit.
+    pub(crate) fn flip(&mut self, offset: u64) {
+        self.bytes[usize::try_from(offset).expect("small")] ^= 0x10;
+    }
+
+    /// The first byte of the last payload of a batch that `entry` wrote at `offset`.
+    pub(crate) fn payload_at(offset: u64) -> u64 {
+        offset + BATCH_HEADER_LEN as u64 + 16 + 32 + 8
+    }
+
+    pub(crate) fn frame(&self) -> ReadContext {
+        ReadContext::of(&self.header, self.bytes.len() as u64)
+    }
+
+    /// To the first multiple of a page at or behind the end, so that the next batch has its own.
+    pub(crate) fn next_page(&mut self) {
+        let fill = self.at.next_multiple_of(PAGE) - self.at;
+        if fill > 0 {
+            let len = usize::try_from(fill).expect("small") - BATCH_HEADER_LEN - 16;
+            self.batch(&[Op::Refill(Entry::new(0, 0, vec![9; len - 32]))]);
+        }
+        assert!(self.at.is_multiple_of(PAGE), "at {}", self.at);
+    }
+}
+
+/// Bytes that tell which entry they belong to.
+pub(crate) fn payload(index: u64, len: usize) -> Bytes {
+    Bytes::from(vec![u8::try_from(index % 251).expect("small") + 1; len])
+}
+
+/// A file in memory that counts what is read of it.
+#[derive(Debug, Default)]
+pub(crate) struct CountingFile {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) read: AtomicU64,
+}
+
+impl CountingFile {
+    pub(crate) fn of(tape: &TestSegment) -> Self {
+        Self { bytes: tape.bytes.clone(), read: AtomicU64::new(0) }
+    }
+
+    /// The same as a segment that was found.
+    pub(crate) fn file(self, header: SegmentHeader) -> SegmentFile {
+        let (len, path) = (self.bytes.len() as u64, "00000000000000000007.wal".into());
+        SegmentFile { file: Arc::new(self), path, header, len, copies: [true; 2], last_seq: None }
+    }
+}
+
+impl File for CountingFile {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(self.bytes.len());
+        let len = buf.len().min(self.bytes.len() - from);
+        buf[..len].copy_from_slice(&self.bytes[from..from + len]);
+        self.read.fetch_add(len as u64, Ordering::Relaxed);
+        Ok(len)
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.bytes.len() as u64)
+    }
+
+    fn allocate(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn map(&self) -> io::Result<Option<Bytes>> {
+        Ok(None)
+    }
+}

@@ -1,0 +1,390 @@
+//! One batch: planned, written in its place, shown to readers. As a rule it is of one group's log.
+//!
+//! Above: `log`. Below: `group`, which says what the batch means; `stream`, which writes it; `published`.
+
+use std::{
+    borrow::Cow,
+    sync::{Arc, MutexGuard, Weak},
+};
+
+use crate::{
+    batch::{
+        Op, encode,
+        groups::{
+            GroupNumber, IDLE_SEQS, NewGroup, seq_distance, state_bytes_of,
+            write::{GroupOps, relink},
+        },
+        hard_state_ops,
+    },
+    entry::Entry,
+    error::{Error, Misfit, Result},
+    group::{
+        Effect, PlannedBatch, SpaceClass, Version, plan_groups, plan_single, retention::Release,
+    },
+    metrics,
+    read::{
+        batch_cache::{CachedBatch, ReplacedVersions},
+        published::PublishedLog,
+    },
+    stream::{Room, WriteLen, WrittenBatch},
+    write::{Wal, Writer},
+};
+
+/// Most bytes of the State of all groups, and the marker behind it: a segment may be sixteen times as long.
+const STATE_LEN_MAX: u64 = 64 << 20;
+
+/// What a batch does to a group, and that group's log.
+pub(crate) type GroupWrite<'a> = (&'a Arc<PublishedLog>, GroupOps<'a>);
+
+/// The length of a write and what it needs the space for.
+pub(super) type SpaceRequest = (WriteLen, SpaceClass);
+
+/// A share of a group that lives before and after the batch.
+pub(crate) fn group_write<'a>(log: &'a Arc<PublishedLog>, ops: &'a [Op<'a>]) -> GroupWrite<'a> {
+    (log, GroupOps { number: log.number, created: None, ops, is_destroyed: false })
+}
+
+impl Wal {
+    /// Writes one batch to a group's log; returns its sequence. `wait` says whether it may wait for a sync, a
+    /// rotation, or the lane.
+    pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: bool) -> Result<u64> {
+        let (share, max) = (group_write(log, ops), self.options.batch_max);
+        let check = |writer: &Writer| writer.stream.check_poison();
+        self.write_planned(&[share], wait, check, || match log.number {
+            0 => log.version().plan(ops, max),
+            _ => plan_single(share.1, &log.version(), max),
+        })
+    }
+
+    /// Writes one batch of several groups, which counts for all of them or for none.
+    pub(crate) fn write_groups(&self, shares: &[GroupWrite<'_>], wait: bool) -> Result<u64> {
+        let parts: Vec<GroupOps<'_>> = shares.iter().map(|(_, part)| *part).collect();
+        let check = |writer: &Writer| writer.stream.check_poison();
+        self.write_planned(shares, wait, check, || {
+            let before: Vec<Arc<Version>> = shares.iter().map(|(log, _)| log.version()).collect();
+            plan_groups(&parts, &before, self.options.batch_max)
+        })
+    }
+
+    /// Writes a batch of `entries` of one term, which get the next indexes, unless the log is in a later
+    /// term or its handle is gone. Returns its sequence. Any thread may call it, beside the log's owner.
+    pub(crate) fn write_next(
+        &self,
+        (log, owner): (&Arc<PublishedLog>, &Weak<()>),
+        entries: &mut [Entry],
+    ) -> Result<u64> {
+        let check = |writer: &Writer| {
+            if owner.strong_count() == 0 {
+                return Err(Error::Poisoned { why: "the log was closed".to_owned() });
+            }
+            writer.stream.check_poison()
+        };
+        self.write_planned(&[group_write(log, &[])], true, check, || {
+            let version = log.version();
+            let state = &version.state;
+            let (before, next) = (state.hard_state.term.max(state.last_term()), state.next);
+            let found = entries.first().map_or(before, |entry| entry.id.term);
+            if found < before {
+                return Err(Error::Invalid(Misfit::TermWentBack { before, found }));
+            }
+            for (index, entry) in (next..).zip(&mut *entries) {
+                entry.id.index = index;
+            }
+            let (ops, max) = ([Op::Entries(Cow::Borrowed(&*entries))], self.options.batch_max);
+            match log.number {
+                0 => version.plan(&ops, max),
+                _ => plan_single(group_write(log, &ops).1, &version, max),
+            }
+        })
+    }
+
+    /// Writes what `plan` makes of the newest versions of the logs that have a share, while `check` allows it.
+    fn write_planned(
+        &self,
+        shares: &[GroupWrite<'_>],
+        wait: bool,
+        check: impl Fn(&Writer) -> Result<()>,
+        mut plan: impl FnMut() -> Result<PlannedBatch>,
+    ) -> Result<u64> {
+        // Without a keeper nobody would make room meanwhile.
+        let wait = wait || !self.options.background;
+        // Encoded and summed up while others write and sync. Whether it fits is decided below.
+        let mut planned = plan();
+        let writer = self.with_room(wait, |writer| {
+            check(writer)?;
+            if !planned.as_ref().is_ok_and(|draft| is_newest(shares, draft)) {
+                // Somebody else has written meanwhile.
+                planned = plan();
+            }
+            let Ok(draft) = &mut planned else { return Ok(None) };
+            if !draft.is_plain_append() {
+                draft.validate(writer.groups.is_multi_group())?;
+                self.make_state_fit(writer, shares, draft)?;
+            }
+            if writer.groups.is_multi_group() {
+                writer.vow(shares, draft);
+            } else if let Some(marker) = &mut draft.marker {
+                *marker = encode(&hard_state_ops(&draft.effect.after), u64::MAX)?;
+            }
+            let (batch, marker) = (draft.bytes.len(), draft.marker.as_ref().map(Vec::len));
+            Ok(Some((WriteLen { batch, marker }, draft.space_class)))
+        })?;
+        let draft = planned?;
+        let mut writer = writer.expect("there is room for what was planned");
+        match self.put(&mut writer, shares, draft) {
+            Ok((seq, gone)) => {
+                drop(writer);
+                drop(gone);
+                Ok(seq)
+            }
+            Err(e) => {
+                let left = writer.stream.active().id();
+                drop(writer);
+                // The log goes on in a successor if it can; this batch's fate is unknown either way.
+                if wait && let Err(next) = self.rotate_if_active(left, SpaceClass::Reclaim) {
+                    tracing::warn!(error = %next, "no successor after a failed write yet");
+                }
+                Err(e)
+            }
+        }
+    }
+
+    /// Checks that the State after a batch fits in a segment and in the standby files.
+    fn make_state_fit(
+        &self,
+        writer: &mut Writer,
+        shares: &[GroupWrite<'_>],
+        draft: &mut PlannedBatch,
+    ) -> Result<()> {
+        let growth = |((log, part), effect): (&GroupWrite<'_>, &Effect)| {
+            let before =
+                if part.created.is_some() { 0 } else { state_bytes_of(&log.version().state) };
+            let after = if part.is_destroyed { 0 } else { state_bytes_of(&effect.after) };
+            after.cast_signed() - before.cast_signed()
+        };
+        draft.growth = shares.iter().zip(draft.effects()).map(growth).sum();
+        if draft.growth <= 0 {
+            return Ok(());
+        }
+        let len = writer.state_len.saturating_add_signed(draft.growth);
+        if writer.groups.is_multi_group() && len > STATE_LEN_MAX.min(self.options.segment_size / 2)
+        {
+            let what =
+                "the state of all groups would take more than half a segment, or than 64 MiB";
+            return Err(Error::Options { what });
+        }
+        let adds_groups = shares.iter().any(|(_, part)| part.created.is_some());
+        self.reserve_state(writer, len, adds_groups)
+    }
+
+    /// Locks the writer, with room for a batch. With the writer locked `look` says what the batch needs, and once
+    /// more after each wait: others may have written. None where it wants no room any more.
+    ///
+    /// # Errors
+    /// Those of `look`; `WouldBlock` where it may not `wait`; `Full`, `Io`, `Poisoned`.
+    #[inline(always)]
+    pub(super) fn with_room(
+        &self,
+        wait: bool,
+        mut look: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
+    ) -> Result<Option<MutexGuard<'_, Writer>>> {
+        let mut has_reclaimed = false;
+        loop {
+            let mut writer = self.writer();
+            let Some((len, need)) = look(&mut writer)? else { return Ok(None) };
+            let room = match self.admit(&mut writer, len, need) {
+                Ok(Room::Here) => return Ok(Some(writer)),
+                room => room,
+            };
+            match self.make_room(writer, room, need, wait) {
+                // Without a background worker, the write that needs the space reclaims it.
+                Err(Error::Full { .. })
+                    if need == SpaceClass::Entries
+                        && !self.options.background
+                        && !has_reclaimed =>
+                {
+                    has_reclaimed = true;
+                    self.reclaim_if_released();
+                }
+                made => made?,
+            }
+        }
+    }
+
+    /// Does what `room` asks for, or leaves it to the background worker if the caller cannot `wait`.
+    #[cold]
+    fn make_room(
+        &self,
+        mut writer: MutexGuard<'_, Writer>,
+        room: Result<Room>,
+        need: SpaceClass,
+        wait: bool,
+    ) -> Result<()> {
+        let (room, active) = (room?, writer.stream.active().id());
+        if !wait {
+            writer.tasks.request_room(room, (active, need));
+            self.wake.now();
+            let failed = writer.tasks.rotation_error.take_if(|(failed, _)| *failed == need);
+            return Err(failed.map_or(Error::WouldBlock, |(_, e)| e));
+        }
+        drop(writer);
+        match room {
+            Room::Here => {}
+            Room::AfterSync => self.sync()?,
+            Room::AfterReclaim => drop(self.reclaiming()),
+            Room::InSuccessor => self.rotate_if_active(active, need)?,
+        }
+        Ok(())
+    }
+
+    /// Returns the sequence of the batch, and what memory no longer keeps: to be dropped with no lock held.
+    fn put(
+        &self,
+        writer: &mut Writer,
+        shares: &[GroupWrite<'_>],
+        draft: PlannedBatch,
+    ) -> Result<(u64, Option<CachedBatch>)> {
+        let PlannedBatch { mut bytes, marker: vow, effect, others, growth, .. } = draft;
+        let (len, is_marked) = (bytes.len(), vow.is_some());
+        if writer.groups.is_multi_group() {
+            let seq = writer.stream.offsets().seq() + 1;
+            let effects = std::iter::once(&effect).chain(&others);
+            // Their sections stand in this order.
+            let mut parts = shares.iter().zip(effects).peekable();
+            relink(bytes.prefix_mut(), |number| {
+                while parts.next_if(|((log, _), _)| log.number != number).is_some() {}
+                match parts.peek().expect("a section of a group that has a share").1.before {
+                    // It writes its first.
+                    0 => 0,
+                    wrote => seq_distance(seq, wrote),
+                }
+            });
+        }
+        let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, vow)?;
+        writer.state_len = writer.state_len.saturating_add_signed(growth);
+        let (first, rest) = shares.split_first().expect("a batch is of one group at least");
+        let before = writer.log_before(first);
+        let mut replaced = ReplacedVersions::one(first.0.number, Arc::clone(&before));
+        rest.iter().for_each(|share| replaced.and(share.0.number, writer.log_before(share)));
+        let kept = CachedBatch { segment, offset, end, seq, bytes, before: replaced };
+        let gone = self.read_shared.cache_batch(kept, writer.stream.offsets().stable_end());
+        writer.take_effect(first, &before, effect, (seq, offset));
+        for (share, effect) in rest.iter().zip(others) {
+            writer.take_effect(share, &share.0.version(), effect, (seq, offset));
+        }
+        if is_marked {
+            writer.groups.record_marker(seq);
+        }
+        let may_free = writer.retention.unproven() == Some(seq) && !writer.groups.is_multi_group();
+        // While syncs bring much, no spare is in the making.
+        let has_spare = writer.file_pool.is_ready() || writer.stream.has_large_syncs();
+        let at = writer.stream.offsets().end();
+        if writer.tasks.record_write(at, has_spare) || may_free {
+            self.wake.now();
+            if !self.options.background {
+                self.top_up_pool(writer);
+            }
+        }
+        metrics::batch_written(len);
+        Ok((seq, gone))
+    }
+}
+
+/// Whether the groups are as they were when the batch was planned.
+fn is_newest(shares: &[GroupWrite<'_>], draft: &PlannedBatch) -> bool {
+    shares.iter().zip(draft.effects()).all(|((log, _), effect)| log.seq() == effect.before)
+}
+
+impl Writer {
+    /// Makes the marker behind a batch, if one is due, where there are many groups.
+    fn vow(&mut self, shares: &[GroupWrite<'_>], draft: &mut PlannedBatch) {
+        let reach = self.stream.offsets();
+        let (seq, is_far) = (reach.seq() + 1, self.groups.is_marker_due(reach.end()));
+        if draft.marker.is_some()
+            || is_far
+            || shares.iter().any(|(log, _)| seq_distance(seq, log.seq()) >= IDLE_SEQS)
+        {
+            let parts = shares.iter().map(|(_, part)| part);
+            let batch: Vec<_> = parts.zip(draft.effects()).collect();
+            draft.marker = Some(self.groups.marker(seq, &batch));
+        }
+    }
+
+    /// The log of a group before a batch.
+    #[inline(always)]
+    fn log_before(&self, (log, part): &GroupWrite<'_>) -> Arc<Version> {
+        if let Some(NewGroup { first, .. }) = part.created {
+            // Another segment may have been written when it was made.
+            log.publish(Arc::new(Version::empty(first, Arc::clone(self.stream.active()))));
+        }
+        self.current_version(log)
+    }
+
+    /// The newest version of a log, which knows the newest segment.
+    #[inline(always)]
+    pub(super) fn current_version(&self, log: &PublishedLog) -> Arc<Version> {
+        let version = log.version();
+        if version.is_active(self.stream.active()) { version } else { self.move_on(log, &version) }
+    }
+
+    /// A group that wrote last before a rotation goes on in the newest segment.
+    #[cold]
+    fn move_on(&self, log: &PublishedLog, version: &Version) -> Arc<Version> {
+        let next = Arc::new(version.in_successor(self.stream.active()));
+        log.publish(Arc::clone(&next));
+        next
+    }
+
+    /// Has so many groups, from this number on, find the newest segment. Returns the number to go on with.
+    pub(super) fn advance_groups(&self, from: GroupNumber, count: usize) -> Option<GroupNumber> {
+        let mut logs = self.groups.logs_from(from);
+        logs.by_ref().take(count).for_each(|log| drop(self.current_version(log)));
+        logs.next().map(|log| log.number)
+    }
+
+    /// A batch stands in its place, of this sequence and offset: shows readers the log after it.
+    // As for `Version::foresee`.
+    #[inline(always)]
+    fn take_effect(
+        &mut self,
+        &(log, GroupOps { created, is_destroyed, .. }): &GroupWrite<'_>,
+        before: &Version,
+        effect: Effect,
+        (seq, offset): (u64, u64),
+    ) {
+        if !effect.is_plain_append() {
+            self.record_releases(log.number, before, &effect, seq);
+        }
+        let after = Arc::new(before.after(effect, seq, offset));
+        self.groups.record_write(log.number, before);
+        log.publish(after);
+        if let Some(created) = created {
+            self.groups.add(log, created);
+        }
+        if is_destroyed {
+            self.groups.remove(log.number);
+            self.retention.record(seq, Release::Removal(log.number));
+            self.tasks.released();
+        }
+    }
+
+    /// Records what the batch `seq` does to a group that can make files obsolete.
+    fn record_releases(
+        &mut self,
+        number: GroupNumber,
+        before: &Version,
+        effect: &Effect,
+        seq: u64,
+    ) {
+        let (before, after) = (&before.state, &effect.after);
+        if effect.drops_entries() {
+            self.tasks.released();
+        }
+        if after.first != before.first && !self.groups.is_multi_group() {
+            self.retention.record(seq, Release::Trim(after.first));
+        }
+        if let Some(mark) = after.mark.filter(|mark| Some(*mark) != before.mark) {
+            self.retention.record(seq, Release::Mark(number, mark.id));
+        }
+    }
+}

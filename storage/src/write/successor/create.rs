@@ -1,0 +1,295 @@
+//! Makes the file of a successor: complete and synced before it gets its name.
+//!
+//! Above: `write::successor`; `open`, which makes the first. Below: `segment::build`.
+//! INVARIANT: before the rename is issued any failure leaves the old segment as it was.
+
+use std::{path::PathBuf, sync::Arc};
+
+use bytes::Bytes;
+
+use super::is_missing;
+use crate::{
+    batch::{
+        BLOCK_MAX, PAGE, encode, encode_state,
+        groups::{
+            self, GroupNumber, NewGroup, SharedState, corruption::GroupCorruption, seq_distance,
+            summary::MarkerSummary,
+        },
+        hard_state_ops,
+        state::LogState,
+        vectored::CachedBytes,
+    },
+    entry::LogId,
+    error::{Error, Result},
+    fs::{Access, Dir, File, Fs, SyncPoint},
+    layout::{SegmentId, segment_name},
+    options::Options,
+    read::batch_cache::CachedBatch,
+    segment::{
+        FILL_STEP, Segment,
+        build::{BlankFile, BuiltSegment, NewSegment},
+        header::{Predecessor, SegmentHeader},
+        segment_path,
+    },
+    stream::WrittenBatch,
+};
+
+/// What a successor begins with.
+pub(crate) struct SuccessorPlan<'a> {
+    pub(crate) id: SegmentId,
+    pub(crate) predecessor: Option<Predecessor>,
+    /// The groups that live, in the order of their numbers.
+    pub(crate) groups: Vec<GroupSeed<'a>>,
+    /// What is said for all; None where there is a single log.
+    pub(crate) shared: Option<SharedState>,
+    /// Sequence of the last batch before P.
+    pub(crate) seq: u64,
+    /// Batches after P.
+    pub(crate) tail: &'a [CachedBatch],
+    /// The header must allow batches of at least this length.
+    pub(crate) batch_max_min: u64,
+}
+
+/// A group, as a successor finds it.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupSeed<'a> {
+    pub(crate) number: GroupNumber,
+    pub(crate) key: u64,
+    /// Why it is corrupt, if it is.
+    pub(crate) corruption: Option<GroupCorruption>,
+    /// Sequence of the last batch that it wrote before P, and of the last at all.
+    pub(crate) last_write_seqs: (u64, u64),
+    /// Its log as of P, with the newest promises.
+    pub(crate) state: &'a LogState,
+    pub(crate) newest: &'a LogState,
+}
+
+impl<'a> SuccessorPlan<'a> {
+    /// The batches that hold State, one at least.
+    fn state_batches(&self) -> Vec<Vec<u8>> {
+        let Some(shared) = self.shared else { return vec![encode_state(self.groups[0].state)] };
+        let row = |group: &GroupSeed<'a>| {
+            let GroupSeed {
+                number, key, corruption: harm, last_write_seqs: (wrote, _), state, ..
+            } = *group;
+            groups::rows::StateRow { number, key, last_write_seq: wrote, corruption: harm, state }
+        };
+        groups::rows::encode(self.groups.iter().map(row), shared)
+    }
+
+    /// The marker behind State and the batches written again, whose last has the sequence `seq`.
+    fn marker(&self, seq: u64) -> Result<Vec<u8>> {
+        let Some(shared) = self.shared else {
+            return encode(&hard_state_ops(self.groups[0].newest), u64::MAX);
+        };
+        let created = |group: &GroupSeed<'_>| {
+            let created = NewGroup { key: group.key, first: group.newest.first };
+            (group.number != 0).then_some((group.number, created))
+        };
+        let wrote =
+            |group: &GroupSeed<'_>| (group.number, seq_distance(seq, group.last_write_seqs.1));
+        Ok(groups::summary::encode(&MarkerSummary {
+            since: None,
+            shared,
+            writers: self.groups.iter().map(wrote).collect(),
+            created: self.groups.iter().filter_map(created).collect(),
+            destroyed: Vec::new(),
+            hard_states: self.groups.iter().map(|group| (group.number, group.newest)).collect(),
+        }))
+    }
+}
+
+/// A segment that has its name.
+pub(crate) struct CreatedSegment {
+    pub(crate) segment: Arc<Segment>,
+    /// End of State.
+    pub(crate) state_end: u64,
+    /// What it says for all groups, where there are many.
+    pub(crate) shared: Option<SharedState>,
+    /// The batches written again, where they stand now.
+    pub(crate) copied: Vec<WrittenBatch>,
+}
+
+/// Why there is no successor.
+pub(crate) enum CreateError {
+    /// Nothing changed: the old segment is as it was.
+    BeforeRename(Error),
+    /// The rename was issued: which of the two counts is unknown.
+    AfterRename(Error),
+}
+
+/// Where and how segments of one log are made.
+pub(crate) struct SegmentFactory<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) options: &'a Options,
+    pub(crate) log_id: LogId,
+}
+
+impl SegmentFactory<'_> {
+    /// Makes, names and secures the segment of `plan`. `room` is the space prepared behind its marker,
+    /// where the disk is too full for the usual.
+    pub(crate) fn create(
+        &self,
+        plan: &SuccessorPlan<'_>,
+        spare: Option<BlankFile>,
+        room: Option<u64>,
+    ) -> Result<CreatedSegment, CreateError> {
+        let blank = spare.map_or_else(|| BlankFile::create(self.fs, segment_name(plan.id)), Ok);
+        let blank = blank.map_err(CreateError::BeforeRename)?;
+        let begun = self.fill_in(plan, &blank, room).and_then(|begun| {
+            self.sync_file_of(&blank.file, &blank.name, SyncPoint::Successor)?;
+            Ok(begun)
+        });
+        let name = blank.name;
+        let begun = match begun {
+            Ok(begun) => begun,
+            Err(e) => {
+                // DURABILITY: no directory sync: a leftover in tmp/ is removed by the next open.
+                let _ = self.fs.unlink(Dir::Tmp, &name);
+                return Err(CreateError::BeforeRename(e));
+            }
+        };
+        let final_name = segment_name(plan.id);
+        let path = || segment_path(self.fs, plan.id);
+        let failed = |op, e| CreateError::AfterRename(Error::io(op, path(), e));
+        if let Err(e) = self.fs.rename((Dir::Tmp, &name), (Dir::Root, &final_name)) {
+            return Err(if self.is_unnamed(&final_name, &e) {
+                CreateError::BeforeRename(Error::io("rename to", path(), e))
+            } else {
+                failed("rename to", e)
+            });
+        }
+        if self.options.omit_sync != Some(SyncPoint::SuccessorName) {
+            // DURABILITY: the name; before this nothing may be acknowledged through the new segment.
+            self.fs.sync_dir(Dir::Root).map_err(|e| failed("sync the directory of", e))?;
+        }
+        tracing::debug!(segment = plan.id, again = plan.tail.len(), "segment begun");
+        Ok(begun)
+    }
+
+    /// Whether a rename failed because somebody had removed the unfinished file, as programs that tidy
+    /// up `tmp/` do: nothing has the new name then. Where something has it, the rename took effect, and
+    /// only its answer was lost (NFS).
+    fn is_unnamed(&self, name: &str, e: &std::io::Error) -> bool {
+        is_missing(e) && self.fs.open(Dir::Root, name, Access::Read).is_err_and(|e| is_missing(&e))
+    }
+
+    /// Headers, State, the batches after P, the marker, and zeros for the reserve.
+    fn fill_in(
+        &self,
+        plan: &SuccessorPlan<'_>,
+        blank: &BlankFile,
+        room: Option<u64>,
+    ) -> Result<CreatedSegment> {
+        let path = segment_path(self.fs, plan.id);
+        let header = SegmentHeader {
+            log_id: self.log_id,
+            id: plan.id,
+            salt: self.fs.random().map_err(|e| Error::io("write to", &path, e))?,
+            created: 0,
+            batch_max: self.batch_bound(plan.shared.is_some()).max(plan.batch_max_min),
+            predecessor: plan.predecessor,
+            initial_synced_len: 0,
+            recycled: false,
+            groups: plan.shared.is_some(),
+        };
+        let mut batches = plan.state_batches().into_iter();
+        let begins = (plan.seq, batches.next().expect("State is one batch at least"));
+        let mut new = NewSegment::begin(self.fs, (blank, path), header, begins)?;
+        let (mut bytes, mut at) = (Vec::new(), new.end());
+        while let Some(mut batch) = batches.next() {
+            new.assign_offset(&mut batch, plan.seq);
+            bytes.extend_from_slice(&batch);
+            if bytes.len() >= RUN || batches.len() == 0 {
+                new.write(&bytes, at)?;
+                at = new.end();
+                bytes.clear();
+            }
+        }
+        let state_end = new.end();
+        let mut moved = Vec::with_capacity(plan.tail.len());
+        for group in runs(plan.tail) {
+            let start = new.end();
+            let mut bytes = Vec::with_capacity(group.iter().map(|kept| kept.bytes.len()).sum());
+            for kept in group {
+                let at = bytes.len();
+                bytes.extend_from_slice(&kept.bytes.contiguous());
+                new.assign_offset(&mut bytes[at..], kept.seq);
+            }
+            new.write(&bytes, start)?;
+            let (bytes, mut at) = (Bytes::from(bytes), 0);
+            moved.extend(group.iter().map(|kept| {
+                let piece = bytes.slice(at..at + kept.bytes.len());
+                let offset = start + at as u64;
+                at += piece.len();
+                WrittenBatch {
+                    segment: plan.id,
+                    offset,
+                    end: start + at as u64,
+                    seq: kept.seq,
+                    bytes: CachedBytes::Contiguous(piece),
+                }
+            }));
+        }
+        // And a little more, so that the first batches find room: the keeper goes on from there.
+        let usual = |end: u64| {
+            let reserved = end + self.options.reserve();
+            reserved.max(self.options.segment_size.min(reserved + FILL_STEP))
+        };
+        let room = |end| room.map_or_else(|| usual(end), |room| end + room);
+        let marker = plan.marker(new.seq())?;
+        let BuiltSegment { header, file, path, preallocated_len: fence } =
+            new.finish(marker, room)?;
+        let mut segment = Segment::new(header, (file, path), plan.groups[0].state.end(), fence);
+        segment.created_by_process = true;
+        if let Some(sums) = &blank.page_checksums {
+            let _ = segment.page_checksums.set(Arc::clone(sums));
+        }
+        let (segment, shared) = (Arc::new(segment), plan.shared);
+        Ok(CreatedSegment { segment, state_end, shared, copied: moved })
+    }
+
+    /// Largest batch that may stand in the segment. What is written again may be larger: it may stem from
+    /// a process with a larger limit.
+    fn batch_bound(&self, many: bool) -> u64 {
+        // A marker that is filled up to the end of a block may be longer by one.
+        let filled = if self.fs.block() > PAGE { BLOCK_MAX } else { 0 };
+        let least = if many { BATCH_BOUND_MANY } else { BATCH_BOUND_MIN };
+        self.options.batch_max.max(least + filled)
+    }
+
+    fn sync_file_of(&self, file: &Arc<dyn File>, name: &str, point: SyncPoint) -> Result<()> {
+        if self.options.omit_sync == Some(point) {
+            return Ok(());
+        }
+        // DURABILITY: everything before born_end, before the file gets its name.
+        file.sync().map_err(|e| {
+            let path: PathBuf = self.fs.root().join(Dir::Tmp.name()).join(name);
+            Error::io("sync", path, e)
+        })
+    }
+}
+
+/// Bytes that a State batch with all its slots may take, whatever the limit of other batches.
+const BATCH_BOUND_MIN: u64 = 128 << 10;
+/// The same of markers that speak of many groups.
+const BATCH_BOUND_MANY: u64 = 4 << 20;
+
+/// Bytes that are written with one call, where many batches follow each other.
+const RUN: usize = 256 << 10;
+
+/// Runs of batches that are written with one call: as many as fit [`RUN`], or one that does not.
+fn runs(again: &[CachedBatch]) -> impl Iterator<Item = &[CachedBatch]> {
+    let mut rest = again;
+    std::iter::from_fn(move || {
+        let mut len = 0;
+        let fits = |kept: &&CachedBatch| {
+            len += kept.bytes.len();
+            len <= RUN
+        };
+        let count = rest.iter().take_while(fits).count().max(1);
+        let (group, after) = rest.split_at_checked(count)?;
+        rest = after;
+        Some(group)
+    })
+}
