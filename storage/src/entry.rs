@@ -81,7 +81,7 @@ impl Entry {
 }
 
 /// An entry whose id the log knows and whose bytes are bad. A peer can send exactly this one, and
-/// [`Log::refill`](crate::GroupSnapshots::refill) takes it.
+/// [`Log::refill`](crate::Log::refill) takes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]

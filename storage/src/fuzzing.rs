@@ -138,7 +138,7 @@ pub fn index(data: &[u8]) {
     if let Some(front) = prefix_len(&bytes, bytes.len() as u64) {
         return front_of_many(&mut bytes, front, mends(data));
     }
-    let decode = |bytes: &[u8]| check(bytes).map(|checked| checked.to_index());
+    let decode = |bytes: &[u8]| check(bytes).map(|checked| checked.segment_index());
     let Some((identity, summary)) = decode(&bytes) else { return };
     let said = encode(&identity, &summary);
     assert_eq!(decode(&said), Some((identity, summary.clone())), "it says something else");

@@ -22,7 +22,7 @@ pub enum OnDamage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadMode {
     /// By position until the scrubber has read the segment whole, and from a map of the file after
-    /// that, which spares a system call for each [`Log::at`](crate::GroupSnapshots::at) and a copy for each scan.
+    /// that, which spares a system call for each [`Log::at`](crate::Log::at) and a copy for each scan.
     ///
     /// **This can kill the process.** Where the system has dropped a page of the map and cannot read it
     /// again, since the sector went bad or the disk is gone, or where somebody cuts the file short, the
@@ -35,7 +35,7 @@ pub enum ReadMode {
     Positioned,
 }
 
-/// Choices for [`Log::create`](crate::GroupSnapshots::create) and [`Log::open`](crate::GroupSnapshots::open).
+/// Choices for [`Log::create`](crate::Log::create) and [`Log::open`](crate::Log::open).
 #[derive(Clone, Debug)]
 pub struct Options {
     pub(crate) segment_size: u64,

@@ -112,7 +112,7 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
 /// The changes of a batch in a file; `bytes` is the whole batch, checked. State yields none.
 ///
 /// # Errors
-/// `DecodeError::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Malformed` where the sections say what no writer writes.
 pub(crate) fn changes_of_batch(head: &BatchHeader, bytes: &[u8]) -> Result<Changes, DecodeError> {
     let mut changes = Changes::default();
     for section in Sections::of(head, bytes) {

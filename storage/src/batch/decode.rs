@@ -230,7 +230,7 @@ impl Section<'_> {
 
 /// The sections of a batch whose head CRC was checked, in order.
 ///
-/// Yields `Err(DecodeError::Meaning)` once and ends where they say what no writer writes.
+/// Yields `Err(DecodeError::Malformed)` once and ends where they say what no writer writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Sections<'a> {
     sections: &'a [u8],
@@ -455,7 +455,7 @@ pub(crate) struct BadPayload {
 /// head CRC checked.
 ///
 /// # Errors
-/// `DecodeError::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Malformed` where the sections say what no writer writes.
 pub(crate) fn bad_payloads(
     head: &BatchHeader,
     bytes: &[u8],

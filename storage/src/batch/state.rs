@@ -143,7 +143,7 @@ pub(crate) fn decode_state_lossy(head: &BatchHeader, bytes: &[u8]) -> Option<Log
 /// The state that a State batch holds; None if its first section is none.
 ///
 /// # Errors
-/// `DecodeError::Meaning` where a slot has no value.
+/// `DecodeError::Malformed` where a slot has no value.
 pub(crate) fn decode_state(
     head: &BatchHeader,
     bytes: &[u8],

@@ -85,7 +85,7 @@ impl Analyzer<'_> {
                     (None, Some(hole)) if !self.fs.is_part() => self.nowhere(number, hole),
                     _ => {}
                 }
-                self.report.groups.push(log.to_report(number));
+                self.report.groups.push(log.into_report(number));
             }
         }
         Ok(())

@@ -222,7 +222,8 @@ fn dump_to(
         }
         let live = report.lock.may_be_live();
         let (options, id) = (&options, segment.id);
-        let mut show = RowEmitter { options, group, segment: id, fs, each, met: &mut met, live };
+        let mut show =
+            RowEmitter { options, group, segment: id, fs, each, findings: &mut met, live };
         match show.segment(segment) {
             Ok((next, stopped)) => (flow, position) = (next, stopped),
             Err(e) => troubles.push(Trouble::new(segment.file.clone(), e)),
@@ -279,7 +280,7 @@ struct RowEmitter<'a, 'e> {
     segment: SegmentId,
     fs: &'a dyn Fs,
     each: &'e mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
-    met: &'e mut Vec<Finding>,
+    findings: &'e mut Vec<Finding>,
     live: bool,
 }
 
@@ -293,10 +294,10 @@ impl RowEmitter<'_, '_> {
             other => SegmentFile { last_seq: row.last_seq, ..other? },
         };
         let sealed = (row.role == Role::Sealed).then_some(row.end);
-        let frame = found.frame(sealed);
+        let frame = found.read_context(sealed);
         let mut flow = ControlFlow::Continue(());
         let (ending, _) = found.walk(sealed, true, |met| {
-            flow = self.met((&found.path, &frame), met);
+            flow = self.on_event((&found.path, &frame), met);
             flow
         })?;
         let stopped = ResumePoint { segment: row.id, offset: ending.valid_end, seq: ending.seq };
@@ -317,11 +318,15 @@ impl RowEmitter<'_, '_> {
     }
 
     fn damage(&mut self, finding: Finding) -> ControlFlow<()> {
-        self.met.push(finding.clone());
+        self.findings.push(finding.clone());
         (self.each)(Row::Damage(finding))
     }
 
-    fn met(&mut self, (path, frame): (&Path, &ReadContext), met: WalkEvent<'_>) -> ControlFlow<()> {
+    fn on_event(
+        &mut self,
+        (path, frame): (&Path, &ReadContext),
+        met: WalkEvent<'_>,
+    ) -> ControlFlow<()> {
         match met {
             WalkEvent::State(at, stated) => {
                 let row = stated.rows.into_iter().find(|row| row.number == self.group);

@@ -101,7 +101,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
             std::ops::ControlFlow::Continue(())
         }
     })?;
-    batch::fields(&*found.file, Some(found.frame(None)), at).map_err(io("read"))
+    batch::fields(&*found.file, Some(found.read_context(None)), at).map_err(io("read"))
 }
 
 /// The fields of one copy of a header.
@@ -173,13 +173,13 @@ impl<'a> FieldCollector<'a> {
     }
 
     fn number(&mut self, len: usize, name: &str) -> u64 {
-        let value = little(self.bytes.get(..len).unwrap_or_default());
+        let value = read_le(self.bytes.get(..len).unwrap_or_default());
         self.push(len, name, |_| (value.to_string(), Good::Unknown));
         value
     }
 
     fn place(&mut self, len: usize, name: &str) -> u64 {
-        let value = little(self.bytes.get(..len).unwrap_or_default());
+        let value = read_le(self.bytes.get(..len).unwrap_or_default());
         self.push(len, name, |_| (format!("{value:#x}"), Good::Unknown));
         value
     }
@@ -187,7 +187,7 @@ impl<'a> FieldCollector<'a> {
     /// A checksum beside the one that was computed, if it could be.
     fn crc(&mut self, name: &str, computed: Option<u32>) {
         self.push(4, name, |stored| {
-            let stored = little(stored);
+            let stored = read_le(stored);
             match computed.map(u64::from) {
                 Some(found) if found == stored => {
                     (format!("stored {stored:08x} computed {found:08x}"), Good::Yes)
@@ -200,7 +200,7 @@ impl<'a> FieldCollector<'a> {
 }
 
 /// A little-endian number of at most 8 bytes.
-fn little(bytes: &[u8]) -> u64 {
+fn read_le(bytes: &[u8]) -> u64 {
     bytes.iter().rev().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 

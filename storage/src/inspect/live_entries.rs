@@ -240,7 +240,7 @@ impl EntryEmitter<'_, '_> {
         if let Some(offset) = part.carried {
             return self.carried(&segment, part, offset);
         }
-        let (path, frame) = (&segment.path, segment.frame(part.sealed));
+        let (path, frame) = (&segment.path, segment.read_context(part.sealed));
         let cuts = if part.cuts { cuts(&segment, part, self.group)? } else { Vec::new() };
         let mut flow = ControlFlow::Continue(());
         segment.walk(part.sealed, true, |met| {
@@ -336,7 +336,7 @@ impl EntryEmitter<'_, '_> {
         part: &LiveSegment,
         offset: u64,
     ) -> Result<ControlFlow<()>> {
-        let frame = segment.frame(part.sealed);
+        let frame = segment.read_context(part.sealed);
         let mut source = BufferedReader::new(&*segment.file, frame.end);
         let found = batch_at(&mut source, &frame, offset).map_err(|e| segment.io(e))?;
         let Some(at) = found else {
@@ -393,7 +393,8 @@ fn cuts(
     part: &LiveSegment,
     group: GroupNumber,
 ) -> Result<Vec<TruncationPoint>> {
-    let (mut cuts, frame): (Vec<TruncationPoint>, _) = (Vec::new(), segment.frame(part.sealed));
+    let (mut cuts, frame): (Vec<TruncationPoint>, _) =
+        (Vec::new(), segment.read_context(part.sealed));
     segment.walk(part.sealed, true, |met| {
         let (at, bytes) = match met {
             WalkEvent::Batch(at, ..) if at.offset >= part.end => return ControlFlow::Break(()),
@@ -428,7 +429,7 @@ fn refill(
     id: EntryId,
 ) -> Option<(u64, u32, Vec<u8>)> {
     let segment = SegmentFile::open_any(fs, segment).ok()?;
-    let frame = segment.frame(None);
+    let frame = segment.read_context(None);
     let mut source = BufferedReader::new(&*segment.file, frame.end);
     let found = batch_at(&mut source, &frame, offset).ok()??;
     let bytes = source.get(offset, found.header.len()).ok()?;

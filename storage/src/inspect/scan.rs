@@ -77,7 +77,7 @@ pub(crate) fn scan_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result
 impl SegmentScan {
     /// What the segment brought to each group; to group 0 also where that is nothing.
     pub(crate) fn contributions(&mut self) -> BTreeMap<GroupNumber, Contribution> {
-        let all = self.logs.iter_mut().map(|(&number, log)| (number, log.into_contribution()));
+        let all = self.logs.iter_mut().map(|(&number, log)| (number, log.take_contribution()));
         all.filter(|(number, brought)| *number == 0 || !brought.is_empty()).collect()
     }
 

@@ -92,7 +92,7 @@ struct AppenderInner {
     owner: Weak<()>,
     term: Term,
     /// Each round is told the id of its first entry.
-    rounds: WriteQueue<Entry, EntryId>,
+    queue: WriteQueue<Entry, EntryId>,
 }
 
 impl Log {
@@ -104,7 +104,7 @@ impl Log {
         let rounds = WriteQueue::new(self.batch_max() - RUN_OVERHEAD_MAX);
         let (wal, log) = (Arc::clone(self.wal()), Arc::clone(&self.reader.published));
         let owner = Arc::downgrade(&self.owner);
-        Appender(Arc::new(AppenderInner { wal, log, owner, term, rounds }))
+        Appender(Arc::new(AppenderInner { wal, log, owner, term, queue: rounds }))
     }
 }
 
@@ -115,7 +115,7 @@ impl Appender {
     /// `TooLarge` for an entry that fits no batch, `Invalid` once the log is in a later term: nothing was
     /// written. `Full`, `Io`, `Poisoned`: whether the entry survives is unknown.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
-        let AppenderInner { wal, log, owner, term, rounds } = &*self.0;
+        let AppenderInner { wal, log, owner, term, queue: rounds } = &*self.0;
         let entry = Entry::new(0, *term, payload); // it gets its index when the round is written
         let size = entry_len(&entry);
         let (len, max) = (RUN_OVERHEAD_MAX + size, wal.options.batch_max);

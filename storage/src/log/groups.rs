@@ -302,7 +302,7 @@ impl Groups {
     pub fn close(self) -> Result<()> {
         let wal = self.engine.wal();
         wal.mark_damaged();
-        let settled = wal.settle_for_good();
+        let settled = wal.settle_durably();
         wal.delete_snapshots();
         wal.shut_down();
         settled

@@ -435,7 +435,7 @@ impl Log {
         // No other thread appends any more.
         drop(owner);
         engine.wal().mark_damaged();
-        engine.wal().settle_for_good()?;
+        engine.wal().settle_durably()?;
         if Arc::strong_count(&engine) == 1 {
             engine.wal().delete_snapshots();
         }
@@ -444,7 +444,7 @@ impl Log {
 }
 
 impl Wal {
-    fn settle_for_good(&self) -> Result<()> {
+    fn settle_durably(&self) -> Result<()> {
         self.sync()?;
         let stated = {
             let mut writer = self.writer();

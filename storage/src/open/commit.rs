@@ -55,21 +55,21 @@ pub(super) fn commit(
 ) -> Result<(Wal, RecoveryReport)> {
     let mut report = found.report;
     let Diagnosis {
-        top,
+        newest_segment: top,
         log_id,
         links,
         inventory,
         base,
         newest,
         next_group,
-        x,
-        again,
+        valid_end: x,
+        tail: again,
         durable,
         is_loaded,
-        carry,
+        replaces_tail: carry,
         faulty,
         damaged,
-        aside,
+        quarantined: aside,
         ..
     } = found;
     let mut chain: Vec<Arc<Segment>> =

@@ -197,11 +197,11 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 }
 
 /// Entries whose payloads are bad, each with the number of its group.
-type Faulty = Vec<(GroupNumber, EntryId)>;
+type BadEntries = Vec<(GroupNumber, EntryId)>;
 
 /// Everything that is known before anything is changed.
 struct Diagnosis {
-    top: Arc<Segment>,
+    newest_segment: Arc<Segment>,
     log_id: LogId,
     links: Vec<ChainSegment>,
     inventory: Inventory,
@@ -211,21 +211,21 @@ struct Diagnosis {
     /// The number that the next group gets, where there are any.
     next_group: Option<GroupNumber>,
     /// Where the batches end.
-    x: DurablePoint,
-    again: Vec<CachedBatch>,
+    valid_end: DurablePoint,
+    tail: Vec<CachedBatch>,
     /// The end of the batches that a successor need not copy.
     durable: DurablePoint,
     /// `again` holds all batches of the newest segment.
     is_loaded: bool,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
-    carry: bool,
+    replaces_tail: bool,
     /// What comes of entries with bad payloads.
     on_damage: OnDamage,
     /// Entries with payloads that are bad and count, and the segments that hold them.
-    faulty: Faulty,
+    faulty: BadEntries,
     damaged: Vec<SegmentId>,
     /// Damaged files that keep a name in `quarantine/`.
-    aside: BTreeSet<SegmentId>,
+    quarantined: BTreeSet<SegmentId>,
     report: RecoveryReport,
 }
 
@@ -278,7 +278,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let carry = little
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
-    let proven = outline.proven(header.initial_synced_len, fs.block());
+    let proven = outline.last_sealable(header.initial_synced_len, fs.block());
     let is_loaded = little || may_be_standby(fs, &outline, found.len);
     let p = if is_loaded { 0 } else { proven };
     let (base, again, mut newest) = replay_all(&top, maps, &outline, p)?;
@@ -319,22 +319,22 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let (faulty, damaged) =
         judge_payloads(on_damage, &newest, (&top, &outline.bad), &links, &mut report)?;
     Ok(Diagnosis {
-        top,
+        newest_segment: top,
         log_id: header.log_id,
         links,
         inventory,
         base,
         newest,
         next_group: header.groups.then_some(outline.hard_states.shared.next_group),
-        x: DurablePoint { end: outline.ending.valid_end, seq: outline.ending.seq },
-        again,
+        valid_end: DurablePoint { end: outline.ending.valid_end, seq: outline.ending.seq },
+        tail: again,
         durable,
         is_loaded,
-        carry,
+        replaces_tail: carry,
         on_damage,
         faulty,
         damaged,
-        aside,
+        quarantined: aside,
         report,
     })
 }
@@ -469,7 +469,7 @@ fn judge_payloads(
     (top, top_bad): (&Arc<Segment>, &[BadBatch]),
     links: &[ChainSegment],
     report: &mut RecoveryReport,
-) -> Result<(Faulty, Vec<SegmentId>)> {
+) -> Result<(BadEntries, Vec<SegmentId>)> {
     let (mut faulty, mut damaged) = (Vec::new(), Vec::new());
     let sealed = links.iter().flat_map(|l| l.bad.iter().map(move |bad| (&l.segment, bad)));
     for (segment, bad) in sealed.chain(top_bad.iter().map(|bad| (top, bad))) {

@@ -86,7 +86,7 @@ impl SegmentLoss {
 impl SegmentOutline {
     /// Which items are proven durable and end at or before the block of the first that is not: the
     /// index of the last of them, whose end is P. (FORMAT.md, "Succession".)
-    pub(crate) fn proven(&self, born_end: u64, block: u64) -> usize {
+    pub(crate) fn last_sealable(&self, born_end: u64, block: u64) -> usize {
         let is_proven = |item: &BatchPosition| {
             item.end <= born_end || (item.seq <= self.durable && !item.marker)
         };

@@ -39,7 +39,7 @@ pub struct GroupReport {
     pub faulty: Vec<EntryId>,
 }
 
-/// What [`Log::open`](crate::GroupSnapshots::open) found, decided and did.
+/// What [`Log::open`](crate::Log::open) found, decided and did.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RecoveryReport {
@@ -68,7 +68,7 @@ pub struct RecoveryReport {
     pub window: (Index, Index),
     /// Entries whose payloads are damaged (`OnDamage::Faulty`).
     pub faulty: Vec<EntryId>,
-    /// The marked snapshot, if it is missing or bad. Only [`Log::examine`](crate::GroupSnapshots::examine) opens a log
+    /// The marked snapshot, if it is missing or bad. Only [`Log::examine`](crate::Log::examine) opens a log
     /// all the same.
     pub lost_snapshot: Option<EntryId>,
     /// How many groups were added and live; None in the directory of a single log.

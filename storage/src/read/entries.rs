@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use super::{FIRST_STRIDE, PROBE, Region, STRIDE, hole, id_in, inside, span};
+use super::{FIRST_STRIDE, PROBE_LEN, Region, STRIDE, check_in_range, id_in, missing_entry, span};
 use crate::{
     batch::crc,
     entry::{Entry, EntryId, Index},
@@ -104,7 +104,7 @@ impl RunCursor {
 
     /// As [`Self::new`], in the run with `index` that is found from `offset` on.
     fn find(stretch: &RowLocation<'_>, region: &Region, offset: u64, index: Index) -> Option<Self> {
-        match find(region.piece(stretch.segment), offset, index) {
+        match find(region.as_slice(stretch.segment), offset, index) {
             Lookup::Run(run) => Self::new(stretch, region, &run),
             _ => None,
         }
@@ -115,7 +115,7 @@ impl RunCursor {
         if index >= self.stretch_next {
             return false;
         }
-        match find(self.region.piece(&self.segment), self.place.after, index) {
+        match find(self.region.as_slice(&self.segment), self.place.after, index) {
             Lookup::Run(run) if run.end <= self.region.end() => {
                 self.place = RunPosition::of(&run, &self.region, self.stretch_next);
                 true
@@ -180,7 +180,7 @@ impl Entries {
 
     fn try_step(&mut self) -> Result<Entry> {
         let index = self.next;
-        inside(&self.version, index)?;
+        check_in_range(&self.version, index)?;
         if let Some((segment, offset)) = self.version.index.refill_location(index) {
             return self.published.read_refill(&self.version, (segment, offset), index);
         }
@@ -189,7 +189,7 @@ impl Entries {
             self.run = Some(self.locate()?);
         }
         let end = self.version.index.next_refill(index).min(self.end);
-        let run = self.run.as_mut().ok_or_else(|| hole(&self.published, index))?;
+        let run = self.run.as_mut().ok_or_else(|| missing_entry(&self.published, index))?;
         run.verify(index, end);
         if let Some(entry) = run.take(index) {
             return Ok(entry);
@@ -202,7 +202,7 @@ impl Entries {
     fn locate(&self) -> Result<RunCursor> {
         let (index, number) = (self.next, self.published.number);
         let Some(stretch) = self.version.index.find(index, self.version.state.next)? else {
-            return Err(hole(&self.published, index));
+            return Err(missing_entry(&self.published, index));
         };
         let segment = stretch.segment;
         let from = u64::from(stretch.row.offset);
@@ -216,7 +216,7 @@ impl Entries {
         let recent = self.published.shared.recent().find(segment.id(), between, seq, |kept| {
             let (bytes, base) = (kept.bytes.prefix(), kept.offset);
             let mut region = Region { bytes, base, number };
-            let Lookup::Run(run) = find(region.piece(segment), kept.offset, index) else {
+            let Lookup::Run(run) = find(region.as_slice(segment), kept.offset, index) else {
                 return None;
             };
             RunCursor::new(&stretch, &region, &run).or_else(|| {
@@ -234,7 +234,7 @@ impl Entries {
     /// How many bytes to read next: no more than can be wanted.
     fn stride(&self, stretch: &RowLocation<'_>) -> usize {
         let most = if self.run.is_some() { STRIDE } else { FIRST_STRIDE };
-        let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE);
+        let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);
         let rest = if self.end <= stretch.next { span(stretch) } else { usize::MAX };
         most.min(budget).min(rest)
     }

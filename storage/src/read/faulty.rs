@@ -35,7 +35,7 @@ use crate::{
 /// Damage that is found so soon after other damage is told later, together.
 const QUIET: Duration = Duration::from_secs(60);
 /// So far apart are failures that count.
-const APART: Duration = if cfg!(test) { Duration::from_millis(10) } else { reread::APART };
+const RETRY_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(10) } else { reread::APART };
 
 /// Where the bytes that count are looked for: a row of a segment, or the batch that refilled the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ struct ReadFailures {
 
 impl ReadFailures {
     fn is_due(&self, now: Instant) -> bool {
-        self.last.is_none_or(|last| now.duration_since(last) >= APART)
+        self.last.is_none_or(|last| now.duration_since(last) >= RETRY_INTERVAL)
     }
 }
 
@@ -237,7 +237,7 @@ impl FaultyEntries {
     }
 
     /// Counts a failure of the disk at `now`. True once that is damage.
-    fn fails(&self, index: Index, now: Instant) -> bool {
+    fn record_failure(&self, index: Index, now: Instant) -> bool {
         self.any.store(true, Ordering::Release);
         let mut noted = self.noted();
         let failures = noted.failures.entry(index).or_insert(ReadFailures { count: 0, last: None });
@@ -248,7 +248,7 @@ impl FaultyEntries {
     }
 
     /// Entries that the disk failed to give, and that may be asked for again.
-    fn due(&self, now: Instant) -> Vec<Index> {
+    fn due_for_retry(&self, now: Instant) -> Vec<Index> {
         if self.is_empty() {
             return Vec::new();
         }
@@ -289,7 +289,7 @@ impl PublishedLog {
 
     /// Reads again what the disk failed to give a while ago.
     pub(crate) fn retry_failed_reads(&self, now: Instant) {
-        for index in self.faulty.due(now) {
+        for index in self.faulty.due_for_retry(now) {
             let version = self.version();
             let inside = (version.state.first..version.state.next).contains(&index);
             if !inside || self.read(&version, index).is_ok() {
@@ -348,7 +348,7 @@ impl PublishedLog {
             Error::Io { .. } => {
                 let is_known = |hole: FaultyEntry| hole.faulty_entry.id == id && hole.spot == spot;
                 self.faulty.get(index).is_some_and(is_known)
-                    || self.faulty.fails(index, Instant::now())
+                    || self.faulty.record_failure(index, Instant::now())
             }
             _ => matches!(reason, Some(Reason::Payload | Reason::BatchHead)),
         };

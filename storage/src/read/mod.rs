@@ -38,7 +38,7 @@ use crate::{
 pub use entries::Entries;
 
 /// First read of a positioned `at`: a row of small batches, or the head of a large one.
-const PROBE: usize = 8 << 10;
+const PROBE_LEN: usize = 8 << 10;
 /// Of a large batch, so many entries around the one that is read are noted.
 const NOTED: u64 = 64;
 /// Reads of an iterator that goes on, and what a read may always take.
@@ -149,12 +149,12 @@ impl LogReader {
             return Ok(entry);
         }
         let version = self.published.version();
-        inside(&version, index)?;
+        check_in_range(&version, index)?;
         self.published.read(&version, index)
     }
 
     /// The entries of the window whose bytes are known to be bad, in order: what an open, reads and the
-    /// scrubber have found. A read of such an entry fails. [`Log::refill`](crate::GroupSnapshots::refill) closes the
+    /// scrubber have found. A read of such an entry fails. [`Log::refill`](crate::Log::refill) closes the
     /// hole once somebody has sent the entry.
     ///
     /// An error of the disk counts as damage once it came three times, with a second between.
@@ -220,7 +220,7 @@ impl LogReader {
 
 /// # Errors
 /// `Trimmed`, `BeyondEnd`.
-fn inside(version: &Version, index: Index) -> Result<()> {
+fn check_in_range(version: &Version, index: Index) -> Result<()> {
     let (first, next) = (version.state.first, version.state.next);
     if index < first {
         return Err(Error::Trimmed { index, first });
@@ -237,11 +237,11 @@ fn id_in(published: &PublishedLog, version: &Version, index: Index) -> Result<En
     if let Some(prev) = version.state.prev.filter(|prev| prev.index == index) {
         return Ok(prev);
     }
-    inside(version, index)?;
-    version.index.id(index).ok_or_else(|| hole(published, index))
+    check_in_range(version, index)?;
+    version.index.id(index).ok_or_else(|| missing_entry(published, index))
 }
 
-fn hole(published: &PublishedLog, index: Index) -> Error {
+fn missing_entry(published: &PublishedLog, index: Index) -> Error {
     Error::corrupt(&published.shared.root, 0, Reason::Entries, Evidence::Chain)
         .with_entries(Some((index, index)))
 }
@@ -256,8 +256,8 @@ struct Region {
 }
 
 impl Region {
-    fn piece<'a>(&'a self, segment: &Segment) -> SegmentSlice<'a> {
-        piece(segment, self.number, (&self.bytes, self.base))
+    fn as_slice<'a>(&'a self, segment: &Segment) -> SegmentSlice<'a> {
+        segment_slice(segment, self.number, (&self.bytes, self.base))
     }
 
     fn end(&self) -> u64 {
@@ -266,7 +266,7 @@ impl Region {
 }
 
 /// Bytes of a segment that begin at `base`, in which entries of a group are looked for.
-fn piece<'a>(
+fn segment_slice<'a>(
     segment: &Segment,
     number: GroupNumber,
     (bytes, base): (&'a [u8], u64),
@@ -331,16 +331,17 @@ impl PublishedLog {
             return self.read_refill(version, (segment, offset), index);
         }
         let Some(stretch) = version.index.find(index, version.state.next)? else {
-            return Err(hole(self, index));
+            return Err(missing_entry(self, index));
         };
         let (payload, bytes) = match self.in_memory(&stretch, index, version.seq) {
             Some(found) => found,
             // One read for small batches, two for large ones.
-            None => {
-                self.on_disk(&stretch, (span(&stretch).min(PROBE), PROBE), index, |region, run| {
-                    Some(self.found(&stretch, (&region.bytes, region.base), run, index))
-                })?
-            }
+            None => self.on_disk(
+                &stretch,
+                (span(&stretch).min(PROBE_LEN), PROBE_LEN),
+                index,
+                |region, run| Some(self.found(&stretch, (&region.bytes, region.base), run, index)),
+            )?,
         };
         match bytes {
             None => self.read_payload(stretch.segment, &payload),
@@ -367,7 +368,7 @@ impl PublishedLog {
     ) -> Option<(PayloadRef, Option<Bytes>)> {
         let segment = stretch.segment;
         let look = |bytes: &Bytes, base, offset| {
-            let piece = piece(segment, self.number, (bytes, base));
+            let piece = segment_slice(segment, self.number, (bytes, base));
             let Lookup::Run(run) = find(piece, offset, index) else { return None };
             Some(self.found(stretch, (bytes, base), &run, index))
         };
@@ -394,8 +395,8 @@ impl PublishedLog {
         run: &RunLocation<'_>,
         index: Index,
     ) -> (PayloadRef, Option<Bytes>) {
-        let piece = piece(stretch.segment, self.number, (bytes, base));
-        self.note(piece, stretch, run, index);
+        let piece = segment_slice(stretch.segment, self.number, (bytes, base));
+        self.cache_locations(piece, stretch, run, index);
         let payload = run.payload(index);
         let bytes = slice(bytes, base, &payload.range);
         (payload, bytes)
@@ -414,7 +415,7 @@ impl PublishedLog {
         let lost = |offset| Err(self.damage(segment, offset, index, Reason::BatchHead));
         loop {
             let region = self.region(segment, offset, len)?;
-            let (at, need) = match find(region.piece(segment), offset, index) {
+            let (at, need) = match find(region.as_slice(segment), offset, index) {
                 Lookup::Run(run) => match take(&region, &run) {
                     Some(taken) => return Ok(taken),
                     None => (run.batch, usize::try_from(run.end - run.batch).unwrap_or(STRIDE)),
@@ -436,11 +437,11 @@ impl PublishedLog {
     fn past_damage(&self, stretch: &RowLocation<'_>, index: Index) -> Result<Option<u64>> {
         let row = u64::from(stretch.row.offset);
         let region = self.region(stretch.segment, row, span(stretch).min(STRIDE))?;
-        Ok(find_past_damage(region.piece(stretch.segment), row, index))
+        Ok(find_past_damage(region.as_slice(stretch.segment), row, index))
     }
 
     /// Notes where entries lie: of a large batch those around `index`, of small ones all of the row.
-    fn note(
+    fn cache_locations(
         &self,
         piece: SegmentSlice<'_>,
         stretch: &RowLocation<'_>,
@@ -450,7 +451,7 @@ impl PublishedLog {
         if !stretch.sealed || stretch.is_rewritten {
             return;
         }
-        if span(stretch) > PROBE {
+        if span(stretch) > PROBE_LEN {
             let first = (index / NOTED * NOTED).max(stretch.row.first);
             return self.note_run(stretch, run, first..(first | (NOTED - 1)).saturating_add(1));
         }
@@ -528,7 +529,8 @@ impl PublishedLog {
     ) -> Result<(PayloadRef, Option<Bytes>)> {
         let (salt, offset) = (segment.header.salt, u64::from(offset));
         let look = |bytes: &Bytes, base| {
-            let payload = find_refill(piece(segment, self.number, (bytes, base)), offset, index)?;
+            let payload =
+                find_refill(segment_slice(segment, self.number, (bytes, base)), offset, index)?;
             let bytes = slice(bytes, base, &payload.range);
             Some((payload, bytes))
         };
@@ -542,7 +544,7 @@ impl PublishedLog {
         if let Some(found) = recent {
             return Ok(found);
         }
-        let mut len = PROBE;
+        let mut len = PROBE_LEN;
         loop {
             let region = self.region(segment, offset, len)?;
             if let Some(found) = look(&region.bytes, region.base) {

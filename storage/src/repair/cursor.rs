@@ -58,7 +58,7 @@ fn read_piece(
     each: EntryVisitor<'_>,
 ) -> Result<ControlFlow<()>> {
     let segment = SegmentFile::open_any(fs, spot.segment)?;
-    let frame = segment.frame(Some(log.end_of(spot.segment)));
+    let frame = segment.read_context(Some(log.end_of(spot.segment)));
     let lost = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
     let mut head = [0; BATCH_HEADER_LEN];
     read_full(&*segment.file, &mut head, spot.offset).map_err(|e| segment.io(e))?;

@@ -68,7 +68,7 @@ pub struct Patient {
     disk: Arc<dyn Fs>,
     fs: Arc<dyn Fs>,
     /// Where the small log lies.
-    aside: Arc<dyn Fs>,
+    staging: Arc<dyn Fs>,
     options: Options,
     lock: Box<dyn Any + Send + Sync>,
     why: Error,
@@ -126,7 +126,7 @@ impl Log {
                 let mut patient = Patient {
                     disk,
                     fs,
-                    aside,
+                    staging: aside,
                     options,
                     lock,
                     why,
@@ -284,7 +284,7 @@ impl Patient {
     pub fn replace(&mut self, committed: EntryId) -> Result<()> {
         if let Some(log) = self.given.take() {
             drop(log);
-            clear(&*self.aside)?;
+            clear(&*self.staging)?;
         }
         self.go_back(committed);
         Ok(())
@@ -359,7 +359,7 @@ impl Patient {
             return refuse("not everything that is missing has come");
         }
         let loses_end = self.lost_end();
-        let Self { disk, fs, aside, options, lock, given, .. } = self;
+        let Self { disk, fs, staging: aside, options, lock, given, .. } = self;
         // A log that is locked is taken for one that is written: it would be read several times.
         drop(lock);
         let replica = given.is_some().then_some(&*aside);
@@ -391,10 +391,10 @@ impl Patient {
 
     /// Goes on with what peers gave before a restart, if it was for this damage.
     fn resume(&mut self) -> Result<()> {
-        if !directory::is_log(&*self.aside)? {
+        if !directory::is_log(&*self.staging)? {
             return Ok(());
         }
-        let opened = Log::open_on(Arc::clone(&self.aside), self.small());
+        let opened = Log::open_on(Arc::clone(&self.staging), self.small());
         match opened {
             Ok((log, _)) if log.meta(DAMAGE).as_deref() == Some(&self.damage()) => {
                 self.lacks_snapshot &= log.snapshot_mark().is_none();
@@ -402,14 +402,14 @@ impl Patient {
                     self.go_back(committed);
                 }
                 self.given = Some(log);
-                if let Some(theirs) = salvage(&*self.aside, &look(&*self.aside)?)? {
+                if let Some(theirs) = salvage(&*self.staging, &look(&*self.staging)?)? {
                     accept(&mut self.ours, &theirs.readable()?.ledger);
                 }
                 Ok(())
             }
             Ok(_) | Err(Error::Corrupt(_) | Error::NotALog { .. }) => {
                 drop(opened);
-                clear(&*self.aside)
+                clear(&*self.staging)
             }
             Err(e) => Err(e),
         }
@@ -434,7 +434,7 @@ impl Patient {
     fn given(&mut self, first: Index) -> Result<&mut Log> {
         if self.given.is_none() {
             let options = self.small().first_index(first);
-            let mut log = Log::create_on(Arc::clone(&self.aside), options)?;
+            let mut log = Log::create_on(Arc::clone(&self.staging), options)?;
             let mut batch = Batch::new();
             batch.save_meta(DAMAGE, Class::Ordered, self.damage().to_vec());
             if let Some(id) = self.committed {

@@ -76,7 +76,7 @@ pub(crate) struct SalvagedGroup {
     pub(crate) current: LogState,
     pub(crate) corruption: Option<GroupCorruption>,
     /// State says already that it is corrupt.
-    is_noted: bool,
+    is_marked_corrupt: bool,
     /// A lost batch may have changed a promise.
     pub(crate) may_hide_hard_state: bool,
     /// Its last batches may be lost.
@@ -110,7 +110,7 @@ pub(crate) struct SalvagedGroups {
     /// In the order of their numbers. Group 0 is always there.
     pub(crate) groups: BTreeMap<GroupNumber, SalvagedGroup>,
     /// Groups that lost batches in an older segment, and the newest such segment.
-    hits: BTreeMap<GroupNumber, SegmentId>,
+    lost_in_older: BTreeMap<GroupNumber, SegmentId>,
     /// Nothing tells whose some of the lost batches were. So an open refuses all groups.
     pub(crate) is_refused: bool,
 }
@@ -137,7 +137,7 @@ impl SalvagedGroups {
         let needs = |(number, segment): &(&GroupNumber, &SegmentId)| {
             oldest.get(number).is_some_and(|oldest| oldest <= segment)
         };
-        let hit = self.hits.iter().filter(needs).map(|(number, _)| *number);
+        let hit = self.lost_in_older.iter().filter(needs).map(|(number, _)| *number);
         // Entries that stood in a file which is gone, whoever carried them there; or that stand nowhere.
         let newest = segment_name(self.header.id);
         let gone = |f: &&Finding| {
@@ -158,7 +158,7 @@ impl SalvagedGroups {
         let stopped = self.stopped(report);
         let is_new = |(number, member): (&GroupNumber, &SalvagedGroup)| {
             let is_hit = member.corruption.is_some() || stopped.contains(number);
-            *number != 0 && is_hit && !member.is_noted
+            *number != 0 && is_hit && !member.is_marked_corrupt
         };
         report.findings.iter().any(heals) || self.groups.iter().any(is_new)
     }

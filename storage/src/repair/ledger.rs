@@ -187,8 +187,10 @@ impl Ledger {
         let (term, tag) = (run.first.term, run.first.tag);
         let last = run.last();
         let goes_on = !std::mem::take(&mut self.broken)
-            && matches!(self.ranges.last(), Some(EntryRange { last, status: EntryStatus::Intact { term: t, tag: g, spot: s }, .. })
-                if (*last + 1, *t, *g, s.segment, s.origin) == (from, term, tag, spot.segment, Origin::Append));
+            && matches!(self.ranges.last(), Some(EntryRange {
+                last, status: EntryStatus::Intact { term: t, tag: g, spot: s }, ..
+            }) if (*last + 1, *t, *g, s.segment, s.origin)
+                == (from, term, tag, spot.segment, Origin::Append));
         match self.ranges.last_mut().filter(|_| goes_on) {
             Some(piece) => piece.last = last.index,
             None => {

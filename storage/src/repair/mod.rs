@@ -73,7 +73,7 @@ pub struct Ask<'a> {
 }
 
 impl Ask<'_> {
-    const fn is_surgery(&self) -> bool {
+    const fn is_manual_edit(&self) -> bool {
         self.keep_to.is_some() || self.keep_from.is_some()
     }
 }

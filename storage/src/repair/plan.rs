@@ -92,7 +92,7 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<
         let why = "a directory of many groups is repaired in place: `repair` copies it first";
         return Err(Refusal::Hopeless(why.to_owned()).into());
     }
-    let surgery = ask.is_surgery();
+    let surgery = ask.is_manual_edit();
     plan.hopeless = no_way(&report, ours.as_ref(), surgery)?;
     let as_is = !surgery && !how.rewrite_all;
     let idle = report.troubles.is_empty() && report.omitted == 0;
@@ -196,7 +196,7 @@ pub(super) struct RepairPlanner<'a> {
 impl RepairPlanner<'_> {
     fn rewrite(&mut self) -> Result<(), RepairError> {
         let theirs = self.replica()?;
-        if let Some(write) = self.copy_groups(self.request.is_surgery() || theirs.is_some()) {
+        if let Some(write) = self.copy_groups(self.request.is_manual_edit() || theirs.is_some()) {
             self.finish(write, theirs, None);
             return Ok(());
         }

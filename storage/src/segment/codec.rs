@@ -58,7 +58,7 @@ impl ReadContext {
     }
 
     /// # Errors
-    /// `DecodeError::Meaning` where it is no State; so all that follow, where no writer writes what it says.
+    /// `DecodeError::Malformed` where it is no State; so all that follow, where no writer writes what it says.
     pub(super) fn state(
         &self,
         head: &BatchHeader,

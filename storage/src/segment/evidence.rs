@@ -45,9 +45,9 @@ pub(crate) struct Classification {
 }
 
 impl SegmentFile {
-    /// The verdict on a suspect place, where the file is read as for [`Self::frame`].
+    /// The verdict on a suspect place, where the file is read as for [`Self::read_context`].
     pub(crate) fn classify(&self, sealed: Option<u64>, at: SuspectPoint) -> Result<Classification> {
-        let frame = self.frame(sealed);
+        let frame = self.read_context(sealed);
         let end = frame.end;
         let born_end = self.header.initial_synced_len;
         let before_born_end = at.valid_end < born_end || !at.state_read;

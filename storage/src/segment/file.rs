@@ -92,21 +92,21 @@ impl SegmentFile {
 
     /// What reading its batches needs to know; up to `sealed`, the P of its successor, where that is
     /// known.
-    pub(crate) fn frame(&self, sealed: Option<u64>) -> ReadContext {
+    pub(crate) fn read_context(&self, sealed: Option<u64>) -> ReadContext {
         // A segment is shorter than that: what lies beyond is no writer's, and a file that somebody
         // made large with a hole would take hours to read.
         let end = sealed.unwrap_or(self.len).min(self.len).min(SEGMENT_LEN_MAX);
         ReadContext::of(&self.header, end)
     }
 
-    /// The State batch alone; `sealed` as for [`Self::frame`].
+    /// The State batch alone; `sealed` as for [`Self::read_context`].
     ///
     /// # Errors
     /// `Corrupt` where it is not there or bad; `Io`.
     pub(crate) fn state(&self, sealed: Option<u64>) -> Result<LogState> {
         let born = Evidence::BornEnd(self.header.initial_synced_len);
         let bad = || Error::corrupt(&self.path, BATCHES_OFFSET, Reason::State, born);
-        let frame = self.frame(sealed);
+        let frame = self.read_context(sealed);
         let mut source =
             BufferedReader::new(&*self.file, frame.end.min(BATCHES_OFFSET + frame.batch_max));
         let at = batch_at(&mut source, &frame, BATCHES_OFFSET).map_err(|e| self.io(e))?;

@@ -132,7 +132,7 @@ impl Segment {
     }
 
     /// What reading its batches up to `end` needs to know.
-    pub(crate) fn frame(&self, end: u64) -> ReadContext {
+    pub(crate) fn read_context(&self, end: u64) -> ReadContext {
         ReadContext::of(&self.header, end)
     }
 

@@ -177,7 +177,7 @@ impl SegmentFile {
         looks: bool,
         each: impl FnMut(WalkEvent<'_>) -> ControlFlow<()>,
     ) -> Result<(WalkEnd, LatestHardStates)> {
-        let (segment, frame) = (self, self.frame(sealed));
+        let (segment, frame) = (self, self.read_context(sealed));
         let heard = LatestHardStates::default();
         let mut walk = Walk {
             segment,
@@ -228,7 +228,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         loop {
             let (here, before) = (scan.offset, scan.seq);
             let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
-            let (bad, zero_head) = match step {
+            let (bad, zero_header) = match step {
                 ScanStep::Batch(at) => {
                     if self.zeros(here, at.offset)?.is_break() || self.batch(&at, bytes).is_break()
                     {
@@ -253,14 +253,9 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 ScanStep::BadBody(at) => (Some((at, bytes)), false),
                 ScanStep::Stop(stop) => (None, stop.zero_header),
             };
-            let seq = before.wrapping_add(1);
-            let suspect = SuspectPoint {
-                valid_end: here,
-                zero_header: zero_head,
-                seq,
-                state_read: self.begun,
-                marker_due: self.vow,
-            };
+            let (seq, state_read, marker_due) = (before.wrapping_add(1), self.begun, self.vow);
+            let suspect =
+                SuspectPoint { valid_end: here, zero_header, seq, state_read, marker_due };
             let judged = segment.classify(self.sealed, suspect)?;
             let evidence = judged.evidence;
             let (flow, go_on) = match (judged.verdict, bad) {

@@ -61,11 +61,11 @@ const NAME_TRIES: u32 = 1000;
 /// After the log is closed or dropped, its store can still read snapshots but cannot modify them.
 #[derive(Clone, Debug)]
 pub struct SnapshotStore {
-    inner: Arc<Inner>,
+    inner: Arc<StoreInner>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct StoreInner {
     fs: Arc<dyn Fs>,
     log_id: LogId,
     group: GroupNumber,
@@ -77,7 +77,7 @@ pub(crate) struct Inner {
 }
 
 /// Group, index and term that the name of a snapshot says, and the length of its file.
-type Named = (GroupNumber, Index, Term, u64);
+type SnapshotName = (GroupNumber, Index, Term, u64);
 
 /// What is known of one snapshot file.
 #[derive(Clone, Debug)]
@@ -104,7 +104,7 @@ impl SnapshotStore {
         let (chunk_size, omit_sync) = (options.snapshot_chunk, options.omit_sync);
         let chunk_size = chunk_size.clamp(format::CHUNK_MIN, format::CHUNK_MAX);
         let (begun, permit) = (AtomicU64::new(0), WritePermit::default());
-        let inner = Inner { fs, log_id, group: 0, chunk_size, omit_sync, begun, permit };
+        let inner = StoreInner { fs, log_id, group: 0, chunk_size, omit_sync, begun, permit };
         Self { inner: Arc::new(inner) }
     }
 
@@ -120,9 +120,9 @@ impl SnapshotStore {
         if group == 0 {
             return self.clone();
         }
-        let Inner { fs, log_id, chunk_size, omit_sync, .. } = &*self.inner;
+        let StoreInner { fs, log_id, chunk_size, omit_sync, .. } = &*self.inner;
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(StoreInner {
                 fs: Arc::clone(fs),
                 log_id: log_id.of_group(group),
                 group,
@@ -274,7 +274,7 @@ impl SnapshotStore {
             let count = match obsolete.get(&of_group[0].0) {
                 Some(Some(newest)) => {
                     let is_older =
-                        |(_, i, term, _): &&Named| (*i, *term) < (newest.index, newest.term);
+                        |(_, i, term, _): &&SnapshotName| (*i, *term) < (newest.index, newest.term);
                     let older = of_group.iter().take_while(is_older).count();
                     older.saturating_sub(kept.saturating_sub(1))
                 }
@@ -335,19 +335,19 @@ impl SnapshotStore {
     }
 }
 
-impl Inner {
+impl StoreInner {
     fn name(&self, index: Index, term: Term) -> String {
         layout::group_snapshot_name(self.group, index, term)
     }
 
     /// The snapshot files of all groups, in order.
-    fn names(&self) -> Result<Vec<Named>> {
+    fn names(&self) -> Result<Vec<SnapshotName>> {
         let files = directory::list(&*self.fs, Dir::Snapshots)?.into_iter();
         let files = files.filter(|found| found.kind != Kind::Directory);
         let named = |Found { name, len, .. }: Found| {
             layout::snapshot_of(&name).map(|(group, index, term)| (group, index, term, len))
         };
-        let mut names: Vec<Named> = files.filter_map(named).collect();
+        let mut names: Vec<SnapshotName> = files.filter_map(named).collect();
         names.sort_unstable();
         Ok(names)
     }

@@ -16,7 +16,7 @@ use std::{
 use crc32fast::Hasher;
 
 use super::{
-    Inner,
+    StoreInner,
     format::{CHUNK_HEADER_LEN, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header},
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
 /// [`SnapshotWriter::commit`] makes anything durable. Dropped without `commit` it leaves no trace.
 #[derive(Debug)]
 pub struct SnapshotWriter {
-    store: Arc<Inner>,
+    store: Arc<StoreInner>,
     file: Arc<dyn File>,
     unfinished: String,
     id: EntryId,
@@ -53,7 +53,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn begin(store: Arc<Inner>, id: EntryId, meta: &[u8]) -> Result<Self> {
+    pub(super) fn begin(store: Arc<StoreInner>, id: EntryId, meta: &[u8]) -> Result<Self> {
         if id.index > INDEX_MAX {
             return Err(Error::Invalid(Misfit::IndexSpace));
         }
@@ -153,7 +153,7 @@ impl SnapshotWriter {
             self.store.permit.run(|| self.file.sync()).map_err(|e| Error::io("sync", &path, e))?;
         }
         let name = self.store.name(self.id.index, self.id.term);
-        let Inner { fs, permit, .. } = &*self.store;
+        let StoreInner { fs, permit, .. } = &*self.store;
         let named = self.store.path(&name);
         permit
             .run(|| fs.rename((Dir::Snapshots, &self.unfinished), (Dir::Snapshots, &name)))

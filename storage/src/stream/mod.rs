@@ -59,7 +59,7 @@ pub(crate) struct Stream {
     /// Bytes of the last sync.
     last_sync_bytes: u64,
     /// Up to here the disk has begun to write.
-    begun: u64,
+    writeback_end: u64,
     /// The least `batch_max` of future segments. Raised by a batch that exceeds the current one.
     batch_max_min: u64,
     pub(crate) pending_io: Arc<PendingIo>,
@@ -122,7 +122,7 @@ impl Stream {
         Self {
             options: options.clone(),
             chain,
-            begun: reach.end(),
+            writeback_end: reach.end(),
             offsets: reach,
             halt: None,
             growth: Growth::WholeSegment,
@@ -311,12 +311,12 @@ impl Stream {
 
     /// Where many batches wait for one sync, lets the disk begin with them.
     fn begin_early(&mut self) {
-        let (from, end) = (self.begun, self.offsets.end());
+        let (from, end) = (self.writeback_end, self.offsets.end());
         if end - from >= EARLY {
             let _io = self.pending_io.begin(IoSlot::Writer);
             // DURABILITY: a hint, on which nothing relies: the sync has less to do.
             self.active().file.write_back(from, end - from);
-            self.begun = end;
+            self.writeback_end = end;
         }
     }
 
@@ -416,7 +416,7 @@ impl Stream {
             return Ok(None);
         }
         self.flush().map_err(|_| Unwritable)?;
-        (self.last_sync_bytes, self.begun) = (self.offsets.unsynced(), self.offsets.end());
+        (self.last_sync_bytes, self.writeback_end) = (self.offsets.unsynced(), self.offsets.end());
         self.syncing = true;
         Ok(Some((Arc::clone(self.active()), self.offsets.sync_coverage())))
     }
@@ -446,7 +446,7 @@ impl Stream {
             self.offsets.seq(),
             next.header.initial_synced_len,
         );
-        self.begun = self.offsets.end();
+        self.writeback_end = self.offsets.end();
         self.chain.push(next);
         (self.halt, self.syncing) = (None, false);
     }

@@ -99,7 +99,7 @@ struct SyncQueue {
     next: PendingSync,
     /// Whom the next sync waits for.
     expected: CommitDelay,
-    helper: FlusherState,
+    flusher: FlusherState,
     callbacks: VecDeque<(u64, Callback)>,
     /// A callback thread was requested and has not exited.
     has_callback_thread: bool,
@@ -140,7 +140,7 @@ impl SyncQueue {
             is_led: false,
             next: PendingSync::default(),
             expected: CommitDelay::new(),
-            helper: FlusherState::default(),
+            flusher: FlusherState::default(),
             callbacks: VecDeque::new(),
             has_callback_thread: false,
             is_in_callback: false,
@@ -299,9 +299,9 @@ impl Watermark {
     fn hand_on(&self, ended: &RunningSync) {
         let mut queue = self.lock();
         if queue.next.count >= FLUSHER_WAITERS_MIN {
-            match queue.helper {
+            match queue.flusher {
                 FlusherState::Idle => {
-                    queue.helper = FlusherState::Leads;
+                    queue.flusher = FlusherState::Leads;
                     drop(queue);
                     return self.commit_delay.notify_one();
                 }
@@ -325,10 +325,10 @@ impl Watermark {
     /// Leads in each crowd, until the log is closed.
     pub(crate) fn run_flusher(&self, sync: &dyn Fn() -> Result<()>) {
         let mut queue = self.lock();
-        queue.helper = FlusherState::Idle;
+        queue.flusher = FlusherState::Idle;
         self.needs_flusher.store(false, Ordering::Relaxed);
         loop {
-            if queue.helper == FlusherState::Leads {
+            if queue.flusher == FlusherState::Leads {
                 queue.expected.reset();
                 let led = queue.begin();
                 drop(queue);
@@ -338,7 +338,7 @@ impl Watermark {
                 queue = self.lock();
             } else if queue.closed {
                 // A sync that is still running must hand off to a waiter, not to this thread.
-                queue.helper = FlusherState::Missing;
+                queue.flusher = FlusherState::Missing;
                 return;
             } else {
                 queue = self
@@ -484,7 +484,7 @@ impl Drop for FlusherLeader<'_> {
         let mut queue = self.watermark.lock();
         // After an error each of those who wait finds out for itself.
         if self.is_well != Some(true) || queue.next.count < FEW {
-            queue.helper =
+            queue.flusher =
                 if self.is_well.is_some() { FlusherState::Idle } else { FlusherState::Missing };
             queue.free(&self.led);
         }

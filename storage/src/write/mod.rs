@@ -76,7 +76,7 @@ impl Writer {
     }
 }
 
-/// The engine under [`Log`](crate::GroupSnapshots), shared by its handles and threads.
+/// The engine under [`Log`](crate::Log), shared by its handles and threads.
 #[derive(Debug)]
 pub(crate) struct Wal {
     pub(crate) fs: Arc<dyn Fs>,

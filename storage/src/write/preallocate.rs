@@ -16,21 +16,21 @@ use crate::{
 
 /// Where at least so many zeros are due, the worker writes so many at once and waits for the disk: a sync
 /// of batches can meet as many.
-const ROUND: u64 = 256 << 10;
-/// Above this backlog the worker writes [`ROUND_MAX`] at once: else a fast writer would need the spare
+const FILL_LEN: u64 = 256 << 10;
+/// Above this backlog the worker writes [`FILL_LEN_MAX`] at once: else a fast writer would need the spare
 /// before it is whole.
-const FAR: u64 = 8 << 20;
-const ROUND_MAX: u64 = 1 << 20;
+const FAR_AHEAD_LEN: u64 = 8 << 20;
+const FILL_LEN_MAX: u64 = 1 << 20;
 
 /// How many zeros come next where `due` of them are, and whether the worker waits for the disk then.
 /// A writer that comes back from a pause, being `idle`, should not meet the longest rounds.
-const fn round(due: u64, idle: bool) -> (u64, bool) {
-    if due < ROUND {
+const fn fill_amount(due: u64, idle: bool) -> (u64, bool) {
+    if due < FILL_LEN {
         (FILL_STEP, false)
-    } else if due < FAR || idle {
-        (ROUND, true)
+    } else if due < FAR_AHEAD_LEN || idle {
+        (FILL_LEN, true)
     } else {
-        (ROUND_MAX, true)
+        (FILL_LEN_MAX, true)
     }
 }
 
@@ -167,7 +167,7 @@ impl Wal {
         };
         let len = self.options.segment_size;
         while half.len < due && !self.wake.is_stopped() {
-            let (step, is_late) = round(due - half.len, idle);
+            let (step, is_late) = fill_amount(due - half.len, idle);
             let to = len.min(half.len + step);
             let filled = fill(&*half.file, half.len, to).and_then(|()| {
                 half.file.write_back(half.len, to - half.len);

@@ -144,8 +144,8 @@ impl Wal {
             // Without a background worker, every call to `reclaim` counts as an attempt.
             let pause = if self.options.background { PAUSE } else { Duration::ZERO };
             let Writer { tasks: chores, full, .. } = &mut *self.writer();
-            let stuck = UnreadableSegment::again(chores.stuck, from, pause, now);
-            (chores.stuck.insert(stuck).tries, full.is_some())
+            let stuck = UnreadableSegment::again(chores.unreadable, from, pause, now);
+            (chores.unreadable.insert(stuck).tries, full.is_some())
         };
         let is_due = tries >= TRIES && (is_full || self.usage().exceeds_limit(2));
         if !is_due || self.take_lost(from).is_empty() {

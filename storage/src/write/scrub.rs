@@ -104,14 +104,15 @@ impl Wal {
         let _span = tracing::debug_span!("scrub", segment = segment.id()).entered();
         let started = Instant::now();
         let pred_seq = segment.header.predecessor.map_or(0, |p| p.last_seq);
-        let mut scan = Scan::new(&*segment.file, segment.frame(end), BATCHES_OFFSET, pred_seq);
+        let mut scan =
+            Scan::new(&*segment.file, segment.read_context(end), BATCHES_OFFSET, pred_seq);
         let (mut counted, mut damage) = (BATCHES_OFFSET, None);
         while scan.offset < end && !segment.is_unlinked() {
             let offset = scan.offset;
             let found = match scan.next() {
                 Ok((ScanStep::Batch(_), _)) => None,
                 Ok((ScanStep::BadBody(at), bytes)) => {
-                    let bad = segment.frame(end).bad_bodies(&at.header, bytes);
+                    let bad = segment.read_context(end).bad_bodies(&at.header, bytes);
                     self.look_at(&bad.map(|bad| bad.payloads).unwrap_or_default());
                     scan.skip_to(at.end(), at.header.seq);
                     Some(scrub_damage(segment, at.offset, Reason::Payload))

@@ -58,7 +58,7 @@ pub(crate) struct Handover {
 
 impl Handover {
     /// Whether the successor names `old` as the segment before it, or stands in its place.
-    fn names(&self, old: &Segment) -> bool {
+    fn has_predecessor(&self, old: &Segment) -> bool {
         self.predecessor.is_some_and(|p| p.id == old.id())
     }
 
@@ -257,7 +257,7 @@ impl Wal {
             }
         })?;
         let (copied, written) = (next.tail_len(), writer.stream.offsets().end());
-        let seals = next.names(writer.stream.active());
+        let seals = next.has_predecessor(writer.stream.active());
         self.adopt(writer, next, logs, begun);
         if let Some(full) = &mut writer.full {
             full.has_rotated = is_full;
@@ -345,8 +345,9 @@ impl Wal {
         }
         let seq = writer.stream.offsets().seq();
         self.watermark.advance(seq);
-        let old_one =
-            next.names(&old).then(|| (Arc::clone(&old), SegmentIdentity::of(&old.header, p)));
+        let old_one = next
+            .has_predecessor(&old)
+            .then(|| (Arc::clone(&old), SegmentIdentity::of(&old.header, p)));
         if old_one.is_none() {
             self.forget(writer, &old);
         }
@@ -447,7 +448,7 @@ impl SuccessorLogs {
         let id = writer.stream.active().id() + 1;
         // A repair falls back on the predecessor, so it is kept even without live entries. On a full
         // disk, a replacement lets it go: the replaced segment cannot be sealed to take that role.
-        let needs_space = writer.full.is_some() && !next.names(writer.stream.active());
+        let needs_space = writer.full.is_some() && !next.has_predecessor(writer.stream.active());
         let predecessor =
             next.predecessor.filter(|p| p.id >= writer.retention.oldest && !needs_space);
         SuccessorPlan {

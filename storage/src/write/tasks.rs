@@ -64,7 +64,7 @@ pub(crate) struct PendingTasks {
     /// The segment that was carried last, and the group that came last.
     pub(super) last_rewritten: Option<(SegmentId, GroupNumber)>,
     /// Something that is to be carried cannot be read.
-    pub(super) stuck: Option<UnreadableSegment>,
+    pub(super) unreadable: Option<UnreadableSegment>,
     /// Somebody who may not wait found the write window full: the keeper syncs.
     sync: bool,
     /// Somebody who may not wait found the segment full or spent: the keeper makes the successor.

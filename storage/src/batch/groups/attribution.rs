@@ -47,7 +47,7 @@ pub(crate) struct GapAttribution {
     gaps: Vec<LostRange>,
     /// So many of them are told.
     told: usize,
-    hits: BTreeMap<GroupNumber, LostRange>,
+    affected: BTreeMap<GroupNumber, LostRange>,
     /// Groups that wrote nothing in the gaps that are not told.
     sure: BTreeSet<GroupNumber>,
 }
@@ -122,7 +122,7 @@ impl GapAttribution {
         let lost_rows = self.lost_rows().filter(|_| since.is_none());
         for &(number, ago) in wrote {
             if let Some(gap) = lost_rows.filter(|_| !self.rows.contains(&number)) {
-                self.hits.entry(number).or_insert(gap);
+                self.affected.entry(number).or_insert(gap);
             }
             match self.wrote.get(&number).copied() {
                 Some(known) if back(seq, known) == ago => {
@@ -161,25 +161,25 @@ impl GapAttribution {
     fn only(&mut self, lives: impl Fn(GroupNumber) -> bool) {
         let lives = |number: GroupNumber| number == 0 || lives(number);
         self.wrote.retain(|&number, _| lives(number));
-        self.hits.retain(|&number, _| lives(number));
+        self.affected.retain(|&number, _| lives(number));
     }
 
     fn forget(&mut self, number: GroupNumber) {
         self.wrote.remove(&number);
-        self.hits.remove(&number);
+        self.affected.remove(&number);
     }
 
     /// A group has lost something behind the batch of sequence `known`.
     fn hit(&mut self, number: GroupNumber, known: u64) {
         let may_hold = |gap: &&LostRange| gap.prev_seq.is_none_or(|before| before >= known);
         if let Some(gap) = self.gaps[self.told..].iter().find(may_hold) {
-            self.hits.entry(number).or_insert(*gap);
+            self.affected.entry(number).or_insert(*gap);
         }
     }
 
     /// The groups that were hit, and where.
     pub(crate) const fn affected_groups(&self) -> &BTreeMap<GroupNumber, LostRange> {
-        &self.hits
+        &self.affected
     }
 
     /// The first gap of which nothing tells whose batches stood there.
@@ -194,7 +194,7 @@ impl GapAttribution {
 
     /// What is known of a group.
     pub(crate) fn impact_on(&self, number: GroupNumber) -> GapImpact {
-        match (self.hits.get(&number), self.first_unattributed()) {
+        match (self.affected.get(&number), self.first_unattributed()) {
             (Some(gap), _) => GapImpact::Affected(*gap),
             (None, Some(gap)) if !self.sure.contains(&number) => GapImpact::Unknown(gap),
             _ => GapImpact::Unaffected,

@@ -105,7 +105,7 @@ impl GroupChanges {
 /// What a batch did, in order; `bytes` is the whole batch, checked. It is no State.
 ///
 /// # Errors
-/// `DecodeError::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Malformed` where the sections say what no writer writes.
 pub(crate) fn decode_changes(
     head: &BatchHeader,
     bytes: &[u8],

@@ -36,7 +36,7 @@ pub(crate) enum SectionBody<'a> {
 
 /// The sections of a batch whose head CRC was checked, in order.
 ///
-/// Yields `Err(DecodeError::Meaning)` once and ends where they say what no writer writes.
+/// Yields `Err(DecodeError::Malformed)` once and ends where they say what no writer writes.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupSections<'a> {
     sections: &'a [u8],
@@ -121,7 +121,7 @@ impl<'a> SectionBody<'a> {
 /// checked.
 ///
 /// # Errors
-/// `DecodeError::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Malformed` where the sections say what no writer writes.
 pub(crate) fn bad_payloads(
     head: &BatchHeader,
     bytes: &[u8],
@@ -156,7 +156,7 @@ pub(crate) struct PlainAppend {
 /// says so: nobody need parse it again.
 ///
 /// # Errors
-/// `DecodeError::Body`, and `DecodeError::Meaning` as for [`bad_payloads`].
+/// `DecodeError::BodyChecksum`, and `DecodeError::Malformed` as for [`bad_payloads`].
 pub(crate) fn verify_bodies(
     head: &BatchHeader,
     bytes: &[u8],

@@ -63,7 +63,7 @@ pub(crate) fn encode<'a>(
 /// The rows of one batch, and behind the last what is said for all; `bytes` is the whole batch, checked.
 ///
 /// # Errors
-/// `DecodeError::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Malformed` where the sections say what no writer writes.
 pub(crate) fn decode(
     head: &BatchHeader,
     bytes: &[u8],

@@ -64,7 +64,7 @@ pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
 /// What a marker says; `bytes` is the whole marker, checked.
 ///
 /// # Errors
-/// `DecodeError::Meaning` where the sections say what no writer writes.
+/// `DecodeError::Malformed` where the sections say what no writer writes.
 pub(crate) fn decode(
     head: &BatchHeader,
     bytes: &[u8],

@@ -337,6 +337,7 @@ proptest! {
         let _ = decode_changes(&head, &bytes);
         let _ = rows::decode(&head, &bytes);
         let _ = summary::decode(&head, &bytes);
-        prop_assert!(GroupSections::of(&head, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
+        let count = GroupSections::of(&head, &bytes).count();
+        prop_assert!(count <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }

@@ -135,7 +135,7 @@ pub(crate) fn check(bytes: &[u8]) -> Option<VerifiedIndexFile<'_>> {
 
 impl VerifiedIndexFile<'_> {
     /// Everything.
-    pub(crate) fn to_index(&self) -> (SegmentIdentity, SegmentIndex) {
+    pub(crate) fn segment_index(&self) -> (SegmentIdentity, SegmentIndex) {
         (self.identity, SegmentIndex { rows: self.rows(), ..self.without_rows() })
     }
 

@@ -16,7 +16,7 @@ use crate::{
 /// The index file of segment `id`, if it is there and checks.
 pub(crate) fn read_index(fs: &dyn Fs, id: SegmentId) -> Option<(SegmentIdentity, SegmentIndex)> {
     let mut buf = Vec::new();
-    read_index_into(fs, id, &mut buf).map(|checked| checked.to_index())
+    read_index_into(fs, id, &mut buf).map(|checked| checked.segment_index())
 }
 
 /// As [`read_index`], through a buffer for many of them: the first touch of fresh memory takes longer

@@ -20,7 +20,7 @@ use crate::{
 };
 
 fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, SegmentIndex)> {
-    check(bytes).map(|checked| checked.to_index())
+    check(bytes).map(|checked| checked.segment_index())
 }
 
 #[derive(Clone, Debug)]

@@ -78,7 +78,7 @@ impl GroupAnalysis {
     }
 
     /// What is reported of it.
-    pub(super) fn to_report(self, number: GroupNumber) -> GroupSummary {
+    pub(super) fn into_report(self, number: GroupNumber) -> GroupSummary {
         let Self { key, summary: log, oldest, bytes, corruption: harm, .. } = self;
         let condition = harm.map_or(Condition::Whole, |_| Condition::Corrupt);
         GroupSummary { key, number, log, bytes, oldest, condition }

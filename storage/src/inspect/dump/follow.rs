@@ -71,10 +71,17 @@ fn step(
         }
         Err(e) => return Err(e),
     };
-    let frame = segment.frame(next.as_ref().and_then(|next| next.sealed));
+    let frame = segment.read_context(next.as_ref().and_then(|next| next.sealed));
     let mut met = Vec::new();
-    let mut show =
-        RowEmitter { options, group, segment: from.segment, fs, each, met: &mut met, live: true };
+    let mut show = RowEmitter {
+        options,
+        group,
+        segment: from.segment,
+        fs,
+        each,
+        findings: &mut met,
+        live: true,
+    };
     let mut at = from;
     let mut scan = Scan::new(&*segment.file, frame, at.offset, at.seq);
     loop {

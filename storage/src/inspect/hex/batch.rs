@@ -4,7 +4,7 @@
 
 use std::io;
 
-use super::{Field, FieldCollector, Good, entry_name, little, read};
+use super::{Field, FieldCollector, Good, entry_name, read, read_le};
 use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
     entry::Index,
@@ -37,7 +37,7 @@ pub(super) fn fields(
     }
     let magic = salt.map(|salt| u64::from(magic_at(salt, offset)));
     at.push(4, "magic", |found| match magic {
-        Some(magic) if magic == little(found) => ("as it must be here".to_owned(), Good::Yes),
+        Some(magic) if magic == read_le(found) => ("as it must be here".to_owned(), Good::Yes),
         Some(_) => ("not that of a batch at this place".to_owned(), Good::No),
         None => ("cannot be checked without a header".to_owned(), Good::Unknown),
     });
@@ -47,7 +47,7 @@ pub(super) fn fields(
     let bodies_len = at.number(4, "bodies, bytes");
     at.number(8, "sequence");
     at.number(8, "durable");
-    at.push(8, "flags", |flags| match little(flags) {
+    at.push(8, "flags", |flags| match read_le(flags) {
         0 => ("0".to_owned(), Good::Yes),
         1 => ("1: a marker".to_owned(), Good::Yes),
         other => (format!("{other:#x}: no such flags"), Good::No),
@@ -101,7 +101,7 @@ fn section(
 ) -> u64 {
     let begins = at.offset;
     let number = |at: &FieldCollector<'_>, from: usize, len: usize| {
-        little(at.bytes.get(from..from + len).unwrap_or_default())
+        read_le(at.bytes.get(from..from + len).unwrap_or_default())
     };
     let kind = u16::try_from(number(at, 0, 2)).unwrap_or(u16::MAX);
     let len = number(at, 4, 4);
@@ -211,7 +211,7 @@ fn id(at: &mut FieldCollector<'_>) -> Index {
 fn mark(at: &mut FieldCollector<'_>) {
     id(at);
     at.number(8, "snapshot file, bytes");
-    at.push(4, "snapshot file, CRC", |crc| (format!("{:08x}", little(crc)), Good::Unknown));
+    at.push(4, "snapshot file, CRC", |crc| (format!("{:08x}", read_le(crc)), Good::Unknown));
     at.number(4, "reserved");
 }
 
@@ -235,7 +235,7 @@ fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
         }
         let name = entry_name(first.saturating_add(i));
         let end = at.number(4, &format!("{name}: end"));
-        let crc = u32::try_from(little(at.bytes.get(..4).unwrap_or_default())).unwrap_or(0);
+        let crc = u32::try_from(read_le(at.bytes.get(..4).unwrap_or_default())).unwrap_or(0);
         at.push(4, &format!("{name}: CRC"), |_| (format!("{crc:08x}"), Good::Unknown));
         let len = end.saturating_sub(begins);
         bodies.push(Body { name: format!("{name}, its bytes"), len, crc });

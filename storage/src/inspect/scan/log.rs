@@ -84,7 +84,7 @@ impl GroupScan {
     }
 
     /// What it comes to; the bad payloads that count for nothing go to `found`.
-    pub(super) fn into_contribution(&mut self) -> Contribution {
+    pub(super) fn take_contribution(&mut self) -> Contribution {
         Contribution {
             initial_range: self.initial.as_ref().map(|state| (state.first, state.next)),
             lowest_truncation: self.cut,

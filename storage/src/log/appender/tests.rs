@@ -29,7 +29,7 @@ fn two_rounds(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<Entr
         let mut once = once.lock().unwrap_or_else(PoisonError::into_inner);
         if step.call == Call::Sync && !std::mem::replace(&mut *once, true) {
             begun.send(()).expect("somebody waits");
-            while held.0.rounds.waiting() < others {
+            while held.0.queue.waiting() < others {
                 thread::yield_now();
             }
         }
@@ -210,7 +210,7 @@ fn a_panic_of_the_thread_that_writes_stops_the_log_and_nobody_waits_for_ever() {
     let held = appender.clone();
     fs.on_step(move |_, step| {
         if step.call == Call::Write {
-            while held.0.rounds.waiting() < 3 {
+            while held.0.queue.waiting() < 3 {
                 thread::yield_now();
             }
             panic!("on purpose");

@@ -300,7 +300,7 @@ fn p_is_the_end_of_what_is_proven_before_the_page_of_the_first_unproven_byte() {
         outline
             .batches
             .iter()
-            .nth(outline.proven(tape.header.initial_synced_len, PAGE))
+            .nth(outline.last_sealable(tape.header.initial_synced_len, PAGE))
             .expect("one")
             .end
     };

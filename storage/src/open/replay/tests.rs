@@ -267,7 +267,7 @@ fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
         version.index.find(index, version.state.next).expect("in memory").expect("a hole");
     let segment = stretch.segment;
     let offset = u64::from(stretch.row.offset);
-    let mut scan = Scan::new(&*segment.file, segment.frame(LEN as u64), BATCHES_OFFSET, 0);
+    let mut scan = Scan::new(&*segment.file, segment.read_context(LEN as u64), BATCHES_OFFSET, 0);
     // The sequence before that batch is what its head says.
     let bytes = &mut [0; 40];
     segment.file.read_at(bytes, offset).expect("reads");
@@ -304,7 +304,7 @@ fn an_open_finds_every_group_as_its_batches_left_it() {
     store.remove(b);
     let opened = store.open().expect("opens");
     assert_eq!(found(&opened), store.logs);
-    assert_eq!((opened.log_id, opened.x.seq), (store.tape.header.log_id, store.tape.seq));
+    assert_eq!((opened.log_id, opened.valid_end.seq), (store.tape.header.log_id, store.tape.seq));
     assert_eq!(opened.report.verdict, Some(Verdict::CleanEnd));
     assert_eq!(store.logs.keys().copied().collect::<Vec<_>>(), [0, a, c]);
 }
@@ -386,7 +386,7 @@ fn a_gap_stops_the_groups_that_wrote_there_and_no_others() {
     assert_eq!((&found[&b], &found[&0]), (&store.logs[&b], &store.logs[&0]));
     assert_eq!(found[&a].entries, before[&a].entries, "as it was before");
     assert_eq!(found[&c].hard, store.logs[&c].hard, "a promise is never forgotten");
-    assert_eq!(opened.aside, [1].into());
+    assert_eq!(opened.quarantined, [1].into());
 }
 
 #[test]

@@ -155,9 +155,9 @@ fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_re
         assert!(matches!(log.at(7), Err(Error::Io { .. })), "at once is once");
     }
     assert_eq!(log.lacks(), []);
-    std::thread::sleep(APART);
+    std::thread::sleep(RETRY_INTERVAL);
     assert!(matches!(log.at(7), Err(Error::Io { .. })));
-    std::thread::sleep(APART);
+    std::thread::sleep(RETRY_INTERVAL);
     log.reader().published.retry_failed_reads(Instant::now());
     assert!(matches!(log.at(7), Err(Error::Faulty { .. })));
     assert_eq!(log.lacks(), [lack(7)], "its checksum stands in another sector");
@@ -168,11 +168,21 @@ fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_re
 fn a_failure_that_passes_is_forgotten() {
     let holes = FaultyEntries::default();
     let start = Instant::now();
-    assert!(!holes.fails(7, start) && !holes.fails(7, start) && !holes.fails(7, start + APART / 2));
-    assert!(!holes.fails(7, start + APART));
-    assert_eq!((holes.due(start + APART), holes.due(start + 2 * APART)), (vec![], vec![7]));
-    assert!(!holes.fails(8, start + 2 * APART), "each entry by itself");
-    assert!(holes.fails(7, start + 2 * APART));
+    assert!(
+        !holes.record_failure(7, start)
+            && !holes.record_failure(7, start)
+            && !holes.record_failure(7, start + RETRY_INTERVAL / 2)
+    );
+    assert!(!holes.record_failure(7, start + RETRY_INTERVAL));
+    assert_eq!(
+        (
+            holes.due_for_retry(start + RETRY_INTERVAL),
+            holes.due_for_retry(start + 2 * RETRY_INTERVAL)
+        ),
+        (vec![], vec![7])
+    );
+    assert!(!holes.record_failure(8, start + 2 * RETRY_INTERVAL), "each entry by itself");
+    assert!(holes.record_failure(7, start + 2 * RETRY_INTERVAL));
 }
 
 #[test]
@@ -191,7 +201,7 @@ fn the_scrubber_finds_every_hole_behind_bad_payloads_bad_heads_and_unreadable_se
         for _ in 0..3 {
             let segment = Arc::clone(&log.wal().sealed_segments()[0]);
             log.wal().scrub(&segment, u64::MAX).unwrap_err();
-            std::thread::sleep(APART);
+            std::thread::sleep(RETRY_INTERVAL);
         }
         let found = log.lacks();
         let wanted: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();

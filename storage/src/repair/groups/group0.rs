@@ -58,7 +58,7 @@ pub(crate) fn salvage(
     let believed: BTreeSet<SegmentId> = believed.map(|member| member.header.id).collect();
     let is_read = |id| id != top.header.id && !believed.contains(&id);
     let hits = own.whose.affected_groups().iter().filter(|(_, gap)| is_read(gap.segment));
-    groups.hits = hits.map(|(&number, gap)| (number, gap.segment)).collect();
+    groups.lost_in_older = hits.map(|(&number, gap)| (number, gap.segment)).collect();
     let mut found = own.found;
     if let Some(group) = groups.groups.get(&0) {
         let ledger = &mut found.ledger;

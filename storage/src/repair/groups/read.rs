@@ -67,7 +67,7 @@ pub(super) fn read(
     reading.settle(&ending, &heard);
     let is_refused = reading.whose.first_unattributed().is_some();
     let (members, hits) = (reading.members, BTreeMap::new());
-    Ok(SalvagedGroups { header, sealed, shared, groups: members, hits, is_refused })
+    Ok(SalvagedGroups { header, sealed, shared, groups: members, lost_in_older: hits, is_refused })
 }
 
 impl SalvagedGroup {
@@ -79,7 +79,7 @@ impl SalvagedGroup {
             initial: (now.clone(), 0),
             current: now,
             corruption: None,
-            is_noted: false,
+            is_marked_corrupt: false,
             may_hide_hard_state: false,
             tail_may_be_lost: false,
         }
@@ -143,7 +143,7 @@ impl GroupsReader {
             initial: begins,
             current: now,
             corruption: harm,
-            is_noted,
+            is_marked_corrupt: is_noted,
             may_hide_hard_state: hides_promise,
             tail_may_be_lost: is_doubtful,
         };

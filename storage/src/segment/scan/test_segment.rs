@@ -263,7 +263,7 @@ impl TestSegment {
         offset + BATCH_HEADER_LEN as u64 + 16 + 32 + 8
     }
 
-    pub(crate) fn frame(&self) -> ReadContext {
+    pub(crate) fn read_context(&self) -> ReadContext {
         ReadContext::of(&self.header, self.bytes.len() as u64)
     }
 

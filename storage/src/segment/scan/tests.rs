@@ -16,7 +16,7 @@ use crate::{
 /// Offsets of all batches that the scan yields, and where it stops.
 fn walk(tape: &TestSegment) -> (Vec<u64>, ScanEnd) {
     let image = CountingFile::of(tape);
-    let mut scan = Scan::new(&image, tape.frame(), BATCHES_OFFSET, 0);
+    let mut scan = Scan::new(&image, tape.read_context(), BATCHES_OFFSET, 0);
     let mut offsets = Vec::new();
     loop {
         match scan.next().expect("readable").0 {
@@ -30,7 +30,7 @@ fn walk(tape: &TestSegment) -> (Vec<u64>, ScanEnd) {
 fn found(tape: &TestSegment, from: u64, seq: u64) -> Vec<u64> {
     let image = CountingFile::of(tape);
     let mut offsets = Vec::new();
-    search(&image, tape.frame(), from, seq, |found| {
+    search(&image, tape.read_context(), from, seq, |found| {
         let SearchHit::Batch(at, bytes) = found else { panic!("no end marks here") };
         assert_eq!(bytes.len(), at.header.len());
         offsets.push(at.offset);
@@ -150,7 +150,7 @@ fn a_payload_full_of_forged_heads_is_not_found_and_costs_one_read() {
         assert_eq!(real.len(), 8);
         real.iter().for_each(|&at| tape.flip(at + 4));
         let image = CountingFile::of(&tape);
-        search(&image, tape.frame(), x, 1, |_| panic!("found something")).expect("reads");
+        search(&image, tape.read_context(), x, 1, |_| panic!("found something")).expect("reads");
         let read = image.read.load(Ordering::Relaxed);
         assert!(read < 2 * image.bytes.len() as u64, "{read} bytes read");
     }
@@ -168,7 +168,7 @@ fn a_forged_length_makes_nobody_read_a_body() {
     }
     assert!(heads > 5000);
     let image = CountingFile::of(&tape);
-    search(&image, tape.frame(), BATCHES_OFFSET, 1, |_| ControlFlow::Continue(()))
+    search(&image, tape.read_context(), BATCHES_OFFSET, 1, |_| ControlFlow::Continue(()))
         .expect("readable");
     let read = image.read.load(Ordering::Relaxed);
     assert!(read < 3 * image.bytes.len() as u64, "{read} bytes read for {heads} heads");
@@ -195,7 +195,7 @@ fn a_body_that_rotted_is_told_from_a_head_that_did() {
     let at = tape.entry(2, 10);
     tape.flip(TestSegment::payload_at(at));
     let image = CountingFile::of(&tape);
-    let mut scan = Scan::new(&image, tape.frame(), BATCHES_OFFSET, 0);
+    let mut scan = Scan::new(&image, tape.read_context(), BATCHES_OFFSET, 0);
     for _ in 0..3 {
         assert!(matches!(scan.next().expect("readable").0, ScanStep::Batch(_)));
     }

@@ -47,7 +47,7 @@ fn start_flusher(watermark: &Arc<Watermark>, sync: fn(&Watermark)) -> thread::Jo
         });
         syncs.into_inner()
     });
-    wait_until(|| watermark.lock().helper == FlusherState::Idle);
+    wait_until(|| watermark.lock().flusher == FlusherState::Idle);
     flusher
 }
 

@@ -61,23 +61,23 @@ fn a_spare_that_is_late_waits_for_the_disk_after_each_quarter_of_a_mebibyte() {
     let to = late.as_ref().expect("half of it").len;
     assert!((5 * MIB / 2..3 * MIB).contains(&to), "{to}");
     assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(FILL_STEP));
-    assert_eq!(fs.count(Call::Sync) - syncs, due / ROUND);
+    assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN);
     // The writer pauses: the rest at once.
     log.wal().prepare_next_file(&mut late, true).expect("prepares");
     assert!(log.wal().writer().file_pool.is_ready() && late.is_none());
-    assert_eq!(fs.count(Call::Sync) - syncs, due / ROUND + (4 * MIB - to).div_ceil(ROUND));
+    assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN + (4 * MIB - to).div_ceil(FILL_LEN));
 }
 
 #[test]
 fn the_more_is_due_the_more_comes_at_once() {
     for idle in [false, true] {
-        assert_eq!(round(1, idle), (FILL_STEP, false));
-        assert_eq!(round(ROUND - 1, idle), (FILL_STEP, false));
-        assert_eq!(round(ROUND, idle), (ROUND, true));
-        assert_eq!(round(FAR - 1, idle), (ROUND, true));
+        assert_eq!(fill_amount(1, idle), (FILL_STEP, false));
+        assert_eq!(fill_amount(FILL_LEN - 1, idle), (FILL_STEP, false));
+        assert_eq!(fill_amount(FILL_LEN, idle), (FILL_LEN, true));
+        assert_eq!(fill_amount(FAR_AHEAD_LEN - 1, idle), (FILL_LEN, true));
     }
-    assert_eq!(round(FAR, false), (ROUND_MAX, true));
-    assert_eq!(round(FAR, true), (ROUND, true), "who comes back would meet it");
+    assert_eq!(fill_amount(FAR_AHEAD_LEN, false), (FILL_LEN_MAX, true));
+    assert_eq!(fill_amount(FAR_AHEAD_LEN, true), (FILL_LEN, true), "who comes back would meet it");
 }
 
 #[test]

@@ -36,7 +36,7 @@ impl Wal {
         }
         let capacity = writer.file_pool.ballast.batch_capacity(writer.state_len);
         let next = self.cheapest_takeover(writer, next, capacity);
-        let replaces = !next.names(writer.stream.active());
+        let replaces = !next.has_predecessor(writer.stream.active());
         let is_writable = writer.stream.halted().is_none();
         if !replaces && is_writable && writer.standby_used().is_some() && self.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
@@ -71,8 +71,11 @@ impl Wal {
         if self.is_removed(writer) {
             return next;
         }
-        let next =
-            if next.names(writer.stream.active()) { next } else { self.after_failure(writer) };
+        let next = if next.has_predecessor(writer.stream.active()) {
+            next
+        } else {
+            self.after_failure(writer)
+        };
         if next.tail_len() <= small {
             return next;
         }
