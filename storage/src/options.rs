@@ -46,6 +46,7 @@ pub struct Options {
     pub(crate) on_damage: OnDamage,
     pub(crate) read_mode: ReadMode,
     pub(crate) background: bool,
+    pub(crate) manual_worker: bool,
     pub(crate) scrub_rate: u64,
     pub(crate) idle_marker: Duration,
     pub(crate) snapshots_kept: usize,
@@ -77,6 +78,7 @@ impl Default for Options {
             on_damage: OnDamage::Refuse,
             read_mode: ReadMode::default(),
             background: true,
+            manual_worker: false,
             scrub_rate: 16 << 20,
             idle_marker: Duration::from_millis(200),
             snapshots_kept: 2,
@@ -191,6 +193,20 @@ impl Options {
     pub fn carry(mut self, carry: bool) -> Self {
         self.carry = carry;
         self
+    }
+
+    /// Starts no threads, so that a deterministic test can run the background tasks through
+    /// `Log::run_worker`. Callbacks run as they do without `background`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn manual_worker(mut self, manual: bool) -> Self {
+        self.manual_worker = manual;
+        self
+    }
+
+    /// Whether the log may start threads.
+    pub(crate) const fn has_threads(&self) -> bool {
+        self.background && !self.manual_worker
     }
 
     /// Bytes at the end of a segment that batches with entries leave alone, so that votes,

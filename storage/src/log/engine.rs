@@ -3,8 +3,13 @@
 //! Above: `log`, whose handles keep it alive. Below: `write`, which does the work; `open`, which found it.
 //! INVARIANT: the lock is held until nothing is written any more and the threads have ended.
 
-use std::{any::Any, sync::Arc, thread::JoinHandle};
+use std::{
+    any::Any,
+    sync::{Arc, Mutex},
+    thread::JoinHandle,
+};
 
+use super::test_hooks::ManualWorker;
 use crate::{
     open::{Opened, report::RecoveryReport},
     write::{Wal, scrub, wake::Wake, worker},
@@ -17,6 +22,7 @@ pub(crate) struct Engine {
     threads: Vec<JoinHandle<()>>,
     /// Stops the stall monitor.
     monitor_wake: Arc<Wake>,
+    pub(super) manual_worker: Mutex<Option<ManualWorker>>,
     /// Held as long as the directory is open.
     _lock: Box<dyn Any + Send + Sync>,
 }
@@ -28,7 +34,7 @@ impl Engine {
         let wal = Arc::new(wal);
         let mut threads = Vec::new();
         let monitor_wake = Arc::<Wake>::default();
-        if wal.options.background {
+        if wal.options.has_threads() {
             let background = Arc::downgrade(&wal);
             threads.extend(spawn("hardlog-keeper", move || worker::run(&background)));
             let scrubber = Arc::downgrade(&wal);
@@ -36,7 +42,8 @@ impl Engine {
             let (wal, wake) = (Arc::clone(&wal), Arc::clone(&monitor_wake));
             threads.extend(spawn("hardlog-monitor", move || super::monitor::run(&wal, &wake)));
         }
-        (Arc::new(Self { wal, threads, monitor_wake, _lock: lock }), report)
+        let manual_worker = Mutex::default();
+        (Arc::new(Self { wal, threads, monitor_wake, manual_worker, _lock: lock }), report)
     }
 
     pub(crate) const fn wal(&self) -> &Arc<Wal> {

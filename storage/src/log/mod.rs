@@ -10,6 +10,7 @@ mod future;
 pub(crate) mod groups;
 mod monitor;
 mod raft;
+mod test_hooks;
 
 use std::{borrow::Cow, ops::Range, path::Path, sync::Arc};
 
@@ -488,7 +489,7 @@ impl Syncer {
     /// # Errors
     /// `Io`, `Full`, `Poisoned`: whether the write survives is unknown.
     pub fn wait(&self, ticket: Ticket) -> Result<()> {
-        if self.wal.watermark.needs_flusher() && self.wal.options.background {
+        if self.wal.watermark.needs_flusher() && self.wal.options.has_threads() {
             self.wal.flusher.call_once(|| {
                 let wal = Arc::clone(&self.wal);
                 // Not joined: it ends once the log is closed.
@@ -504,7 +505,7 @@ impl Syncer {
     /// As [`Syncer::wait`].
     pub fn sync(&self) -> Result<()> {
         let result = self.wal.sync();
-        if !self.wal.options.background {
+        if !self.wal.options.has_threads() {
             self.wal.watermark.run_callbacks();
             // A syncer can outlive the directory lock.
             let _ = self.wal.snapshots.permit().run(|| {
@@ -530,7 +531,7 @@ impl Syncer {
     pub fn notify(&self, ticket: Ticket, callback: impl FnOnce(Result<()>) + Send + 'static) {
         let watermark = &self.wal.watermark;
         let needs_thread = watermark.notify(ticket.0, Box::new(callback));
-        if !self.wal.options.background {
+        if !self.wal.options.has_threads() {
             if watermark.is_closed() {
                 watermark.run_callbacks();
             }

@@ -185,7 +185,7 @@ impl Wal {
             writer.stream.poison("the log was closed".to_owned());
         }
         self.watermark.close();
-        if !self.options.background {
+        if !self.options.has_threads() {
             self.watermark.run_callbacks();
         }
     }

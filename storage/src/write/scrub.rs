@@ -65,14 +65,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         drop(sealed);
         if let Some(segment) = due {
             seen.retain(|s| s.id != segment.id());
-            logs.iter().for_each(|log| log.faulty.defer_warnings());
-            if let Err(e) = wal.scrub(&segment, wal.options.scrub_rate) {
-                segment.mark_suspect();
-                let (error, segment) = (format_args!("{e:#}"), segment.id());
-                tracing::error!(%error, segment, "a sealed file is damaged, or cannot be read");
-            }
-            logs.iter().for_each(|log| log.faulty.warn_pending());
-            logs.iter().for_each(|log| log.faulty.scrubbed(segment.id()));
+            wal.scrub_and_report(&segment);
             seen.push(ScrubRecord { id: segment.id(), at: Instant::now() });
             continue;
         }
@@ -87,6 +80,19 @@ impl Wal {
     pub(crate) fn sealed_segments(&self) -> Vec<Arc<Segment>> {
         let writer = self.writer();
         writer.stream.chain().iter().filter(|segment| segment.sealed().is_some()).cloned().collect()
+    }
+
+    /// Scrubs a sealed segment, and reports the faulty entries to their groups.
+    pub(crate) fn scrub_and_report(&self, segment: &Segment) {
+        let logs = self.logs();
+        logs.iter().for_each(|log| log.faulty.defer_warnings());
+        if let Err(e) = self.scrub(segment, self.options.scrub_rate) {
+            segment.mark_suspect();
+            let (error, segment) = (format_args!("{e:#}"), segment.id());
+            tracing::error!(%error, segment, "a sealed file is damaged, or cannot be read");
+        }
+        logs.iter().for_each(|log| log.faulty.warn_pending());
+        logs.iter().for_each(|log| log.faulty.scrubbed(segment.id()));
     }
 
     /// The logs of all groups.
