@@ -8,7 +8,11 @@ use std::{
 };
 
 use super::*;
-use crate::{Log, OnDamage, Options, ReadMode, batch::vectored::CachedBytes, log::Ticket};
+use crate::{
+    Log, OnDamage, Options, ReadMode,
+    batch::{BatchHeader, vectored::CachedBytes},
+    log::Ticket,
+};
 
 /// Entries of the sealed segment.
 const COUNT: u64 = 100;

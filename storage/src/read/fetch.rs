@@ -1,0 +1,343 @@
+//! Reads a single entry and verifies its checksum.
+//!
+//! The payload comes from a memory map, the batch cache or a positioned read. `faulty` handles
+//! failed reads, and the iterator in `entries` shares the functions that read from disk.
+
+use std::{ops::Range, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{PROBE_LEN, Region, STRIDE, missing_entry, segment_slice, span};
+use crate::{
+    batch::{BATCH_HEADER_LEN, BatchHeader, crc},
+    entry::{Entry, Index},
+    error::{Error, Evidence, Reason, Result},
+    fs::read_full,
+    group::{Version, index::RowLocation},
+    read::{
+        batch_cache::CachedBatch,
+        location_cache::CachedLocation,
+        lookup::{
+            Lookup, PayloadRef, RunLocation, SegmentSlice, find, find_past_damage, find_refill,
+        },
+        published::PublishedLog,
+    },
+    segment::Segment,
+};
+
+/// Of a large batch, so many entries around the one that is read are noted.
+const NOTED: u64 = 64;
+
+/// The bytes at `place` of the file, of which `bytes` begin at `base`.
+fn slice(bytes: &Bytes, base: u64, place: &Range<u64>) -> Option<Bytes> {
+    let from = usize::try_from(place.start.checked_sub(base)?).ok()?;
+    let to = usize::try_from(place.end.checked_sub(base)?).ok()?;
+    (from <= to && to <= bytes.len()).then(|| bytes.slice(from..to))
+}
+
+/// A long payload of a batch in memory.
+fn long(kept: &CachedBatch, payload: &PayloadRef) -> Option<Bytes> {
+    let from = usize::try_from(payload.range.start.checked_sub(kept.offset)?).ok()?;
+    kept.bytes.payload(from, usize::try_from(payload.range.end - payload.range.start).ok()?)
+}
+
+impl PublishedLog {
+    /// The entry at `index`, if it is known where it lies and its bytes check. Whatever is not right
+    /// is left to [`Self::read`], which finds out what it is.
+    pub(super) fn read_known(&self, index: Index) -> Option<Entry> {
+        // The bytes, or the file that has them.
+        let (id, place, found) = {
+            // No copy of the version is taken: nothing in here waits for anything.
+            let version = self.newest();
+            if index < version.state.first || index >= version.state.next {
+                return None;
+            }
+            let segment = version
+                .index
+                .sealed_at(index)
+                .filter(|_| version.index.refill_location(index).is_none())?;
+            let place = self.locations.get(segment.id(), index)?;
+            let range = place.start as usize..place.start as usize + place.len as usize;
+            let mapped = segment.mapped().filter(|map| range.end <= map.len());
+            let found = mapped.map(|map| map.slice(range)).ok_or_else(|| Arc::clone(segment));
+            (version.index.id(index)?, place, found)
+        };
+        let payload = match found {
+            Ok(bytes) => bytes,
+            Err(segment) => {
+                let mut bytes = vec![0; place.len as usize];
+                let read = read_full(&*segment.file, &mut bytes, u64::from(place.start)).ok()?;
+                bytes.truncate(read);
+                bytes.into()
+            }
+        };
+        (crc::hash(&payload) == place.crc).then_some(Entry { id, payload })
+    }
+
+    /// The entry at `index` of the window of `version`.
+    pub(crate) fn read(&self, version: &Version, index: Index) -> Result<Entry> {
+        self.try_read(version, index).or_else(|e| self.handle_read_error(version, index, e))
+    }
+
+    fn try_read(&self, version: &Version, index: Index) -> Result<Entry> {
+        if let Some((segment, offset)) = version.index.refill_location(index) {
+            return self.read_refill(version, (segment, offset), index);
+        }
+        let Some(stretch) = version.index.find(index, version.state.next)? else {
+            return Err(missing_entry(self, index));
+        };
+        let (payload, bytes) = match self.in_memory(&stretch, index, version.seq) {
+            Some(found) => found,
+            // One read for small batches, two for large ones.
+            None => self.on_disk(
+                &stretch,
+                (span(&stretch).min(PROBE_LEN), PROBE_LEN),
+                index,
+                |region, run| Some(self.found(&stretch, (&region.bytes, region.base), run, index)),
+            )?,
+        };
+        match bytes {
+            None => self.read_payload(stretch.segment, &payload),
+            bytes => self.checked(stretch.segment, &payload, bytes),
+        }
+    }
+
+    /// As [`Self::try_read`], with as few other bytes as can be.
+    pub(super) fn read_narrow(&self, version: &Version, index: Index) -> Result<Entry> {
+        let stretch = version.index.find(index, version.state.next)?;
+        let stretch = stretch.filter(|_| version.index.refill_location(index).is_none());
+        let Some(stretch) = stretch else { return self.try_read(version, index) };
+        let least = (BATCH_HEADER_LEN, BATCH_HEADER_LEN);
+        let payload = self.on_disk(&stretch, least, index, |_, run| Some(run.payload(index)))?;
+        self.read_payload(stretch.segment, &payload)
+    }
+
+    /// From the map or from the recent batches.
+    fn in_memory(
+        &self,
+        stretch: &RowLocation<'_>,
+        index: Index,
+        seq: u64,
+    ) -> Option<(PayloadRef, Option<Bytes>)> {
+        let segment = stretch.segment;
+        let look = |bytes: &Bytes, base, offset| {
+            let piece = segment_slice(segment, self.number, (bytes, base));
+            let Lookup::Run(run) = find(piece, offset, index) else { return None };
+            Some(self.found(stretch, (bytes, base), &run, index))
+        };
+        let from = u64::from(stretch.row.offset);
+        if let Some(map) = segment.mapped() {
+            return look(map, 0, from);
+        }
+        let (between, seq) = stretch.in_memory(seq);
+        // The heads of batches say enough: long payloads stay where they are.
+        let look = |kept: &CachedBatch| {
+            let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset, kept.offset)?;
+            let bytes = bytes.or_else(|| long(kept, &payload));
+            Some((payload, bytes))
+        };
+        self.shared.recent().find(segment.id(), between, seq, look)
+    }
+
+    /// Where the payload of `index` lies, which is one of `run`; and its bytes, if they are among these,
+    /// which begin at `base` of the file.
+    fn found(
+        &self,
+        stretch: &RowLocation<'_>,
+        (bytes, base): (&Bytes, u64),
+        run: &RunLocation<'_>,
+        index: Index,
+    ) -> (PayloadRef, Option<Bytes>) {
+        let piece = segment_slice(stretch.segment, self.number, (bytes, base));
+        self.cache_locations(piece, stretch, run, index);
+        let payload = run.payload(index);
+        let bytes = slice(bytes, base, &payload.range);
+        (payload, bytes)
+    }
+
+    /// Reads a stretch, `len` bytes at first and then `least`, up to the run that holds `index`; and more of
+    /// its batch, until `take` has enough.
+    pub(super) fn on_disk<T>(
+        &self,
+        stretch: &RowLocation<'_>,
+        (mut len, least): (usize, usize),
+        index: Index,
+        take: impl Fn(&Region, &RunLocation<'_>) -> Option<T>,
+    ) -> Result<T> {
+        let (segment, mut offset) = (stretch.segment, u64::from(stretch.row.offset));
+        let lost = |offset| Err(self.damage(segment, offset, index, Reason::BatchHead));
+        loop {
+            let region = self.region(segment, offset, len)?;
+            let (at, need) = match find(region.as_slice(segment), offset, index) {
+                Lookup::Run(run) => match take(&region, &run) {
+                    Some(taken) => return Ok(taken),
+                    None => (run.batch, usize::try_from(run.end - run.batch).unwrap_or(STRIDE)),
+                },
+                Lookup::NeedMore { offset, len } => (offset, len),
+                Lookup::BadHeader { offset: at } => match self.past_damage(stretch, index)? {
+                    Some(batch) if batch > offset => (batch, least),
+                    _ => return lost(at),
+                },
+            };
+            if at == offset && need <= len {
+                return lost(offset);
+            }
+            (offset, len) = (at, need.max(least));
+        }
+    }
+
+    /// The batch of the row that holds `index`, if only damage of markers or of others' batches hides it.
+    fn past_damage(&self, stretch: &RowLocation<'_>, index: Index) -> Result<Option<u64>> {
+        let row = u64::from(stretch.row.offset);
+        let region = self.region(stretch.segment, row, span(stretch).min(STRIDE))?;
+        Ok(find_past_damage(region.as_slice(stretch.segment), row, index))
+    }
+
+    /// Notes where entries lie: of a large batch those around `index`, of small ones all of the row.
+    fn cache_locations(
+        &self,
+        piece: SegmentSlice<'_>,
+        stretch: &RowLocation<'_>,
+        run: &RunLocation<'_>,
+        index: Index,
+    ) {
+        if !stretch.sealed || stretch.is_rewritten {
+            return;
+        }
+        if span(stretch) > PROBE_LEN {
+            let first = (index / NOTED * NOTED).max(stretch.row.first);
+            return self.note_run(stretch, run, first..(first | (NOTED - 1)).saturating_add(1));
+        }
+        let (mut offset, mut next) = (u64::from(stretch.row.offset), stretch.row.first);
+        while next < stretch.next {
+            let Lookup::Run(run) = find(piece, offset, next) else { return };
+            if !run.is_only_run || run.run.first.index != next {
+                return;
+            }
+            self.note_run(stretch, &run, next..Index::MAX);
+            (offset, next) = (run.after, run.run.last() + 1);
+        }
+    }
+
+    /// Notes those entries of a run that lie within `wanted` and count here.
+    fn note_run(&self, stretch: &RowLocation<'_>, run: &RunLocation<'_>, wanted: Range<Index>) {
+        let first = run.run.first.index.max(wanted.start);
+        let end = (run.run.last() + 1).min(wanted.end).min(stretch.next);
+        if !run.is_only_run {
+            return;
+        }
+        let places = (first..end).map_while(|index| {
+            let PayloadRef { range: place, crc, .. } = run.payload(index);
+            let len = u32::try_from(place.end - place.start).ok()?;
+            Some((index, CachedLocation { start: u32::try_from(place.start).ok()?, len, crc }))
+        });
+        self.locations.put(stretch.segment.id(), places);
+    }
+
+    fn region(&self, segment: &Segment, base: u64, len: usize) -> Result<Region> {
+        let max = segment
+            .header
+            .read_len_max()
+            .min(segment.preallocated_len())
+            .max(segment.header.batch_max);
+        let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
+        // Not beyond P: a failed writeback may have made sectors there unreadable, and they count for
+        // nothing. (A version from before the failure may still point there.)
+        let left = match segment.sealed() {
+            Some((end, _)) if base < end => usize::try_from(end - base).unwrap_or(usize::MAX),
+            _ => usize::MAX,
+        };
+        let mut bytes = vec![0; len.min(max).min(left)];
+        let read = read_full(&*segment.file, &mut bytes, base)
+            .map_err(|e| Error::io("read", &segment.path, e))?;
+        bytes.truncate(read);
+        Ok(Region { bytes: bytes.into(), base, number: self.number })
+    }
+
+    fn read_payload(&self, segment: &Segment, payload: &PayloadRef) -> Result<Entry> {
+        let len = usize::try_from(payload.range.end - payload.range.start).unwrap_or(usize::MAX);
+        let region = self.region(segment, payload.range.start, len)?;
+        self.checked(segment, payload, slice(&region.bytes, region.base, &payload.range))
+    }
+
+    pub(super) fn read_refill(
+        &self,
+        version: &Version,
+        (segment, offset): (&Segment, u32),
+        index: Index,
+    ) -> Result<Entry> {
+        match self.find_refill(version, (segment, offset), index)? {
+            (payload, None) => self.read_payload(segment, &payload),
+            (payload, bytes) => self.checked(segment, &payload, bytes),
+        }
+    }
+
+    /// Where the payload lies that refilled `index`, in the batch at `offset`; and its bytes, if they were
+    /// read too.
+    pub(super) fn find_refill(
+        &self,
+        version: &Version,
+        (segment, offset): (&Segment, u32),
+        index: Index,
+    ) -> Result<(PayloadRef, Option<Bytes>)> {
+        let (salt, offset) = (segment.header.salt, u64::from(offset));
+        let look = |bytes: &Bytes, base| {
+            let payload =
+                find_refill(segment_slice(segment, self.number, (bytes, base)), offset, index)?;
+            let bytes = slice(bytes, base, &payload.range);
+            Some((payload, bytes))
+        };
+        let here = (offset, offset + 1);
+        // It may not be in the file yet.
+        let recent = self.shared.recent().find(segment.id(), here, version.seq, |kept| {
+            let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset)?;
+            let bytes = bytes.or_else(|| long(kept, &payload));
+            Some((payload, bytes))
+        });
+        if let Some(found) = recent {
+            return Ok(found);
+        }
+        let mut len = PROBE_LEN;
+        loop {
+            let region = self.region(segment, offset, len)?;
+            if let Some(found) = look(&region.bytes, region.base) {
+                return Ok(found);
+            }
+            let head = region
+                .bytes
+                .get(..BATCH_HEADER_LEN)
+                .and_then(|b| BatchHeader::peek(b, salt, offset));
+            match head.map(|head| head.metadata_len()).filter(|need| *need > len) {
+                Some(need) if region.bytes.len() == len => len = need,
+                _ => return Err(self.damage(segment, offset, index, Reason::BatchHead)),
+            }
+        }
+    }
+
+    /// The entry, if its bytes are all there and check.
+    fn checked(
+        &self,
+        segment: &Segment,
+        payload: &PayloadRef,
+        bytes: Option<Bytes>,
+    ) -> Result<Entry> {
+        match bytes.filter(|bytes| crc::hash(bytes) == payload.crc) {
+            Some(bytes) => Ok(Entry { id: payload.id, payload: bytes }),
+            None => {
+                let (offset, index) = (payload.range.start, payload.id.index);
+                Err(self.damage(segment, offset, index, Reason::Payload))
+            }
+        }
+    }
+
+    pub(super) fn damage(
+        &self,
+        segment: &Segment,
+        offset: u64,
+        index: Index,
+        reason: Reason,
+    ) -> Error {
+        Error::corrupt(&segment.path, offset, reason, Evidence::Sealed)
+            .with_entries(Some((index, index)))
+    }
+}
