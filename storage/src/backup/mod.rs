@@ -199,7 +199,7 @@ pub fn restore(
 
 fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
     if is_below(to.root(), from.root()) {
-        let why = io::Error::new(io::ErrorKind::InvalidInput, "it lies inside the log itself");
+        let why = io::Error::new(io::ErrorKind::InvalidInput, "the target is inside the log directory");
         return Err(Error::io("back up to", to.root(), why));
     }
     refuse_what_is_there(to)?;

@@ -158,7 +158,7 @@ fn a_copy_below_the_log_itself_is_refused_and_leaves_nothing() {
         backup(&DiskFs::new(&log), &DiskFs::new(home.path().join(place)), &mut |_| {})
     };
     let refused = backup_to("log/kept").expect_err("a place in the log").to_string();
-    assert!(refused.contains("log/kept: it lies inside the log"), "{refused}");
+    assert!(refused.contains("log/kept: the target is inside the log"), "{refused}");
     assert!(!log.join("kept").exists());
     for beside in ["log.kept", "log/../kept"] {
         backup_to(beside).expect("copies");

@@ -197,14 +197,14 @@ impl Analyzer<'_> {
     fn torn(&mut self, top: &ScannedSegment, ending: WalkEnd) {
         let severity = if self.live { Severity::Note } else { Severity::Warning };
         let mut says = match ending.later_header_count {
-            _ if self.live => "a write of the live process may be under way".to_owned(),
+            _ if self.live => "the running process may be in the middle of a write".to_owned(),
             0 if top.header.recycled => {
-                "the file was used before, and behind its end stand bytes of an older \
-                 segment; nothing states whether any that are gone were durable"
+                "the segment is recycled and stale data follows its last batch; no record \
+                 shows whether durable batches were lost"
                     .to_owned()
             }
-            0 => "nothing later states that it was durable".to_owned(),
-            n => format!("nothing later states that it was durable; valid heads behind it: {n}"),
+            0 => "no later record shows that it was durable".to_owned(),
+            n => format!("no later record shows that it was durable; valid batch headers after it: {n}"),
         };
         let path = segment_path(self.fs, top.header.id);
         // A live writer may have extended the file since its length was read.
@@ -231,12 +231,12 @@ impl Analyzer<'_> {
         let hs = state.hard_state;
         let finding = |code| Finding::new(code, Severity::Error, path).for_group(number);
         if hs.commit > 0 && hs.commit >= state.next {
-            let says = format!("commit {} and the next entry is {}", hs.commit, state.next);
+            let says = format!("the commit index is {} but the log ends before entry {}", hs.commit, state.next);
             self.find(finding(Code::W403).with_detail(says));
         }
         // A term of 0 means that the embedder keeps its hard state elsewhere.
         if let Some(last) = state.last_id().filter(|last| hs.term > 0 && last.term > hs.term) {
-            let says = format!("term {} and entry {} of term {}", hs.term, last.index, last.term);
+            let says = format!("the hard state has term {} but entry {} has term {}", hs.term, last.index, last.term);
             let indexes = Some((last.index, last.index));
             self.find(finding(Code::W404).entries(indexes, Some(last.term)).with_detail(says));
         }
@@ -244,7 +244,7 @@ impl Analyzer<'_> {
             && mark.id.index.saturating_add(1) < state.first
         {
             let says = format!(
-                "the newest mark is of entry {} and the log begins at {}",
+                "the marked snapshot ends at entry {} but the log starts at {}",
                 mark.id.index, state.first
             );
             let indexes = Some((mark.id.index + 1, state.first - 1));
@@ -267,7 +267,7 @@ impl Analyzer<'_> {
             && ending.seq != sealed.last_seq
         {
             let says = format!(
-                "the batches end with sequence {} and the successor states {}",
+                "the last batch has sequence {} but the next segment records {}",
                 ending.seq, sealed.last_seq
             );
             let path = segment_path(self.fs, member.header.id);
@@ -301,7 +301,7 @@ impl Analyzer<'_> {
             && !(ended < next && begins == Some((next, next)))
         {
             let says =
-                format!("the entries end before {ended} and the successor goes on at {next}");
+                format!("the entries end before {ended} but the next segment continues at {next}");
             let path = segment_path(self.fs, member.header.id);
             self.find(
                 Finding::new(Code::W401, Severity::Error, path).for_group(number).with_detail(says),
@@ -391,7 +391,7 @@ impl Analyzer<'_> {
             self.report.findings.push(finding);
         };
         for id in self.headers.valid.keys().filter(|id| !chain.contains(id)) {
-            left(segment_name(*id), "the chain does not need it: it goes at the next open");
+            left(segment_name(*id), "obsolete segment: the next open deletes it");
         }
         // Beside a segment that the chain misses it is no leftover but evidence.
         let alone = |id: &&SegmentId| {
@@ -403,17 +403,17 @@ impl Analyzer<'_> {
         for (name, _) in &self.inventory.temporary {
             let named = name.contains('/');
             let path = if named { name.clone() } else { format!("{}/{name}", Dir::Tmp.name()) };
-            left(path, "unfinished work: it goes at the next open");
+            left(path, "temporary file: the next open deletes it");
         }
         for finding in &mut self.report.findings {
             // Every log that is being written has one ready, and leaves it when it stops.
             if finding.file_name().starts_with(SPARE) && finding.code == Code::W103 {
                 finding.severity = Severity::Note;
-                finding.detail = "space prepared for the next segment".to_owned();
+                finding.detail = "preallocated for the next segment".to_owned();
             }
         }
         if self.inventory.segments.is_empty() {
-            let says = "there are files of a log, and no segment";
+            let says = "the directory has log files but no segment";
             self.find(Finding::new(Code::W301, Severity::Error, root.clone()).with_detail(says));
         }
         for name in &self.inventory.irregular {

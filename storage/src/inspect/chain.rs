@@ -53,7 +53,7 @@ impl SegmentHeaders {
                         let offset = bad as u64 * crate::batch::PAGE;
                         let finding = Finding::new(Code::W304, Severity::Warning, path)
                             .at(offset, BATCH_HEADER_LEN as u64)
-                            .with_detail("one of the two copies is bad; the other one serves");
+                            .with_detail("one of the two copies is corrupt; the other is used");
                         headers.findings.insert(id, finding);
                     }
                 }
@@ -158,7 +158,7 @@ impl<'a> ChainScan<'a> {
                 let last =
                     own.and_then(|own| own.initial_range).and_then(|(_, next)| next.checked_sub(1));
                 let finding = Finding::new(Code::W301, Severity::Error, path).with_detail(format!(
-                    "segment {} names it as the one before, and counts on it{}",
+                    "segment {} names it as its predecessor and needs it{}",
                     header.id,
                     last.map_or(String::new(), |last| format!(" for entries up to {last}"))
                 ));
@@ -167,18 +167,18 @@ impl<'a> ChainScan<'a> {
             return stand_in;
         };
         if found.log_id != header.log_id {
-            let says = format!("log {} where {} was expected", found.log_id, header.log_id);
+            let says = format!("found log {}, expected {}", found.log_id, header.log_id);
             self.findings.push(Finding::new(Code::W303, Severity::Error, path).with_detail(says));
             return stand_in;
         }
         if found.salt != named.salt || named.id >= header.id {
-            let says = format!("not the file that segment {} names as the one before", header.id);
+            let says = format!("not the file that segment {} names as its predecessor", header.id);
             self.findings.push(Finding::new(Code::W302, Severity::Error, path).with_detail(says));
             return stand_in.filter(|_| named.id < header.id);
         }
         if len < named.sealed_len {
             let says = format!(
-                "{len} bytes, where segment {} states that {} were durable",
+                "the file has {len} bytes, but segment {} records that {} were durable",
                 header.id, named.sealed_len
             );
             let finding = Finding::new(Code::W302, Severity::Error, path);
@@ -195,13 +195,13 @@ impl<'a> ChainScan<'a> {
         let says = match (member.sealed.is_some(), member.indexed, there) {
             (true, true, _) | (false, _, false) => return,
             (true, false, true) if says_damaged(self.fs, member) => return,
-            (true, false, true) => "it is bad, or speaks of another segment",
+            (true, false, true) => "it is corrupt or describes another segment",
             (true, false, false) => "it is missing",
             (false, ..) if id != self.headers.newest => return,
             (false, _, true) => return self.check_sealed_top(member, &path),
         };
         let finding = Finding::new(Code::W104, Severity::Warning, path)
-            .with_detail(format!("{says}: an open scans the segment and makes it again"));
+            .with_detail(format!("{says}: the next open rebuilds it from the segment"));
         self.findings.push(finding);
     }
 
@@ -211,12 +211,12 @@ impl<'a> ChainScan<'a> {
         let finding = if indexed_end(self.fs, &member.header).is_some() {
             let successor = segment_path(self.fs, id.saturating_add(1));
             Finding::new(Code::W301, Severity::Error, successor).with_detail(format!(
-                "the index file {} says that segment {id} was sealed, so a newer one existed",
+                "the index file {} shows that segment {id} was sealed, so a newer one existed",
                 index_name(id)
             ))
         } else {
             Finding::new(Code::W104, Severity::Warning, path)
-                .with_detail("it belongs to no sealed segment: it is made again or goes")
+                .with_detail("it belongs to no sealed segment and will be rebuilt or deleted")
         };
         self.findings.push(finding);
     }

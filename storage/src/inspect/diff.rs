@@ -334,7 +334,7 @@ fn finding(
     let terms = format!("term {} in {}, term {} in {}", left.term, name(a), right.term, name(b));
     let says = match difference.breaks {
         None if are_whole => {
-            format!("{terms}: not committed by both, the next leader settles it")
+            format!("{terms}: not committed by both, so the next leader will resolve it")
         }
         None => format!("{terms}: one log is damaged, which may hide what replaced these entries"),
         Some(broken) => format!("{terms}; {broken}"),
@@ -349,14 +349,16 @@ impl std::fmt::Display for Broken {
         match self {
             Self::Bytes(index) => write!(
                 f,
-                "Log Matching is broken: entry {index} has the same term in both and other bytes"
+                "Log Matching is broken: entry {index} has the same term in both logs but \
+                 different payloads"
             ),
             Self::Behind(index) => write!(
                 f,
-                "Log Matching is broken: they agree on the term of entry {index} behind a difference"
+                "Log Matching is broken: the logs agree on the term of entry {index} but \
+                 differ before it"
             ),
             Self::Committed(index) => {
-                write!(f, "State Machine Safety is broken: both call entry {index} committed")
+                write!(f, "State Machine Safety is broken: both logs record entry {index} as committed")
             }
         }
     }

@@ -304,9 +304,9 @@ impl RowEmitter<'_, '_> {
         if flow.is_continue() && ending.verdict == Verdict::Unproven {
             let severity = if self.live { Severity::Note } else { Severity::Warning };
             let says = if found.header.recycled && ending.dropped == 0 {
-                "the file was used before: behind its end stand bytes of an older segment"
+                "the segment is recycled: stale data follows its last batch"
             } else {
-                "nothing later states that it was durable"
+                "no later record shows that it was durable"
             };
             let finding = Finding::new(Code::W101, severity, found.path)
                 .at(ending.valid_end, ending.dropped)

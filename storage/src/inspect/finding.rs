@@ -143,7 +143,7 @@ pub struct Finding {
 }
 
 /// What is said of bytes where only zeros are written.
-const NOT_ZERO: &str = "other bytes where only zeros are written; nothing that counts stands there";
+const NOT_ZERO: &str = "non-zero bytes in padding; no live data is affected";
 
 impl Finding {
     /// Bytes that nobody reads, and that are not as they were written.
@@ -160,21 +160,21 @@ impl Finding {
     pub(crate) fn gap(file: impl Into<PathBuf>, gap: &Gap) -> Self {
         let (code, says) = match gap.cause {
             GapCause::Malformed => {
-                (Code::W204, "a valid batch says what no version of this log writes".to_owned())
+                (Code::W204, "a batch has a valid checksum but malformed contents".to_owned())
             }
             GapCause::NoState => {
                 (Code::W204, "the segment does not begin with a State batch".to_owned())
             }
             GapCause::Sequence(found) => {
-                (Code::W205, format!("sequence {found} where {} was expected", gap.seq))
+                (Code::W205, format!("found sequence {found}, expected {}", gap.seq))
             }
-            GapCause::Zeros => (Code::W201, "zeros where a batch was".to_owned()),
-            GapCause::NoHeader => (Code::W201, "no head of this place".to_owned()),
-            GapCause::Length(len) => (Code::W203, format!("a length of {len} bytes")),
+            GapCause::Zeros => (Code::W201, "found zeros, expected a batch".to_owned()),
+            GapCause::NoHeader => (Code::W201, "no valid batch header at this offset".to_owned()),
+            GapCause::Length(len) => (Code::W203, format!("invalid length of {len} bytes")),
             GapCause::Checksum(stored, computed) => {
                 (Code::W201, format!("stored {stored:08x} computed {computed:08x}"))
             }
-            GapCause::Numbers => (Code::W201, "numbers that no writer writes".to_owned()),
+            GapCause::Numbers => (Code::W201, "invalid values in the batch header".to_owned()),
         };
         Self::new(code, Severity::Error, file)
             .at(gap.from, gap.to - gap.from)

@@ -342,7 +342,7 @@ impl EntryEmitter<'_, '_> {
         let Some(at) = found else {
             let finding = Finding::new(Code::W201, Severity::Error, &segment.path);
             self.why =
-                Some(finding.at(offset, 0).with_detail("the batch that carried them is gone"));
+                Some(finding.at(offset, 0).with_detail("cannot read the batch they were rewritten to"));
             return Ok(ControlFlow::Continue(()));
         };
         let bytes = source.get(offset, at.header.len()).map_err(|e| segment.io(e))?;

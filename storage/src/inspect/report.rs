@@ -301,7 +301,7 @@ impl fmt::Display for VerifyReport {
         match self.summary.window {
             Some((first, next)) if first < next => write!(f, ": log {first}..={}", next - 1)?,
             Some((first, _)) => write!(f, ": empty log, the next entry is {first}")?,
-            None => write!(f, ": window unknown")?,
+            None => write!(f, ": index range unknown")?,
         }
         let HardState { term, commit, .. } = self.summary.hard_state;
         let segments = self.segments.len();

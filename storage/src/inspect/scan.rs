@@ -181,7 +181,7 @@ impl SegmentScan {
                 .with_verdict(Verdict::Corrupt, evidence)
         };
         if !is_known {
-            let says = "a body that is no entry's payload does not check";
+            let says = "checksum mismatch in a metadata value";
             let mut finding = damage(Code::W201, Severity::Error).with_detail(says);
             finding.numbers.clone_from(&slots);
             if self.many && at.header.is_marker() {

@@ -48,7 +48,7 @@ pub(crate) fn check(
             _ => found.group_snapshots.contains_key(&place),
         };
         if !is_there {
-            let says = "the log counts on this snapshot: an open refuses without it";
+            let says = "the log requires this snapshot and cannot be opened without it";
             let finding = Finding::new(Code::W502, Severity::Error, path(fs, &name(place)));
             all.findings.push(finding.for_group(number).with_detail(says));
         }
@@ -89,7 +89,7 @@ fn path(fs: &dyn Fs, name: &str) -> PathBuf {
 
 fn gone(fs: &dyn Fs, place: SnapshotKey, file_len: u64, all: &mut VerifyReport) {
     let name = name(place);
-    let says = "its group is gone: it goes with the next file";
+    let says = "its group was removed; the file will be deleted automatically";
     all.findings.push(Finding::new(Code::W103, Severity::Note, path(fs, &name)).with_detail(says));
     let id = EntryId::new(place.1, place.2);
     let (group, len, marked, sound) = (None, None, false, false);
@@ -131,7 +131,7 @@ fn one(
         Err(e) => all.troubles.push(Trouble::new(path(fs, &name), e)),
     }
     if !marked && log.newest.is_none_or(|newest| newest < (index, term)) && report.sound {
-        let says = "newer than the newest mark: an install or a snapshot that was not finished";
+        let says = "newer than the marked snapshot: its creation or installation did not finish";
         let finding = Finding::new(Code::W103, Severity::Note, path(fs, &name));
         all.findings.push(finding.for_group(number).with_detail(says));
     }
@@ -145,7 +145,7 @@ fn damaged(damage: &Damage, has_trailer: bool, marked: bool) -> Finding {
         _ => Code::W501,
     };
     let (severity, counts) =
-        if marked { (Severity::Error, "counts") } else { (Severity::Warning, "does not count") };
-    let says = format!("{}; the log {counts} on this snapshot", damage.reason);
+        if marked { (Severity::Error, "requires") } else { (Severity::Warning, "does not require") };
+    let says = format!("{}; the log {counts} this snapshot", damage.reason);
     Finding::new(code, severity, &damage.file).at(damage.offset, 0).with_detail(says)
 }

@@ -99,7 +99,7 @@ pub fn apply(
     // Planned without the lock: an open in between has begun a new segment.
     if found.segments.keys().next_back() != work.newest.as_ref() {
         let given = plan.digest.clone();
-        return Err(Refusal::PlanChanged { given, now: "another".to_owned() }.into());
+        return Err(Refusal::PlanChanged { given, now: "unknown".to_owned() }.into());
     }
     check_free_space(&**fs, plan.bytes)?;
     if let Some(to) = how.backup {
@@ -163,7 +163,7 @@ fn rails(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
 /// Bad files keep a name in `quarantine/` before the log lets go of them.
 fn quarantine(fs: &dyn Fs, plan: &Plan, work: &RepairWork) -> Result<()> {
     for (dir, name) in &work.quarantine {
-        let mut note = format!("{name}: set aside by the repair {}\n", plan.digest);
+        let mut note = format!("{name}: quarantined by repair plan {}\n", plan.digest);
         let about = plan.findings.iter().filter(|finding| finding.file_name() == *name);
         about.for_each(|finding| note.push_str(&format!("{finding}\n")));
         quarantine_file(fs, *dir, name, &note)?;

@@ -62,7 +62,7 @@ impl<'a> SegmentWriter<'a> {
         let name = segment_name(id);
         let path = fs.root().join(Dir::Tmp.name()).join(&name);
         let blank = BlankFile::create(fs, name)?;
-        let salt = fs.random().map_err(|e| Error::io("draw the salt of", &path, e))?;
+        let salt = fs.random().map_err(|e| Error::io("generate a salt for", &path, e))?;
         let header = SegmentHeader {
             log_id,
             id,
@@ -76,7 +76,7 @@ impl<'a> SegmentWriter<'a> {
         };
         let seq = predecessor.map_or(0, |p| p.last_seq);
         let mut state = state.into_iter();
-        let begins = (seq, state.next().expect("State is one batch at least"));
+        let begins = (seq, state.next().expect("State has at least one batch"));
         let new = NewSegment::begin(fs, (&blank, path), header, begins)?;
         let at = new.end();
         let (ready, batch) = (Vec::new(), Vec::new());

@@ -353,10 +353,10 @@ impl Patient {
     pub fn mend(self, promises: &[(u64, Bytes)]) -> Result<(Log, RecoveryReport), RepairError> {
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()).into());
         if self.vote_in_doubt() {
-            return refuse("a vote may be forgotten");
+            return refuse("cannot repair from peers: a vote may be lost");
         }
         if self.wants().is_some() {
-            return refuse("not everything that is missing has come");
+            return refuse("cannot repair from peers: some data has not been received yet");
         }
         let loses_end = self.lost_end();
         let Self { disk, fs, staging: aside, options, lock, given, .. } = self;
@@ -371,12 +371,12 @@ impl Patient {
             return refuse(why);
         }
         if plan.loss.is_some() && !loses_end {
-            return refuse("entries would be lost");
+            return refuse("cannot repair from peers: entries would be lost");
         }
         let lock = directory::lock(&*fs)?;
         if let Some(work) = &plan.work {
             if look(&*fs)?.segments.keys().next_back() != work.newest.as_ref() {
-                return refuse("another process has opened the log meanwhile");
+                return refuse("another process opened the log during the repair; try again");
             }
             check_free_space(&*fs, plan.bytes)?;
             execute(&fs, &ask, (&plan, work), &options)?;

@@ -135,23 +135,23 @@ pub enum Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Quarantine(name) => write!(f, "keep {name} in quarantine/ as it is"),
+            Self::Quarantine(name) => write!(f, "keep {name} unmodified in quarantine/"),
             Self::FetchSnapshot(id, len) => write!(
                 f,
                 "copy the snapshot of entry {} (term {}), {len} bytes, from the replica",
                 id.index, id.term
             ),
             Self::FallBack(Some(id)) => {
-                write!(f, "count on the older snapshot of entry {} (term {})", id.index, id.term)
+                write!(f, "fall back to the older snapshot of entry {} (term {})", id.index, id.term)
             }
             Self::FallBack(None) => {
-                f.write_str("count on no snapshot: the log goes back to its beginning")
+                f.write_str("use no snapshot: the log is replayed from its first entry")
             }
             Self::Write(id, after, entries) => {
                 write!(f, "write segment {id}")?;
                 match after {
-                    Some(after) => write!(f, " behind segment {after}")?,
-                    None => f.write_str(" in the place of all others")?,
+                    Some(after) => write!(f, " after segment {after}")?,
+                    None => f.write_str(" to replace all others")?,
                 }
                 match entries {
                     Some((first, last)) => write!(f, ", with entries {first}..{last}"),
@@ -161,13 +161,13 @@ impl fmt::Display for Step {
             Self::WriteGroups(id, after, groups) => {
                 write!(f, "write segment {id}")?;
                 if let Some(after) = after {
-                    write!(f, " behind segment {after}")?;
+                    write!(f, " after segment {after}")?;
                 }
                 let s = if *groups == 1 { "" } else { "s" };
-                write!(f, ", with all that is left of {groups} group{s}")
+                write!(f, ", with the surviving data of {groups} group{s}")
             }
-            Self::Fetch(one, last) if one == last => write!(f, "take entry {one} from the replica"),
-            Self::Fetch(first, last) => write!(f, "take entries {first}..{last} from the replica"),
+            Self::Fetch(one, last) if one == last => write!(f, "copy entry {one} from the replica"),
+            Self::Fetch(first, last) => write!(f, "copy entries {first}..{last} from the replica"),
             Self::Remove(name) => write!(f, "remove {name}"),
             Self::Open => f.write_str("open the log once, and close it"),
         }
@@ -247,10 +247,11 @@ impl Plan {
         }
         let mut ways: Vec<&str> = group.into_iter().collect();
         ways.push(if self.groups.is_empty() {
-            "copy what is lost from a healthy replica: --from-replica DIR; entries are checked by index, term and checksum"
+            "copy the lost data from a healthy replica: --from-replica DIR; entries are \
+             checked by index, term and checksum"
         } else {
-            "copy what the directory's own log has lost from a healthy replica: --from-replica DIR; groups that were \
-             added get nothing from there"
+            "copy the lost data of the default log from a healthy replica: --from-replica \
+             DIR; this does not repair added groups"
         });
         ways.extend([
             "rebuild the node under a new id: remove it from the cluster, empty the directory, add it again",
@@ -288,7 +289,7 @@ impl From<Refusal> for RepairError {
 #[non_exhaustive]
 pub enum Refusal {
     /// The directory is not as it was when the plan was made.
-    #[error("the plan has the digest {now} now, not {given}: read it again")]
+    #[error("the plan has changed (its digest is {now}, not {given}): review the new plan")]
     PlanChanged {
         /// The digest that was given.
         given: String,
@@ -296,10 +297,10 @@ pub enum Refusal {
         now: String,
     },
     /// Entries would be dropped, and their range was not named exactly.
-    #[error("entries {0} would be dropped: that needs --accept-loss {0}")]
+    #[error("entries {0} would be dropped: confirm with --accept-loss {0}")]
     LossNotAccepted(String),
     /// A loss was accepted that the plan does not have.
-    #[error("the plan drops {planned}, and {given} was accepted")]
+    #[error("the plan drops {planned}, but the accepted loss is {given}")]
     OtherLoss {
         /// What the plan drops.
         planned: String,
@@ -310,7 +311,7 @@ pub enum Refusal {
     #[error("{0}")]
     Hopeless(String),
     /// The disk has no room.
-    #[error("{needed} bytes are needed in {place} and {free} are free")]
+    #[error("not enough space in {place}: {needed} bytes are needed and {free} are free")]
     NoRoom {
         /// Where.
         place: String,
@@ -320,7 +321,7 @@ pub enum Refusal {
         free: u64,
     },
     /// The replica holds another entry than this log.
-    #[error("the replica conflicts: its entry {index} is {theirs}, and here it is {ours}")]
+    #[error("the replica conflicts: its entry {index} is {theirs}, but the local entry is {ours}")]
     ReplicaConflicts {
         /// Index of the entry.
         index: Index,
@@ -330,7 +331,7 @@ pub enum Refusal {
         theirs: String,
     },
     /// The place for the backup, or for the recovered log, is taken.
-    #[error("{0} holds something else already")]
+    #[error("{0} already holds other data; choose another destination")]
     PlaceTaken(String),
 }
 

@@ -89,7 +89,8 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<
     let groups = ours.as_ref().and_then(|ours| ours.groups.as_deref());
     plan.groups = groups.map(|groups| groups.plans(&report)).unwrap_or_default();
     if groups.is_some() && how.rewrite_all {
-        let why = "a directory of many groups is repaired in place: `repair` copies it first";
+        let why = "cannot recover a multi-group store into a new directory; use `repair`, which backs \
+             it up and repairs it in place";
         return Err(Refusal::Hopeless(why.to_owned()).into());
     }
     let surgery = ask.is_manual_edit();
@@ -170,14 +171,14 @@ fn no_way(
             let (path, found, supported) = (file.clone(), found.clone(), supported.clone());
             return Err(Error::NewerFormat { path, found, supported }.into());
         }
-        return Ok(Some(format!("not everything can be read: {trouble}")));
+        return Ok(Some(format!("cannot read the whole log: {trouble}")));
     }
     if ours.is_none() {
-        let why = "no segment has a header that can be read: nothing of this log can be told from garbage";
+        let why = "no segment has a readable header, so no data in this log can be validated";
         return Ok(Some(why.to_owned()));
     }
     if surgery && report.count(Severity::Error) > 0 {
-        let why = "the log is damaged: repair it first, then cut it";
+        let why = "the log is damaged: repair it first, then trim or truncate it";
         return Err(Refusal::Hopeless(why.to_owned()).into());
     }
     Ok(None)
@@ -247,7 +248,7 @@ impl RepairPlanner<'_> {
         match salvage(peer, &look(peer)?)? {
             Some(theirs) => Ok(Some(theirs.readable()?)),
             None => {
-                Err(Refusal::Hopeless("the replica has no header that can be read".into()).into())
+                Err(Refusal::Hopeless("the replica has no readable segment header".into()).into())
             }
         }
     }
@@ -296,7 +297,7 @@ impl RepairPlanner<'_> {
             )
         } else if from > reach {
             format!(
-                "the newest snapshot ends with entry {}: entries behind it are needed",
+                "the newest snapshot ends with entry {}: later entries are still needed",
                 reach - 1
             )
         } else {
@@ -482,7 +483,7 @@ impl RepairPlanner<'_> {
         self.plan.bytes += self.bytes_of(&write, &kept);
         if self.plan.bytes > SEGMENT_MAX && !self.mode.rewrite_all {
             self.plan.hopeless = Some(format!(
-                "{} bytes would have to go into one segment: recover the log into a new directory",
+                "{} bytes do not fit in one segment: recover the log into a new directory",
                 self.plan.bytes
             ));
         }

@@ -91,14 +91,14 @@ impl Analyzer<'_> {
     /// Tells of a group that an open has stopped.
     pub(super) fn report_corrupt_group(&mut self, number: GroupNumber, harm: &GroupCorruption) {
         let (severity, says) = match number {
-            0 => (Severity::Error, "wal-tool repair mends it"),
+            0 => (Severity::Error, "run wal-tool repair"),
             _ => {
                 (Severity::Note, "remove the group, add it again, and let it join as a new member")
             }
         };
         let GroupCorruption { segment, offset, reason } = harm;
         let says = format!(
-            "since the damage at offset {offset:#x} of segment {segment} ({reason}): {says}"
+            "caused by damage at offset {offset:#x} of segment {segment} ({reason}): {says}"
         );
         let path = segment_path(self.fs, self.headers.newest);
         self.find(Finding::new(Code::W106, severity, path).for_group(number).with_detail(says));

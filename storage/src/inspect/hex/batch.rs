@@ -37,8 +37,8 @@ pub(super) fn fields(
     }
     let magic = salt.map(|salt| u64::from(magic_at(salt, offset)));
     at.push(4, "magic", |found| match magic {
-        Some(magic) if magic == read_le(found) => ("as it must be here".to_owned(), Good::Yes),
-        Some(_) => ("not that of a batch at this place".to_owned(), Good::No),
+        Some(magic) if magic == read_le(found) => ("valid for this offset".to_owned(), Good::Yes),
+        Some(_) => ("invalid for a batch at this offset".to_owned(), Good::No),
         None => ("cannot be checked without a header".to_owned(), Good::Unknown),
     });
     let sums = head.zip(salt).and_then(|(head, salt)| head.checksums(&bytes, salt, offset));
@@ -50,12 +50,12 @@ pub(super) fn fields(
     at.push(8, "flags", |flags| match read_le(flags) {
         0 => ("0".to_owned(), Good::Yes),
         1 => ("1: a marker".to_owned(), Good::Yes),
-        other => (format!("{other:#x}: no such flags"), Good::No),
+        other => (format!("{other:#x}: unknown flags"), Good::No),
     });
     let limit = frame.map_or(u64::MAX, |frame| frame.len_max(at.bytes));
     let total = pad8(BATCH_HEADER_LEN) as u64 + sections_len + bodies_len;
     if total > limit {
-        let says = format!("{total} bytes, where {limit} are the limit of this segment");
+        let says = format!("{total} bytes, above this segment's limit of {limit}");
         at.out.push(Field { says, good: Good::No, ..Field::title(offset, "length") });
         return Ok(at.out);
     }

@@ -117,7 +117,7 @@ impl GroupScan {
             return;
         }
         let BadPayload { id, stored, computed, .. } = *bad;
-        let place = if refill { ", in the bytes that refilled it" } else { "" };
+        let place = if refill { ", in the refilled payload" } else { "" };
         let finding = damage
             .for_group(self.number)
             .entries(Some((id.index, id.index)), Some(id.term))
@@ -147,7 +147,7 @@ impl GroupScan {
         self.record_rewrite(&AppendedRun { first: id, count: 1, bytes: 0 }, damage.offset, found);
         let finding =
             damage.for_group(self.number).entries(Some((id.index, id.index)), Some(id.term));
-        let says = "its bytes could not be read any more when its file had to go";
+        let says = "the payload was already unreadable when the entry was rewritten";
         self.bad.push((id, finding.with_detail(says)));
     }
 
@@ -219,7 +219,7 @@ impl GroupScan {
             self.current.next = first.index;
             self.current.last = None;
         } else if first.index != self.current.next {
-            let says = format!("entry {} where {} was expected", first.index, self.current.next);
+            let says = format!("found entry {}, expected {}", first.index, self.current.next);
             found.push(misfit(Code::W401).with_detail(says));
         }
         let before = self.current.last_term();

@@ -72,7 +72,7 @@ fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, 
     let sections = batch.len() - BATCH_HEADER_LEN;
     bodies.into_iter().for_each(|body| batch.extend_from_slice(&bytes[body]));
     let body = batch.len() - BATCH_HEADER_LEN - sections;
-    let fits = "no more than it was";
+    let fits = "the filtered batch is no larger than the original";
     LE::write_u32(&mut batch[8..12], u32::try_from(sections).expect(fits));
     LE::write_u32(&mut batch[12..16], u32::try_from(body).expect(fits));
     batch.resize(pad8(batch.len()), 0);

@@ -46,8 +46,8 @@ impl<'a> RepairPlanner<'a> {
             self.plan.steps.push(Step::FallBack(None));
         } else {
             self.plan.hopeless = Some(format!(
-                "the snapshot of entry {} is lost, and the log begins behind it: without it the state \
-                 machine has no beginning, so only a replica can help",
+                "the snapshot of entry {} is lost and the entries it covers were trimmed, \
+                 so the state machine cannot be rebuilt; only a replica can help",
                 mark.id.index
             ));
         }
