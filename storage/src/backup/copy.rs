@@ -1,9 +1,8 @@
-//! Files that are copied or written anew: under another name first, then synced, then renamed.
+//! Atomic file copies for backup and repair: write under a temporary name, sync, then rename. An
+//! existing file is replaced; to avoid that, check [`exists`] and [`have_same_contents`] first.
 //!
-//! Above: `backup`, `repair`. Below: `fs`. Memory is one buffer.
-//! INVARIANT: a file has its name only once its bytes are durable, so a name never stands for half a
-//! copy. The name itself is durable when the caller has synced the directory.
-//! What has the name already is replaced: whoever minds asks [`exists`] and [`have_same_contents`] first.
+//! INVARIANT: a file gets its final name only after its contents are durable, so the name never
+//! refers to a partial copy. The name itself is durable once the caller syncs the directory.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -14,19 +13,19 @@ use crate::{
     layout::unfinished_name,
 };
 
-/// Bytes copied at once.
+/// The maximum size of the copy buffer.
 const CHUNK: usize = 1 << 20;
 const PAGE: u64 = 4096;
 
-/// A file: where, in which directory, and its name.
+/// A file system, a directory in it, and a file name.
 pub(crate) type FileLocation<'a> = (&'a dyn Fs, Dir, &'a str);
 
-/// Where a file is, for messages.
+/// Returns the full path, for error messages.
 pub(crate) fn path((fs, dir, name): FileLocation<'_>) -> PathBuf {
     fs.root().join(dir.name()).join(name)
 }
 
-/// A file to be read, and its length.
+/// Opens a file for reading and returns it with its length.
 ///
 /// # Errors
 /// `Io`.
@@ -37,15 +36,16 @@ pub(crate) fn open(at: FileLocation<'_>) -> Result<(Arc<dyn File>, u64)> {
     Ok((file, len))
 }
 
-/// What was copied.
+/// The length and CRC-32 of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CopyResult {
     pub(crate) len: u64,
     pub(crate) crc: u32,
 }
 
-/// Copies a file; what lies beyond `end`, where one is given, as zeros to the end of
-/// the page and one page more. Holes stay holes. The name is not durable yet.
+/// Copies a file, skipping all-zero chunks so that the copy stays sparse. If `end` is given, only
+/// the bytes before it are copied, followed by zeros to the end of the page and one more page. The
+/// caller must sync the directory.
 ///
 /// # Errors
 /// `Io`, `Full`.
@@ -60,7 +60,7 @@ pub(crate) fn copy(
     write_atomically(to, &mut |out| {
         let mut put = |bytes: &[u8], last: bool| -> Result<u64> {
             crc.update(bytes);
-            // The end is written also where it is zeros, so that the file gets its length.
+            // Write the last chunk even if it is all zeros, to set the file length.
             if last || !is_zero(bytes) {
                 write_full(out, bytes, offset).map_err(|e| Error::io("copy to", path(to), e))?;
             }
@@ -110,10 +110,11 @@ fn buffer_for(len: u64) -> Vec<u8> {
     vec![0; usize::try_from(len.saturating_add(PAGE)).map_or(CHUNK, |len| len.min(CHUNK))]
 }
 
-/// Writes a file. The name is not durable yet. Where that fails, nothing is left of it.
+/// Writes a file through `fill`, syncs it and renames it into place. On failure, the temporary file
+/// is removed. The caller must sync the directory.
 ///
 /// # Errors
-/// `Io`, `Full`, and those of `fill`.
+/// `Io`, `Full`, and any error from `fill`.
 pub(crate) fn write_atomically(
     at: FileLocation<'_>,
     fill: &mut dyn FnMut(&dyn File) -> Result<()>,
@@ -121,14 +122,14 @@ pub(crate) fn write_atomically(
     let (fs, dir, name) = at;
     let wrap = |e| Error::io("write", path(at), e);
     let (in_dir, unfinished) = unfinished(dir, name);
-    // DURABILITY: none needed: nobody relies on the name of an unfinished file.
+    // DURABILITY: no directory sync, because nothing depends on the temporary name.
     match fs.unlink(in_dir, &unfinished) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(wrap(e)),
         _ => {}
     }
     let file = fs.create(in_dir, &unfinished).map_err(wrap)?;
     let written = fill(&*file).and_then(|()| {
-        // DURABILITY: the bytes, before the file gets its name.
+        // DURABILITY: the contents must be durable before the rename.
         file.sync().map_err(wrap)?;
         fs.rename((in_dir, &unfinished), (dir, name)).map_err(wrap)
     });
@@ -138,7 +139,7 @@ pub(crate) fn write_atomically(
     written
 }
 
-/// Whether the name is taken.
+/// Returns whether the file exists.
 ///
 /// # Errors
 /// `Io`.
@@ -149,7 +150,7 @@ pub(crate) fn exists(at: FileLocation<'_>) -> Result<bool> {
     }
 }
 
-/// Whether two files hold the same bytes.
+/// Returns whether two files have identical contents.
 ///
 /// # Errors
 /// `Io`.
@@ -174,8 +175,8 @@ pub(crate) fn have_same_contents(a: FileLocation<'_>, b: FileLocation<'_>) -> Re
     Ok(true)
 }
 
-/// Where a file is made and what it is called until then. `snapshots/` and `quarantine/` may lie on
-/// another disk than `tmp/`, and no file can be renamed from one disk to another.
+/// Returns the directory and name for the temporary file. `snapshots/` and `quarantine/` may be on
+/// a different file system than `tmp/`, and a rename cannot cross file systems.
 fn unfinished(dir: Dir, name: &str) -> (Dir, String) {
     match dir {
         Dir::Snapshots => (dir, unfinished_name(name, 0)),

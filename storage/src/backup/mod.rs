@@ -43,31 +43,31 @@ const PIN_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CopiedFile {
-    /// Where it lies.
+    /// The directory that holds the file.
     pub dir: Dir,
-    /// Its name.
+    /// The file name.
     pub name: String,
-    /// Its bytes.
+    /// The length in bytes.
     pub len: u64,
-    /// Their CRC-32.
+    /// The CRC-32 of the contents.
     pub crc: u32,
 }
 
 impl CopiedFile {
-    /// A file of an earlier backup, as the list of that names it.
+    /// Describes a file of an earlier backup, for example from its manifest.
     #[must_use]
     pub fn new(dir: Dir, name: impl Into<String>, len: u64, crc: u32) -> Self {
         Self { dir, name: name.into(), len, crc }
     }
 }
 
-/// What was copied.
+/// The result of a backup or restore.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Backup {
     /// The files, in the order in which they were copied.
     pub files: Vec<CopiedFile>,
-    /// How many of them are those of an earlier backup.
+    /// How many of the files were linked from an earlier backup instead of copied.
     pub shared: usize,
     /// The state of the log. If the outcome is `Clean` or `Heals`, the copy passed a full
     /// verification. Any other outcome means that the source is damaged, and so is the copy.
@@ -75,7 +75,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Bytes of all files.
+    /// Returns the total size of the files in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.len).sum()
@@ -85,11 +85,11 @@ impl Backup {
 /// An earlier backup of the same log. Files that have not changed since then need no copy.
 #[derive(Clone, Copy)]
 pub struct Earlier<'a> {
-    /// Where its files lie.
+    /// The directory of the earlier backup.
     pub fs: &'a dyn Fs,
-    /// All of them, as they were copied then.
+    /// Its files, with the lengths and checksums recorded when it was made.
     pub files: &'a [CopiedFile],
-    /// Gives one of them its name in the new backup too. Where that fails, it is copied.
+    /// Hard-links one of its files into the new backup. If this fails, the file is copied.
     pub link: &'a dyn Fn(Dir, &str) -> io::Result<()>,
 }
 
@@ -244,10 +244,10 @@ fn discard(to: &dyn Fs, files: &[CopiedFile]) -> Result<()> {
     Ok(())
 }
 
-/// Whether a path as it is written leads to a place inside another one.
+/// Returns whether `inner` is strictly inside `outer`, comparing the paths lexically.
 fn is_below(inner: &Path, outer: &Path) -> bool {
     let rest = inner.strip_prefix(outer).unwrap_or(Path::new(""));
-    // `log/../kept` leads out again.
+    // A path such as `log/../kept` is outside `log`.
     rest != Path::new("") && rest.components().all(|part| part != Component::ParentDir)
 }
 
@@ -267,11 +267,11 @@ fn refuse_what_is_there(to: &dyn Fs) -> Result<()> {
     }
 }
 
-/// A file of a log: where it lies, its name, its bytes.
+/// The directory, name and length of a file of the log.
 pub(crate) type LogFile = (Dir, String, u64);
 
-/// The files of a log in THE order in which they are copied: snapshots and the newest segment; then older
-/// segments, newest first, and index files.
+/// Returns the files of a log in the order required for a safe copy, in two phases: first the
+/// snapshots and the newest segment, then the older segments (newest first) and the index files.
 pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
     let snapshots = found.snapshots.iter();
     let snapshots =
@@ -286,10 +286,11 @@ pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
     [snapshots.chain(others).chain(segments.next()).collect(), segments.chain(indexes).collect()]
 }
 
-/// Copies files that are [`files_in_copy_order`] by `put`, which names each only once its bytes are durable.
+/// Calls `put` for each phase of [`files_in_copy_order`] and syncs the directories after it. `put`
+/// must give a file its final name only after its contents are durable.
 ///
 /// # Errors
-/// Those of `put`; `Io` of a sync.
+/// Any error from `put`; `Io` if a sync fails.
 pub(crate) fn copy_in_order<E: From<Error>>(
     to: &dyn Fs,
     [first, rest]: [Vec<LogFile>; 2],

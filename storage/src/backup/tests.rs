@@ -52,7 +52,7 @@ fn a_copy_of_a_closed_log_is_the_same_byte_for_byte() {
     assert!(matches!(backup(&from, &to, &mut |_| {}), Err(Error::Exists { .. })));
 }
 
-/// Files that were used before hold payloads that were trimmed.
+/// Recycled segments still hold trimmed payloads after the end of their valid data.
 #[test]
 fn a_copy_carries_nothing_that_was_trimmed_but_for_the_bytes_of_a_doubtful_end() {
     let from = SimFs::new(1);
@@ -88,7 +88,7 @@ fn a_copy_carries_nothing_that_was_trimmed_but_for_the_bytes_of_a_doubtful_end()
     backup(&from, &to, &mut |_| {}).expect("copies");
     assert_eq!((holds(&to), clean(&to).summary.window), (0, Some((151, 172))));
 
-    // Without its end mark the end is not proven, and neither is that of the copy.
+    // Without its end mark the tail is unproven, and it must be unproven in the copy too.
     let newest = clean(&from).segments.into_iter().find(|s| s.role == Role::Active);
     let (name, end) = newest.map(|s| (segment_name(s.id), s.end)).expect("there");
     from.zero(Dir::Root, &name, end + 40..end + 64);
@@ -109,7 +109,7 @@ fn a_copy_of_a_log_that_is_written_to_is_one_that_opens_clean() {
     let span = Window::look(&to).expect("a log").span();
     assert_eq!(span, Some((21, 229)));
     let report = verify(&to, VerifyOptions::new(), &mut |_| {}).expect("a log");
-    // Files that the trim has not removed yet are leftovers in the copy as well.
+    // Segments that the trim has not yet deleted are obsolete in the copy as well.
     assert!(report.outcome().code() <= 1, "{:?}", report.findings);
     drop(log);
     let (log, report) = Log::open_on(Arc::new(to), options()).expect("opens");
@@ -129,7 +129,7 @@ fn a_copy_that_a_power_cut_interrupts_never_looks_whole() {
     }
 }
 
-/// Both ways across disks: the snapshots of the source lie on another one, and then those of the target.
+/// First the source keeps its snapshots on another file system, then the target does.
 #[test]
 fn snapshots_on_another_disk_are_a_part_of_the_log() {
     let (from, to, back) = (SimFs::new(7), SimFs::new(8), SimFs::new(9));

@@ -1,8 +1,8 @@
-//! Puts what the segments say together into one verdict, from the newest segment to the oldest:
-//! whether a bad payload counts depends on what newer segments truncated, refilled and trimmed.
+//! Combines the segment scans into one report.
 //!
-//! Above: `verify`. Below: `chain` and `tally`, which have read everything. Pure but for a look at
-//! names.
+//! Segments are visited from newest to oldest, because whether a corrupt payload is still live
+//! depends on what newer segments truncated, trimmed, refilled or rewrote. The only I/O is in
+//! `attribution`, which may read a successor's State again.
 
 mod attribution;
 mod log;
@@ -32,20 +32,20 @@ use crate::{
     segment::{length::LengthVerdict, segment_path, verdict::Verdict, walk::WalkEnd},
 };
 
-/// Findings kept of a directory; the rest is counted.
+/// The maximum number of findings in a report. Further findings are only counted.
 const FINDINGS_MAX: usize = 10_000;
-/// How names of prepared segments in `tmp/` begin.
+/// The name prefix of preallocated segment files in `tmp/`.
 const SPARE: &str = "spare-";
 
-/// What comes together while the segments are gone through.
+/// Builds a [`VerifyReport`] from the scanned segments.
 pub(crate) struct Analyzer<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) live: bool,
     pub(crate) inventory: &'a Inventory,
     pub(crate) headers: &'a SegmentHeaders,
-    /// Key of the group that was asked for.
+    /// The key of the selected group.
     pub(crate) group: Option<u64>,
-    /// What is found comes here.
+    /// The report being built.
     pub(crate) report: VerifyReport,
 }
 
@@ -54,10 +54,10 @@ impl Analyzer<'_> {
         self.report.findings.push(finding);
     }
 
-    /// Everything about the segments, newest first.
+    /// Analyzes the segments of the chain, which are given newest first.
     ///
     /// # Errors
-    /// `Group` where there is no group with the key that was asked for.
+    /// `Group` if the selected group does not exist.
     pub(crate) fn analyze(&mut self, members: &[ScannedSegment]) -> Result<()> {
         self.names(members);
         let mut logs = members.first().map_or_else(BTreeMap::new, |top| self.top(top));
@@ -81,7 +81,7 @@ impl Analyzer<'_> {
             for (number, log) in logs {
                 match (&log.corruption, log.missing) {
                     (Some(harm), _) => self.report_corrupt_group(number, harm),
-                    // The rest of one file that was sent stands elsewhere.
+                    // When inspecting a single file, entries in other segments are not missing.
                     (None, Some(hole)) if !self.fs.is_part() => self.nowhere(number, hole),
                     _ => {}
                 }
@@ -91,12 +91,12 @@ impl Analyzer<'_> {
         Ok(())
     }
 
-    /// Whether the directory holds the logs of many groups.
+    /// Returns whether the directory is a multi-group store.
     fn has_many(&self) -> bool {
         self.headers.valid.values().next_back().is_some_and(|(top, _)| top.groups)
     }
 
-    /// One segment, when all newer ones were judged.
+    /// Analyzes one segment. All newer segments must have been analyzed already.
     fn member(
         &mut self,
         member: &ScannedSegment,
@@ -105,7 +105,8 @@ impl Analyzer<'_> {
     ) {
         if let Some(tally) = &member.scan {
             let is_closed = |finding: &Finding| {
-                // A bad head hides nothing where the index file knows the entries, and each has other bytes.
+                // A corrupt header is harmless if the segment is indexed and all of the batch's
+                // entries have been refilled.
                 let hidden = member.indexed && finding.code == Code::W201;
                 let log = logs.get(finding.numbers.first().unwrap_or(&0));
                 let all = finding.indexes.filter(|_| hidden).zip(log);
@@ -141,7 +142,7 @@ impl Analyzer<'_> {
         }
     }
 
-    /// The newest segment: what each log says of itself, and what stands behind the last batch.
+    /// Derives each group's state from the newest segment, and checks that segment's tail.
     fn top(&mut self, top: &ScannedSegment) -> GroupAnalyses {
         let log_id = top.header.log_id;
         let unknown = |number| {
@@ -160,7 +161,7 @@ impl Analyzer<'_> {
         let own = (0, (unknown(0), &tally.hard_states.group0, LogState::default()));
         let all = [own].into_iter().chain(all);
         if top.header.id != self.headers.newest {
-            // The newest segment cannot be read: what an older one says of the logs is out of date.
+            // The newest segment is unreadable, and the state in this older one is out of date.
             return all.map(|(number, (judged, ..))| (number, judged)).collect();
         }
         let path = segment_path(self.fs, top.header.id);
@@ -178,10 +179,10 @@ impl Analyzer<'_> {
             if torn.is_some() && !self.live {
                 state.mark_tail_lost();
             }
-            // What State says of damage was found by an open. All else is found now.
+            // Keep only corruption recorded by an earlier open. This pass reports new damage.
             let harm = tally.corrupt_groups.get(&number).copied();
             judged.corruption = harm.filter(|harm| harm.segment != top.header.id);
-            // A group of which only heads beyond the end know is empty.
+            // A group known only from batch headers after the end of valid data is empty.
             let known =
                 log.map_or(number > 0 && !tally.may_hide_groups, |log| log.initial.is_some());
             judged.summary = summary(&state, known, judged.summary.log_id);
@@ -193,7 +194,8 @@ impl Analyzer<'_> {
         all.map(judged).collect()
     }
 
-    /// Bytes behind the last batch of which nothing proves that they were durable, or were not.
+    /// Reports an unproven tail: bytes after the last valid batch that may or may not have been
+    /// durable.
     fn torn(&mut self, top: &ScannedSegment, ending: WalkEnd) {
         let severity = if self.live { Severity::Note } else { Severity::Warning };
         let mut says = match ending.later_header_count {
@@ -226,7 +228,7 @@ impl Analyzer<'_> {
         self.find(finding);
     }
 
-    /// What Raft would stumble over.
+    /// Checks that the commit index, term and snapshot mark are consistent with the entries.
     fn meaning(&mut self, number: GroupNumber, state: &LogState, path: &Path) {
         let hs = state.hard_state;
         let finding = |code| Finding::new(code, Severity::Error, path).for_group(number);
@@ -252,7 +254,7 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Whether a sealed segment has all the batches that its successor counts on.
+    /// Checks that a sealed segment ends with the sequence number that its successor records.
     fn end_of(
         &mut self,
         member: &ScannedSegment,
@@ -279,14 +281,14 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Whether a segment that was read has the entries of a group up to where a newer one goes on.
+    /// Checks that a group's entries in a scanned segment end where the next segment's begin.
     fn entries_end(
         &mut self,
         member: &ScannedSegment,
         newer: Option<&ScannedSegment>,
         (number, brought): (GroupNumber, &Contribution),
     ) {
-        // The index file of many groups does not say how each stood when its segment began.
+        // A multi-group index file does not record the index ranges at the start of its segment.
         let states = newer.filter(|newer| newer.scan.is_some() || !newer.header.groups);
         let begins = states.and_then(|newer| newer.logs.get(&number)?.initial_range);
         let next = begins.map(|(_, next)| next);
@@ -309,7 +311,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Which entries lay in a file that is missing: those between its neighbours.
+    /// Adds the indexes that a missing segment held to its finding. They are inferred from the
+    /// neighboring segments.
     fn name_missing(
         &mut self,
         newer: Option<&ScannedSegment>,
@@ -327,7 +330,7 @@ impl Analyzer<'_> {
         gone.for_each(|finding| finding.affects_entries(number, (from, last)));
     }
 
-    /// A row for each segment, with what it holds of each log.
+    /// Builds the segment rows, and records where each group's live entries are stored.
     fn count(
         &self,
         members: &[ScannedSegment],
@@ -355,7 +358,8 @@ impl Analyzer<'_> {
         rows
     }
 
-    /// Entries of a log stand in no segment. Where a file or a part of one is gone, they stood there.
+    /// Reports live entries that no segment holds. If an error already explains their loss, they
+    /// are attributed to it instead.
     fn nowhere(&mut self, number: GroupNumber, indexes: (Index, Index)) {
         let errors = || self.report.findings.iter().filter(|f| f.severity == Severity::Error);
         if errors().any(|finding| finding.numbers.contains(&number)) {
@@ -370,7 +374,7 @@ impl Analyzer<'_> {
         self.find(finding.entries(Some(indexes), None).with_detail("no segment holds them"));
     }
 
-    /// Files that the chain does not name, unfinished work, and names that should not be.
+    /// Reports header problems, obsolete segments, temporary files and irregular files.
     fn names(&mut self, members: &[ScannedSegment]) {
         let chain: BTreeSet<SegmentId> = members.iter().map(|m| m.header.id).collect();
         let newest = chain.last().copied().unwrap_or(0);
@@ -393,7 +397,7 @@ impl Analyzer<'_> {
         for id in self.headers.valid.keys().filter(|id| !chain.contains(id)) {
             left(segment_name(*id), "obsolete segment: the next open deletes it");
         }
-        // Beside a segment that the chain misses it is no leftover but evidence.
+        // The index file of a missing but needed segment is evidence, not an obsolete file.
         let alone = |id: &&SegmentId| {
             !self.inventory.segments.contains_key(id) && !members.iter().any(|m| names(m, **id))
         };
@@ -406,7 +410,7 @@ impl Analyzer<'_> {
             left(path, "temporary file: the next open deletes it");
         }
         for finding in &mut self.report.findings {
-            // Every log that is being written has one ready, and leaves it when it stops.
+            // It is normal for a writer to keep a preallocated segment and to leave it on exit.
             if finding.file_name().starts_with(SPARE) && finding.code == Code::W103 {
                 finding.severity = Severity::Note;
                 finding.detail = "preallocated for the next segment".to_owned();
@@ -423,8 +427,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// A row for each segment, without what counts there. What was counted is of the group that was `asked` for;
-    /// where nobody asked for one of many, of all.
+    /// Builds a row for each segment, without the live ranges. The counts describe the group
+    /// `asked` or, if no group of a multi-group store was selected, all groups.
     fn rows(&self, members: &[ScannedSegment], asked: GroupNumber) -> Vec<SegmentReport> {
         let of_all = self.has_many() && self.group.is_none();
         let row = |(&id, &len): (&SegmentId, &u64)| {
@@ -469,8 +473,8 @@ impl Analyzer<'_> {
         self.inventory.segments.iter().map(row).collect()
     }
 
-    /// Names the groups that each finding touches, says how each group is, and sorts the findings. Their list is
-    /// cut at its limit: the worst stay.
+    /// Fills in each finding's group keys and each group's condition, and sorts the findings. If
+    /// there are too many, the most severe are kept.
     pub(crate) fn finish(mut self) -> VerifyReport {
         let VerifyReport { findings, groups, omitted, .. } = &mut self.report;
         for finding in findings.iter_mut().filter(|f| self.live && f.code == Code::W104) {
@@ -490,7 +494,7 @@ impl Analyzer<'_> {
                 }
             }
             if finding.numbers.is_empty() {
-                // Nobody knows whom it touches.
+                // The finding is not attributed to a group, so it may affect all of them.
                 groups
                     .iter_mut()
                     .for_each(|group| group.condition = group.condition.max(condition));
@@ -508,13 +512,13 @@ impl Analyzer<'_> {
     }
 }
 
-/// Whether a file of the chain is missing, or is as good as that.
+/// Returns whether the finding reports a segment file as missing or unusable.
 fn is_of_file(finding: &Finding) -> bool {
     let gone = [Code::W301, Code::W302, Code::W303, Code::W304];
     finding.severity == Severity::Error && gone.contains(&finding.code)
 }
 
-/// Whether the segment says that `id` came before it.
+/// Returns whether the segment's header names `id` as its predecessor.
 fn names(member: &ScannedSegment, id: SegmentId) -> bool {
     member.header.predecessor.is_some_and(|named| named.id == id)
 }

@@ -1,10 +1,9 @@
-//! Walks the chain of segments from the newest to the oldest, past what is missing or bad.
+//! Walks the segment chain from newest to oldest, continuing past missing or corrupt segments.
 //!
-//! It follows what each header says of its predecessor, as an open does, and stops where an open
-//! stops. Where an open refuses (a file is missing, or is not the one that was named) it says so and
-//! goes on with the next older file there is, whose end nobody states then.
-//!
-//! Above: `verify`. Below: `ahead`, which reads several segments at once; `open::chain`.
+//! Like an open, the walk follows each header's predecessor record and stops at the oldest needed
+//! segment. If a predecessor is missing or does not match, an open fails. This walk instead reports
+//! a finding and continues with the next older segment, whose sealed length is then unknown.
+//! `prefetch` reads the segments in parallel.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -29,14 +28,14 @@ use crate::{
     },
 };
 
-/// The headers of all segments, and the findings about them, by segment: they count only where the
-/// chain needs the segment.
+/// The headers of all segment files, and the findings about them. A finding is treated as damage
+/// only if the chain needs its segment.
 #[derive(Default)]
 pub(crate) struct SegmentHeaders {
     pub(crate) valid: BTreeMap<SegmentId, (SegmentHeader, u64)>,
     pub(crate) findings: BTreeMap<SegmentId, Finding>,
     pub(crate) troubles: Vec<Trouble>,
-    /// The newest segment there is, readable or not.
+    /// The id of the newest segment file, whether or not it is readable.
     pub(crate) newest: SegmentId,
 }
 
@@ -70,7 +69,7 @@ impl SegmentHeaders {
         headers
     }
 
-    /// The segments that a walk will want if nothing is wrong, in its order.
+    /// Returns the segments that the walk will request if the chain is intact, in order.
     fn expected(&self) -> Vec<ScanJob> {
         let mut jobs = Vec::new();
         let mut next = self.valid.keys().next_back().map(|&top| (top, None));
@@ -83,7 +82,7 @@ impl SegmentHeaders {
     }
 }
 
-/// The walk along the chain.
+/// The state and result of a walk along the segment chain.
 pub(crate) struct ChainScan<'a> {
     fs: &'a dyn Fs,
     headers: &'a SegmentHeaders,
@@ -94,8 +93,8 @@ pub(crate) struct ChainScan<'a> {
 }
 
 impl<'a> ChainScan<'a> {
-    /// Walks from the newest sound segment on. With `quick` index files are believed; else so many
-    /// `threads` read. `read` hears of each segment that was read.
+    /// Walks the chain from the newest segment with a valid header. If `quick`, valid index files
+    /// are trusted. Otherwise `threads` threads scan the segments. Calls `read` after each segment.
     pub(crate) fn walk(
         fs: &'a dyn Fs,
         headers: &'a SegmentHeaders,
@@ -135,7 +134,8 @@ impl<'a> ChainScan<'a> {
         }
     }
 
-    /// The segment to read next, and what is known of its end.
+    /// Validates the predecessor `named`. Returns the segment to read next and, if it is that
+    /// predecessor, its record.
     fn older(
         &mut self,
         header: &SegmentHeader,
@@ -187,7 +187,7 @@ impl<'a> ChainScan<'a> {
         Some((named.id, Some(named)))
     }
 
-    /// The index file beside a segment: needed by nobody, made again by an open.
+    /// Checks a segment's index file. Problems are warnings, because an open rebuilds the file.
     fn check_index(&mut self, member: &ScannedSegment) {
         let id = member.header.id;
         let path = self.fs.root().join(index_name(id));
@@ -205,7 +205,8 @@ impl<'a> ChainScan<'a> {
         self.findings.push(finding);
     }
 
-    /// An index file of the newest segment says that it was sealed: then its successor is missing.
+    /// Checks an index file of the newest segment. Only sealed segments have one, so a matching
+    /// index file shows that the successor is missing.
     fn check_sealed_top(&mut self, member: &ScannedSegment, path: &Path) {
         let id = member.header.id;
         let finding = if indexed_end(self.fs, &member.header).is_some() {
@@ -222,14 +223,15 @@ impl<'a> ChainScan<'a> {
     }
 }
 
-/// Whether the index file says that payloads are bad in its segment, which is read whole then.
+/// Returns whether the index file flags its segment as damaged, which forces a full scan.
 fn says_damaged(fs: &dyn Fs, member: &ScannedSegment) -> bool {
     let sealed = member.sealed.map(|sealed| (sealed.sealed_len, sealed.last_seq));
     let identity = sealed.map(|sealed| SegmentIdentity::of(&member.header, sealed).damaged());
     identity.is_some() && identity_of(fs, &member.header) == identity
 }
 
-/// The end of a segment as its index file states it. Where no successor does, that one is gone.
+/// Returns the sealed length and last sequence number from the segment's index file. If no
+/// successor records them too, the successor has been lost.
 pub(crate) fn indexed_end(fs: &dyn Fs, header: &SegmentHeader) -> Option<Predecessor> {
     let found = identity_of(fs, header)?;
     let is_same = (found.log_id, found.salt) == (header.log_id, header.salt);
@@ -237,12 +239,13 @@ pub(crate) fn indexed_end(fs: &dyn Fs, header: &SegmentHeader) -> Option<Predece
     is_same.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
 }
 
-/// How far back the chain reaches, by the rules of an open.
+/// How far back the chain extends, under the same rules as an open.
 #[derive(Clone, Copy)]
 enum ChainExtent {
-    /// As long as an older segment may hold entries from this one on; where damage hides the first, all may.
+    /// For a single log: while older segments may hold entries from this first index on. If damage
+    /// hides the first index, all segments are included.
     Entry(Option<Index>),
-    /// To the segment that the newest names as the oldest of many groups.
+    /// For a multi-group store: back to the oldest needed segment, as recorded in the newest one.
     Segment(SegmentId),
 }
 
@@ -256,7 +259,7 @@ impl ChainExtent {
         Self::Entry(own.map(|own| own.current.first))
     }
 
-    /// Whether it goes on behind `member`.
+    /// Returns whether the chain includes a segment older than this one.
     fn beyond(self, member: &ScannedSegment) -> bool {
         let own = member.group0();
         match (self, own.and_then(Contribution::older_end)) {

@@ -1,12 +1,7 @@
-//! What segments brought to the log of one group, and which of it counts now.
+//! Records what each segment contributed to one group's log, and computes which segment holds the
+//! live copy of each entry. The newest copy wins, whether it was appended or rewritten.
 //!
-//! ```text
-//!   newest segment  ───────────── 91 ..... 130      the newest place of an entry counts,
-//!   carried there   1 .. 20                         whoever appended or carried it
-//!   older           ....... 21 ....... 90 (95)
-//! ```
-//!
-//! Above: `judge`, for each group; `window`, for one. Below: `tally` and the index files, which fill it in. Pure.
+//! Contributions come from segment scans or index files. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -16,53 +11,54 @@ use crate::{
     inspect::{finding::Finding, report::Contents},
 };
 
-/// What one segment brought to one group.
+/// The changes that one segment made to one group's log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contribution {
-    /// The window as State says, first index and one past the last. Where an index file was believed that names
-    /// many groups: an empty one in front of its entries.
+    /// The index range at the start of the segment (first index and one past the last). If read
+    /// from a multi-group index file, this is an empty range at the segment's first entry.
     pub(crate) initial_range: Option<(Index, Index)>,
-    /// Lowest index from which it drops entries of older segments.
+    /// The lowest index from which the segment truncates the log.
     pub(crate) lowest_truncation: Option<Index>,
-    /// One past the last index when it ended, as far as its own bytes or its index file tell.
+    /// The next index at the end of the segment, if the scan or the index file shows it.
     pub(crate) next: Option<Index>,
-    /// Refilled entries, and the batches that hold their bytes, in the order in which they count.
+    /// The index and batch offset of each refill. A later item overrides an earlier one.
     pub(crate) refills: Vec<(Index, u64)>,
-    /// Entries of older segments that were carried here.
+    /// The entries that were rewritten into this segment from older ones.
     pub(crate) rewritten: Vec<RewrittenRun>,
-    /// What was counted, as far as it was.
+    /// The counts that are available for the segment.
     pub(crate) contents: Contents,
-    /// Bad payloads; whether they count is known only when the newer segments are.
+    /// Corrupt payloads. Whether they are still live is known only after analyzing newer segments.
     pub(crate) bad: Vec<(EntryId, Finding)>,
 }
 
 impl Contribution {
-    /// One past the last entry of older segments; 0 where there was none, None where that is not known.
+    /// Returns one past the last index in older segments: 0 if the log was empty, `None` if
+    /// unknown.
     pub(crate) fn older_end(&self) -> Option<Index> {
         self.initial_range.map(|(first, next)| if first == next { 0 } else { next })
     }
 
-    /// One past the last entry that is known of the log as of then.
+    /// Returns the best estimate of the next index at the end of the segment.
     pub(crate) fn known_end(&self) -> Index {
         let last = self.contents.indexes.map(|(_, last)| last.saturating_add(1));
         self.next.or(last).or(self.initial_range.map(|(_, next)| next)).unwrap_or(0)
     }
 
-    /// Whether the segment changed nothing for the group.
+    /// Returns whether the segment changed none of the group's entries.
     pub(crate) fn is_empty(&self) -> bool {
         let Self { lowest_truncation: cut, refills, rewritten: carried, contents, bad, .. } = self;
         let nothing = refills.is_empty() && carried.is_empty() && bad.is_empty();
         nothing && cut.is_none() && contents.entries == 0
     }
 
-    /// The first entry that it appended and did not drop again.
+    /// Returns the lowest index at which this segment can hold an appended entry.
     fn low(&self) -> Option<Index> {
         let begins = self.initial_range.map(|(_, next)| next);
         let low = begins.or(self.contents.indexes.map(|(low, _)| low))?;
         Some(low.min(self.lowest_truncation.unwrap_or(Index::MAX)))
     }
 
-    /// About how many payload bytes so many of its entries have.
+    /// Estimates the payload size of `count` entries from the segment's average.
     fn bytes_of(&self, count: u64) -> u64 {
         let Contents { entries, bytes, .. } = self.contents;
         let part = u128::from(bytes) * u128::from(count) / u128::from(entries.max(1));
@@ -70,28 +66,31 @@ impl Contribution {
     }
 }
 
-/// Entries that count, and where they stand.
+/// A range of live entries and the segment that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LiveRange {
-    /// Which of the segments, newest first.
+    /// The position of the segment in the chain, newest first.
     pub(crate) segment_pos: usize,
-    /// The batch that carried them; None where they stand as they were appended.
+    /// The offset of the batch to which the entries were rewritten, or `None` if they were
+    /// appended.
     pub(crate) rewritten: Option<u64>,
     pub(crate) first: Index,
     /// One past the last.
     pub(crate) next: Index,
-    /// About how many payload bytes they have.
+    /// The approximate total payload size, in bytes.
     pub(crate) bytes: u64,
 }
 
-/// Where the entries of `window` stand, in their order. `all` is what each segment brought, newest first.
+/// Locates the entries in the index range `window` and returns their ranges in index order. `all`
+/// yields the contribution of each segment, newest first.
 pub(crate) fn live_ranges<'a>(
     all: impl Iterator<Item = Option<&'a Contribution>>,
     window: (Index, Index),
 ) -> Vec<LiveRange> {
     let mut taken = BTreeMap::new();
     let (first, next) = window;
-    // From here on newer segments dropped what an older one brought; and where the entries of that end.
+    // `clip` is the lowest index that a newer segment truncated. `begins` is the index at which the
+    // next newer segment starts, and so where this segment's entries end.
     let (mut clip, mut begins) = (next, None);
     for (member, brought) in all.enumerate() {
         let Some(brought) = brought else { continue };
@@ -124,7 +123,7 @@ pub(crate) fn live_ranges<'a>(
     taken.into_values().collect()
 }
 
-/// Adds what no newer place holds.
+/// Inserts the parts of a range that no newer segment already covers.
 fn put(taken: &mut BTreeMap<Index, LiveRange>, place: LiveRange) {
     let (mut from, all) = (place.first, place.next.saturating_sub(place.first).max(1));
     while from < place.next {
@@ -142,7 +141,7 @@ fn put(taken: &mut BTreeMap<Index, LiveRange>, place: LiveRange) {
     }
 }
 
-/// The entries of `window` that stand nowhere, first and last of the first such stretch.
+/// Returns the first and last index of the first gap that the ranges leave in `first..next`.
 pub(crate) fn first_missing_range(
     places: &[LiveRange],
     (first, next): (Index, Index),

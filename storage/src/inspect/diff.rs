@@ -1,22 +1,16 @@
-//! Compares the logs of several replicas: entry by entry, all at once, in one pass.
+//! Compares the logs of several replicas entry by entry, in a single pass.
 //!
-//! ```text
-//!   Window n1 ─▶ ids and sums ─╮
-//!   Window n2 ─▶ ids and sums ─┼─▶ by index: same term? same bytes? ─▶ DiffReport
-//!   Window n3 ─▶ ids and sums ─╯
-//! ```
+//! Two Raft properties are checked. Log Matching (§5.3 of the Raft paper): if two logs hold an
+//! entry with the same index and term, they are identical up to that entry. State Machine Safety:
+//! two logs are identical up to the lower of their commit indexes. Differences above that index are
+//! normal after crashes and elections, and the next leader overwrites them.
 //!
-//! What must hold is Log Matching (§5.3 of the Raft paper): where two logs hold an entry of the same
-//! index and term, they are equal there and everywhere before. And below the commit index of both,
-//! two logs are equal whatever happened. That tails differ above it is what crashes and elections
-//! leave; the next leader overwrites them.
+//! A damaged log proves less, because a gap may have held the batch that replaced earlier entries.
+//! If either log is damaged, only different payloads under the same id count as a violation.
 //!
-//! A log with a gap proves less: the gap may have held what replaced the entries before it. So there
-//! only other bytes of the same entry break a promise.
+//! One thread per replica reads a [`Window`]. Payloads are compared by length and stored checksum.
 //!
-//! Above: callers. Below: `window`. A thread for each replica reads; payloads are compared by the
-//! checksums that their batches state.
-//! INVARIANT: memory is that of the windows and some thousand ids for each.
+//! INVARIANT: memory use is one `Window` and a few thousand entry ids per replica.
 
 use std::{
     collections::BTreeMap,
@@ -38,79 +32,79 @@ use crate::{
     },
 };
 
-/// Replicas that are compared at once.
+/// The maximum number of replicas in one comparison.
 pub const REPLICAS_MAX: usize = 16;
-/// Ids sent to the comparison at once, and such pieces under way.
+/// The number of entries per channel message, and the capacity of each channel in messages.
 const PIECE: usize = 1024;
 const PIECES: usize = 4;
 
-/// One replica as the comparison saw it.
+/// One replica in a comparison.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Replica {
-    /// The quick look at it.
+    /// The report of its quick verification.
     pub report: VerifyReport,
-    /// First and last entry; None where the log is empty.
+    /// Its first and last index, or `None` if the log is empty.
     pub span: Option<(Index, Index)>,
-    /// Entries that could not be read there.
+    /// The number of its entries that could not be read.
     pub missing: u64,
 }
 
-/// How the logs of two replicas differ. Replicas are numbered as they were given.
+/// A difference between the logs of two replicas.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Difference {
-    /// Which two.
+    /// The positions of the two replicas in the input.
     pub replicas: (usize, usize),
     /// The first index at which they hold different entries.
     pub index: Index,
-    /// What each of them holds there.
+    /// The ids of their entries at that index.
     pub ids: (EntryId, EntryId),
-    /// The last index at which they were seen to differ.
+    /// The last index at which they differ.
     pub last: Index,
-    /// Both call the first of them committed.
+    /// Both logs are undamaged and record the first differing index as committed.
     pub committed: bool,
-    /// What it breaks, if anything.
+    /// The Raft property that the difference violates, if any.
     pub breaks: Option<Broken>,
 }
 
-/// What two logs must not do.
+/// A violation of a Raft safety property, with the index at which it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Broken {
-    /// The same index and term, other bytes.
+    /// The entries have the same index and term but different payloads.
     Bytes(Index),
-    /// The same index and term behind an index at which they differ.
+    /// The logs agree on this entry but differ at an earlier index.
     Behind(Index),
-    /// Different entries that both call committed.
+    /// The entries differ although both logs record them as committed.
     Committed(Index),
 }
 
-/// What the comparison found.
+/// The result of a comparison.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DiffReport {
     /// The replicas, in the order given.
     pub replicas: Vec<Replica>,
-    /// First and last index up to which all of them hold the same entries; None where their windows
-    /// share no index, or differ from the first one on.
+    /// The first and last index of the range on which the replicas agree. `None` if their logs do
+    /// not overlap, or differ at the first shared index.
     pub common: Option<(Index, Index)>,
-    /// Indexes that at least two of them hold.
+    /// The number of indexes that at least two replicas hold.
     pub compared: u64,
-    /// The pairs that differ.
+    /// One item for each pair of replicas that differ.
     pub differences: Vec<Difference>,
-    /// The same as findings, and what else is wrong.
+    /// The differences, as findings.
     pub findings: Vec<Finding>,
 }
 
 impl DiffReport {
-    /// Whether nothing is broken that Raft promises.
+    /// Returns whether no difference violates a Raft safety property.
     #[must_use]
     pub fn is_consistent(&self) -> bool {
         self.differences.iter().all(|difference| difference.breaks.is_none())
     }
 
-    /// The exit code: damage of a replica counts as well.
+    /// Returns the overall result, which also reflects damage to individual replicas.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         let outcomes = self.replicas.iter().map(|replica| replica.report.outcome());
@@ -126,15 +120,15 @@ impl DiffReport {
 /// Compares the logs in `all`, two to [`REPLICAS_MAX`] of them.
 ///
 /// # Errors
-/// `NotALog` and `Io` of any of them; `Options` for a number of replicas that cannot be compared.
+/// `NotALog` or `Io` from any replica; `Options` if there are too few or too many replicas.
 pub fn diff(all: &[&dyn Fs]) -> Result<DiffReport> {
     diff_of_group(all, None)
 }
 
-/// As [`diff`], for the group with this key in each of them; None stands for the log that every directory has.
+/// Like [`diff`], for the group with this key, or for the default log (group 0) if `None`.
 ///
 /// # Errors
-/// As [`diff`]; `Group` where one of them has no such group.
+/// As [`diff`]; `Group` if a replica does not have the group.
 pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> {
     if !(2..=REPLICAS_MAX).contains(&all.len()) {
         return Err(Error::Options { what: "two to sixteen replicas can be compared" });
@@ -161,15 +155,15 @@ pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> 
     })
 }
 
-/// An entry as far as it is compared.
+/// The parts of an entry that are compared.
 #[derive(Clone, Copy, Debug)]
 struct ComparedEntry {
     id: EntryId,
-    /// Length and CRC of its bytes; None where only the id is known.
+    /// The length and CRC of the payload, or `None` if only the id is known.
     sum: Option<(u64, u32)>,
 }
 
-/// Sends what a window holds; returns how many entries could not be read.
+/// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
 fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
     let (mut piece, mut missing) = (Vec::with_capacity(PIECE), 0_u64);
     window.entries(fs, 0..=Index::MAX, &mut |row| {
@@ -188,23 +182,23 @@ fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Re
             Err(_) => ControlFlow::Break(()),
         }
     })?;
-    // Nobody listens any more only where the comparison has ended.
+    // Sending fails only if the comparison has already ended.
     let _ = to.send(piece);
     Ok(missing)
 }
 
-/// The entries of one replica as they come.
+/// The entries of one replica, as received from its reader thread.
 type EntryStream = Peekable<Flatten<mpsc::IntoIter<Vec<ComparedEntry>>>>;
 
 struct Comparison {
     replicas: Vec<Replica>,
-    /// Which of them have no damage.
+    /// For each replica, whether it is undamaged.
     whole: Vec<bool>,
-    /// Ids that are known without an entry: before the window, and of the newest mark.
+    /// For each replica, the ids known without a payload: `prev` and the snapshot mark.
     extras: Vec<BTreeMap<Index, ComparedEntry>>,
     differences: BTreeMap<(usize, usize), Difference>,
     compared: u64,
-    /// The lowest index that at least two hold.
+    /// The lowest index that at least two replicas hold.
     lowest: Option<Index>,
 }
 
@@ -320,7 +314,7 @@ impl Comparison {
     }
 }
 
-/// A difference as a finding about the second of the two.
+/// Converts a difference into a finding on the second replica of the pair.
 fn finding(
     difference: &Difference,
     are_whole: bool,

@@ -1,14 +1,10 @@
-//! The log itself, row by row, in the order in which it was written; damage is a row like the others.
+//! Yields the records of a log in the order they were written, from the oldest needed segment to
+//! the active one. Each batch is followed by its changes and entries. Damage is yielded as a row.
 //!
-//! ```text
-//!   oldest segment the log needs ─▶ … ─▶ active segment
-//!     Batch, Change…, Entry…, Batch, Damage, Batch, …
-//! ```
+//! The dump shows everything that was written, including entries that a later row truncates. It
+//! does not decide whether damage affects live data; `verify` does that.
 //!
-//! Above: whoever prints it. Below: `segment::walk`, and one quick look that says which segments there are.
-//! INVARIANT: memory is that of the walk: one batch. Nothing is collected.
-//! It shows what was written, so an entry that a later row truncates is shown too. Whether damage
-//! still counts is not its business: `verify` knows that.
+//! INVARIANT: rows are streamed, so memory use is one batch.
 
 mod follow;
 
@@ -44,7 +40,7 @@ use crate::{
     },
 };
 
-/// What to show. The default is everything.
+/// Selects the rows of a dump. The default selects everything.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct DumpOptions {
@@ -52,17 +48,16 @@ pub struct DumpOptions {
     pub indexes: Option<RangeInclusive<Index>>,
     /// Only entries of this term.
     pub term: Option<Term>,
-    /// Only this segment, leftovers too.
+    /// Only this segment, even if it is obsolete.
     pub segment: Option<SegmentId>,
-    /// Only the last so many entries.
+    /// Only this many entries from the end of the log.
     pub tail: Option<u64>,
-    /// The log of the group with this key, in a directory of many; None stands for the log that every directory
-    /// has.
+    /// The key of the group to dump, or `None` for the default log (group 0).
     pub group: Option<u64>,
 }
 
 impl DumpOptions {
-    /// Whether rows that are no entries are left out.
+    /// Returns whether an entry filter is set, in which case batch and change rows are omitted.
     fn is_filtered(&self) -> bool {
         self.indexes.is_some() || self.term.is_some() || self.tail.is_some()
     }
@@ -73,19 +68,19 @@ impl DumpOptions {
     }
 }
 
-/// What kind of batch a row stands for.
+/// The kind of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchKind {
-    /// The first of a segment: everything that is not entries.
+    /// The batch at the start of a segment, which records all log state except the entries.
     State,
-    /// It repeats promises and states what is durable.
+    /// A marker, which repeats the hard state and records which batches are durable.
     Marker,
-    /// Any other.
+    /// An ordinary batch.
     Batch,
 }
 
 impl BatchKind {
-    /// One word.
+    /// Returns the lowercase name used in `wal-tool` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -96,53 +91,53 @@ impl BatchKind {
     }
 }
 
-/// A batch, before what it holds.
+/// Describes a batch. The rows for its contents follow it.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct BatchRow {
-    /// Which kind.
+    /// The kind of batch.
     pub kind: BatchKind,
     /// Its segment.
     pub segment: SegmentId,
-    /// Where it begins, in bytes.
+    /// Its offset in the segment.
     pub offset: u64,
-    /// Bytes that it takes.
+    /// Its length in bytes.
     pub len: u64,
-    /// Its sequence; State and markers carry that of the batch before.
+    /// Its sequence number. State and markers repeat the number of the preceding batch.
     pub sequence: u64,
-    /// The highest sequence it states durable.
+    /// The highest sequence number that it records as durable.
     pub durable: u64,
-    /// Whether all its bodies check.
+    /// Whether all its payloads and slot values match their checksums.
     pub sound: bool,
 }
 
-/// A change that is no entry.
+/// A change other than an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeRow {
     /// Term, vote and commit.
     HardState(HardState),
-    /// A metadata slot: its key, whether it is a promise, its length in bytes.
+    /// A metadata slot update: the key, whether its class is `Promise`, and the value length.
     Meta(u64, bool, usize),
-    /// Everything from this index on is gone.
+    /// All entries from this index on were dropped.
     TruncateFrom(Index),
-    /// Everything before this index is gone.
+    /// All entries before this index were dropped.
     TrimBefore(Index),
-    /// Everything is gone; the log goes on here.
+    /// All entries were dropped, and the log continues at this index.
     Reset(Index),
-    /// A snapshot is complete.
+    /// A completed snapshot was marked as the current one.
     SnapshotMark(SnapshotMark),
-    /// A faulty entry has its bytes again.
+    /// The payload of a faulty entry was replaced with an intact copy.
     Refill(EntryId),
-    /// The loss that an open reported was taken note of.
+    /// The application acknowledged the possible loss that an open reported.
     AcknowledgeLoss,
-    /// The group begins, and its log at this index.
+    /// The group was created with this first index.
     Created(Index),
-    /// The group is gone.
+    /// The group was removed.
     Destroyed,
-    /// Entries of an older segment, first and last, now stand here, so that it can go.
+    /// This inclusive range of entries was rewritten here, so that an older segment can be deleted.
     Carried(Index, Index),
-    /// A section that this version may skip.
+    /// An unknown section that is flagged as safe to skip.
     Unknown,
 }
 
@@ -152,35 +147,37 @@ pub enum ChangeRow {
 pub enum Row<'a> {
     /// A batch.
     Batch(BatchRow),
-    /// A change inside a batch: its segment, the offset of its batch, and what it is.
+    /// A change: the segment, the offset of its batch, and the change itself.
     Change(SegmentId, u64, ChangeRow),
     /// An entry.
     Entry(EntryRow<'a>),
-    /// A damaged span, a missing file, or what ends the log.
+    /// A damaged region, a missing file, or an unproven tail.
     Damage(Finding),
 }
 
-/// An entry and where it is.
+/// An entry and its location.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct EntryRow<'a> {
-    /// Which entry.
+    /// The id of the entry.
     pub id: EntryId,
     /// Its segment.
     pub segment: SegmentId,
     /// Offset of its batch.
     pub offset: u64,
-    /// Its bytes as they stand there.
+    /// The payload as read from disk.
     pub payload: &'a [u8],
-    /// Whether they check.
+    /// Whether the payload matches its checksum.
     pub sound: bool,
 }
 
-/// Shows the log in `fs`; `each` may end it early. Returns the quick look it began with, with the
-/// damage that was met added to its findings (each of those was a row too), up to a limit.
+/// Calls `each` for every row of the log in `fs`, until it breaks.
+///
+/// Returns the report of the initial quick verification. The damage rows of the dump are added to
+/// its findings, up to a limit.
 ///
 /// # Errors
-/// `NotALog`; `Io` where the directory cannot be listed. What cannot be read stands in the report.
+/// `NotALog`; `Io` if the directory cannot be listed. Other read errors are in the report.
 pub fn dump(
     fs: &dyn Fs,
     options: &DumpOptions,
@@ -189,13 +186,13 @@ pub fn dump(
     dump_to(fs, options, each).map(|(report, _)| report)
 }
 
-/// As [`dump`]; where it stopped in the newest segment, unless `each` ended it.
+/// Like [`dump`], but also returns the position where it stopped, unless `each` broke early.
 fn dump_to(
     fs: &dyn Fs,
     options: &DumpOptions,
     each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
 ) -> Result<(VerifyReport, Option<ResumePoint>)> {
-    /// Findings kept of a dump.
+    /// The maximum number of damage rows that are added to the report.
     const KEPT_MAX: usize = 1000;
     let mut position = None;
     let quick = VerifyOptions::new().quick(true).group(options.group);
@@ -243,20 +240,20 @@ fn dump_to(
     Ok((report, position.filter(|_| flow.is_continue())))
 }
 
-/// Whether it concerns a file of the chain as a whole, so that no walk meets it.
+/// Returns whether the finding concerns a whole segment file, so that no segment walk yields it.
 fn is_of_file(finding: &Finding) -> bool {
     let codes = [Code::W301, Code::W302, Code::W303, Code::W304];
     finding.severity == Severity::Error && codes.contains(&finding.code)
 }
 
-/// The segments that can hold what is to be shown, oldest first.
+/// Returns the segments that may hold the selected rows, oldest first.
 fn chosen<'a>(report: &'a VerifyReport, options: &DumpOptions) -> Vec<&'a SegmentReport> {
     if let Some(id) = options.segment {
         return report.segments.iter().filter(|segment| segment.id == id).collect();
     }
     let needed = |segment: &&SegmentReport| segment.role != Role::Leftover;
     let mut rows: Vec<&SegmentReport> = report.segments.iter().filter(needed).collect();
-    // An entry that a segment's State does not know of yet lies in it or behind it.
+    // Skip the segments before the newest one that starts at or below the lowest selected index.
     if let Some(low) = options.indexes.as_ref().map(|indexes| *indexes.start())
         && let Some(at) = rows.iter().rposition(|row| row.begins.is_some_and(|b| b <= low))
     {
@@ -265,7 +262,7 @@ fn chosen<'a>(report: &'a VerifyReport, options: &DumpOptions) -> Vec<&'a Segmen
     rows
 }
 
-/// Where to go on: behind the batch of sequence `seq`.
+/// The position after the batch with sequence number `seq`, from which a dump can continue.
 #[derive(Clone, Copy, Debug)]
 struct ResumePoint {
     segment: SegmentId,
@@ -287,7 +284,7 @@ struct RowEmitter<'a, 'e> {
 impl RowEmitter<'_, '_> {
     fn segment(&mut self, row: &SegmentReport) -> Result<(ControlFlow<()>, Option<ResumePoint>)> {
         let found = match SegmentFile::open_any(self.fs, row.id) {
-            // Trimmed since the directory was listed.
+            // The segment was deleted by a trim after the directory was listed.
             Err(e) if e.is_not_found() => {
                 return Ok((ControlFlow::Continue(()), None));
             }
@@ -353,7 +350,7 @@ impl RowEmitter<'_, '_> {
                 let bad: Vec<EntryId> =
                     ours.filter(|_| is_known).map(|payload| payload.id).collect();
                 if is_known && bad.is_empty() && !payloads.is_empty() {
-                    // It is the damage of others.
+                    // The corrupt payloads belong to other groups.
                     return self.sections(frame, (at, bytes), &[]);
                 }
                 self.batch(at)?;

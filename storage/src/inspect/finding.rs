@@ -1,7 +1,6 @@
-//! What inspection can find: codes that never change their meaning, how bad each is, and where it is.
+//! The problems that inspection reports: their codes, severities and locations.
 //!
-//! Above: everybody who prints or counts findings. Below: nothing. Pure.
-//! A code is API: it is documented, scripts compare it, and it is never given to something else.
+//! Codes are a stable API that scripts depend on. A code never changes its meaning or is reused.
 
 use std::{
     fmt,
@@ -20,22 +19,22 @@ use crate::{
 
 macro_rules! codes {
     ($($code:ident $title:literal: $doc:literal;)*) => {
-        /// What was found. The numbers are stable.
+        /// The kind of a finding. The codes are stable across releases.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Code { $(#[doc = $doc] $code,)* }
 
         impl Code {
-            /// All of them, in order.
+            /// All codes, in the order of their numeric values.
             pub const ALL: &'static [Self] = &[$(Self::$code),*];
 
-            /// The code as it is printed, `W101`.
+            /// Returns the code as printed, such as `W101`.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$code => stringify!($code),)* }
             }
 
-            /// A few words for people.
+            /// Returns a short title.
             #[must_use]
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$code => $title,)* }
@@ -46,36 +45,36 @@ macro_rules! codes {
 
 // Add new codes at the end: the position of a code is its numeric value.
 codes! {
-    W101 "unproven tail": "A torn batch, or rot of the last one that nothing later proves.";
-    W102 "marker missing": "Only a marker is missing; the batches go on behind it.";
-    W103 "leftover": "A stale temporary file, or what a trim left behind.";
-    W104 "index file": "An index file is missing or bad: it is made again.";
-    W105 "damage that no longer counts": "Below the window, truncated later, or refilled.";
-    W106 "corrupt group": "An open stopped a group for damage, and the log says so until the group is removed.";
-    W201 "head CRC": "The head of a batch that was durable does not check.";
-    W202 "payload CRC": "A payload that was durable does not check; the entry is known.";
-    W203 "length out of bounds": "A head names lengths that the file or the limit cannot hold.";
-    W204 "unknown section": "A valid batch says something no version of this log writes.";
-    W205 "sequence gap": "A valid batch with another sequence stands where one was expected.";
-    W301 "missing segment": "The chain of segments names a file that is not there.";
-    W302 "predecessor mismatch": "A file is not the one that its successor names.";
-    W303 "foreign log id": "A file of another log.";
-    W304 "segment header": "A copy of a segment's header is bad, or the copies differ.";
-    W401 "index gap": "The entries do not follow each other.";
+    W101 "unproven tail": "A torn write, or a corrupt last batch not known to be durable.";
+    W102 "marker missing": "Only a marker is missing; the batches after it are intact.";
+    W103 "leftover": "A stale temporary file or an obsolete file.";
+    W104 "index file": "An index file is missing or corrupt and will be rebuilt.";
+    W105 "damage that no longer counts": "Damage to padding or to obsolete data.";
+    W106 "corrupt group": "An open marked a group as corrupt, which lasts until its removal.";
+    W201 "head CRC": "The header of a durable batch fails its checksum.";
+    W202 "payload CRC": "A durable payload fails its checksum; the entry's id is known.";
+    W203 "length out of bounds": "A batch length exceeds the file or the batch size limit.";
+    W204 "unknown section": "A batch has a valid checksum but malformed contents.";
+    W205 "sequence gap": "A valid batch has an unexpected sequence number.";
+    W301 "missing segment": "A segment that the log needs is missing.";
+    W302 "predecessor mismatch": "A segment does not match its successor's record of it.";
+    W303 "foreign log id": "The file belongs to another log.";
+    W304 "segment header": "A copy of a segment header is corrupt, or the copies differ.";
+    W401 "index gap": "Entry indexes are not consecutive.";
     W402 "term goes back": "An entry has a lower term than the one before it.";
     W403 "commit past the end": "The commit index lies beyond the last entry.";
     W404 "hard state older than an entry": "The term of the hard state is below an entry's.";
-    W501 "snapshot CRC": "A snapshot file does not check.";
-    W502 "mark without file": "The log marks a snapshot, and there is no such file.";
-    W503 "no trailer": "A snapshot file has no valid trailer: it is cut short.";
-    W504 "gap between snapshot and log": "Entries between the newest mark and the window are gone.";
-    W601 "replicas differ below commit": "Two replicas hold different entries that both call committed.";
-    W602 "replicas differ above commit": "Two replicas hold different entries that not both call committed.";
-    W107 "truncated segment": "A crash cannot explain the length of the newest segment: a vote may be lost.";
+    W501 "snapshot CRC": "A snapshot file fails its checksum.";
+    W502 "mark without file": "The file of the marked snapshot is missing.";
+    W503 "no trailer": "A snapshot file is truncated and has no valid trailer.";
+    W504 "gap between snapshot and log": "Entries between the snapshot and the log are missing.";
+    W601 "replicas differ below commit": "Replicas differ at an index that both committed.";
+    W602 "replicas differ above commit": "Replicas differ at an index not committed by both.";
+    W107 "truncated segment": "The newest segment was truncated externally; a vote may be lost.";
 }
 
 impl Code {
-    /// The code of a name such as `W101`, in upper or lower case.
+    /// Parses a code such as `W101`, ignoring case.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.name().eq_ignore_ascii_case(name))
@@ -88,19 +87,19 @@ impl fmt::Display for Code {
     }
 }
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Worth a line, no reason to do anything: work of a live process that is under way.
+    /// Informational, such as a write in progress in a running process.
     Note,
-    /// Opening the log heals it, or nothing counts on it.
+    /// An open repairs the problem, or it affects no live data.
     Warning,
-    /// Damage that an open does not heal.
+    /// Damage that an open does not repair.
     Error,
 }
 
 impl Severity {
-    /// One word.
+    /// Returns the lowercase name used in `wal-tool` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -111,52 +110,52 @@ impl Severity {
     }
 }
 
-/// One thing that was found, with everything needed to decide what to do.
+/// A problem found by inspection, with its location and the entries and groups it affects.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Finding {
-    /// What it is.
+    /// The kind of problem.
     pub code: Code,
-    /// How bad it is.
+    /// Its severity.
     pub severity: Severity,
-    /// In which file.
+    /// The affected file.
     pub file: PathBuf,
-    /// Where it begins, in bytes; 0 where it concerns the file as a whole.
+    /// The offset of the affected bytes, or 0 if the finding concerns the whole file.
     pub offset: u64,
-    /// How many bytes; 0 where that means nothing.
+    /// The number of affected bytes, or 0 if not applicable.
     pub len: u64,
-    /// The entries concerned, first and last, as far as they are known.
+    /// The first and last index of the affected entries, if known.
     pub indexes: Option<(Index, Index)>,
-    /// Term of the first of them.
+    /// The term of the first affected entry.
     pub term: Option<Term>,
-    /// The verdict on the bytes, where the decision table was asked.
+    /// How recovery classifies the bytes, if they were classified.
     pub verdict: Option<Verdict>,
-    /// What proves, if anything does, that the bytes were durable.
+    /// The evidence on whether the bytes were durable.
     pub evidence: Option<Evidence>,
-    /// What is particular to this case, in words.
+    /// A human-readable description of this instance. The wording may change between releases.
     pub detail: String,
-    /// Whose logs it touches, where the directory has many groups and that is known: their keys, and None for
-    /// the log that every directory has.
+    /// The keys of the affected groups in a multi-group store, if known. `None` stands for the
+    /// default log (group 0).
     pub groups: Vec<Option<u64>>,
-    /// The same by number, of a single log too.
+    /// The numbers of the affected groups. Unlike `groups`, this is also set for a single log.
     pub(crate) numbers: Vec<GroupNumber>,
 }
 
-/// What is said of bytes where only zeros are written.
+/// The detail text for non-zero padding. [`Finding::is_not_zero`] matches on it.
 const NOT_ZERO: &str = "non-zero bytes in padding; no live data is affected";
 
 impl Finding {
-    /// Bytes that nobody reads, and that are not as they were written.
+    /// Returns a finding for non-zero bytes in padding, which nothing depends on.
     pub(crate) fn not_zero(file: impl Into<PathBuf>, from: u64, to: u64) -> Self {
         Self::new(Code::W105, Severity::Warning, file).at(from, to - from).with_detail(NOT_ZERO)
     }
 
-    /// Whether it is of that sort: there is nothing to repair.
+    /// Returns whether this finding is about non-zero padding, which needs no repair.
     pub(crate) fn is_not_zero(&self) -> bool {
         self.code == Code::W105 && self.detail == NOT_ZERO
     }
 
-    /// Bytes that were durable and hold no batch.
+    /// Returns a finding for a durable region that holds no valid batch.
     pub(crate) fn gap(file: impl Into<PathBuf>, gap: &Gap) -> Self {
         let (code, says) = match gap.cause {
             GapCause::Malformed => {
@@ -182,7 +181,7 @@ impl Finding {
             .with_detail(says)
     }
 
-    /// A place where nothing but markers is missing.
+    /// Returns a finding for a region in which only markers are missing.
     pub(crate) fn markers_missing(
         file: impl Into<PathBuf>,
         (from, to): (u64, u64),
@@ -193,12 +192,12 @@ impl Finding {
             .with_verdict(Verdict::MarkersMissing, evidence)
     }
 
-    /// The same damage, of something that was truncated, trimmed or refilled since.
+    /// Downgrades the finding because its data has since been truncated, trimmed or refilled.
     pub(crate) fn into_obsolete(self) -> Self {
         Self { code: Code::W105, severity: Severity::Warning, ..self }
     }
 
-    /// A finding that concerns a file as a whole.
+    /// Returns a finding that concerns a whole file.
     pub(crate) fn new(code: Code, severity: Severity, file: impl Into<PathBuf>) -> Self {
         Self {
             code,
@@ -216,13 +215,14 @@ impl Finding {
         }
     }
 
-    /// It touches the log of this group.
+    /// Adds an affected group.
     pub(crate) fn for_group(mut self, number: GroupNumber) -> Self {
         self.numbers.push(number);
         self
     }
 
-    /// It hides these entries of a group. Those of one group alone can be named.
+    /// Records the affected entries of a group. If several groups are affected, `indexes` is
+    /// cleared, because it can describe only one.
     pub(crate) fn affects_entries(&mut self, number: GroupNumber, indexes: (Index, Index)) {
         let others = self.numbers.iter().any(|other| *other != number);
         self.indexes = Some(indexes).filter(|_| !others);
@@ -251,13 +251,13 @@ impl Finding {
         self
     }
 
-    /// The name of the file, without its directory.
+    /// Returns the file name without its directory.
     #[must_use]
     pub fn file_name(&self) -> String {
         self.file.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Whether two looks found the same thing.
+    /// Returns whether two verification passes found the same problem.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         (self.code, self.offset, &self.file) == (other.code, other.offset, &other.file)
     }
@@ -281,22 +281,22 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Something that kept inspection from looking.
+/// An error that prevented a file from being inspected.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Trouble {
-    /// The disk or the system said no: the rest of this file was not looked at.
+    /// An I/O error. The rest of the file was not inspected.
     Io {
-        /// Which file or directory.
+        /// The affected file or directory.
         file: PathBuf,
-        /// What was said.
+        /// The error message.
         message: String,
     },
-    /// A newer version wrote it.
+    /// The file was written in a newer format than this version supports.
     NewerFormat {
-        /// Which file.
+        /// The affected file.
         file: PathBuf,
-        /// Its format.
+        /// The format of the file.
         found: String,
         /// The newest format this version reads.
         supported: String,
@@ -304,7 +304,7 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// Why `file` could not be looked at.
+    /// Converts an error that occurred while reading `file`.
     pub(crate) fn new(file: PathBuf, error: Error) -> Self {
         match error {
             Error::NewerFormat { path, found, supported } => {
@@ -314,7 +314,7 @@ impl Trouble {
         }
     }
 
-    /// Whether it is about this file.
+    /// Returns whether this error concerns the file at `path`.
     #[must_use]
     pub fn concerns(&self, path: &Path) -> bool {
         let (Self::Io { file, .. } | Self::NewerFormat { file, .. }) = self;

@@ -1,6 +1,4 @@
-//! What a batch says of the log of one group, whether its segment holds one log or those of many.
-//!
-//! Above: `dump`, `window`. Below: the two codecs.
+//! Extracts one group's data from a batch, in either the single-log or the multi-group format.
 
 use crate::{
     batch::{
@@ -16,7 +14,7 @@ use crate::{
     segment::scan::ReadContext,
 };
 
-/// The sections of a batch that are of `group`, in their order. `bytes` is the whole batch, its head checked.
+/// Returns the sections of `group`, in order. `bytes` is a complete batch with a verified header.
 pub(super) fn sections<'a>(
     frame: &ReadContext,
     group: GroupNumber,
@@ -31,7 +29,7 @@ pub(super) fn sections<'a>(
     Box::new(own.into_iter().flatten())
 }
 
-/// What a batch of State says of `group`.
+/// Decodes the state of `group` from a State batch.
 pub(super) fn state(
     frame: &ReadContext,
     group: GroupNumber,
@@ -44,7 +42,7 @@ pub(super) fn state(
     decode_state(head, bytes).ok().flatten().filter(|_| group == 0)
 }
 
-/// As [`concerns`], of a batch that nobody has read yet.
+/// Like [`concerns`], for a batch that has not been decoded yet.
 pub(super) fn bytes_concern(
     frame: &ReadContext,
     group: GroupNumber,
@@ -53,7 +51,7 @@ pub(super) fn bytes_concern(
     !frame.groups || head.is_marker() || sections(frame, group, (head, bytes)).next().is_some()
 }
 
-/// Whether a batch does anything to `group`, or is a marker, which speaks of all.
+/// Returns whether a batch changes `group` or is a marker, which applies to all groups.
 pub(super) fn concerns(deeds: &GroupChanges, group: GroupNumber) -> bool {
     match deeds {
         GroupChanges::One(done) => done.number == group,

@@ -1,13 +1,14 @@
-//! The bytes of a header or a batch, field by field, as they stand there.
+//! Produces an annotated hex dump of a segment header or a batch.
 //!
 //! ```text
-//!   0x2000  31 bf 0b c1   magic        as it must be here
-//!   0x2004  9b 88 6b 65   head CRC     stored 656b889b computed 656b889b
+//! 0x2000  31 bf 0b c1   magic        valid for this offset
+//! 0x2004  9b 88 6b 65   head CRC     stored 656b889b computed 656b889b
 //! ```
 //!
-//! Above: whoever prints it. Below: nothing but the layout of the fields: damage is shown, so nothing
-//! is believed, and each length is bounded by the bytes at hand.
-//! INVARIANT: the salts of a segment are never handed out.
+//! The purpose is to show damage, so no field is trusted and every length is bounded by the bytes
+//! that were read. Field names appear in JSON output and must stay stable.
+//!
+//! INVARIANT: segment salts are never included in the output.
 
 mod batch;
 
@@ -25,32 +26,32 @@ use crate::{
     },
 };
 
-/// Whether a field is as it must be.
+/// Whether a field is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Good {
-    /// It checks.
+    /// The field is valid.
     Yes,
-    /// It does not.
+    /// The field is invalid.
     No,
-    /// Nothing can be said about it alone.
+    /// The field cannot be validated in isolation.
     Unknown,
 }
 
-/// Some bytes and what they mean.
+/// One annotated field.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Field {
-    /// Where they begin in the file.
+    /// The offset of the field in the file.
     pub offset: u64,
-    /// How many they are; 0 for a headline.
+    /// The length of the field in bytes, or 0 for a heading.
     pub len: u64,
-    /// The first of them, at most 16; empty where they are secret.
+    /// Up to 16 leading bytes of the field. Empty for secret fields.
     pub bytes: Vec<u8>,
-    /// What the format calls them.
+    /// The name of the field.
     pub name: String,
-    /// What they say.
+    /// The decoded value or an explanation.
     pub says: String,
-    /// Whether that can be right.
+    /// Whether the field is valid.
     pub good: Good,
 }
 
@@ -61,11 +62,11 @@ impl Field {
     }
 }
 
-/// Annotates a segment: without an offset its header, else the batch that stands at this offset or
-/// around it, or what stands there if that is no batch.
+/// Annotates the segment header or, if `offset` is given, the batch that contains that offset. If
+/// no valid batch does, the bytes at the offset are interpreted as a batch anyway.
 ///
 /// # Errors
-/// `Io`; damage is shown.
+/// `Io`. Damage is not an error; it is shown in the fields.
 pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<Field>> {
     let path = segment_path(fs, segment);
     let io = |op| {
@@ -84,7 +85,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
         return Ok(fields);
     };
     let Ok(found) = SegmentFile::open_any(fs, segment) else {
-        // Without a salt no checksum of a batch can be computed.
+        // Batch checksums cannot be computed without the salt from the segment header.
         return batch::fields(&*file, None, offset).map_err(io("read"));
     };
     let mut at = offset & !7;
@@ -104,7 +105,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
     batch::fields(&*found.file, Some(found.read_context(None)), at).map_err(io("read"))
 }
 
-/// The fields of one copy of a header.
+/// Annotates one copy of the segment header.
 fn header(copy: &[u8], base: u64) -> Vec<Field> {
     let mut at = FieldCollector { bytes: copy, offset: base, out: Vec::new() };
     at.out.push(Field::title(base, format!("segment header, copy {}", base / PAGE + 1)));
@@ -133,7 +134,7 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.out
 }
 
-/// Takes fields off the front of some bytes.
+/// Consumes fields from the front of a byte slice and collects their annotations.
 struct FieldCollector<'a> {
     bytes: &'a [u8],
     offset: u64,
@@ -158,7 +159,7 @@ impl<'a> FieldCollector<'a> {
         self.out.push(Field { offset, len: bytes.len() as u64, bytes: shown, name, says, good });
     }
 
-    /// Bytes that speak for themselves.
+    /// Adds a field without a decoded value.
     fn raw(&mut self, len: usize, name: &str, good: Good) {
         self.push(len, name, |_| (String::new(), good));
     }
@@ -184,7 +185,7 @@ impl<'a> FieldCollector<'a> {
         value
     }
 
-    /// A checksum beside the one that was computed, if it could be.
+    /// Adds a stored checksum and compares it with `computed`, if available.
     fn crc(&mut self, name: &str, computed: Option<u32>) {
         self.push(4, name, |stored| {
             let stored = read_le(stored);
@@ -199,12 +200,12 @@ impl<'a> FieldCollector<'a> {
     }
 }
 
-/// A little-endian number of at most 8 bytes.
+/// Decodes a little-endian integer of at most 8 bytes.
 fn read_le(bytes: &[u8]) -> u64 {
     bytes.iter().rev().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// As many bytes of the file as there are, at most `len`.
+/// Reads up to `len` bytes at `offset`, stopping at the end of the file.
 fn read(file: &dyn File, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
     let there = file.len()?.saturating_sub(offset);
     let mut bytes = vec![0; usize::try_from(there).unwrap_or(usize::MAX).min(len)];
@@ -213,7 +214,7 @@ fn read(file: &dyn File, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Names an index for people.
+/// Returns the label for an entry's fields.
 fn entry_name(index: Index) -> String {
     format!("entry {index}")
 }

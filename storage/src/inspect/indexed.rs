@@ -1,6 +1,5 @@
-//! The index file beside a segment, as a quick look believes it: of a single log or of many groups.
-//!
-//! Above: `ahead`, `chain`. Below: `group::index`, whose rules an open follows too.
+//! Reads a segment's index file, in the single-log or the multi-group format, under the same
+//! validity rules as an open. A quick verification uses it instead of scanning the segment.
 
 use std::collections::BTreeMap;
 
@@ -22,26 +21,26 @@ use crate::{
     },
 };
 
-/// What a good index file says.
+/// The contents of a valid index file.
 pub(crate) struct IndexFileContents {
     pub(crate) logs: BTreeMap<GroupNumber, Contribution>,
-    /// Offset of the last batch that it names; 0 where it names none.
+    /// The offset of the last batch that it refers to, or 0 if there is none.
     last: u64,
 }
 
 impl IndexFileContents {
-    /// Whether the batches go on from there to the end that the successor states. An open scans a segment that
-    /// ends early.
+    /// Returns whether batches continue from `last` to the sealed length. If the segment ends
+    /// early, an open scans it instead of trusting the index file.
     pub(crate) fn reaches_sealed_end(&self, fs: &dyn Fs, sealed: &Predecessor) -> bool {
-        // What cannot be read now is an error for whoever reads it.
+        // Read errors are ignored here and reported by the code that reads the segment.
         let found = SegmentFile::open_any(fs, sealed.id).ok();
         let early = found.map(|found| ends_early(&found, self.last.max(BATCHES_OFFSET), sealed));
         !early.is_some_and(|early| early.unwrap_or(false))
     }
 }
 
-/// The index file of a segment, if it checks and speaks of the end that the successor states. With `whole` the
-/// rows of all groups are read too, which an open leaves until somebody looks there.
+/// Reads a segment's index file. Returns `None` unless it is valid and matches the sealed length.
+/// If `whole`, the rows of all groups are verified too; an open loads those lazily.
 pub(crate) fn read_indexed(
     fs: &dyn Fs,
     header: &SegmentHeader,
@@ -61,7 +60,7 @@ pub(crate) fn read_indexed(
     Some(IndexFileContents { logs: BTreeMap::from([(0, Contribution::of(summary))]), last })
 }
 
-/// Which segment its index file speaks of, if that checks.
+/// Returns the identity of the segment that the index file describes, if the file is valid.
 pub(crate) fn identity_of(fs: &dyn Fs, header: &SegmentHeader) -> Option<SegmentIdentity> {
     if header.groups {
         return read_prefix(fs, header.id).map(|front| front.identity);
@@ -72,7 +71,7 @@ pub(crate) fn identity_of(fs: &dyn Fs, header: &SegmentHeader) -> Option<Segment
 fn rows_check(fs: &dyn Fs, header: &SegmentHeader, front: &IndexPrefix) -> bool {
     let read = || {
         let file = fs.open(Dir::Root, &index_name(header.id), Access::Read).ok()?;
-        // The front fits the length, which is bounded.
+        // `read_prefix` has already validated the file length, so this allocation is bounded.
         let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
         let got = read_full(&*file, &mut bytes, 0).ok()?;
         bytes.truncate(got);

@@ -1,18 +1,14 @@
-//! The window as it counts now: entry by entry, in order, without opening the log.
+//! Iterates over the live entries of a log in index order, without opening the log.
 //!
-//! ```text
-//!   one quick look ─▶ parts: which segment holds which entries ─▶ Live, Live, Missing, Live, …
-//! ```
+//! A quick verification determines which segment holds which entries. Unlike `dump`, which shows
+//! everything that was written, this omits truncated, trimmed and superseded copies, and returns
+//! the new payload of a refilled entry.
 //!
-//! `dump` shows what was written; this shows what it came to: what was truncated, trimmed or written
-//! again is left out, and an entry that was refilled has the bytes that refilled it.
+//! If the log is in use, the result reflects the time of that verification. Later writes are not
+//! read, and entries in a segment that is deleted in the meantime are reported as missing.
 //!
-//! Above: `diff`, and whoever exports, counts or compares entries. Below: `verify` for the one look,
-//! `segment::walk` for the bytes.
-//! INVARIANT: indexes rise by one from row to row; what cannot be had is a `Missing` row, never a hole.
-//! INVARIANT: memory is one batch, the truncations of one segment, and the list of refills.
-//! On a live log it shows the instant of the look: what is written later is not read, and a file that
-//! a trim removes meanwhile is missing.
+//! INVARIANT: rows cover consecutive indexes. Unreadable entries yield a `Missing` row.
+//! INVARIANT: memory use is one batch, the truncations of one segment, and the list of refills.
 
 use std::{
     collections::BTreeMap,
@@ -45,42 +41,42 @@ use crate::{
     },
 };
 
-/// Refills remembered; entries behind that many are called missing.
+/// The maximum number of refills that are tracked. Further refills are ignored.
 const REFILLS_MAX: usize = 1 << 16;
 
-/// An entry that counts.
+/// A live entry: one that has been neither truncated nor trimmed.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct LiveEntry<'a> {
-    /// Which entry.
+    /// The id of the entry.
     pub id: EntryId,
-    /// Its segment.
+    /// The segment that holds its payload.
     pub segment: SegmentId,
-    /// Offset of its batch: of the one that refilled it, if one did.
+    /// The offset of its batch or, if it was refilled, of the refill batch.
     pub offset: u64,
-    /// Sequence of that batch.
+    /// The sequence number of that batch.
     pub sequence: u64,
-    /// The CRC that the batch states for its bytes.
+    /// The payload checksum stored in that batch.
     pub crc: u32,
-    /// Its bytes.
+    /// The payload as read from disk.
     pub payload: &'a [u8],
-    /// Whether they check.
+    /// Whether the payload matches its checksum.
     pub sound: bool,
-    /// Whether they came with a refill.
+    /// Whether the payload comes from a refill, which replaced a corrupt one.
     pub refilled: bool,
 }
 
-/// One row of the window.
+/// An item yielded by [`Window::entries`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Live<'a> {
-    /// An entry; its bytes may be bad.
+    /// An entry. Its payload may be corrupt; see [`LiveEntry::sound`].
     Entry(LiveEntry<'a>),
-    /// Entries that cannot be had, first and last, and why if that was met on the way.
+    /// The first and last index of a range of unreadable entries, and the cause if it was found.
     Missing((Index, Index), Option<Finding>),
 }
 
-/// Where the entries of one segment count.
+/// A range of live entries and the segment that holds it.
 #[derive(Debug)]
 struct LiveSegment {
     header: SegmentHeader,
@@ -88,40 +84,40 @@ struct LiveSegment {
     /// Nothing at or beyond this offset is read.
     end: u64,
     span: (Index, Index),
-    /// It drops entries, perhaps some of its own.
+    /// The segment contains truncations, which may drop entries appended in the same segment.
     cuts: bool,
-    /// The batch that carried them here, if they were not appended here.
+    /// The offset of the batch to which the entries were rewritten, or `None` if they were
+    /// appended.
     carried: Option<u64>,
 }
 
-/// Where a refill stands.
+/// The segment and offset of a refill batch.
 type RefillLocation = (SegmentId, u64);
 
-/// The window of a log as it was at one look.
+/// A point-in-time, read-only view of the live entries of a log.
 #[derive(Debug)]
 pub struct Window {
     report: VerifyReport,
     group: GroupNumber,
     span: Option<(Index, Index)>,
-    /// In the order of their entries.
+    /// Sorted by entry index.
     parts: Vec<LiveSegment>,
     refills: BTreeMap<Index, RefillLocation>,
 }
 
 impl Window {
-    /// Looks at the log in `fs`.
+    /// Creates a view of the log in `fs`, based on a quick verification.
     ///
     /// # Errors
-    /// `NotALog`; `Io` where the directory cannot be listed. What else is wrong stands in the report.
+    /// `NotALog`; `Io` if the directory cannot be listed. Other problems are in [`Window::report`].
     pub fn look(fs: &dyn Fs) -> Result<Self> {
         Self::of_group(fs, None)
     }
 
-    /// Looks at the log of the group with this key, in a directory of many; None stands for the log that every
-    /// directory has.
+    /// Creates a view of the group with this key, or of the default log (group 0) if `None`.
     ///
     /// # Errors
-    /// As [`Window::look`]; `Group` where there is no such group.
+    /// As [`Window::look`]; `Group` if the group does not exist.
     pub fn of_group(fs: &dyn Fs, key: Option<u64>) -> Result<Self> {
         let quick = VerifyOptions::new().quick(true).group(key);
         let (report, members) = verify_with_segments(fs, quick, &mut |_| {})?;
@@ -144,24 +140,23 @@ impl Window {
         Ok(Self { report, group, span, parts, refills })
     }
 
-    /// The quick look that it rests on.
+    /// Returns the report of the quick verification on which this view is based.
     #[must_use]
     pub fn report(&self) -> &VerifyReport {
         &self.report
     }
 
-    /// First and last index; None where it is empty. Where damage hides the window it is what the
-    /// segments that can be read let one expect.
+    /// Returns the first and last index, or `None` if the log is empty. If damage hides the index
+    /// range, it is estimated from the readable segments.
     #[must_use]
     pub fn span(&self) -> Option<(Index, Index)> {
         self.span
     }
 
-    /// Goes through the entries with these indexes, as far as the window holds them; `each` may end
-    /// it early.
+    /// Calls `each` for the live entries in `indexes`, in order, until it breaks.
     ///
     /// # Errors
-    /// `Io` where a file cannot be read; one that is gone is `Missing`.
+    /// `Io` if a file cannot be read. A deleted file yields [`Live::Missing`] instead.
     pub fn entries(
         &self,
         fs: &dyn Fs,
@@ -204,7 +199,7 @@ impl LiveSegment {
     }
 }
 
-/// The window as far as the segments tell, where the newest one cannot be read.
+/// Estimates the index range from the readable segments, for when the newest State is unreadable.
 fn estimate(members: &[ScannedSegment], group: GroupNumber) -> Option<(Index, Index)> {
     let logs = || members.iter().filter_map(|member| member.logs.get(&group));
     let first = logs().filter_map(|log| log.initial_range).map(|(first, _)| first).max()?;
@@ -212,8 +207,8 @@ fn estimate(members: &[ScannedSegment], group: GroupNumber) -> Option<(Index, In
     Some((first, next.max(first)))
 }
 
-/// A stretch of a segment from which on nothing lower is dropped: where it begins (offset of the
-/// batch, number of the section), and the lowest index that is dropped there or behind.
+/// The position of a truncation (batch offset and section number), and the lowest index that it or
+/// any later truncation in the segment drops.
 type TruncationPoint = ((u64, usize), Index);
 
 struct EntryEmitter<'a, 'e> {
@@ -221,10 +216,10 @@ struct EntryEmitter<'a, 'e> {
     group: GroupNumber,
     refills: &'a BTreeMap<Index, RefillLocation>,
     each: &'e mut dyn FnMut(Live<'_>) -> ControlFlow<()>,
-    /// The next index to be shown.
+    /// The next index to emit.
     want: Index,
     high: Index,
-    /// The last damage that was met.
+    /// The most recent damage, reported as the cause of the next missing range.
     why: Option<Finding>,
 }
 
@@ -232,7 +227,7 @@ impl EntryEmitter<'_, '_> {
     fn part(&mut self, part: &LiveSegment) -> Result<ControlFlow<()>> {
         let segment = match SegmentFile::open_any(self.fs, part.header.id) {
             Ok(segment) if segment.header == part.header => segment,
-            // Trimmed since the look, or another file by now.
+            // The segment was deleted or replaced after the view was created.
             Ok(_) => return Ok(ControlFlow::Continue(())),
             Err(e) if e.is_not_found() => return Ok(ControlFlow::Continue(())),
             Err(e) => return Err(e),
@@ -293,7 +288,8 @@ impl EntryEmitter<'_, '_> {
         ControlFlow::Continue(())
     }
 
-    /// The entries of a run that count, up to `last`. Those that are `bad` are known, or are found out here.
+    /// Emits the live entries of `run` up to index `last`. `bad` lists the corrupt payloads; if it
+    /// is `None`, the checksums are verified here.
     fn run(
         &mut self,
         (part, last): (&LiveSegment, Index),
@@ -329,7 +325,7 @@ impl EntryEmitter<'_, '_> {
         ControlFlow::Continue(())
     }
 
-    /// Entries that a batch carried out of an older segment.
+    /// Emits the entries of the rewrite batch at `offset`.
     fn carried(
         &mut self,
         segment: &SegmentFile,
@@ -375,7 +371,7 @@ impl EntryEmitter<'_, '_> {
         (self.each)(Live::Entry(entry))
     }
 
-    /// Says that everything up to `index` cannot be had, if that is so.
+    /// Emits a `Missing` row for any entries before `index` that have not been emitted.
     fn missing_before(&mut self, index: Index) -> ControlFlow<()> {
         let want = self.want;
         if want >= index {
@@ -386,8 +382,7 @@ impl EntryEmitter<'_, '_> {
     }
 }
 
-/// Where a segment drops entries that it may have brought itself, in the order of the file; the index
-/// of each is the lowest that is dropped there or behind.
+/// Returns the group's truncations and resets in a segment, in file order. See [`TruncationPoint`].
 fn cuts(
     segment: &SegmentFile,
     part: &LiveSegment,
@@ -421,7 +416,8 @@ fn cuts(
     Ok(cuts)
 }
 
-/// The batch at `offset` refills the entry `id` of a group: its sequence, the CRC it states, and the bytes.
+/// Reads the refill of entry `id` from the batch at `offset`. Returns the batch's sequence number,
+/// the stored CRC and the payload.
 fn refill(
     fs: &dyn Fs,
     group: GroupNumber,

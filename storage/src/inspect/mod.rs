@@ -1,24 +1,25 @@
-//! Inspection: looks at a log's directory, says what is there and what is wrong, and changes nothing.
+//! Read-only inspection of a log directory.
 //!
-//! ```text
-//!   look   ─▶ Inventory        names and lock, no file is opened
-//!   verify ─▶ VerifyReport     every byte, every checksum, every cross-check; quick: as an open does
-//!   dump   ─▶ Row, Row, Row    the log itself, as it was written
-//!   follow ─▶ and whatever is written from then on
-//!   diff   ─▶ DiffReport       several replicas, entry by entry
-//!   Window ─▶ Live, Live, Live the entries that count now, in order
-//! ```
+//! - [`look`] lists the files and the lock state without reading any segment.
+//! - [`verify()`] checks every checksum and cross-reference or, in quick mode, what an open checks.
+//! - [`dump()`] yields the records in the order they were written.
+//! - [`follow`] does the same and then waits for new records.
+//! - [`diff()`] compares several replicas entry by entry.
+//! - [`Window`] yields the live entries in index order.
 //!
-//! Above: `wal-tool`, and whoever wants a verdict in a test or a demonstration. Below: the codec, the
-//! reader of a segment's batches and the rules of the chain that an open uses too: a tool that read the
-//! format in its own way would disagree one day, at the worst moment.
+//! `wal-tool` is built on this module. It shares the codecs, the segment reader and the retention
+//! rules with the open path, so that the two cannot interpret the format differently.
 //!
-//! INVARIANT: it takes no lock, writes nothing, maps nothing, and needs no right but to read; so it
-//! works on a live node, on a read-only mount, and on evidence that must not be touched.
-//! INVARIANT: memory follows the number of segments, of groups, and the largest batch, not the log.
-//! INVARIANT: damage never stops it; it goes on behind it and says what lies between.
-//! What it does not do: repair. On a live log it cannot see one instant of all files: what looks wrong
-//! there is looked at again before it is called wrong.
+//! INVARIANT: inspection takes no lock, writes nothing, maps no file and needs only read
+//! permission. It works on a running node, on a read-only mount and on forensic copies.
+//!
+//! INVARIANT: memory use depends on the number of segments and groups and on the largest batch, not
+//! on the size of the log.
+//!
+//! INVARIANT: inspection continues past damage and reports the region that it skipped.
+//!
+//! Inspection cannot get a consistent view of a log that is being written, so it confirms errors by
+//! reading such a log again. To fix damage, see [`repair`](crate::repair).
 
 mod analyze;
 pub(crate) mod chain;

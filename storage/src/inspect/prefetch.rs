@@ -1,15 +1,10 @@
-//! Reads segments on several threads, in the order in which the walk along the chain wants them, and
-//! never further ahead than a few.
+//! Scans segments in parallel, in the order in which `chain` will request them (newest first).
 //!
-//! ```text
-//!   jobs, newest first ─▶ │ 9 │ 8 │ 7 │ 6 │ 5 │ …
-//!                          taken  ready  being read  not begun: at most so many ahead
-//! ```
+//! Each thread holds at most one finished result, so the threads stay only a few segments ahead of
+//! the consumer, which may stop early.
 //!
-//! Above: `chain`, which takes the results one by one and may stop before the end. Below: `tally`, and
-//! the index files.
-//! INVARIANT: memory is that of the segments in flight: two buffers and one tally for each.
-//! INVARIANT: a result depends on the segment alone, so the number of threads changes nothing.
+//! INVARIANT: memory use is two buffers and one scan result for each segment in flight.
+//! INVARIANT: a result depends only on its segment, so the thread count does not affect it.
 
 use std::{collections::BTreeMap, sync::mpsc::sync_channel, thread};
 
@@ -30,40 +25,42 @@ use crate::{
     },
 };
 
-/// A segment of the chain.
+/// A segment of the chain, after its contents or its index file have been read.
 pub(crate) struct ScannedSegment {
     pub(crate) header: SegmentHeader,
-    /// What the successor says of it; None for the newest, or where that is not known.
+    /// The successor's record of this segment. `None` for the newest segment, or if unknown.
     pub(crate) sealed: Option<Predecessor>,
-    /// What it brought to each group: to group 0 always, and to others if it changed them.
+    /// The segment's contribution to each group that it changed.
     pub(crate) logs: BTreeMap<GroupNumber, Contribution>,
-    /// None where the index file was believed. How each log stands is there only without a successor.
+    /// `None` if the index file was used instead, or if the scan failed. The per-group state in it
+    /// is kept only if `sealed` is `None`.
     pub(crate) scan: Option<SegmentScan>,
     pub(crate) indexed: bool,
 }
 
 impl ScannedSegment {
-    /// What it brought to group 0.
+    /// Returns the segment's contribution to group 0.
     pub(crate) fn group0(&self) -> Option<&Contribution> {
         self.logs.get(&0)
     }
 }
 
-/// A segment to be read, and what its successor says of it.
+/// A segment to scan, with its successor's record of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScanJob {
     pub(crate) header: SegmentHeader,
     pub(crate) sealed: Option<Predecessor>,
 }
 
-/// What came of a job.
+/// The result of a [`ScanJob`].
 pub(crate) struct ScanResult {
     pub(crate) segment: ScannedSegment,
     pub(crate) finding: Option<Finding>,
     pub(crate) trouble: Option<Trouble>,
 }
 
-/// Calls `work` with a function that gives the result of a job, while `threads` threads read `jobs` ahead.
+/// Calls `work` with a function that returns the result of a job, while `threads` threads process
+/// `jobs` in advance.
 pub(crate) fn with_prefetch(
     fs: &dyn Fs,
     (jobs, quick): (&[ScanJob], bool),
@@ -71,16 +68,16 @@ pub(crate) fn with_prefetch(
     work: impl FnOnce(&mut dyn FnMut(ScanJob) -> ScanResult),
 ) {
     let threads = threads.min(jobs.len());
-    // One alone would only be waited for.
+    // A single worker gains nothing, because the caller would only wait for it.
     let threads = if threads < 2 { 0 } else { threads };
     thread::scope(|scope| {
         let readers = (0..threads).map(|number| {
-            // Without room: a thread keeps its result, and reads no further, until that is taken.
+            // A rendezvous channel: the thread blocks until its result has been received.
             let (to, from) = sync_channel(0);
             scope.spawn(move || {
                 for job in jobs.iter().skip(number).step_by(threads) {
                     if to.send(read(fs, *job, quick)).is_err() {
-                        // `work` has ended.
+                        // `work` has returned.
                         return;
                     }
                 }
@@ -92,13 +89,13 @@ pub(crate) fn with_prefetch(
         work(&mut |job| {
             let ready = expected.next_if(|(next, _)| **next == job);
             let got = ready.and_then(|(_, reader)| reader.recv().ok());
-            // The chain may go another way than its headers promised.
+            // If the chain is damaged, the caller may request a job that was not predicted.
             got.unwrap_or_else(|| read(fs, job, quick))
         });
     });
 }
 
-/// Reads one segment, or its index file and State where that is enough.
+/// Scans one segment. If `quick`, a valid index file is used instead.
 fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
     let ScanJob { header, sealed } = job;
     let path = segment_path(fs, header.id);
@@ -123,7 +120,7 @@ fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
                 .with_detail(damage.reason.to_string());
             finding = Some(found);
         }
-        // Trimmed since its header was read.
+        // The segment was deleted by a trim after its header was read.
         Err(e) if e.is_not_found() => {}
         Err(e) => trouble = Some(Trouble::new(path, e)),
     }
@@ -140,7 +137,7 @@ fn fill(
     if let Some(indexed) = indexed {
         member.logs = indexed.logs;
         if !member.header.groups {
-            // Where many groups write, nobody asks an older segment how they stood when it began.
+            // Only a single log needs the initial range; multi-group index files supply their own.
             let state = segment.state(sealed)?;
             let own = member.logs.entry(0).or_default();
             own.initial_range = Some((state.first, state.next));
@@ -150,7 +147,7 @@ fn fill(
     let mut tally = scan_segment(&segment, sealed)?;
     member.logs = tally.contributions();
     if sealed.is_some() {
-        // Only the newest segment is asked how each log stands.
+        // Per-group state is needed only for the newest segment, so free it.
         tally.logs.clear();
     }
     member.scan = Some(tally);

@@ -1,6 +1,5 @@
-//! What inspection hands out: the summary of a log, a row per segment, and the verdict on it all.
-//!
-//! Above: callers. Below: `verify` and `status`, which fill it in. Pure.
+//! The result types of verification: a summary of each log, a row for each segment and snapshot,
+//! and the overall outcome.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -15,62 +14,62 @@ use crate::{
     layout::SegmentId,
 };
 
-/// What a log says of itself as a whole: what an open would find.
+/// The state of a log, as an open would recover it.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Summary {
-    /// Names the log; None where no header of a segment could be read.
+    /// The id of the log, or `None` if no segment header is readable.
     pub log_id: Option<LogId>,
-    /// First index of the window and one past the last; None where that is not known.
+    /// The index range (first index and one past the last), or `None` if damage hides it.
     pub window: Option<(Index, Index)>,
-    /// Id of the entry just before the window, if known.
+    /// The id of the entry just before the first, if known.
     pub prev: Option<EntryId>,
     /// Id of the last entry, if known.
     pub last: Option<EntryId>,
     /// Term, vote and commit.
     pub hard_state: HardState,
-    /// Metadata slots in use.
+    /// The number of metadata slots in use.
     pub slots: usize,
     /// The metadata slots: key, class, value.
     pub meta: Vec<(u64, Class, Bytes)>,
     /// The newest snapshot mark.
     pub mark: Option<SnapshotMark>,
-    /// Lowest index that lost bytes can have touched, until somebody acknowledges it.
+    /// The lowest index that may have been lost, until the application acknowledges the loss.
     pub maybe_lost: Option<Index>,
 }
 
-/// A group of a directory, and how its log is.
+/// The state and health of one group of a store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupSummary {
-    /// By which programs know it; None for the log that every directory has.
+    /// The key by which the application identifies the group; `None` for the default log (group 0).
     pub key: Option<u64>,
-    /// Its number: no other group of the directory ever had it.
+    /// The group's internal number, which is never reused within the store.
     pub number: u32,
-    /// What its log says of itself.
+    /// The state of the group's log.
     pub log: Summary,
-    /// About how many payload bytes its entries have.
+    /// The approximate total size of its live payloads, in bytes.
     pub bytes: u64,
-    /// The oldest segment that holds an entry of it, which keeps all files from there on.
+    /// The oldest segment with a live entry of the group. It and all newer segments must be kept.
     pub oldest: Option<SegmentId>,
-    /// How it is.
+    /// The health of the group.
     pub condition: Condition,
 }
 
-/// How the log of a group is.
+/// The health of a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// Nothing is wrong.
+    /// No damage was found.
     #[default]
     Whole,
-    /// The bytes of entries are bad. A peer can supply them.
+    /// Some entries have corrupt payloads, which a peer can supply.
     Lacking,
-    /// More than that is damaged.
+    /// The damage goes beyond payloads.
     Corrupt,
 }
 
 impl Condition {
-    /// One word.
+    /// Returns the lowercase name used in `wal-tool` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -81,21 +80,21 @@ impl Condition {
     }
 }
 
-/// What a segment is to the log.
+/// The role of a segment in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The newest one, which is written to while the log is open.
+    /// The newest segment, which receives writes while the log is open.
     Active,
-    /// It has a successor, which states where it ends.
+    /// A segment whose final length is recorded by its successor.
     Sealed,
-    /// The chain does not need it: left behind by a trim or a recovery.
+    /// An obsolete segment, left over from a trim or a recovery.
     Leftover,
-    /// Neither copy of its header can be read.
+    /// Neither copy of the segment header is readable.
     Unreadable,
 }
 
 impl Role {
-    /// One word.
+    /// Returns the lowercase name used in `wal-tool` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -107,87 +106,87 @@ impl Role {
     }
 }
 
-/// A row about one segment.
+/// Describes one segment file.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SegmentReport {
-    /// Its number.
+    /// The segment id.
     pub id: SegmentId,
-    /// Its file.
+    /// The path of the file.
     pub file: PathBuf,
-    /// What it is to the log.
+    /// Its role in the log.
     pub role: Role,
-    /// Bytes of the file.
+    /// The file length in bytes.
     pub len: u64,
-    /// Where its batches end, in bytes.
+    /// The offset at which its valid data ends.
     pub end: u64,
-    /// When it was begun, since 1970.
+    /// Its creation time, relative to the Unix epoch.
     pub created: Duration,
-    /// One past the last index when it was begun: where its entries begin.
+    /// The log's next index when the segment was created.
     pub begins: Option<Index>,
-    /// First and last of its entries that the window counts on; None where there are none.
+    /// The first and last index of its live entries, or `None` if it has none.
     pub live: Option<(Index, Index)>,
-    /// What was counted in it; None where the index file was believed instead.
+    /// Counts from scanning the segment, or `None` if it was not scanned, for example because a
+    /// quick verification used its index file.
     pub contents: Option<Contents>,
-    /// A good index file stands beside it.
+    /// Whether it has a valid index file.
     pub indexed: bool,
-    /// How many groups count on entries that stand here, and on how many entries.
+    /// The number of groups that have live entries in it, and the number of those entries.
     pub needed: (usize, u64),
     /// The sequence of its last batch, as its successor records it.
     pub(crate) last_seq: Option<u64>,
 }
 
-/// One snapshot file.
+/// Describes one snapshot file.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SnapshotReport {
     /// The name of the file.
     pub name: String,
-    /// Whose it is, where the directory has many groups: the key; None for the log that every directory has, and
-    /// where its group is gone.
+    /// The key of its group. `None` for the default log (group 0), or if the group was removed.
     pub group: Option<u64>,
-    /// Last entry that it covers, as the file says; as its name says where the file is damaged.
+    /// The last entry that it covers. Taken from the file name if the file is damaged.
     pub id: EntryId,
-    /// Bytes of the file.
+    /// The file length in bytes.
     pub file_len: u64,
-    /// Payload bytes; None where the file is damaged.
+    /// The payload length in bytes, or `None` if the header or trailer was not read successfully.
     pub len: Option<u64>,
-    /// The log marks it, and marks none that is newer.
+    /// Whether the log's latest snapshot mark refers to this file.
     pub marked: bool,
-    /// Head and trailer check, and all chunks too where everything was read.
+    /// Whether its header and trailer are valid and, if it was read in full, all its chunks.
     pub sound: bool,
 }
 
-/// What was counted in a segment.
+/// Counts from scanning a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contents {
-    /// Lowest and highest index of the entries, truncated ones too.
+    /// The lowest and highest entry index, including truncated entries.
     pub indexes: Option<(Index, Index)>,
     /// Lowest and highest term of the entries.
     pub terms: Option<(Term, Term)>,
-    /// Batches, State and markers left out.
+    /// The number of batches, excluding State and markers.
     pub batches: u64,
-    /// Markers.
+    /// The number of markers.
     pub markers: u64,
-    /// Entries.
+    /// The number of entries.
     pub entries: u64,
     /// Payload bytes of the entries.
     pub bytes: u64,
 }
 
-/// How a verification ended; the number is the exit code of `wal-tool`.
+/// The overall result of a verification. The discriminant is the exit code of `wal-tool`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing is wrong.
+    /// There are no warnings or errors.
     Clean = 0,
-    /// Only what opening heals by itself, or what nothing counts on.
+    /// There are only warnings: problems that an open repairs or that affect no live data.
     Heals = 1,
-    /// Damage that an open does not heal.
+    /// There is damage that an open does not repair.
     Damaged = 3,
-    /// Something could not be read.
+    /// An I/O error prevented a complete verification.
     Unreadable = 4,
-    /// A newer version wrote it.
+    /// A file was written in a newer format than this version supports.
     NewerFormat = 7,
 }
 
@@ -198,7 +197,7 @@ impl Outcome {
         self as u8
     }
 
-    /// A word or two, in capitals.
+    /// Returns the uppercase name used in `wal-tool` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -211,41 +210,41 @@ impl Outcome {
     }
 }
 
-/// Everything that was found. [`Display`](fmt::Display) is one line.
+/// The result of verifying a log. [`Display`](fmt::Display) prints a one-line summary.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct VerifyReport {
     /// The directory.
     pub path: PathBuf,
-    /// Who has it open.
+    /// Whether a process has the log open.
     pub lock: LockState,
-    /// The log as a whole: that of the group that was asked for.
+    /// The state of the selected group's log; see [`VerifyOptions::group`](super::VerifyOptions).
     pub summary: Summary,
-    /// All groups, in the order in which they were added, behind the log that every directory has. Empty where
-    /// that is the only one there ever was.
+    /// The default log (group 0), followed by the other groups in the order they were added. Empty
+    /// if no group was ever added.
     pub groups: Vec<GroupSummary>,
     /// A row per segment, oldest first.
     pub segments: Vec<SegmentReport>,
     /// Snapshot files, oldest first.
     pub snapshots: Vec<SnapshotReport>,
-    /// What is wrong, by file and offset.
+    /// The problems found, sorted by file and offset.
     pub findings: Vec<Finding>,
-    /// Findings that were counted and not kept.
+    /// The number of findings that were dropped because there were too many.
     pub omitted: u64,
-    /// What could not be looked at.
+    /// The files that could not be read.
     pub troubles: Vec<Trouble>,
-    /// Names that are none of this log's.
+    /// The names of files in the directory that do not belong to the log.
     pub foreign: Vec<String>,
-    /// Bytes of the log's files.
+    /// The total size of the log's files, in bytes.
     pub bytes: u64,
-    /// Only headers, index files, the last segment and the ends of snapshots were read.
+    /// Whether this was a quick verification, which reads only what an open reads.
     pub quick: bool,
-    /// How long it took.
+    /// The duration of the verification.
     pub took: Duration,
 }
 
 impl VerifyReport {
-    /// The verdict.
+    /// Returns the overall result.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         let newer = |trouble: &Trouble| matches!(trouble, Trouble::NewerFormat { .. });
@@ -262,31 +261,31 @@ impl VerifyReport {
         }
     }
 
-    /// The groups that were added and live.
+    /// Returns all groups except the default log (group 0).
     pub fn added(&self) -> impl Iterator<Item = &GroupSummary> {
         self.groups.iter().filter(|group| group.number > 0)
     }
 
-    /// Number of the group with this key; None stands for the log that every directory has.
+    /// Returns the number of the group with this key, or 0 for `None` or an unknown key.
     pub(crate) fn number_of(&self, key: Option<u64>) -> GroupNumber {
         let found = self.groups.iter().find(|group| group.key == key);
         found.map_or(0, |group| group.number)
     }
 
-    /// How many findings are that bad.
+    /// Returns the number of findings with exactly this severity.
     #[must_use]
     pub fn count(&self, severity: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.severity == severity).count()
     }
 
-    /// The commit index of the log whose entries a finding concerns.
+    /// Returns the commit index of the log that `finding` affects.
     #[must_use]
     pub fn commit_of(&self, finding: &Finding) -> Index {
         let group = self.groups.iter().find(|group| finding.groups.contains(&group.key));
         group.map_or(&self.summary, |group| &group.log).hard_state.commit
     }
 
-    /// The errors that concern entries at or below the commit index of their log: those were acknowledged.
+    /// Returns the errors that affect committed, and therefore acknowledged, entries.
     pub fn acknowledged(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| {
             finding.severity == Severity::Error

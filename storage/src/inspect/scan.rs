@@ -1,10 +1,11 @@
-//! What a whole segment holds, in numbers, with everything that is wrong with it.
+//! Scans one segment, counting its contents and collecting its findings.
 //!
-//! Above: `verify` puts the tallies of all segments together, from the newest to the oldest. Below:
-//! `segment::walk`. Each segment is tallied alone, from its own State, so that many can be read at once.
-//! A single log is the case of group 0 alone.
-//! INVARIANT: memory does not follow the length of the file: lists that damage or a strange log could
-//! make long are cut at a limit, and what was cut off is counted.
+//! Each segment is scanned independently, starting from its own State, so that segments can be
+//! scanned in parallel. `analyze` then combines the results. A single log is treated as a store
+//! that has only group 0.
+//!
+//! INVARIANT: memory use does not grow with the file length. Lists that damage or an unusual log
+//! could inflate are capped, and omitted findings are counted.
 
 pub(crate) mod log;
 
@@ -36,28 +37,28 @@ use crate::{
     },
 };
 
-/// The contents of one segment.
+/// The result of scanning one segment.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentScan {
     pub(crate) ending: Option<WalkEnd>,
-    /// Who lives, and the newest promises.
+    /// The groups that exist and their latest hard states.
     pub(crate) hard_states: LatestHardStates,
-    /// Batches, State and markers left out; and markers.
+    /// The number of batches, excluding State and markers.
     pub(crate) batches: u64,
     pub(crate) markers: u64,
     many: bool,
-    /// Each log that State names or that a batch changed; that of group 0 always.
+    /// Each group that appears in State or in a batch. Group 0 is always present.
     pub(crate) logs: BTreeMap<GroupNumber, GroupScan>,
     pub(crate) findings: FindingList,
-    /// Hears whose the missing batches were.
+    /// Determines which groups the lost batches belonged to.
     pub(crate) attribution: GapAttribution,
-    /// Groups that are corrupt, as State says, or of whose row a value is bad.
+    /// The groups that State records as corrupt.
     pub(crate) corrupt_groups: CorruptGroups,
-    /// Damage may hide which groups there are.
+    /// A gap may have hidden the creation or the State row of a group.
     pub(crate) may_hide_groups: bool,
 }
 
-/// Walks a segment, up to `sealed` where its successor states an end, and adds it up.
+/// Scans a segment, up to the length `sealed` if its successor records one.
 ///
 /// # Errors
 /// `Io`.
@@ -75,7 +76,7 @@ pub(crate) fn scan_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result
 }
 
 impl SegmentScan {
-    /// What the segment brought to each group; to group 0 also where that is nothing.
+    /// Returns the segment's contribution to each group it changed, and always to group 0.
     pub(crate) fn contributions(&mut self) -> BTreeMap<GroupNumber, Contribution> {
         let all = self.logs.iter_mut().map(|(&number, log)| (number, log.take_contribution()));
         all.filter(|(number, brought)| *number == 0 || !brought.is_empty()).collect()
@@ -110,10 +111,10 @@ impl SegmentScan {
         }
     }
 
-    /// The log of a group that did something, if it lives.
+    /// Returns the scan of group `number`, or `None` if the group does not exist.
     fn log(&mut self, number: GroupNumber) -> Option<&mut GroupScan> {
         if self.may_hide_groups {
-            // Its row, or its beginning, may be what is lost.
+            // The group's State row or creation may have been in a gap.
             return Some(self.logs.entry(number).or_insert_with(|| GroupScan::unknown(number)));
         }
         self.logs.get_mut(&number)
@@ -138,7 +139,7 @@ impl SegmentScan {
                 let begun = || GroupScan::from_state(*number, LogState::new(created.first));
                 self.logs.entry(*number).or_insert_with(begun);
             }
-            // What stands behind P is written again, also of a group that was destroyed since.
+            // The copied tail of the previous segment can hold batches of a group destroyed since.
             let is_stopped = self.corrupt_groups.contains_key(number);
             let Some(log) = self.log(*number) else { continue };
             if !is_stopped {
@@ -185,7 +186,7 @@ impl SegmentScan {
             let mut finding = damage(Code::W201, Severity::Error).with_detail(says);
             finding.numbers.clone_from(&slots);
             if self.many && at.header.is_marker() {
-                // What it repeats stands elsewhere too.
+                // A marker only repeats data that is also stored elsewhere.
                 self.markers += 1;
                 return self.findings.push(finding.into_obsolete());
             }
@@ -194,14 +195,14 @@ impl SegmentScan {
             let hit = self.logs.iter_mut().filter(|(number, _)| !many || slots.contains(number));
             hit.for_each(|(_, log)| log.lost = true);
             if at.state || !self.many {
-                // Rows of many groups are told next.
+                // Only an ordinary multi-group batch is replayed. State rows follow as an event.
                 return;
             }
         }
         self.batches += u64::from(!at.header.is_marker());
         self.replay((path, at.offset), &deeds);
         if payloads.is_empty() && is_known {
-            // Every payload checks: it is the padding, which is zeros and says nothing.
+            // All payloads are valid, so the damage is in the padding, which holds no data.
             let says = "only the padding is damaged";
             self.findings.push(damage(Code::W105, Severity::Warning).with_detail(says));
         }

@@ -1,8 +1,8 @@
-//! One segment file on its own, wherever it lies and whatever it is called, as a directory that holds
-//! nothing else: what is left of a disk, or an attachment of a report.
+//! Presents a single segment file, under any name, as a log directory that contains only that
+//! segment. This allows inspecting a file rescued from a disk or attached to a bug report.
 //!
-//! Above: whoever was given a file and no directory. Below: another `Fs`, that of the directory which
-//! holds the file; only this file of it is ever opened, and only for reading.
+//! The wrapped [`Fs`] is the directory that holds the file. No other file in it is opened, and
+//! nothing is written.
 
 use std::{
     any::Any,
@@ -20,23 +20,23 @@ use crate::{
     segment::header::{BATCHES_OFFSET, SEGMENT_MAGIC, SegmentHeader},
 };
 
-/// A file system that holds one segment.
+/// A read-only file system that exposes a single segment file as a log directory.
 #[derive(Debug)]
 pub struct LoneFile<F> {
     inner: F,
     /// The file's name in `inner`.
     name: String,
-    /// What a log would call it.
+    /// The canonical segment name under which the file is exposed.
     called: String,
 }
 
 impl<F: Fs> LoneFile<F> {
-    /// The file `name` in the root of `inner`. Which segment it is its header says; where that is
-    /// bad, its name; else it counts as segment 1.
+    /// Wraps the file `name` in the root of `inner`. The segment id is taken from the header or, if
+    /// that is unreadable, from the file name. If both fail, it is 1.
     ///
     /// # Errors
-    /// `NotALog` where neither its name nor its bytes look like a segment's; `Io` where it cannot be
-    /// opened or read, or is no regular file.
+    /// `NotALog` if neither the name nor the contents identify a segment; `Io` if the file cannot
+    /// be opened or read, or is not a regular file.
     pub fn new(inner: F, name: &str) -> Result<Self> {
         let path = inner.root().join(name);
         let file =
@@ -46,7 +46,7 @@ impl<F: Fs> LoneFile<F> {
         let id = match (SegmentHeader::decode(&front[..got]), classify(Dir::Root, name)) {
             (Ok(header), _) => header.id,
             (Err(_), Classified::Segment(id)) => id,
-            // A header that is damaged, or of a newer version; else it is anything.
+            // With the right magic, this is a segment whose header is corrupt or of a newer format.
             (Err(_), _) if has_magic(&front[..got]) => 1,
             (Err(_), _) => return Err(Error::NotALog { path }),
         };
@@ -54,7 +54,7 @@ impl<F: Fs> LoneFile<F> {
     }
 }
 
-/// Whether one of the two copies of a header begins as it must.
+/// Returns whether either copy of the header starts with the segment magic.
 fn has_magic(front: &[u8]) -> bool {
     let second = front.get(usize::try_from(PAGE).expect("4096")..).unwrap_or_default();
     front.starts_with(&SEGMENT_MAGIC) || second.starts_with(&SEGMENT_MAGIC)
@@ -120,7 +120,7 @@ impl<F: Fs> Fs for LoneFile<F> {
     }
 
     fn lock_state(&self) -> LockState {
-        // Where the file lies in a log's directory, its process may be writing to it.
+        // If the file is in a log directory, a running process may be writing to it.
         self.inner.lock_state()
     }
 

@@ -1,6 +1,4 @@
-//! Snapshot files as inspection sees them: each is read whole, and compared with the newest mark.
-//!
-//! Above: `verify`. Below: `snapshot::reader`, which verifies the chunks.
+//! Verifies snapshot files and checks them against each group's latest snapshot mark.
 
 use std::path::PathBuf;
 
@@ -18,7 +16,8 @@ use crate::{
     snapshot::{SnapshotReader, format::HEADER_LEN},
 };
 
-/// Reads all snapshot files, heads and trailers only if `quick`, and adds what it finds to `all`.
+/// Checks all snapshot files and adds the results to `all`. If `quick`, only headers and trailers
+/// are read.
 pub(crate) fn check(
     fs: &dyn Fs,
     found: &Inventory,
@@ -58,15 +57,15 @@ pub(crate) fn check(
 /// Group, index and term.
 type SnapshotKey = (GroupNumber, Index, Term);
 
-/// A log as far as its snapshots ask.
+/// The information about a group that is needed to check its snapshots.
 struct GroupSnapshots {
     key: Option<u64>,
     id: LogId,
-    /// Index and term of its newest mark.
+    /// The index and term of its latest snapshot mark.
     newest: Option<(Index, Term)>,
 }
 
-/// None where the group is gone.
+/// Looks up the group `number` in the report. Returns `None` if the group was removed.
 fn log_of(all: &VerifyReport, number: GroupNumber) -> Option<GroupSnapshots> {
     let at = all.groups.binary_search_by_key(&number, |group| group.number);
     let group = at.ok().map(|at| &all.groups[at]);
@@ -126,7 +125,7 @@ fn one(
         Err(Error::Corrupt(damage)) => {
             all.findings.push(damaged(&damage, has_trailer, marked).for_group(number));
         }
-        // Removed since the directory was listed.
+        // The file was deleted after the directory was listed.
         Err(e) if e.is_not_found() && !marked => {}
         Err(e) => all.troubles.push(Trouble::new(path(fs, &name), e)),
     }

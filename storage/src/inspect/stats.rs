@@ -1,7 +1,7 @@
-//! What a log is made of, in numbers: entries by term, sections by kind, sizes, what was truncated.
+//! Statistics about a log, computed from the rows of a dump: entries by term and size, records by
+//! kind, and truncated entries.
 //!
-//! Above: callers. Below: `dump`, whose rows are counted here.
-//! INVARIANT: memory is bounded: beyond a limit the lowest terms are counted together.
+//! INVARIANT: memory use is bounded. Beyond `TERMS_MAX` terms, the lowest terms share one counter.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -15,16 +15,16 @@ use crate::{
     },
 };
 
-/// Terms counted one by one.
+/// The maximum number of terms that are counted separately.
 const TERMS_MAX: usize = 4096;
 
-/// A number of things and their bytes.
+/// A number of items and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Count {
-    /// How many.
+    /// The number of items.
     pub count: u64,
-    /// Their payload bytes; of batches, all bytes.
+    /// Their payload bytes or, for batches, their full encoded size.
     pub bytes: u64,
 }
 
@@ -35,27 +35,27 @@ impl Count {
     }
 }
 
-/// The numbers of a log, as it was written: truncated entries count too.
+/// Statistics about everything written to a log, including entries that were later truncated.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Stats {
     /// Entries by term.
     pub terms: BTreeMap<Term, Count>,
-    /// Entries of terms below those, which were too many to count one by one.
+    /// Entries of the lowest terms, if there were too many terms to count separately.
     pub older_terms: Count,
-    /// Rows by kind: entries, batches, markers, and every kind of change.
+    /// Records by kind: entries, batches, markers, and each kind of change.
     pub kinds: BTreeMap<&'static str, Count>,
-    /// Entries by the power of two above their length: row 0 is empty ones, row n those with
+    /// A histogram of payload lengths. Bucket 0 holds empty entries, and bucket n holds those with
     /// 2ⁿ⁻¹ ≤ length < 2ⁿ.
     pub sizes: BTreeMap<u32, Count>,
-    /// Entries that a later truncation or reset dropped.
+    /// The number of entries that a later truncation or reset dropped.
     pub dropped: u64,
-    /// Bad or unreadable stretches that were met.
+    /// The number of damaged regions found.
     pub damage: u64,
 }
 
 impl ChangeRow {
-    /// The name of its kind: a word or two.
+    /// Returns the short name of this kind of change.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -75,8 +75,8 @@ impl ChangeRow {
     }
 }
 
-/// Counts everything that the segments of the chain hold. Returns the numbers and the look that the
-/// count began with.
+/// Computes statistics over all segments of the log. Also returns the report of the underlying
+/// [`dump`].
 ///
 /// # Errors
 /// As [`dump`].
@@ -84,7 +84,7 @@ pub fn stats(fs: &dyn Fs) -> Result<(Stats, VerifyReport)> {
     stats_of_group(fs, None)
 }
 
-/// As [`stats`], for the group with this key; None stands for the log that every directory has.
+/// Like [`stats`], for the group with this key, or for the default log (group 0) if `None`.
 ///
 /// # Errors
 /// As [`dump`].
@@ -99,7 +99,7 @@ pub fn stats_of_group(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyR
                 kind = batch.kind;
                 stats.kinds.entry(batch.kind.name()).or_default().add(batch.len);
             }
-            // State and markers repeat what other batches said.
+            // Changes in State and markers only repeat earlier batches, so they are not counted.
             Row::Change(_, _, change) if kind == BatchKind::Batch => {
                 let drops = match change {
                     ChangeRow::TruncateFrom(from) => Some(from),
@@ -140,11 +140,11 @@ impl Stats {
 }
 
 impl VerifyReport {
-    /// How many segments, and bytes of their files, a trim would free after which the log begins at
-    /// `first`.
+    /// Returns the number of segments and bytes that trimming all entries before `first` would
+    /// free.
     #[must_use]
     pub fn freed_by_trim(&self, first: Index) -> (usize, u64) {
-        // All before the newest segment that begins with nothing below `first` still wanted.
+        // Find the newest segment that starts at or before `first`. All older ones would be freed.
         let newest = self.segments.iter().rposition(|s| s.begins.is_some_and(|b| b <= first));
         let gone = &self.segments[..newest.unwrap_or(0)];
         (gone.len(), gone.iter().map(|segment| segment.len).sum())

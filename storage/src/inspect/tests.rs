@@ -16,7 +16,7 @@ mod live;
 mod markers;
 mod truncated;
 
-/// Payloads large enough that a segment of the smallest size holds some dozens.
+/// Returns entries sized so that a segment holds some dozens of them.
 fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
     range.map(|i| Entry::new(i, term, format!("{i:0>300}"))).collect()
 }
@@ -43,7 +43,7 @@ fn look_at(fs: &dyn Fs) -> VerifyReport {
     verify(fs, VerifyOptions::new(), &mut |_| {}).expect("a log")
 }
 
-/// Codes and severities, in the order of the files.
+/// Returns the code and severity of each finding, in file order.
 fn codes(report: &VerifyReport) -> Vec<(Code, Severity)> {
     report.findings.iter().map(|finding| (finding.code, finding.severity)).collect()
 }

@@ -1,10 +1,8 @@
-//! Verify: reads everything, and puts what the segments say together into one verdict.
+//! Verifies a log: reads its files and combines the results into one report.
 //!
-//! On a live log the whole look is repeated before anything is called damage: only what is found each
-//! time stands.
-//!
-//! Above: callers, and `window`, which goes on from the segments found here. Below: `chain` and
-//! `tally` read, `judge` puts together, `snapshots`.
+//! `chain` and `scan` read the segments, `analyze` combines the results, and `snapshots` checks the
+//! snapshot files. If the log is in use, verification is repeated when it finds errors, and only
+//! errors that appear in every pass are reported.
 
 use std::time::{Duration, Instant};
 
@@ -22,56 +20,57 @@ use crate::{
     },
 };
 
-/// Looks at a live log before what is found each time is believed.
+/// The maximum number of passes over a log that is in use.
 const LOOKS: usize = 5;
-/// Segments read at once unless more are asked for.
+/// The cap on the default number of reader threads.
 const THREADS_MAX: usize = 8;
 
-/// How thorough a verification is.
+/// Options for [`verify`].
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct VerifyOptions {
-    /// Read what an open reads: headers, index files, the last segment, the ends of snapshots.
+    /// Read only what an open reads: segment headers, index files, the newest segment, and the
+    /// headers and trailers of snapshots.
     pub quick: bool,
-    /// Read snapshot files whole, also where everything else is only looked at.
+    /// Read snapshot files in full even if `quick` is set.
     pub whole_snapshots: bool,
-    /// Segments that are read at once; 0 stands for as many as there are processors.
+    /// How many segments are read in parallel. 0 means one per processor, up to 8.
     pub threads: usize,
-    /// Key of the group that the summary and the rows of the report are about; None for the log that every
-    /// directory has.
+    /// The key of the group that the report's summary and segment rows describe, or `None` for the
+    /// default log (group 0).
     pub group: Option<u64>,
 }
 
 impl VerifyOptions {
-    /// Everything is read.
+    /// Returns the default options, which read everything.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Only what an open reads.
+    /// Reads only what an open reads.
     #[must_use]
     pub fn quick(mut self, quick: bool) -> Self {
         self.quick = quick;
         self
     }
 
-    /// Reads snapshot files whole, also with [`VerifyOptions::quick`].
+    /// Reads snapshot files in full, even with [`VerifyOptions::quick`].
     #[must_use]
     pub fn whole_snapshots(mut self, whole: bool) -> Self {
         self.whole_snapshots = whole;
         self
     }
 
-    /// How many segments are read at once; 0, the default, for as many as there are processors (at
-    /// most 8). The result does not depend on it. Each takes two buffers of the largest batch.
+    /// Sets how many segments are read in parallel. The default, 0, means one per processor, up to
+    /// 8. The result does not depend on it. Each thread uses two buffers of the largest batch size.
     #[must_use]
     pub fn threads(mut self, threads: usize) -> Self {
         self.threads = threads;
         self
     }
 
-    /// Asks for the log of the group with this key, where the directory has many. All are read anyway.
+    /// Selects the group that the report's summary describes. All groups are verified regardless.
     #[must_use]
     pub fn group(mut self, key: Option<u64>) -> Self {
         self.group = key;
@@ -86,19 +85,19 @@ impl VerifyOptions {
     }
 }
 
-/// How far a verification is.
+/// The progress of a verification.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Progress<'a> {
-    /// The file that was read last.
+    /// The name of the file that was just read.
     pub file: &'a str,
-    /// Bytes of files read.
+    /// The total size of the files read so far, in bytes.
     pub done: u64,
-    /// Bytes of all files of the log.
+    /// The total size of the log's files, in bytes.
     pub total: u64,
 }
 
-/// Verifies the log in `fs` and changes nothing. `progress` hears of each file that was read.
+/// Verifies the log in `fs` without modifying it. Calls `progress` after each file.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -116,8 +115,8 @@ pub struct Progress<'a> {
 /// ```
 ///
 /// # Errors
-/// `NotALog`; `Io` where the directory cannot be listed; `Group` where there is no such group. Everything else
-/// stands in the report.
+/// `NotALog`; `Io` if the directory cannot be listed; `Group` if the selected group does not exist.
+/// All other problems are returned in the report.
 pub fn verify(
     fs: &dyn Fs,
     options: VerifyOptions,
@@ -126,7 +125,7 @@ pub fn verify(
     verify_with_segments(fs, options, progress).map(|(report, _)| report)
 }
 
-/// As [`verify`], with what was read of each segment of the chain, newest first.
+/// Like [`verify`], but also returns the scanned segments of the chain, newest first.
 pub(crate) fn verify_with_segments(
     fs: &dyn Fs,
     options: VerifyOptions,
@@ -138,7 +137,7 @@ pub(crate) fn verify_with_segments(
         if !report.lock.may_be_live() || !is_alarming(&report) {
             break;
         }
-        // Files come, go and grow while we look: what is wrong must be wrong each time.
+        // The writer creates, extends and deletes files during a pass, so errors must be confirmed.
         let (again, seen) = look_once(fs, options, progress)?;
         (report, members) = (confirmed(&report, again), seen);
     }
@@ -150,7 +149,7 @@ fn is_alarming(report: &VerifyReport) -> bool {
     report.count(Severity::Error) > 0 || !report.troubles.is_empty()
 }
 
-/// The second look, without the errors that the first did not find.
+/// Returns the report `again` without the errors that are absent from `before`.
 fn confirmed(before: &VerifyReport, mut again: VerifyReport) -> VerifyReport {
     again.findings.retain(|finding| {
         finding.severity < Severity::Error

@@ -1,9 +1,8 @@
-//! Does what a plan says, in an order in which it can be cut off anywhere and begun again.
+//! Executes a repair plan, in an order that can be interrupted at any point and restarted.
 //!
-//! Above: `repair`. Below: `plan`, `backup`, `build`, and the engine, which opens the log at the end.
-//! INVARIANT: before the rename of the new segment the log is as it was: what was added lies in
-//! `tmp/`, in `quarantine/`, in the backup, or is a snapshot that holds what the damaged one held.
-//! After it the log is the repaired one, whatever of the old files is still there.
+//! INVARIANT: the log is unchanged until the new segment is renamed into place. Before that, the
+//! repair only adds files to `tmp/`, `quarantine/` and the backup, or replaces a corrupt snapshot
+//! with an intact copy. After the rename the log is repaired, even if old files remain.
 
 use std::{
     io::ErrorKind,
@@ -34,21 +33,22 @@ use crate::{
     snapshot::{SnapshotReader, SnapshotStore},
 };
 
-/// Bytes of a snapshot that are copied at once.
+/// How many bytes of a snapshot are copied in one step.
 const CHUNK: usize = 1 << 20;
 
-/// How a plan is applied. Without a backup nothing can be taken back.
+/// Options for [`apply()`]. Without a backup, a repair cannot be undone.
 #[derive(Clone, Default)]
 pub struct ApplyOptions<'a> {
-    /// The digest of the plan that was read; any plan is applied without it.
+    /// The digest of the plan that the caller reviewed. If `None`, any plan is applied.
     pub digest: Option<&'a str>,
-    /// The entries that may be dropped: exactly the plan's; an open end is `u64::MAX`.
+    /// The entries that may be dropped. This must equal the range of [`Plan::to_accept`], with
+    /// `u64::MAX` for an unknown end.
     pub accept: Option<RangeInclusive<Index>>,
-    /// Where the log is copied to first.
+    /// The directory to which the log is backed up before the repair.
     pub backup: Option<&'a dyn Fs>,
-    /// Gives files a second name in the backup, where that is possible.
+    /// Hard-links immutable files into the backup instead of copying them.
     pub link: Option<Linker<'a>>,
-    /// Choices for the open at the end.
+    /// The options with which the log is opened after the repair.
     pub options: Options,
 }
 
@@ -64,28 +64,29 @@ impl std::fmt::Debug for ApplyOptions<'_> {
     }
 }
 
-/// What came of it.
+/// The result of [`apply()`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Applied {
-    /// What was done; nothing if it has no steps.
+    /// The plan that was executed. If it has no steps, nothing was changed.
     pub plan: Plan,
-    /// What the open at the end said.
+    /// The report from opening the repaired log, or `None` if there was nothing to do.
     pub opened: Option<RecoveryReport>,
-    /// The verification after all.
+    /// The result of verifying the log afterwards.
     pub report: VerifyReport,
 }
 
-/// Plans and applies. Takes the lock; where a rail refuses, nothing was changed.
+/// Plans a repair and executes it under the directory lock.
 ///
 /// # Errors
-/// `Refused`; `Locked` by a live process; `Io`, `Full`: the repair was cut off, and can be begun again.
+/// `Refused` if a safety check fails, in which case the log is unchanged. `Locked` if a process has
+/// the log open. `Io` or `Full` if the repair was interrupted; it can be run again.
 pub fn apply(
     fs: &Arc<dyn Fs>,
     ask: &Ask<'_>,
     how: &ApplyOptions<'_>,
 ) -> Result<Applied, RepairError> {
-    // Asked first, so that nobody waits for a plan that cannot be applied.
+    // Probe the lock first, to fail before the slow planning if the log is in use.
     drop(directory::lock(&**fs)?);
     let plan = plan(&**fs, ask)?;
     rails(&plan, how)?;
@@ -96,7 +97,7 @@ pub fn apply(
         let report = verify(&**fs, VerifyOptions::new(), &mut |_| {})?;
         return Ok(Applied { plan, opened: None, report });
     };
-    // Planned without the lock: an open in between has begun a new segment.
+    // Planning ran without the lock. An open in the meantime would have created a new segment.
     if found.segments.keys().next_back() != work.newest.as_ref() {
         let given = plan.digest.clone();
         return Err(Refusal::PlanChanged { given, now: "unknown".to_owned() }.into());
@@ -121,7 +122,7 @@ pub fn apply(
     Ok(Applied { plan, opened: Some(opened), report })
 }
 
-/// Does the steps of a plan but the last, which opens the log. The caller holds the lock.
+/// Executes all steps except the final open. The caller must hold the directory lock.
 pub(crate) fn execute(
     fs: &Arc<dyn Fs>,
     ask: &Ask<'_>,
@@ -136,7 +137,7 @@ pub(crate) fn execute(
     remove(&**fs, work)
 }
 
-/// What holds a repair back.
+/// Checks that the digest matches, that repair is possible and that any loss was accepted.
 fn rails(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
     if let Some(given) = how.digest.filter(|given| **given != *plan.digest) {
         let (given, now) = (given.to_owned(), plan.digest.clone());
@@ -160,7 +161,7 @@ fn rails(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
     }
 }
 
-/// Bad files keep a name in `quarantine/` before the log lets go of them.
+/// Preserves damaged files in `quarantine/` before they are removed from the log.
 fn quarantine(fs: &dyn Fs, plan: &Plan, work: &RepairWork) -> Result<()> {
     for (dir, name) in &work.quarantine {
         let mut note = format!("{name}: quarantined by repair plan {}\n", plan.digest);
@@ -171,12 +172,12 @@ fn quarantine(fs: &dyn Fs, plan: &Plan, work: &RepairWork) -> Result<()> {
     if work.quarantine.is_empty() {
         return Ok(());
     }
-    // DURABILITY: the names in quarantine, before those in the log go.
+    // DURABILITY: the quarantined names must be durable before the originals are removed.
     let path = fs.root().join(Dir::Quarantine.name());
     fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", path, e))
 }
 
-/// Copies the snapshot that is lost here from the replica: the same bytes in a file of this log.
+/// Copies the lost snapshot's contents from the replica into a new snapshot file of this log.
 pub(crate) fn fetch_snapshot(
     fs: &Arc<dyn Fs>,
     ask: &Ask<'_>,
@@ -197,14 +198,14 @@ pub(crate) fn fetch_snapshot(
         if read == 0 {
             return writer.commit().map(Some);
         }
-        // A writer that fails says so at commit.
+        // A write error is reported by `commit`.
         let _ = std::io::Write::write_all(&mut writer, &buf[..read]);
         position += read as u64;
     }
 }
 
-/// Writes what the plan wants to `to`, in segments of about `size` bytes, and gives them their names, the
-/// newest first.
+/// Writes the planned entries to `to` in segments of about `size` bytes, then renames the segments
+/// into place, newest first.
 pub(crate) fn write_segments(
     (from, to): (&dyn Fs, &dyn Fs),
     ask: &Ask<'_>,
@@ -257,8 +258,9 @@ pub(crate) fn write_segments(
         to.rename((Dir::Tmp, name), (Dir::Root, name))
             .map_err(|e| Error::io("rename to", &path, e))?;
         if at == 0 {
-            // DURABILITY: the newest first, alone: without it the others would be a shorter log. Before
-            // it nothing old may go. The last needs none: the open that follows syncs the names first.
+            // DURABILITY: the newest name must be durable first. Without it the others would form a
+            // shorter log, and no old file may be deleted before it. The other names need no sync
+            // here, because the open that follows starts by syncing the directory.
             to.sync_dir(Dir::Root).map_err(|e| Error::io("sync the directory of", path, e))?;
         }
     }
@@ -271,7 +273,7 @@ impl RepairWork {
         self.local.batch_max.max(theirs).max(128 << 10)
     }
 
-    /// Reads the entries of a source, wherever they come from.
+    /// Reads the entries of `source` from the local log or the replica.
     fn read(
         &self,
         fs: &dyn Fs,
@@ -287,7 +289,7 @@ impl RepairWork {
     }
 }
 
-/// What the new segment replaces goes; what was bad in it has its name in quarantine.
+/// Deletes the replaced files. The damaged ones are already in quarantine.
 fn remove(fs: &dyn Fs, work: &RepairWork) -> Result<()> {
     for (dir, name) in &work.remove {
         match fs.unlink(*dir, name) {
@@ -297,8 +299,8 @@ fn remove(fs: &dyn Fs, work: &RepairWork) -> Result<()> {
             _ => {}
         }
     }
-    // DURABILITY: so that a bad snapshot that was removed is not found again. The root needs none: the
-    // open that follows syncs its names first, and a segment that came back would be a leftover.
+    // DURABILITY: a deleted corrupt snapshot must not reappear. The root needs no sync: the open
+    // that follows syncs it first, and a segment that reappeared would be obsolete.
     let path = fs.root().join(Dir::Snapshots.name());
     fs.sync_dir(Dir::Snapshots).map_err(|e| Error::io("sync", path, e))
 }

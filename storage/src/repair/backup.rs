@@ -1,8 +1,7 @@
-//! Copies of files: the backup that is made before a repair, and what is set aside in quarantine.
+//! File copies made during a repair: the backup and the quarantined files.
 //!
-//! Above: `apply`, `recover`. Below: `crate::backup`.
-//! INVARIANT: a copy gets its name only after its bytes are synced, and what has the name already is
-//! kept if it holds the same bytes: so copying can be cut off and begun again.
+//! INVARIANT: a copy gets its final name only after it is synced, and an existing file with
+//! identical contents is accepted. An interrupted copy can therefore be restarted.
 
 use std::io;
 
@@ -18,11 +17,11 @@ use crate::{
     repair::{Refusal, RepairError},
 };
 
-/// Tries to give a file of the log a second name in the backup; an error means that it is copied.
+/// Hard-links a file of the log into the backup. If it returns an error, the file is copied.
 pub type Linker<'a> = &'a dyn Fn(Dir, &str) -> io::Result<()>;
 
-/// Copies all files of the log to `to`. All segments but the newest, index files and snapshots are never
-/// written to again, so a second name serves where `link` can give one.
+/// Copies all files of the log to `to`. Index files, snapshots and all segments except the newest
+/// are immutable, so they are hard-linked if `link` succeeds.
 pub(crate) fn backup(
     from: &dyn Fs,
     to: &dyn Fs,
@@ -54,7 +53,7 @@ pub(crate) fn backup(
     })
 }
 
-/// Refuses where fewer than `needed` bytes, and some to spare, are free.
+/// Refuses the repair unless `needed` bytes plus a safety margin are free.
 pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
     const SPARE: u64 = 4 << 20;
     let free = fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))?;
@@ -65,10 +64,10 @@ pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairErr
     Ok(())
 }
 
-/// Keeps a file of the log in `quarantine/`, under its name or, where another one has that, with a
-/// number behind it; and a note beside it. The names are not durable yet.
+/// Links or copies a file into `quarantine/` and writes `note` next to it. If a different file
+/// already has the name, a numeric suffix is added. The caller must sync the directory.
 pub(crate) fn quarantine_file(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
-    /// Files of one name that are kept.
+    /// The limit on numeric suffixes for one name.
     const MAX: u32 = 1000;
     let mut kept = name.to_owned();
     for number in 2..MAX {

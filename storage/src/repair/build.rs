@@ -1,9 +1,8 @@
-//! Writes a segment anew: what a repair puts in the place of damaged ones.
+//! Writes the segment that replaces damaged ones during a repair.
 //!
-//! The bytes are those of any segment (`segment::build`), synced before the file gets its name. Only the
-//! batches come from somewhere else: entries are packed into them here, or they are copied as they are.
-//!
-//! Above: `apply`, `recover`, `groups`. Below: `segment::build`. Memory is one batch and one buffer.
+//! The format is that of any other segment (see `segment::build`), and the file is synced before it
+//! is renamed into place. Batches are either built here from entries or copied from an old segment.
+//! Holds one batch and one write buffer in memory.
 
 use std::collections::BTreeMap;
 
@@ -22,30 +21,31 @@ use crate::{
     },
 };
 
-/// A segment written anew is at most so long: offsets in it have 32 bits.
+/// The maximum size of a rebuilt segment. Offsets within it must fit in 32 bits.
 pub(crate) const SEGMENT_MAX: u64 = 3 << 30;
-/// Payload bytes that are put into one batch, unless one entry alone is larger.
+/// The target size of a batch. A single larger entry gets its own batch.
 const BATCH_BYTES: u64 = 1 << 20;
-/// Entries that are put into one batch.
+/// The maximum number of entries in a batch.
 const BATCH_ENTRIES: usize = 4096;
-/// What a batch takes besides payloads, at most, for each entry and for itself.
+/// An upper bound on the encoding overhead per entry, including its share of the batch header.
 const OVERHEAD: u64 = 128;
-/// Batches are written with one call until they have so many bytes.
+/// Batches are buffered and written once they reach this many bytes.
 const AT_ONCE: usize = 256 << 10;
 
-/// What a segment begins with.
+/// The State with which a new segment starts.
 pub(crate) struct InitialState {
-    /// The batches of State: the log as of P, with everything but entries as it shall be.
+    /// The encoded State batches: the index range at the predecessor's sealed length, with the
+    /// final hard state and slots.
     pub(crate) state: Vec<Vec<u8>>,
-    /// Sequence of the last batch that each group wrote before P. None in a log of its own.
+    /// The sequence number of each group's last batch in earlier segments. `None` for a single log.
     pub(crate) last_write_seqs: Option<BTreeMap<GroupNumber, u64>>,
 }
 
-/// A segment on its way; it stands in `tmp/` until [`SegmentWriter::finish`] has synced it.
+/// Writes a segment in `tmp/`. The caller renames it after [`SegmentWriter::finish`] has synced it.
 pub(crate) struct SegmentWriter<'a> {
     new: NewSegment<'a>,
     wrote: Option<BTreeMap<GroupNumber, u64>>,
-    /// Batches that have their place and are not written yet, and where they begin.
+    /// Batches that have been assigned an offset but not yet written. They start at offset `at`.
     ready: Vec<u8>,
     at: u64,
     batch: Vec<Entry>,
@@ -85,12 +85,12 @@ impl<'a> SegmentWriter<'a> {
         Ok(draft)
     }
 
-    /// Drops everything from `from` on, of what the segments before hold.
+    /// Writes a truncation that drops the earlier segments' entries from index `from` on.
     pub(crate) fn truncate(&mut self, from: Index) -> Result<()> {
         self.write(&[Op::TruncateFrom(from)])
     }
 
-    /// The next entry; with many groups, of group 0.
+    /// Appends an entry. In a multi-group store, it belongs to group 0.
     pub(crate) fn entry(&mut self, entry: Entry) -> Result<()> {
         let len = entry.payload.len() as u64 + OVERHEAD;
         let full = self.bytes + len > BATCH_BYTES || self.batch.len() >= BATCH_ENTRIES;
@@ -115,8 +115,8 @@ impl<'a> SegmentWriter<'a> {
         self.copy(encode(ops, SEGMENT_MAX / 2)?, &[0])
     }
 
-    /// A batch that was written before, as the next one. `groups` are those that wrote it: none where it
-    /// carries entries.
+    /// Appends an encoded batch under the next sequence number. `groups` lists the groups that
+    /// wrote it, and is empty for a batch of rewritten entries.
     pub(crate) fn copy(&mut self, mut batch: Vec<u8>, groups: &[GroupNumber]) -> Result<()> {
         let seq = self.new.seq() + 1;
         if let Some(wrote) = &mut self.wrote {
@@ -149,13 +149,14 @@ impl<'a> SegmentWriter<'a> {
         Ok(())
     }
 
-    /// Bytes so far, with what waits for its batch.
+    /// Returns the length so far, including entries that are not yet encoded.
     pub(crate) fn len(&self) -> u64 {
         self.new.end() + self.bytes
     }
 
-    /// Completes and syncs the file. `marker` is told the sequence of the last batch, and that of the last one
-    /// of each group. Tells what a successor says of the segment.
+    /// Writes the final marker and syncs the file. `marker` receives the sequence number of the
+    /// last batch and that of each group's last batch. Returns the record that a successor would
+    /// store about this segment.
     pub(crate) fn finish(
         mut self,
         marker: impl FnOnce(u64, &BTreeMap<GroupNumber, u64>) -> Result<Vec<u8>>,
@@ -165,7 +166,7 @@ impl<'a> SegmentWriter<'a> {
         let last_seq = self.new.seq();
         let marker = marker(last_seq, &self.wrote.unwrap_or_default())?;
         let BuiltSegment { header, file, path, .. } = self.new.finish(marker, |end| end)?;
-        // DURABILITY: everything before born_end, before the file gets its name.
+        // DURABILITY: the initial synced length must be durable before the file is renamed.
         file.sync().map_err(|e| Error::io("sync", path, e))?;
         let SegmentHeader { id, salt, initial_synced_len: end, .. } = header;
         Ok(Predecessor { id, salt, sealed_len: end, last_seq })

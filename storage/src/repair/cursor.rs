@@ -1,7 +1,5 @@
-//! Entries out of a salvaged log, in order of their index, each checked by its CRC. Where there are many groups,
-//! it is the log of group 0.
-//!
-//! Above: whoever writes a log anew. Below: `scan`. Memory is one batch and one buffer.
+//! Reads the entries of a salvaged log in index order and verifies their checksums. In a
+//! multi-group store, it reads group 0. Holds one batch and one read buffer in memory.
 
 use std::ops::{ControlFlow, Range};
 
@@ -25,14 +23,14 @@ use crate::{
     },
 };
 
-/// Takes an entry; says whether it wants more.
+/// A callback that receives each entry and returns whether to continue.
 pub(crate) type EntryVisitor<'a> = &'a mut dyn FnMut(Entry) -> Result<ControlFlow<()>>;
 
-/// Calls `each` with the held entries of `first..=last`, in order, until it has enough. Those that are
-/// not held are an error: the caller knows what is.
+/// Calls `each` for the entries in `first..=last`, in order, until it breaks. The caller must
+/// request only entries that the ledger lists as intact.
 ///
 /// # Errors
-/// `Io`; `Corrupt` where an entry is not there any more; whatever `each` returns.
+/// `Io`; `Corrupt` if an entry is not intact or can no longer be read; any error from `each`.
 pub(crate) fn read(
     (fs, log): (&dyn Fs, &Salvage),
     (first, last): (Index, Index),
@@ -62,7 +60,7 @@ fn read_piece(
     let lost = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
     let mut head = [0; BATCH_HEADER_LEN];
     read_full(&*segment.file, &mut head, spot.offset).map_err(|e| segment.io(e))?;
-    // The batch itself says which sequence to expect: only those behind it have to follow.
+    // Accept the first batch's sequence number as is. Only later batches must be consecutive.
     let seq = BatchHeader::peek(&head, frame.salt, spot.offset).map_or(0, |head| head.seq);
     let mut scan = Scan::new(&*segment.file, frame, spot.offset, seq.wrapping_sub(1));
     while next <= last {
@@ -93,7 +91,8 @@ fn read_piece(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Where the bytes of `wanted` lie in the batch, and their CRC: the last section that holds it counts.
+/// Returns the byte range and CRC of the payload of `wanted`. If several sections of the batch hold
+/// the entry, the last one wins.
 fn find(
     head: &BatchHeader,
     batch: &Bytes,
@@ -101,7 +100,7 @@ fn find(
     by: Origin,
 ) -> Option<(Range<usize>, u32)> {
     let mut found = None;
-    // What a single log writes reads the same: all of it is of group 0.
+    // The multi-group decoder also reads single-log batches, as sections of group 0.
     for told in GroupSections::of(head, batch) {
         let GroupSection { number: 0, body: what, .. } = told.ok()? else { continue };
         let run = match (what, by) {

@@ -1,18 +1,16 @@
-//! A log that does not open because damage hides what stood in it: peers give that, and then it opens.
+//! Repair from peers, for a log that fails to open because damage has destroyed entries.
 //!
-//! ```text
-//!   examine ─▶ Open(log)
-//!          ╰─▶ Patient ─ wants ─▶ peers ─ take ─▶ a small log of their entries ─ mend ─▶ log
-//! ```
+//! A starting node calls [`Log::examine`], which returns a [`Patient`] if the log is damaged. The
+//! node requests [`Patient::wants`] from its peers and passes the replies to [`Patient::take`],
+//! which stores them in a *staging log*. [`Patient::mend`] then runs a normal repair with the
+//! staging log as the replica. The staging log has its own directory and survives restarts, so a
+//! node makes progress even if it restarts often.
 //!
-//! A mend is a repair whose replica is that small log. It lies in a directory of its own, so it outlives
-//! the process, and a patient that is restarted every minute gets on too.
+//! INVARIANT: the damaged log is not modified before `mend`, whose only commit point is a rename.
+//! An interrupted `mend` is planned again, with the same result.
 //!
-//! Above: a node that starts. Below: `salvage`, `given` (what is wanted), `plan`, `apply`.
-//! INVARIANT: the damaged log is not changed before `mend`, and that has one commit point, a rename. A mend
-//! that is cut off is planned again, with the same result.
-//! INVARIANT: promises are never taken from a peer and never guessed. Where a vote may be forgotten, nothing
-//! is mended.
+//! INVARIANT: hard state is never taken from a peer or guessed. If a vote may have been lost, the
+//! log is not repaired.
 
 use std::{any::Any, path::Path, sync::Arc};
 
@@ -44,60 +42,66 @@ use crate::{
     snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore},
 };
 
-/// The slot of the small log that says for which damage it was begun.
+/// The staging log's slot that identifies the damaged log state it was created for.
 const DAMAGE: u64 = 1;
-/// Its slot for the entry that others have committed in the place of the anchor, if they have.
+/// The staging log's slot for the entry that the cluster committed in place of the anchor, if any.
 const COMMITTED: u64 = 2;
-/// Bytes that are copied from the damaged log at once.
+/// How many payload bytes are copied from the damaged log in one step.
 const CHUNK: u64 = 1 << 20;
 
-/// What [`Log::examine`] has found.
+/// The result of [`Log::examine`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Examined {
-    /// The log is open.
+    /// The log was opened.
     Open(Log, Box<RecoveryReport>),
-    /// Damage hides what stood in it.
+    /// The log is damaged and must be repaired from peers before it can be opened.
     Patient(Box<Patient>),
 }
 
-/// A damaged log, locked and unchanged; see [`Log::examine`].
+/// A damaged log that awaits repair from peers. It is locked and has not been modified.
+///
+/// Call [`Patient::wants`] and supply the requested data until it returns `None`, then call
+/// [`Patient::mend`]. See [`Log::examine`].
 #[derive(Debug)]
 pub struct Patient {
-    /// Where the log lies, and the same without the sectors that cannot be read.
+    /// The log's directory. `fs` is the same directory, with unreadable sectors treated as corrupt.
     disk: Arc<dyn Fs>,
     fs: Arc<dyn Fs>,
-    /// Where the small log lies.
+    /// The directory of the staging log.
     staging: Arc<dyn Fs>,
     options: Options,
     lock: Box<dyn Any + Send + Sync>,
     why: Error,
     newest: SegmentId,
     found: Salvage,
-    /// What was found, with what the peers' entries say of it.
+    /// The salvaged ledger, updated with the entries received from peers.
     ours: Ledger,
     given: Option<Log>,
-    /// The log begins behind a snapshot that is missing or bad.
+    /// The log needs a snapshot that is missing or corrupt.
     lacks_snapshot: bool,
-    /// What others have committed in the place of the anchor.
+    /// The entry that the cluster committed in place of the anchor, if any.
     committed: Option<EntryId>,
 }
 
 impl Log {
-    /// Opens the log, or says what it wants of its peers. Single entries that are damaged keep no log from
-    /// opening ([`Log::lacks`] names them), and neither does a missing snapshot
-    /// ([`RecoveryReport::lost_snapshot`]).
+    /// Opens the log or, if it is damaged, returns a [`Patient`] that repairs it from peers.
     ///
-    /// What peers give lies in the directory `healing` of the log until it is mended.
+    /// Corrupt payloads of individual entries do not prevent opening; [`Log::lacks`] lists them.
+    /// Neither does a missing snapshot; see [`RecoveryReport::lost_snapshot`].
+    ///
+    /// Data from peers is staged in the log's `healing` subdirectory until the repair completes.
     ///
     /// # Errors
-    /// `NotALog`, `Locked`, `NewerFormat`, `Io`, `Full`; `Corrupt` where no header of a segment can be read.
+    /// `NotALog`, `Locked`, `NewerFormat`, `Io`, `Full`. `Corrupt` if no segment header is
+    /// readable, or if a multi-group store fails to open.
     pub fn examine(dir: impl AsRef<Path>, options: Options) -> Result<Examined> {
         let aside = DiskFs::new(dir.as_ref().join(PEER_REPAIR_DIR));
         Self::examine_on(Arc::new(DiskFs::new(dir.as_ref())), Arc::new(aside), options)
     }
 
-    /// As [`Log::examine`], on any file system. `aside` is a place of its own for what peers give.
+    /// Like [`Log::examine`], on any file system. `aside` is a separate directory in which data
+    /// from peers is staged.
     ///
     /// # Errors
     /// As [`Log::examine`].
@@ -115,7 +119,7 @@ impl Log {
                 let lock = directory::lock(&*fs)?;
                 let names = look(&*fs)?;
                 let found = salvage(&*fs, &names)?;
-                // Where there are many groups, peers give nothing here: `wal-tool repair` has to.
+                // Repair from peers does not support multi-group stores; `wal-tool repair` does.
                 let Some(found) = found.filter(|found| found.groups.is_none()) else {
                     return Err(why);
                 };
@@ -147,44 +151,46 @@ impl Log {
 }
 
 impl Patient {
-    /// Why the log does not open.
+    /// Returns the error that prevents the log from opening.
     #[must_use]
     pub fn why(&self) -> &Error {
         &self.why
     }
 
-    /// Names the log.
+    /// Returns the id of the log.
     #[must_use]
     pub fn log_id(&self) -> LogId {
         self.found.log_id
     }
 
-    /// Number of the newest segment that is known, as [`Log::incarnation`].
+    /// Returns the id of the newest known segment, like [`Log::incarnation`].
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.newest
     }
 
-    /// Term and vote, and the commit index as it was before the first gap: a later one may count entries
-    /// that the gap replaced.
+    /// Returns the term, the vote, and the commit index from before the first gap. A later commit
+    /// index could cover entries that the lost batches replaced.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         HardState { commit: self.found.safe_commit(), ..self.found.ledger.state.hard_state }
     }
 
-    /// A metadata slot. One that is no promise may be out of date.
+    /// Returns the value of a metadata slot. Unless its class is `Promise`, it may be out of date.
     #[must_use]
     pub fn meta(&self, key: u64) -> Option<Bytes> {
         self.found.ledger.state.slots.get(&key).map(|slot| slot.value.clone())
     }
 
-    /// Whether a newer vote may be forgotten. Then the log is never mended, and only gives what it has.
+    /// Returns whether a newer vote may have been lost. If so, the log cannot be repaired from
+    /// peers, but it can still serve its intact entries.
     #[must_use]
     pub fn vote_in_doubt(&self) -> bool {
         self.found.hidden.vote
     }
 
-    /// Whether entries at the end are gone that nothing here can name. Their node may have acknowledged them.
+    /// Returns whether the log may have lost entries at its end whose ids are unknown. The node may
+    /// have acknowledged them.
     #[must_use]
     pub fn lost_end(&self) -> bool {
         let last =
@@ -194,15 +200,16 @@ impl Patient {
             !self.ours.may_be_replaced(last) && !matches!(known, None | Some(EntryStatus::Missing))
         };
         let is_given = |last| self.given.as_ref().is_some_and(|log| log.next_log_index() > last);
-        // What nothing proves may have gone with the same damage. Or it was lost before, and committed.
+        // The damage may also have destroyed an unproven tail. A commit index past the end shows
+        // that committed entries were lost earlier.
         let committed = self.found.commit_seen;
         let is_short = committed >= self.ours.state.next && !is_given(committed);
         let is_open = self.ours.lost || self.found.unproven.is_some() || is_short;
         is_open || last.is_some_and(|last| !is_held(last) && !is_given(last))
     }
 
-    /// What peers are to be asked for. None where everything is there that they can be asked for: then
-    /// [`Patient::mend`] opens the log.
+    /// Returns what to request from peers next. `None` means that nothing more can be requested,
+    /// and that [`Patient::mend`] should be called.
     #[must_use]
     pub fn wants(&self) -> Option<Want> {
         if self.lacks_snapshot {
@@ -221,9 +228,11 @@ impl Patient {
         next_want(&self.ours, from)
     }
 
-    /// The first entry behind the gap in which `index` lies. Whoever gives a snapshot that ends there has to
-    /// be sure that this entry follows it. None where the log surely holds `index`: then
-    /// [`Patient::install`] compares. None also where nothing stands behind the gap.
+    /// Returns the first known entry after the gap that contains `index`. A peer that supplies a
+    /// snapshot ending at `index` must confirm that this entry follows it.
+    ///
+    /// Returns `None` if no entry follows the gap, or if the id at `index` is known, in which case
+    /// [`Patient::install`] compares the ids itself.
     #[must_use]
     pub fn behind_gap(&self, index: Index) -> Option<EntryId> {
         let held = self.ours.id(index).filter(|_| !self.ours.may_be_replaced(index));
@@ -231,7 +240,7 @@ impl Patient {
         is_gap.then(|| anchor(&self.ours, index)).flatten()
     }
 
-    /// Reads the snapshot behind which the log begins.
+    /// Checks whether the snapshot that the log needs is usable, and sets `lacks_snapshot`.
     fn look_for_snapshot(&mut self) {
         let state = &self.found.ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
@@ -243,11 +252,12 @@ impl Patient {
         self.lacks_snapshot = is_needed && is_lost;
     }
 
-    /// Takes entries that a peer gave, in order from the first that is wanted on. They are durable when
-    /// this returns.
+    /// Stores entries received from a peer. They must be in order, starting at the first requested
+    /// index. They are durable when this call returns.
     ///
     /// # Errors
-    /// `Invalid` for an entry that is not wanted next: those before it were taken; `Full`, `Io`.
+    /// `Invalid` if an entry is not the next one needed; the entries before it are stored. `Full`,
+    /// `Io`.
     pub fn take(&mut self, entries: &[Entry]) -> Result<()> {
         for entry in entries {
             let id = entry.id;
@@ -269,18 +279,19 @@ impl Patient {
         if let Some(committed) = self.committed.take_if(|id| id.index < next) {
             self.given(next)?.save_commit(committed.index)?;
         } else if self.is_whole(next) {
-            // The anchor vouches for what stands before it.
+            // Stage the anchor too, because it confirms the entries before it.
             self.copy_own(next + 1)?;
         }
-        // DURABILITY: a restart goes on from here.
+        // DURABILITY: after a restart, the repair resumes from the synced entries.
         self.given.as_ref().map_or(Ok(()), Log::sync)
     }
 
-    /// Nobody holds the anchor of what is wanted, and a member has *committed* this entry in its place. So
-    /// the entries of the members replace everything that was not committed here before the gap.
+    /// Reports that no peer holds the requested anchor, and that a peer has *committed* this entry
+    /// in its place. The peers' entries then replace all local entries that were not committed
+    /// before the gap.
     ///
     /// # Errors
-    /// `Io` where what was taken for the anchor cannot be removed.
+    /// `Io` if the entries staged for the old anchor cannot be deleted.
     pub fn replace(&mut self, committed: EntryId) -> Result<()> {
         if let Some(log) = self.given.take() {
             drop(log);
@@ -290,7 +301,8 @@ impl Patient {
         Ok(())
     }
 
-    /// Whoever holds that entry gives all before it, too.
+    /// Drops the uncommitted and unusable entries, and makes `committed` the anchor. A peer that
+    /// holds it can supply all entries before it.
     fn go_back(&mut self, committed: EntryId) {
         self.ours = self.found.ledger.clone();
         let sure = self.found.safe_commit().saturating_add(1).min(self.ours.first_unusable());
@@ -298,12 +310,13 @@ impl Patient {
         self.committed = Some(committed);
     }
 
-    /// Begins to receive a snapshot from a peer, which [`Patient::install`] takes once it is complete.
+    /// Starts receiving a snapshot from a peer. Pass the finished receiver to [`Patient::install`].
     ///
     /// # Errors
     /// `Full`, `Io`.
     pub fn receive(&mut self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
-        // Until it is whole, nothing that is missing has come.
+        // Start the staging log at the first needed index, so that an incomplete snapshot does not
+        // count as progress.
         let from = match self.wants() {
             Some(Want::Between { from, .. }) => from,
             Some(Want::Entry(lack)) => lack.id.index,
@@ -312,44 +325,45 @@ impl Patient {
         self.given(from)?.snapshots().receive(offer)
     }
 
-    /// Takes a snapshot that was received. The log begins behind it then, if it reaches so far.
+    /// Installs a fully received snapshot. The entries that it covers are trimmed and no longer
+    /// need repair.
     ///
     /// # Errors
-    /// `Invalid` where it is not what was offered; `Full`, `Io`.
+    /// `Invalid` if the snapshot does not match the offer; `Full`, `Io`.
     pub fn install(&mut self, received: SnapshotReceiver) -> Result<()> {
         let mark = received.commit()?;
         let (next, mut batch) = (mark.id.index.saturating_add(1), Batch::new());
         let log = self.given(next)?;
         log.write(batch.reset(next, Some(mark.id)).mark_snapshot(mark))?;
-        // DURABILITY: a restart goes on from here.
+        // DURABILITY: after a restart, the repair resumes from the installed snapshot.
         log.sync()?;
         accept_snapshot(&mut self.ours, mark);
         self.lacks_snapshot = false;
         Ok(())
     }
 
-    /// Reads what is sound here, for peers that ask.
+    /// Returns a reader over the intact entries, for serving requests from peers.
     ///
     /// # Errors
-    /// `Io`, `Corrupt` where a segment cannot be opened any more.
+    /// `Io` or `Corrupt` if a segment can no longer be opened.
     pub fn reader(&self) -> Result<LogReader> {
         reader(&*self.fs, &self.found, &self.options)
     }
 
-    /// The snapshot files beside the log.
+    /// Returns the log's snapshot store.
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStore {
         SnapshotStore::new(Arc::clone(&self.fs), self.found.log_id, &self.options)
     }
 
-    /// Puts what peers gave in the place of what is damaged, and opens the log. `promises` are metadata slots
-    /// of the class promise. They stand in the segment whose rename commits the mend.
+    /// Replaces the damaged data with the data from peers, and opens the log. `promises` are
+    /// metadata slots to store with [`Class::Promise`], atomically with the repair.
     ///
-    /// After an error [`Log::examine`] begins again, with everything that was taken.
+    /// After an error, call [`Log::examine`] again. The staged data is kept.
     ///
     /// # Errors
-    /// `Refused` where a vote is in doubt, something is still wanted, or more would have to be written than
-    /// fits a segment; `Full`, `Io`.
+    /// `Refused` if a vote may be lost, if data is still needed from peers, or if the repair does
+    /// not fit in one segment; `Full`, `Io`.
     pub fn mend(self, promises: &[(u64, Bytes)]) -> Result<(Log, RecoveryReport), RepairError> {
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()).into());
         if self.vote_in_doubt() {
@@ -360,7 +374,7 @@ impl Patient {
         }
         let loses_end = self.lost_end();
         let Self { disk, fs, staging: aside, options, lock, given, .. } = self;
-        // A log that is locked is taken for one that is written: it would be read several times.
+        // Verification assumes that a locked log has a live writer and would read it repeatedly.
         drop(lock);
         let replica = given.is_some().then_some(&*aside);
         given.map_or(Ok(()), Log::close)?;
@@ -387,9 +401,9 @@ impl Patient {
         Ok(opened)
     }
 
-    // ---- the small log
+    // ---- The staging log
 
-    /// Goes on with what peers gave before a restart, if it was for this damage.
+    /// Reopens the staging log of an earlier run, or deletes it if it belongs to other damage.
     fn resume(&mut self) -> Result<()> {
         if !directory::is_log(&*self.staging)? {
             return Ok(());
@@ -415,12 +429,13 @@ impl Patient {
         }
     }
 
-    /// Options of the small log: nothing runs beside it.
+    /// Returns the options for the staging log, which has no background worker.
     fn small(&self) -> Options {
         self.options.clone().background(false).on_damage(OnDamage::Refuse).reuse_files(0)
     }
 
-    /// Names the damage: each open, and so each mend, begins a new segment.
+    /// Identifies the damaged log state by the id and salt of its newest segment. These change with
+    /// every successful open, and therefore with every repair.
     fn damage(&self) -> [u8; 16] {
         let header = self.found.segments.last().map(|part| part.header);
         let (id, salt) = header.map_or((0, 0), |header| (header.id, header.salt));
@@ -430,7 +445,7 @@ impl Patient {
         name
     }
 
-    /// The small log; if there is none yet, it begins at `first`.
+    /// Returns the staging log, creating it with the first index `first` if necessary.
     fn given(&mut self, first: Index) -> Result<&mut Log> {
         if self.given.is_none() {
             let options = self.small().first_index(first);
@@ -447,7 +462,7 @@ impl Patient {
         Ok(self.given.as_mut().expect("made above"))
     }
 
-    /// Copies sound entries of the damaged log into the small one, which goes on at `to` then.
+    /// Copies intact entries from the damaged log until the staging log's next index is `to`.
     fn copy_own(&mut self, to: Index) -> Result<()> {
         let Some(log) = &mut self.given else { return Ok(()) };
         while log.next_log_index() < to {
@@ -467,13 +482,13 @@ impl Patient {
         Ok(())
     }
 
-    /// Whether the entry at `index` is whole in the damaged log.
+    /// Returns whether the damaged log's entry at `index` is intact and not suspect.
     fn is_whole(&self, index: Index) -> bool {
         let piece = self.ours.range_at(index);
         piece.is_some_and(super::ledger::EntryRange::is_intact) && !self.ours.may_be_replaced(index)
     }
 
-    /// Term of the entry before `index`, as far as it is known.
+    /// Returns the term of the entry before `index`, or 0 if it is unknown.
     fn last_term(&self, index: Index) -> u64 {
         let given = self.given.as_ref().and_then(Log::last_id);
         let before = index.checked_sub(1).and_then(|before| self.ours.id(before));
@@ -481,7 +496,7 @@ impl Patient {
     }
 }
 
-/// The id in the slot [`COMMITTED`].
+/// Decodes the entry id stored in the slot [`COMMITTED`].
 fn id_of(bytes: &[u8]) -> Option<EntryId> {
     let (words, []) = bytes.as_chunks() else { return None };
     let [index, term, tag] = *words else { return None };
@@ -489,7 +504,7 @@ fn id_of(bytes: &[u8]) -> Option<EntryId> {
     Some(EntryId { index, term, tag })
 }
 
-/// Removes a small log that is needed no more.
+/// Deletes the files of a staging log that is no longer needed.
 fn clear(aside: &dyn Fs) -> Result<()> {
     for dir in [Dir::Snapshots, Dir::Tmp, Dir::Quarantine, Dir::Root] {
         let found = match directory::list(aside, dir) {
@@ -497,7 +512,8 @@ fn clear(aside: &dyn Fs) -> Result<()> {
             found => found?,
         };
         for file in found.iter().filter(|file| file.kind == crate::fs::Kind::File) {
-            // DURABILITY: no directory sync: what comes back was begun for another damage, and goes again.
+            // DURABILITY: no directory sync. A staging log that reappears after a crash belongs to
+            // other damage and is deleted again.
             aside
                 .unlink(dir, &file.name)
                 .map_err(|e| Error::io("remove", aside.root().join(&file.name), e))?;

@@ -1,15 +1,12 @@
-//! All groups of a directory, and the segment that is written in the place of the newest.
+//! Repair of a multi-group store.
 //!
-//! ```text
-//!   the newest segment ─▶ Groups: a row for each, and what becomes of it
-//!     ╰─▶ the new one: State │ the batches that still count │ marker
-//! ```
+//! The newest segment is read into [`SalvagedGroups`] and replaced by a new one, which holds a
+//! State row for each group, the surviving batches and a marker. Older segments stay in place. An
+//! open reads them and marks only the groups affected by damage there as corrupt.
 //!
-//! Older segments stay where they are: an open reads them, and stops only the groups that damage hit there.
-//!
-//! Above: `salvage`, `plan`, `apply`. Below: `build`, the codec of groups.
-//! INVARIANT: a group keeps its promises only if no lost batch can have changed them. All others are corrupt: nobody
-//! gets their logs, so nobody votes a second time under an old name.
+//! INVARIANT: a group keeps its hard state only if no lost batch can have changed it. Every other
+//! group is marked corrupt and its log cannot be opened, so that it cannot vote twice in a term
+//! under its old identity.
 
 mod copy;
 mod group0;
@@ -41,50 +38,52 @@ use crate::{
     segment::{file::SegmentFile, header::SegmentHeader},
 };
 
-/// What becomes of a group that was added.
+/// The result of a repair for an added group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Fate {
-    /// It keeps everything.
+    /// The group loses nothing.
     Kept,
-    /// It keeps all that can be read. Its last batches may be lost, and its log says so until that is
-    /// acknowledged.
+    /// The group keeps all readable data, but its last batches may be lost. Its log reports that
+    /// until the application acknowledges the loss.
     Doubtful,
-    /// Batches of it are lost, or a vote may be. Nobody gets its log any more.
+    /// The group lost batches or may have lost a vote. Its log can no longer be opened.
     Corrupt,
 }
 
-/// What a plan says of a group that was added.
+/// The part of a repair plan that describes one added group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupPlan {
-    /// By which the program knows it.
+    /// The key by which the application identifies the group.
     pub key: u64,
-    /// What becomes of it.
+    /// The result of the repair for the group.
     pub fate: Fate,
-    /// First index of its log, and one past the last, as far as they are known.
+    /// The first index of its log and one past the last, as far as they are known.
     pub window: (Index, Index),
 }
 
-/// A group that lives.
+/// The salvaged state of a group that has not been destroyed.
 #[derive(Clone, Debug)]
 pub(crate) struct SalvagedGroup {
     key: u64,
-    /// The log when the segment began, and the sequence of the group's last batch before.
+    /// The state at the start of the segment, and the sequence number of the group's last batch
+    /// before it.
     initial: (LogState, u64),
-    /// The log now, with the newest promises.
+    /// The state at the end of the segment, with the latest hard state.
     pub(crate) current: LogState,
     pub(crate) corruption: Option<GroupCorruption>,
-    /// State says already that it is corrupt.
+    /// The segment's State already records the group as corrupt.
     is_marked_corrupt: bool,
-    /// A lost batch may have changed a promise.
+    /// A lost batch may have changed the hard state.
     pub(crate) may_hide_hard_state: bool,
-    /// Its last batches may be lost.
+    /// The group's last batches may be lost.
     pub(crate) tail_may_be_lost: bool,
 }
 
 impl SalvagedGroup {
-    /// The row of the group in the new segment.
+    /// Returns the group's State row for the new segment: its initial state, with the latest hard
+    /// state and `maybe_lost`.
     pub(crate) fn row(&self) -> LogState {
         let mut state = LogState { maybe_lost: self.current.maybe_lost, ..self.initial.0.clone() };
         GroupHardState::of(&self.current).copy_to(&mut state);
@@ -100,23 +99,23 @@ impl SalvagedGroup {
     }
 }
 
-/// The groups of a directory, as its newest segment that can be read tells of them.
+/// The groups of a store, as recorded in its newest readable segment.
 #[derive(Clone, Debug)]
 pub(crate) struct SalvagedGroups {
     pub(crate) header: SegmentHeader,
-    /// Where the segment ends, if somebody else says that.
+    /// The sealed length of the segment, if an index file records one.
     sealed: Option<u64>,
     shared: SharedState,
-    /// In the order of their numbers. Group 0 is always there.
+    /// The groups by number. Group 0 is always present.
     pub(crate) groups: BTreeMap<GroupNumber, SalvagedGroup>,
-    /// Groups that lost batches in an older segment, and the newest such segment.
+    /// The groups that lost batches in an older segment, each with the newest such segment.
     lost_in_older: BTreeMap<GroupNumber, SegmentId>,
-    /// Nothing tells whose some of the lost batches were. So an open refuses all groups.
+    /// Some lost batches cannot be attributed to a group, so an open refuses the whole store.
     pub(crate) is_refused: bool,
 }
 
 impl SalvagedGroups {
-    /// What a plan says of each group that was added, in the order of their keys.
+    /// Returns the plan for each added group, ordered by key.
     pub(crate) fn plans(&self, report: &VerifyReport) -> Vec<GroupPlan> {
         let stopped = self.stopped(report);
         let added = self.groups.iter().filter(|(number, _)| **number != 0);
@@ -130,7 +129,7 @@ impl SalvagedGroups {
         plans
     }
 
-    /// Groups that an open stops for damage in older segments: those that still need what was lost there.
+    /// Returns the groups that an open marks corrupt because they need data lost in older segments.
     fn stopped(&self, report: &VerifyReport) -> BTreeSet<GroupNumber> {
         let oldest = report.groups.iter().filter_map(|group| Some((group.number, group.oldest?)));
         let oldest: BTreeMap<GroupNumber, SegmentId> = oldest.collect();
@@ -138,7 +137,7 @@ impl SalvagedGroups {
             oldest.get(number).is_some_and(|oldest| oldest <= segment)
         };
         let hit = self.lost_in_older.iter().filter(needs).map(|(number, _)| *number);
-        // Entries that stood in a file which is gone, whoever carried them there; or that stand nowhere.
+        // Add groups with entries, appended or rewritten, in a lost file or in no segment at all.
         let newest = segment_name(self.header.id);
         let gone = |f: &&Finding| {
             f.severity == Severity::Error
@@ -149,7 +148,7 @@ impl SalvagedGroups {
         hit.chain(gone).collect()
     }
 
-    /// Whether an open changes more than it does each time: it heals something, or notes a group as corrupt.
+    /// Returns whether an open would repair something or newly mark a group as corrupt.
     pub(crate) fn open_changes_state(&self, report: &VerifyReport) -> bool {
         let heals = |f: &Finding| {
             f.severity == Severity::Warning
@@ -163,7 +162,7 @@ impl SalvagedGroups {
         report.findings.iter().any(heals) || self.groups.iter().any(is_new)
     }
 
-    /// State of the new segment `id`. `own` is the row of group 0.
+    /// Encodes the State of the new segment `id`. `own` is the state of group 0.
     pub(crate) fn initial_state(&self, id: SegmentId, own: &LogState) -> InitialState {
         let state = |(number, member): (&GroupNumber, &SalvagedGroup)| {
             if *number == 0 { own.clone() } else { member.row() }
@@ -171,7 +170,7 @@ impl SalvagedGroups {
         let states: Vec<LogState> = self.groups.iter().map(state).collect();
         let row = |((&number, member), state): ((&GroupNumber, &SalvagedGroup), _)| {
             let SalvagedGroup { key, initial: (_, wrote), corruption: harm, .. } = *member;
-            // That of group 0 is mended.
+            // Group 0 is being repaired, so its corruption record is dropped.
             StateRow {
                 number,
                 key,
@@ -185,7 +184,7 @@ impl SalvagedGroups {
         InitialState { state, last_write_seqs: Some(wrote.collect()) }
     }
 
-    /// Copies the batches that count; those of group 0 only if `own` says so.
+    /// Copies the batches of all groups that are not corrupt. Group 0 is copied only if `own`.
     pub(crate) fn copy(&self, fs: &dyn Fs, draft: &mut SegmentWriter<'_>, own: bool) -> Result<()> {
         let segment = SegmentFile::open_any(fs, self.header.id)?;
         copy::copy((&segment, self.sealed), draft, |number| match number {
@@ -194,8 +193,8 @@ impl SalvagedGroups {
         })
     }
 
-    /// The marker that ends the new segment `id`. `seq` is the sequence of its last batch, and `wrote` that of the
-    /// last one of each group.
+    /// Encodes the marker that ends the new segment `id`. The tuple holds the sequence number of
+    /// the segment's last batch and that of each group's last batch.
     pub(crate) fn marker(
         &self,
         id: SegmentId,
@@ -221,7 +220,7 @@ impl SalvagedGroups {
     }
 
     fn shared(&self, id: SegmentId) -> SharedState {
-        // Without a predecessor nothing older is needed.
+        // Without a predecessor, no older segment is needed.
         let newest = self.header.predecessor.map_or(id, |before| before.id);
         SharedState { oldest_segment: self.shared.oldest_segment.min(newest), ..self.shared }
     }

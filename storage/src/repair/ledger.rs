@@ -1,16 +1,19 @@
-//! What is known of each entry of the window after a replay that went on past damage. Pure.
+//! Tracks the status of every entry while a damaged log is replayed.
 //!
 //! ```text
-//!   11..16 held (segment 2)   17 bad (id and CRC known)   18..20 missing   21..22 held (segment 3)
+//! 11..16 intact   17 bad payload (id and CRC known)   18..20 missing   21..22 intact
 //! ```
 //!
-//! Above: `salvage`, which feeds it batch by batch from the oldest segment on. Below: nothing.
-//! INVARIANT: the pieces cover `first..next` without a hole and without an overlap, in order.
-//! INVARIANT (doubt): a batch that is lost may have truncated what stands before it. Such entries are
-//! doubtful until something later confirms them, and a doubtful entry is never called whole.
-//! What confirms: the commit index as of then (committed entries are never truncated); a later entry,
-//! or a later term of the hard state, of the same term (an entry is only replaced by a leader of a
-//! newer term, and by Log Matching an entry vouches for all before it).
+//! `salvage` feeds the ledger batch by batch, starting at the oldest segment. There is no I/O here.
+//!
+//! INVARIANT: `ranges` is sorted and covers `first..next` without gaps or overlaps.
+//!
+//! INVARIANT: a lost batch may have truncated the entries before it. Those entries are *suspect*,
+//! and are not usable until one of the following confirms them:
+//!
+//! - The commit index at the time of the gap, because committed entries are never truncated.
+//! - A later entry or hard state with the same term. Only a leader of a newer term replaces
+//!   entries, and by Log Matching a confirmed entry confirms all entries before it.
 
 use crate::{
     batch::{
@@ -21,35 +24,35 @@ use crate::{
     layout::SegmentId,
 };
 
-/// Where the bytes of entries stand.
+/// Where the payloads of a range of entries are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryLocation {
     pub(crate) segment: SegmentId,
-    /// The batch of the first of them; the others follow without a hole.
+    /// The offset of the batch at which reading starts. The entries follow without a gap.
     pub(crate) offset: u64,
-    /// Which section of the batch holds the bytes.
+    /// The kind of section that holds the payloads.
     pub(crate) origin: Origin,
 }
 
-/// How bytes came to where they stand.
+/// The operation that wrote a payload to its current location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// With the batch that brought the entry.
+    /// The original append.
     Append,
-    /// With a refill.
+    /// A refill, which replaced a corrupt payload.
     Refill,
-    /// Carried from an older segment. All of the piece stands in that batch.
+    /// A rewrite from an older segment. The entire range is in that one batch.
     Rewrite,
 }
 
-/// What is known of a stretch of entries.
+/// What is known about a range of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryStatus {
-    /// Ids and bytes.
+    /// The ids are known and the payloads are readable.
     Intact { term: Term, tag: u64, spot: EntryLocation },
-    /// The id and the checksum of one entry; its bytes are bad.
+    /// A single entry whose id and checksum are known, but whose payload is corrupt.
     BadPayload { term: Term, tag: u64, crc: u32 },
-    /// That they existed.
+    /// The entries existed, but nothing else is known about them.
     Missing,
 }
 
@@ -64,7 +67,7 @@ impl EntryStatus {
     }
 }
 
-/// Consecutive entries of which the same is known.
+/// An inclusive range of entries with the same status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryRange {
     pub(crate) first: Index,
@@ -78,43 +81,43 @@ impl EntryRange {
     }
 }
 
-/// Entries from `low` (included) to `high` (excluded) may have been replaced by one lost batch.
+/// The entries `low..high`, which the lost batches of one gap may have replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SuspectRange {
     low: Index,
     high: Index,
 }
 
-/// The window as far as it is known.
+/// The reconstructed state of a log and the status of each of its entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
-    /// Everything that is not entries.
+    /// The index range, hard state, slots and snapshot mark.
     pub(crate) state: LogState,
     pub(crate) ranges: Vec<EntryRange>,
     doubts: Vec<SuspectRange>,
-    /// Behind damage: where the entries go on is not known.
+    /// Batches were lost, and no later record has yet shown the next index.
     pub(crate) lost: bool,
-    /// Where the window begins is not known yet.
+    /// The first index is not known yet.
     pub(crate) start_unknown: bool,
-    /// The next entries begin a new piece.
+    /// The next append must start a new range instead of extending the last one.
     broken: bool,
-    /// The commit index as it was before the first gap, if there is one.
+    /// The commit index just before the first gap, if there was a gap.
     pub(crate) before_gap: Option<Index>,
 }
 
 impl Ledger {
-    /// Before anything is known.
+    /// Returns a ledger whose first index is not known yet.
     pub(crate) fn unknown() -> Self {
         Self { start_unknown: true, ..Self::default() }
     }
 
-    /// Neither a State nor an entry is left to say where the log stood: it is an empty one whose end is lost.
+    /// Makes this an empty log with a lost tail. Used if neither a State nor an entry survives.
     pub(crate) fn reset_as_lost(&mut self) {
         (self.start_unknown, self.lost) = (false, true);
         (self.state.first, self.state.next) = (1, 1);
     }
 
-    /// What is known of an entry of the window.
+    /// Returns the range that contains `index`.
     pub(crate) fn range_at(&self, index: Index) -> Option<&EntryRange> {
         let at = self.ranges.partition_point(|piece| piece.last < index);
         self.ranges.get(at).filter(|piece| piece.first <= index)
@@ -124,7 +127,7 @@ impl Ledger {
         self.range_at(index)?.status.id(index)
     }
 
-    /// Applies what a batch does. False where it does not fit what came before.
+    /// Applies the changes of one batch. Returns false if they are inconsistent with the ledger.
     pub(crate) fn replay(&mut self, changes: &[Change], segment: SegmentId, offset: u64) -> bool {
         let mut fits = true;
         for change in changes {
@@ -164,7 +167,7 @@ impl Ledger {
         fits
     }
 
-    /// The bytes of an entry that a batch brought or refilled are bad.
+    /// Marks the payload of an appended or refilled entry as corrupt.
     pub(crate) fn mark_bad_payload(&mut self, id: EntryId, crc: u32) {
         let _ = self.replace(id, EntryStatus::BadPayload { term: id.term, tag: id.tag, crc });
     }
@@ -202,8 +205,8 @@ impl Ledger {
         fits
     }
 
-    /// The entries go on at `next`, whatever was known so far: those between are missing, those
-    /// beyond were dropped by a lost batch.
+    /// Moves the end of the log to `next`. If that is higher, the entries in between are missing.
+    /// If it is lower, a lost batch truncated the log.
     fn meet(&mut self, next: Index) {
         if next < self.state.next {
             self.truncate(next);
@@ -241,7 +244,7 @@ impl Ledger {
         self.settle();
     }
 
-    /// Doubt that concerns no entry any more is none.
+    /// Clamps the suspect ranges to the end of the log and drops the empty ones.
     fn settle(&mut self) {
         let next = self.state.next;
         self.doubts.retain_mut(|doubt| {
@@ -250,7 +253,8 @@ impl Ledger {
         });
     }
 
-    /// Puts something else in the place of one entry, if it is the one that stands there.
+    /// Sets the status of the entry `id`. Returns false if its index is out of range or holds a
+    /// different entry.
     fn replace(&mut self, id: EntryId, known: EntryStatus) -> bool {
         self.broken = true;
         let at = self.range_at(id.index);
@@ -261,7 +265,7 @@ impl Ledger {
         true
     }
 
-    /// Entries of the window were carried to another place: only that one counts from now on.
+    /// Records that entries were rewritten to a new location, which supersedes the old one.
     pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, segment: SegmentId, offset: u64) {
         let LogState { first, next, .. } = self.state;
         let (from, to) = (run.first.index.max(first), run.last().index.min(next.saturating_sub(1)));
@@ -277,7 +281,7 @@ impl Ledger {
         }
     }
 
-    /// Puts a piece in the place of what is known of its entries, which lie in the window.
+    /// Inserts `new`, splitting the ranges it overlaps. It must lie within the log's index range.
     fn put(&mut self, new: EntryRange) {
         let from = self.ranges.partition_point(|piece| piece.last < new.first);
         let to = self.ranges.partition_point(|piece| piece.first <= new.last);
@@ -290,7 +294,7 @@ impl Ledger {
         self.ranges.splice(from..to.max(from), parts.collect::<Vec<_>>());
     }
 
-    /// Batches are lost here.
+    /// Records that batches were lost at this point, which makes all uncommitted entries suspect.
     pub(crate) fn add_gap(&mut self) {
         (self.lost, self.broken) = (true, true);
         self.before_gap.get_or_insert(self.state.hard_state.commit);
@@ -299,12 +303,12 @@ impl Ledger {
         self.settle();
     }
 
-    /// Something was skipped that changed nothing: the next entries begin a new piece.
+    /// Starts a new range at the next append, after skipping bytes that held no changes.
     pub(crate) fn end_range(&mut self) {
         self.broken = true;
     }
 
-    /// The log held this entry, says something later: so nothing up to it was dropped.
+    /// Records later evidence that the log still held `id`, which confirms all entries up to it.
     fn confirm(&mut self, id: EntryId) {
         if self.id(id.index) == Some(id) {
             for doubt in self.doubts.iter_mut().filter(|doubt| id.index < doubt.high) {
@@ -315,7 +319,7 @@ impl Ledger {
         self.confirm_term(id.term);
     }
 
-    /// The hard state, or an entry that comes later, has this term: entries of it were not replaced.
+    /// Records that a later hard state or entry has this term, which confirms the term's entries.
     pub(crate) fn confirm_term(&mut self, term: Term) {
         if term == 0 {
             return;
@@ -335,8 +339,8 @@ impl Ledger {
         self.settle();
     }
 
-    /// The State that begins a segment says how the log stood: what is known is held against it.
-    /// False where the two differ and no damage explains it.
+    /// Reconciles the ledger with the State batch at the start of a segment, and adopts that state.
+    /// Returns false if the two differ and no earlier damage explains the difference.
     pub(crate) fn reconcile(&mut self, said: &LogState) -> bool {
         let mut fits = true;
         let other = said.first < self.state.first || said.first >= self.state.next;
@@ -362,18 +366,18 @@ impl Ledger {
         fits
     }
 
-    /// Whether more is wrong than the bytes of single entries.
+    /// Returns whether the damage goes beyond corrupt payloads of individual entries.
     pub(crate) fn is_broken(&self) -> bool {
         let misses = |piece: &EntryRange| matches!(piece.status, EntryStatus::Missing);
         self.lost || !self.doubts.is_empty() || self.ranges.iter().any(misses)
     }
 
-    /// Whether a lost batch may have replaced the entry.
+    /// Returns whether a lost batch may have replaced the entry at `index`.
     pub(crate) fn may_be_replaced(&self, index: Index) -> bool {
         self.doubts.iter().any(|doubt| (doubt.low..doubt.high).contains(&index))
     }
 
-    /// The last index, from `at` on, of which as much is known as of `at`.
+    /// Returns the last index before the next boundary of an entry range or a suspect range.
     pub(crate) fn same_status_until(&self, at: Index) -> Index {
         let piece = self.ranges.partition_point(|piece| piece.last < at);
         let end = match self.ranges.get(piece) {
@@ -385,7 +389,7 @@ impl Ledger {
         edges.filter(|&edge| edge > at).fold(end, |end, edge| end.min(edge - 1))
     }
 
-    /// The first index that is not whole: bad, missing or doubtful; `next` where all are.
+    /// Returns the first index that is corrupt, missing or suspect, or `next` if there is none.
     pub(crate) fn first_unusable(&self) -> Index {
         let bad = self.ranges.iter().find(|piece| !piece.is_intact());
         let bad = bad.map_or(self.state.next, |piece| piece.first);

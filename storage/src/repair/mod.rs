@@ -1,24 +1,29 @@
-//! Repair: what can be done about a log that an open refuses, said first and done then.
+//! Repair of a log that fails to open, in two phases: plan, then apply.
 //!
-//! ```text
-//!   plan ─▶ Plan: what is wrong, what would be done, what would be lost, a digest of all that
-//!     ╰─▶ apply: lock ─ plan again, same digest? ─ rails ─ backup ─ quarantine
-//!               ─ new segment in tmp/, synced ─ RENAME ─ old files go ─ open ─ verify
-//! ```
+//! [`plan()`] reports the damage, the steps of the repair, the entries that would be lost, and a
+//! digest of all three. [`apply()`] then proceeds in this order:
 //!
-//! No byte of a file that is there is ever rewritten. A repair writes one new segment, as every open
-//! does: State, then the entries that the segments before it do not hold soundly, then a marker. Its
-//! rename is the only commit point, so a repair that is cut off anywhere is planned and run again.
-//! Sound older segments stay as they are and are the new one's predecessors.
+//! 1. Plan again, and check the digest and the accepted loss.
+//! 2. Lock the directory, back it up, and quarantine the damaged files.
+//! 3. Write a new segment in `tmp/`, sync it and rename it into place.
+//! 4. Delete the replaced files, open the log and verify it.
 //!
-//! Above: `wal-tool`, and services that repair in process. Below: `inspect` (what is wrong), `salvage`
-//! (what each entry is worth), `build` (the new segment).
-//! INVARIANT: planning takes no lock and writes nothing. The same directory gives the same plan.
-//! INVARIANT: an entry that is not whole, or that a lost batch may have replaced, is never called
-//! sound; what cannot be proven is dropped by name or fetched from a replica, never guessed.
-//! INVARIANT: an entry that can still be read is dropped only where the caller names exactly the range.
-//! What it does not do: make a node safe that has lost what it acknowledged. `maybe_lost` stands in
-//! the log then, and [`Plan::ways_out`] says what an operator may do.
+//! Existing files are never modified. Like every open, a repair writes one new segment: a State
+//! batch, the entries that the retained segments do not hold intact, and a marker. The rename is
+//! the only commit point, so an interrupted repair can be planned and run again. Intact older
+//! segments stay in place as predecessors of the new one.
+//!
+//! `wal-tool` uses this module, and so can a service that repairs its log in process.
+//!
+//! INVARIANT: planning takes no lock and writes nothing. The same directory yields the same plan.
+//!
+//! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
+//! intact. It is either fetched from a replica or dropped and reported.
+//!
+//! INVARIANT: a readable entry is dropped only if the caller accepts the exact range.
+//!
+//! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
+//! log records `maybe_lost`, and [`Plan::ways_out`] lists the operator's options.
 
 mod apply;
 mod backup;
@@ -54,17 +59,17 @@ pub use self::{
     recover::{Recovered, recover},
 };
 
-/// The same files, for [`plan()`], [`apply()`] and [`recover()`], where the disk cannot read all of them. A
-/// sector that has failed three times, a second apart, counts as damaged.
+/// Wraps `fs` so that [`plan()`], [`apply()`] and [`recover()`] can work on a disk with unreadable
+/// sectors. A sector that fails three reads, one second apart, is treated as corrupt.
 #[must_use]
 pub fn rereading(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
     Arc::new(Reread::new(fs))
 }
 
-/// What is wanted of a plan.
+/// A repair request. The default requests a plain repair without a replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ask<'a> {
-    /// The directory of a healthy peer, from which lost entries and snapshots are taken.
+    /// The directory of a healthy peer, from which lost entries and snapshots are copied.
     pub replica: Option<&'a dyn Fs>,
     /// Drop all entries after this index.
     pub keep_to: Option<Index>,
@@ -78,22 +83,22 @@ impl Ask<'_> {
     }
 }
 
-/// Entries that a plan drops, or that are gone already.
+/// A range of entries that a plan drops, or that is already lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loss {
-    /// The first of them.
+    /// The first index of the range.
     pub first: Index,
-    /// The last of them; None where nobody knows how many there were.
+    /// The last index of the range, or `None` if the end of the log is unknown.
     pub last: Option<Index>,
-    /// How many of them can still be read.
+    /// How many of the entries are still intact.
     pub complete: u64,
-    /// How many of them were committed, by what the disk says: at least so many.
+    /// How many of the entries the disk records as committed. This is a lower bound.
     pub committed: u64,
 }
 
 impl Loss {
-    /// The range as it is given to `--accept-loss`: `47102..48230`, or `47102..`.
+    /// Formats the range as an argument for `--accept-loss`: `47102..48230`, or `47102..`.
     #[must_use]
     pub fn range(&self) -> String {
         match self.last {
@@ -102,33 +107,34 @@ impl Loss {
         }
     }
 
-    /// Whether `accepted` is exactly this range; an open end is `u64::MAX`.
+    /// Returns whether `accepted` is exactly this range. `u64::MAX` stands for an unknown end.
     #[must_use]
     pub fn is(&self, accepted: &RangeInclusive<Index>) -> bool {
         (*accepted.start(), *accepted.end()) == (self.first, self.last.unwrap_or(Index::MAX))
     }
 }
 
-/// One thing that applying a plan does.
+/// One step of a repair plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
-    /// The file, as it stands, is kept under this name in `quarantine/`.
+    /// Keep the named file, unmodified, in `quarantine/`.
     Quarantine(String),
-    /// A snapshot is copied from the replica: entry, payload bytes.
+    /// Copy a snapshot from the replica. The fields are its last entry and its payload length.
     FetchSnapshot(EntryId, u64),
-    /// The log counts on this snapshot from now on, or on none.
+    /// Mark this older snapshot as the current one, or clear the mark if `None`.
     FallBack(Option<EntryId>),
-    /// A new segment is written: its number, the segment it goes on from, the entries written anew.
+    /// Write a new segment. The fields are its id, its predecessor, and the first and last index of
+    /// the entries written to it.
     Write(SegmentId, Option<SegmentId>, Option<(Index, Index)>),
-    /// A new segment is written, with the State of this many groups beside group 0: its number, the segment it goes
-    /// on from.
+    /// Write a new segment of a multi-group store. The fields are its id, its predecessor, and the
+    /// number of groups other than group 0.
     WriteGroups(SegmentId, Option<SegmentId>, u64),
-    /// Entries in the new segment that come from the replica.
+    /// Copy this inclusive range of entries from the replica into the new segment.
     Fetch(Index, Index),
-    /// The file goes; what was bad in it is in quarantine.
+    /// Delete the named file. If it holds damaged data, an earlier step has quarantined it.
     Remove(String),
-    /// The log is opened once, which heals what opening heals.
+    /// Open and close the log, which runs normal recovery.
     Open,
 }
 
@@ -174,67 +180,69 @@ impl fmt::Display for Step {
     }
 }
 
-/// What would be done, and what would be lost. It holds for the directory as it was.
+/// What a repair would do and what it would lose. A plan is valid until the directory changes.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Plan {
-    /// Names the log; None where no header can be read.
+    /// The id of the log, or `None` if no segment header is readable.
     pub log_id: Option<LogId>,
-    /// Who has it open.
+    /// Whether a process has the log open.
     pub lock: LockState,
-    /// How the log was found.
+    /// The outcome of verifying the log before the repair.
     pub outcome: Outcome,
-    /// What is wrong with it.
+    /// The problems that verification found.
     pub findings: Vec<Finding>,
-    /// What could not be looked at.
+    /// The files that could not be read.
     pub troubles: Vec<Trouble>,
-    /// The window, first and one past the last, as far as it is known.
+    /// The index range before the repair (first index and one past the last), if known.
     pub before: Option<(Index, Index)>,
-    /// The window afterwards.
+    /// The index range after the repair.
     pub after: Option<(Index, Index)>,
-    /// Highest commit index that anything on the disk states.
+    /// The highest commit index recorded anywhere on disk.
     pub commit: Index,
-    /// Entries at the end that are dropped or gone.
+    /// The entries at the end of the log that are dropped or already lost.
     pub loss: Option<Loss>,
-    /// Entries at the front that are dropped, where that was asked for.
+    /// The entries at the start of the log that are dropped because of [`Ask::keep_from`].
     pub trimmed: Option<Loss>,
-    /// From here on entries may have been lost: nothing proves that they were durable, or that the
-    /// replica has all of them.
+    /// The index from which entries may have been lost: either the tail is unproven, or nothing
+    /// shows that the replica has all the lost entries.
     pub unproven: Option<Index>,
-    /// Lowest index that the log itself will call lost, until that is acknowledged.
+    /// The lowest index that the repaired log will report as possibly lost, until the application
+    /// acknowledges the loss.
     pub maybe_lost: Option<Index>,
-    /// A newer term, vote or promise slot may have been lost: the node may vote twice in a term.
+    /// A newer term, vote or `Class::Promise` slot may have been lost, so the node could vote twice
+    /// in one term.
     pub vows_doubtful: bool,
-    /// Newer metadata may have been lost.
+    /// A newer value of a metadata slot may have been lost.
     pub slots_doubtful: bool,
-    /// What becomes of each group that was added to the directory, in the order of their keys. All else in the plan
-    /// is of the log that every directory has.
+    /// The result for each added group, ordered by key. The other fields that describe entries and
+    /// hard state refer to the default log (group 0).
     pub groups: Vec<GroupPlan>,
-    /// What is done, in order; empty where there is nothing to do.
+    /// The steps in execution order. Empty if there is nothing to do.
     pub steps: Vec<Step>,
-    /// Why nothing can be done here, if so.
+    /// The reason why the log cannot be repaired, if it cannot.
     pub hopeless: Option<String>,
-    /// Bytes that are written, the backup left out.
+    /// An estimate of the bytes to be written, excluding the backup.
     pub bytes: u64,
-    /// Names the plan: 16 hexadecimal digits.
+    /// Identifies the plan, as 16 hexadecimal digits. See [`ApplyOptions::digest`].
     pub digest: String,
     pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 
 impl Plan {
-    /// Whether there is nothing to do.
+    /// Returns whether the log needs no repair.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty() && self.hopeless.is_none()
     }
 
-    /// What has to be named exactly before it is dropped.
+    /// Returns the range that the caller must confirm in [`ApplyOptions::accept`], if any.
     #[must_use]
     pub fn to_accept(&self) -> Option<&Loss> {
         self.loss.as_ref().or(self.trimmed.as_ref())
     }
 
-    /// What an operator can do, the safest first; empty where nothing is lost.
+    /// Returns the operator's options, safest first. Empty if nothing is lost.
     #[must_use]
     pub fn ways_out(&self) -> Vec<&'static str> {
         let corrupt = self.groups.iter().any(|group| group.fate == Fate::Corrupt);
@@ -266,14 +274,14 @@ impl Plan {
     }
 }
 
-/// Why a repair was not done.
+/// The reason why a repair did not complete.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepairError {
-    /// A rail: nothing was changed.
+    /// A safety check refused the repair. The log is unchanged.
     #[error("{0}")]
     Refused(Refusal),
-    /// The log, or a disk.
+    /// An error from the log or the file system.
     #[error(transparent)]
     Log(#[from] Error),
 }
@@ -284,53 +292,53 @@ impl From<Refusal> for RepairError {
     }
 }
 
-/// A rail that holds a repair back.
+/// A safety check that refused a repair.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The directory is not as it was when the plan was made.
+    /// The directory has changed since the plan was made.
     #[error("the plan has changed (its digest is {now}, not {given}): review the new plan")]
     PlanChanged {
-        /// The digest that was given.
+        /// The digest that the caller passed.
         given: String,
-        /// The digest of the plan as it would be now.
+        /// The digest of the current plan.
         now: String,
     },
-    /// Entries would be dropped, and their range was not named exactly.
+    /// The plan drops this range of entries, and the caller has not accepted the loss.
     #[error("entries {0} would be dropped: confirm with --accept-loss {0}")]
     LossNotAccepted(String),
-    /// A loss was accepted that the plan does not have.
+    /// The accepted range differs from the range that the plan drops.
     #[error("the plan drops {planned}, but the accepted loss is {given}")]
     OtherLoss {
-        /// What the plan drops.
+        /// The range that the plan drops.
         planned: String,
-        /// What was accepted.
+        /// The range that the caller accepted.
         given: String,
     },
-    /// There is nothing that this could do.
+    /// The requested operation is impossible, for the given reason.
     #[error("{0}")]
     Hopeless(String),
-    /// The disk has no room.
+    /// The disk has too little free space.
     #[error("not enough space in {place}: {needed} bytes are needed and {free} are free")]
     NoRoom {
-        /// Where.
+        /// The directory that needs the space.
         place: String,
         /// Bytes needed.
         needed: u64,
         /// Bytes free.
         free: u64,
     },
-    /// The replica holds another entry than this log.
+    /// The replica and the local log hold different entries at the same index.
     #[error("the replica conflicts: its entry {index} is {theirs}, but the local entry is {ours}")]
     ReplicaConflicts {
         /// Index of the entry.
         index: Index,
-        /// Term and checksum here.
+        /// The term or checksum of the local entry.
         ours: String,
-        /// Term and checksum there.
+        /// The term or checksum of the replica's entry.
         theirs: String,
     },
-    /// The place for the backup, or for the recovered log, is taken.
+    /// The destination of the backup or of the recovered log already holds other data.
     #[error("{0} already holds other data; choose another destination")]
     PlaceTaken(String),
 }

@@ -1,11 +1,15 @@
-//! What a damaged log wants of its peers, and what their entries change in it. Pure.
+//! Determines what a damaged log needs from its peers, and applies their replies to the ledger.
 //!
 //! ```text
-//!   1..9 held   10..12 missing   13..20 held: 13 is the anchor
-//!               ╰ wanted: 10..12, of somebody who holds 13 (Log Matching: then all before it is equal)
+//!   1..9 intact   10..12 missing   13..20 intact
+//!                 ╰ request 10..12 from a peer that holds entry 13, the anchor
 //! ```
 //!
-//! Above: `patient`, and `plan`, which must come to the same. Below: `ledger`.
+//! The anchor is the first trusted entry after a gap. By Log Matching, any peer that holds the
+//! anchor also holds the entries that preceded it in the local log.
+//!
+//! `damaged_log` and `plan` both use these functions, because they must arrive at the same ledger.
+//! This module does no I/O.
 
 use crate::{
     batch::{SnapshotMark, change::Change},
@@ -13,29 +17,29 @@ use crate::{
     repair::ledger::{EntryStatus, Ledger},
 };
 
-/// What peers are asked for next.
+/// The next data that a damaged log needs from its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Want {
-    /// The entries from `from` up to `anchor`, which is not among them. Only who holds the anchor can
-    /// give them.
+    /// The entries from `from` up to, but excluding, `anchor`. Only a peer that holds the anchor
+    /// can supply them.
     Between {
-        /// The first of them.
+        /// The index of the first missing entry.
         from: Index,
-        /// The first entry behind the gap that is known here.
+        /// The first entry after the gap whose id is known locally.
         anchor: EntryId,
     },
-    /// One entry whose id is known.
+    /// A single entry whose id is known.
     Entry(Lack),
-    /// A snapshot that covers at least the entry `reaches`.
+    /// A snapshot that covers at least the index `reaches`.
     Snapshot {
-        /// The last entry before the log.
+        /// The index just before the first entry of the log.
         reaches: Index,
     },
 }
 
-/// What `ours` wants from index `from` on, where everything before is whole by now. None also where
-/// the end is lost: nothing behind it says who could give it.
+/// Returns the next request for `ours`, assuming that all entries before `from` are repaired.
+/// Returns `None` if nothing is missing, or if no anchor follows the gap to validate a reply.
 pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
     let mut at = from.max(ours.state.first);
     while at < ours.state.next {
@@ -51,7 +55,7 @@ pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
     None
 }
 
-/// The first entry behind `at` that surely stood there.
+/// Returns the first entry at or after `at` whose id is known and cannot have been replaced.
 pub(crate) fn anchor(ours: &Ledger, mut at: Index) -> Option<EntryId> {
     while at < ours.state.next {
         if let Some(id) = ours.id(at).filter(|_| !ours.may_be_replaced(at)) {
@@ -62,7 +66,7 @@ pub(crate) fn anchor(ours: &Ledger, mut at: Index) -> Option<EntryId> {
     None
 }
 
-/// Takes over what the log `theirs` of given entries says of `ours`.
+/// Applies the snapshot and the entries of the staging log `theirs` to `ours`.
 pub(crate) fn accept(ours: &mut Ledger, theirs: &Ledger) {
     if let Some(mark) = theirs.state.mark {
         accept_snapshot(ours, mark);
@@ -77,21 +81,22 @@ pub(crate) fn accept(ours: &mut Ledger, theirs: &Ledger) {
     }
 }
 
-/// The snapshot covers all that stood before its end.
+/// Applies a snapshot from a peer and trims the entries that it covers.
 pub(crate) fn accept_snapshot(ours: &mut Ledger, mark: SnapshotMark) {
     accept_entry(ours, mark.id);
     let trim = Change::Trim(mark.id.index.saturating_add(1), Some(mark.id));
     let _ = ours.replay(&[trim, Change::Mark(mark)], 0, 0);
 }
 
-/// Where another entry stood, it goes with all behind it: peers give such a one only if it is committed.
+/// Truncates `ours` at `id.index` if it holds a different entry there. This is safe because a peer
+/// supplies a conflicting entry only if that entry is committed.
 pub(crate) fn accept_entry(ours: &mut Ledger, id: EntryId) {
     if ours.id(id.index).is_some_and(|own| own != id) && !ours.may_be_replaced(id.index) {
         truncate(ours, id.index);
     }
 }
 
-/// Drops everything from `from` on: others have committed something else there, so nothing is lost.
+/// Drops all entries from `from` on. This is not a loss: the cluster committed other entries there.
 pub(crate) fn truncate(ours: &mut Ledger, from: Index) {
     let _ = ours.replay(&[Change::Truncate(from.max(ours.state.first))], 0, 0);
 }

@@ -1,7 +1,8 @@
-//! What a repair would do: from what is wrong and what can be read to steps, loss and digest.
+//! Builds a repair plan from the verification findings and the salvaged log: the steps, the entries
+//! lost, and a digest.
 //!
-//! Above: `repair`. Below: `inspect`, `salvage`, `replica`. Reads only.
-//! Everything that follows from the directory alone is decided here, so that applying decides nothing.
+//! Planning only reads. Every decision that depends on the directory contents is made here, so that
+//! `apply` only has to execute the plan.
 
 mod snapshot;
 
@@ -31,53 +32,56 @@ use crate::{
     segment::header::Predecessor,
 };
 
-/// What applying needs beside the words of the plan.
+/// The internal details that `apply` needs in addition to the public fields of the plan.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RepairWork {
     pub(crate) local: Salvage,
     pub(crate) replica: Option<Salvage>,
-    /// The new segment; None where opening is all there is to do.
+    /// The segment to write, or `None` if opening the log is enough to repair it.
     pub(crate) write: Option<SegmentSpec>,
-    /// A snapshot that is taken from the replica.
+    /// The snapshot to copy from the replica.
     pub(crate) fetch: Option<EntryId>,
     pub(crate) quarantine: Vec<(Dir, String)>,
     pub(crate) remove: Vec<(Dir, String)>,
-    /// The newest segment when this was planned.
+    /// The newest segment at planning time, used to detect a concurrent open.
     pub(crate) newest: Option<SegmentId>,
 }
 
-/// The new segment.
+/// Describes the segment that the repair writes.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentSpec {
     pub(crate) id: SegmentId,
     pub(crate) predecessor: Option<Predecessor>,
     pub(crate) state: LogState,
-    /// What the kept segments hold from here on is dropped.
+    /// If set, the new segment truncates the retained segments' entries from this index on.
     pub(crate) truncate: Option<Index>,
     pub(crate) sources: Vec<Source>,
-    /// Where there are many groups: the batches of group 0 are copied like those of all others.
+    /// In a multi-group store: copy the batches of group 0 like those of any other group.
     pub(crate) copies_group0: bool,
 }
 
-/// Plans the repair of the log in `fs`, or the surgery that `ask` names. Takes no lock, writes nothing.
+/// Plans the repair of the log in `fs`, or the trim or truncation requested in `ask`. Takes no lock
+/// and writes nothing.
 ///
 /// # Errors
-/// `NotALog`; `Io`. A replica that conflicts, or surgery on a damaged log, is refused.
+/// `NotALog`; `Io`. `Refused` if the replica conflicts with the log, or if a trim or truncation is
+/// invalid or is requested on a damaged log.
 pub fn plan(fs: &dyn Fs, ask: &Ask<'_>) -> Result<Plan, RepairError> {
     plan_for(fs, ask, PlanMode::default())
 }
 
-/// What else is wanted of a plan.
+/// Planning options for `recover` and for repair from peers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PlanMode<'a> {
-    /// Everything is written anew, whatever is wrong or not.
+    /// Rewrite every entry, whether or not the log is damaged.
     pub(crate) rewrite_all: bool,
-    /// The replica holds what peers gave for this very damage, so it counts where the two differ. These
-    /// promises are to stand in the new segment.
+    /// Set for repair from peers. The replica is then the staging log, which holds entries fetched
+    /// for this specific damage and wins any conflict. The given slots are written to the new
+    /// segment with `Class::Promise`.
     pub(crate) peer_slots: Option<&'a [(u64, Bytes)]>,
 }
 
-/// As [`plan`], with more choices.
+/// Like [`plan`], with the additional options in [`PlanMode`].
 pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<Plan, RepairError> {
     let report = verify(fs, VerifyOptions::new(), &mut |_| {})?;
     let found = look(fs)?;
@@ -160,7 +164,7 @@ fn blank(report: &VerifyReport, ours: Option<&Salvage>) -> Plan {
     }
 }
 
-/// Why nothing can be done, if so.
+/// Returns the reason why repair is impossible, if there is one.
 fn no_way(
     report: &VerifyReport,
     ours: Option<&Salvage>,
@@ -216,7 +220,7 @@ impl RepairPlanner<'_> {
             _ => MergedEntries { end: whole, ..MergedEntries::default() },
         };
         if self.mode.peer_slots.is_some() {
-            // An anchor vouched for each entry that was taken.
+            // Each entry from a peer was already confirmed by an anchor (Log Matching).
             healed.unproven = ledger.lost.then_some(healed.end);
         }
         let cut = self.cut(&healed, end)?;
@@ -253,7 +257,7 @@ impl RepairPlanner<'_> {
         }
     }
 
-    /// One past the last entry that is kept, and the loss that comes of it.
+    /// Returns one past the last index to keep, and records the resulting loss in the plan.
     fn cut(&mut self, healed: &MergedEntries, end: Index) -> Result<Index, RepairError> {
         let ledger = &self.local.ledger;
         let (first, next) = (ledger.state.first, ledger.state.next);
@@ -284,7 +288,7 @@ impl RepairPlanner<'_> {
         Ok(cut)
     }
 
-    /// The first entry that is kept.
+    /// Returns the first index to keep, and records any requested trim in the plan.
     fn first(&mut self, cut: Index) -> Result<Index, RepairError> {
         let ledger = &self.local.ledger;
         let first = ledger.state.first;
@@ -314,7 +318,7 @@ impl RepairPlanner<'_> {
         Err(Refusal::Hopeless(why).into())
     }
 
-    /// Everything but entries, as it shall be.
+    /// Computes the state of the repaired log: index range, hard state, slots and `maybe_lost`.
     fn state(
         &mut self,
         (first, cut): (Index, Index),
@@ -337,13 +341,13 @@ impl RepairPlanner<'_> {
         });
         let (mut vows, slots) = (ours.hidden.any, ours.slots_doubtful);
         if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
-            // Who holds an entry of a term has seen that term.
+            // A node that holds an entry of some term must have seen that term.
             (hs.term, hs.vote) = (last.term, None);
             vows = true;
         }
         let lost = self.plan.loss.map(|loss| loss.first);
         let unproven = [ours.unproven, healed.unproven].into_iter().flatten().min();
-        // A State that is lost may have said that something was.
+        // A lost State may have recorded an earlier `maybe_lost`.
         let may_be_unsaid =
             if self.mode.peer_slots.is_some() { ours.is_stateless } else { vows || slots };
         let unsaid = may_be_unsaid.then(|| hs.commit.saturating_add(1).max(first));
@@ -360,10 +364,11 @@ impl RepairPlanner<'_> {
         state
     }
 
-    /// The new segment: behind the newest sound segment whose entries are still wanted.
+    /// Plans the new segment. It follows the newest intact segment that still holds live entries.
     fn write(&self, mut state: LogState, mut sources: Vec<Source>, cut: Index) -> SegmentSpec {
         let (first, next) = (state.first, state.next);
-        // The chain counts on the segment before its oldest, also if the entries there stand elsewhere by now.
+        // The chain still requires the predecessor of its oldest readable segment, even if those
+        // entries have since been refilled elsewhere. If that file is damaged, keep no segment.
         let oldest = self.local.segments.first().and_then(|part| part.header.predecessor);
         let is_bad = |f: &Finding| {
             f.severity == Severity::Error
@@ -404,15 +409,15 @@ impl RepairPlanner<'_> {
         SegmentSpec { id, predecessor: part.sealed, state, truncate, sources, copies_group0: false }
     }
 
-    /// The number of the new segment.
+    /// Returns the id of the new segment.
     pub(super) fn new_id(&self) -> SegmentId {
         let names = self.inventory.segments.keys().chain(self.inventory.indexes.keys());
         let newest = names.max().copied().unwrap_or(0);
-        // A number that a lost newest segment may have had is not used again.
+        // Skip the id that a lost newest segment may have had.
         newest.saturating_add(1 + u64::from(self.plan.vows_doubtful))
     }
 
-    /// One past the last entry whose bytes are read from `part` and the segments before it.
+    /// Returns one past the last index that can stay in `part` and the segments before it.
     fn kept_to(&self, part: &SalvagedSegment, sources: &[Source], cut: Index) -> Index {
         let id = part.header.id;
         let elsewhere = self.local.ledger.ranges.iter().find(|piece| match piece.status {
@@ -439,7 +444,7 @@ impl RepairPlanner<'_> {
         };
         let chain: BTreeSet<SegmentId> = self.local.segments.iter().map(|p| p.header.id).collect();
         let oldest = chain.first().copied().unwrap_or(0);
-        // Where there are many groups, an open knows what it needs of all that is older.
+        // In a multi-group store, the next open decides which older segments are still needed.
         let last = groups.and(write.predecessor).map_or(0, |last| last.id);
         let gone = |id: &&SegmentId| !kept.contains(*id) && **id >= oldest && **id > last;
         let mut remove: Vec<(Dir, String)> = Vec::new();
@@ -461,7 +466,7 @@ impl RepairPlanner<'_> {
         };
         let quarantine: Vec<_> = remove.iter().filter(|file| is_bad(file)).cloned().collect();
         let fetched = fetch.map(|id| snapshot_name(id.index, id.term));
-        // What is fetched replaces the bad file by its rename.
+        // A fetched snapshot is renamed over the corrupt file, so that name must not be removed.
         remove.retain(|(dir, name)| *dir != Dir::Snapshots || fetched.as_ref() != Some(name));
         let steps = &mut self.plan.steps;
         let front = quarantine.iter().map(|(_, name)| Step::Quarantine(name.clone()));
@@ -495,8 +500,8 @@ impl RepairPlanner<'_> {
         self.plan.work = Some(Box::new(work));
     }
 
-    /// Bytes of the new segment, at most: those that the segments it replaces hold, however long
-    /// their files are, or of what is fetched.
+    /// Estimates the size of the new segment: the valid data of the segments it replaces (not their
+    /// file lengths), plus 64 bytes for each fetched entry.
     fn bytes_of(&self, write: &SegmentSpec, kept: &BTreeSet<SegmentId>) -> u64 {
         let replaced = self.local.segments.iter().filter(|part| !kept.contains(&part.header.id));
         let held = replaced.map(|part| part.end);
@@ -505,8 +510,8 @@ impl RepairPlanner<'_> {
     }
 }
 
-/// Says in a log of `hardlog-raft` that a vote may be forgotten: its node never votes again. Other users
-/// of the log have no such slots.
+/// Records in a `hardlog-raft` log that a vote may have been lost, so that the node never votes
+/// again. Logs of other applications lack the identifying slots and are left unchanged.
 fn doubt_vote(state: &mut LogState) {
     let slot = |key| state.slots.get(&key).map(|slot| slot.class);
     let is_raft = slot(FIRST_MEMBERS_SLOT) == Some(Class::Ordered);
@@ -517,14 +522,14 @@ fn doubt_vote(state: &mut LogState) {
     }
 }
 
-/// Entries of `first..=last` that can be read.
+/// Counts the intact entries in `first..=last`.
 fn held(ledger: &Ledger, first: Index, last: Index) -> u64 {
     let held = ledger.ranges.iter().filter(|piece| piece.is_intact());
     held.map(|held| (held.last.min(last) + 1).saturating_sub(held.first.max(first))).sum()
 }
 
 impl Plan {
-    /// Gives the plan the digest of all that it says, and of the files it was made of.
+    /// Computes the digest from the plan's contents and the ids and lengths of the input files.
     fn seal(&mut self, found: &Inventory) {
         let mut hash = Fnv::default();
         let Self { log_id, before, after, commit, loss, trimmed, unproven, maybe_lost, .. } = self;
@@ -547,7 +552,7 @@ impl Plan {
     }
 }
 
-/// FNV-1a of what values say of themselves: a name for a plan, not a defence.
+/// An FNV-1a hash of `Debug` output. It identifies a plan and is not cryptographically secure.
 struct Fnv(u64);
 
 impl Default for Fnv {

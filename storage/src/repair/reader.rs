@@ -1,7 +1,8 @@
-//! Reads what is sound of a damaged log, by the same code as any log.
+//! Builds a regular [`LogReader`] over the intact entries of a damaged log, so that a node awaiting
+//! repair can still serve entries to its peers.
 //!
-//! Above: `patient`, whose peers ask for entries. Below: `salvage`, which knows what is sound; `read`.
-//! INVARIANT: an entry that a lost batch may have replaced cannot be read, and its id is not known.
+//! INVARIANT: the reader returns neither the payload nor the id of an entry that a lost batch may
+//! have replaced.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry as Slot},
@@ -29,7 +30,7 @@ use crate::{
     segment::{Segment, file::SegmentFile},
 };
 
-/// A reader of what `log`, found in `fs`, still holds.
+/// Returns a reader over the intact entries of `log`, which was salvaged from `fs`.
 pub(crate) fn reader(fs: &dyn Fs, log: &Salvage, options: &Options) -> Result<LogReader> {
     let mut segments: BTreeMap<SegmentId, Arc<Segment>> = BTreeMap::new();
     let mut open = |id: SegmentId| -> Result<Arc<Segment>> {
@@ -59,7 +60,7 @@ pub(crate) fn reader(fs: &dyn Fs, log: &Salvage, options: &Options) -> Result<Lo
             tag: id.tag,
         }));
         if let Some(EntryStatus::Intact { spot, .. }) = known {
-            // Batches that an open takes lie at 32 bits.
+            // Batch offsets fit in 32 bits in any segment that can be opened.
             let offset = u32::try_from(spot.offset).unwrap_or(u32::MAX);
             let segment = open(spot.segment)?;
             if spot.origin == Origin::Refill {

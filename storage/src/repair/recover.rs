@@ -1,8 +1,8 @@
-//! Salvages a log into a new directory: every entry that is whole, up to the first that is not.
+//! Salvages a log into a new directory, copying entries up to the first unusable one. The source is
+//! only read. `plan` selects the entries and `build` writes the segments.
 //!
-//! Above: `repair`. Below: `plan` (which says what is whole), `build`. The source is only read.
-//! INVARIANT: the segments of the new directory get their names from the newest to the oldest, so a
-//! directory in which this was cut off is refused by an open, not taken for a shorter log.
+//! INVARIANT: the new segments are renamed into place from newest to oldest. An interrupted
+//! recovery therefore leaves a directory that fails to open and cannot pass for a shorter log.
 
 use std::sync::Arc;
 
@@ -23,23 +23,24 @@ use crate::{
     },
 };
 
-/// What came of it.
+/// The result of [`recover()`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Recovered {
-    /// What was wrong, what is kept, what is lost. Its steps are those of a repair in place.
+    /// The damage found, and the entries kept and lost. Its steps describe an in-place repair.
     pub plan: Plan,
-    /// The new directory, verified.
+    /// The verification report for the new directory.
     pub report: VerifyReport,
-    /// Files of the source that are kept in the new directory's `quarantine/`.
+    /// The names of the source files that were copied to the new directory's `quarantine/`.
     pub quarantined: Vec<String>,
 }
 
-/// Salvages the log in `from` into the empty directory `to`. Takes no lock of the source and changes
-/// nothing there. The new log has the same id.
+/// Salvages the log in `from` into the empty directory `to`. The source is neither locked nor
+/// modified. The new log has the same log id.
 ///
 /// # Errors
-/// `Refused` where nothing can be salvaged, there is no room, or `to` holds something; `Io`, `Full`.
+/// `Refused` if nothing can be salvaged, the target has too little space, or `to` is not empty;
+/// `Io`, `Full`.
 pub fn recover(
     from: &dyn Fs,
     to: &Arc<dyn Fs>,
@@ -80,7 +81,7 @@ pub fn recover(
     }
     let mark = fetch_snapshot(to, ask, work, options)?;
     for dir in [Dir::Quarantine, Dir::Snapshots] {
-        // DURABILITY: before the log that counts on the snapshots has a name.
+        // DURABILITY: snapshots must be durable before the segments that need them are visible.
         to.sync_dir(dir).map_err(|e| Error::io("sync", to.root().join(dir.name()), e))?;
     }
     write_segments((from, &**to), ask, (work, write), mark, options.segment_size)?;

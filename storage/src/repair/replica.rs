@@ -1,12 +1,13 @@
-//! What a peer's log can give: entries that are lost here, each checked before it is believed.
+//! Decides which lost entries can be copied from a replica, and validates them. Only reads.
 //!
-//! Above: `plan`. Below: `salvage`, `cursor`. Reads only.
+//! The replica is rejected unless the logs agree on every entry that both hold. All such entries
+//! are compared by index, term and tag. Those in and just before the range to be rewritten are also
+//! compared by checksum.
 //!
-//! Every entry that both logs know must be the same, or the peer is refused: by index, term and tag
-//! wherever both hold it, by checksum in the stretch that is written anew. An entry whose bytes are
-//! bad here is taken only where index, term and checksum are those that its head states. An entry of
-//! which nothing is known here is taken on the word of Raft: it is committed there, or a later entry
-//! that both hold vouches for it (Log Matching); else it is taken too, and called unproven.
+//! An entry with a corrupt local payload is copied only if its index, term and checksum match the
+//! local batch header. An entry that is missing entirely is trusted if the replica has committed
+//! it, or if both logs hold the same later entry (Raft's Log Matching property). Otherwise it is
+//! still copied, but reported as unproven.
 
 use std::ops::ControlFlow;
 
@@ -21,35 +22,38 @@ use crate::{
     },
 };
 
-/// Entries in front of the first that is not whole whose checksums are compared.
+/// How many entries before the first unusable one are also compared by checksum.
 const NEIGHBOURS: u64 = 64;
-/// Entries whose checksums are compared at once.
+/// How many checksums are compared in one step, to bound memory use.
 const AT_ONCE: u64 = 1 << 16;
 
-/// A log and where it is.
+/// A salvaged log and the file system that holds it.
 type LogSource<'a> = (&'a Salvage, &'a dyn Fs);
 
-/// Entries and whose they are.
+/// An inclusive range of entries and the log to copy them from.
+///
+/// The plan digest hashes the `Debug` output, so renaming this type or a field changes digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Source {
     pub(crate) first: Index,
     pub(crate) last: Index,
-    /// They come from the replica.
+    /// The entries come from the replica rather than the local log.
     pub(crate) theirs: bool,
 }
 
-/// What comes of the two logs together.
+/// The result of merging the local log with the replica.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MergedEntries {
-    /// From the first entry that is not whole here on.
+    /// The ranges to copy, starting at the first unusable local entry.
     pub(crate) sources: Vec<Source>,
-    /// One past the last of them.
+    /// One past the last index in `sources`.
     pub(crate) end: Index,
-    /// From here on nothing proves that the replica's entries are those that were lost.
+    /// The index from which nothing proves that the replica's entries are the ones that were lost.
     pub(crate) unproven: Option<Index>,
 }
 
-/// Fills what is not whole in `ours`, up to `known_end` or as far as it goes where the end is lost.
+/// Fills the unusable ranges of `ours` from the replica, up to `known_end`. If the end of the local
+/// log is lost, continues as far as the replica is intact.
 pub(crate) fn merge(
     (ours, fs): LogSource<'_>,
     (theirs, peer): LogSource<'_>,
@@ -70,7 +74,7 @@ pub(crate) fn merge(
         let other = theirs.ledger.range_at(at).filter(|other| other.is_intact() && at < trusted);
         let source = match (own, other) {
             (Some(piece), _) => {
-                // A doubt may begin in the middle of a piece.
+                // A suspect range may start in the middle of this range.
                 let last = ours.ledger.same_status_until(at).min(piece.last);
                 Source { first: at, last, theirs: false }
             }
@@ -88,7 +92,8 @@ pub(crate) fn merge(
     Ok(healed)
 }
 
-/// The first entry taken from the replica, or lost beyond it, that nothing vouches for.
+/// Returns the first index that neither the replica's commit index nor Log Matching confirms, among
+/// the copied entries and, if the local tail is lost, the indexes after them.
 fn unproven(ours: &Salvage, theirs: &Salvage, healed: &MergedEntries) -> Option<Index> {
     let committed = theirs.ledger.state.hard_state.commit;
     let matched = healed.sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
@@ -104,7 +109,7 @@ fn unproven(ours: &Salvage, theirs: &Salvage, healed: &MergedEntries) -> Option<
 }
 
 impl Salvage {
-    /// Whether the heads here state id and checksum of what is taken from the replica.
+    /// Returns whether a local batch header records the id and checksum of the entry in `source`.
     fn states(&self, source: &Source) -> bool {
         let index = source.first;
         let piece = self.ledger.range_at(index);
@@ -114,7 +119,7 @@ impl Salvage {
     }
 }
 
-/// Ids of all entries that both know.
+/// Checks that the logs agree on the id of every entry that both know.
 fn same_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
     for piece in &ours.ranges {
         let mut at = piece.first;
@@ -134,7 +139,8 @@ fn same_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checksums: of entries that are bad here, and of those held on both sides around what is lost.
+/// Checks that the logs agree on payload checksums, from shortly before the first unusable entry.
+/// For a corrupt local payload, the checksum in its batch header is compared.
 fn same_sums(
     ours: &Salvage,
     (theirs, peer): LogSource<'_>,
@@ -167,7 +173,7 @@ fn same_sums(
     Ok(())
 }
 
-/// Checksums of the entries `first..=last`.
+/// Computes the payload checksums of the entries in the inclusive `range`.
 fn sums((log, fs): LogSource<'_>, range: (Index, Index)) -> Result<Vec<u32>> {
     let mut sums = Vec::new();
     cursor::read((fs, log), range, &mut |entry| {

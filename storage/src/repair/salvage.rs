@@ -1,14 +1,15 @@
-//! Reads a log that an open refuses: what each entry of the window is worth, whatever is damaged.
+//! Reads a log that is too damaged to open, and determines the status of each entry.
 //!
-//! The chain is walked backwards once to know which segments belong to it (as `inspect` does it), then
-//! replayed forwards into a [`Ledger`], past every gap. Where damage hides what a batch did, what
-//! comes later says how the log stood: the State of the next segment, the next entries.
+//! The segment chain is first walked from newest to oldest to find its segments, as `inspect` does.
+//! The segments are then replayed from oldest to newest into a [`Ledger`], continuing past every
+//! gap. If a batch is unreadable, its effect is inferred from later data: the State batch of the
+//! next segment, or the next entries.
 //!
-//! In a directory of many groups `groups` does that, and this is the log of group 0.
+//! In a multi-group store, the `groups` module does the replay and the result describes group 0.
 //!
-//! Above: `repair`, for the log itself and for a replica. Below: `inspect::chain`, `segment::walk`, `ledger`.
-//! Reads only, takes no lock, maps nothing. Memory follows the number of segments, truncations and
-//! changes of term, not the entries.
+//! Repair runs this on both the damaged log and the replica. It only reads, takes no lock and maps
+//! no file. Memory use grows with the number of segments, truncations and term changes, not with
+//! the number of entries.
 
 use std::ops::ControlFlow;
 
@@ -44,75 +45,78 @@ use crate::{
     snapshot::SnapshotReader,
 };
 
-/// A segment of the chain, after its replay.
+/// A segment of the chain after it has been replayed.
 #[derive(Clone, Debug)]
 pub(crate) struct SalvagedSegment {
     pub(crate) header: SegmentHeader,
-    /// What its successor says of it.
+    /// The successor's record of this segment, including its sealed length.
     pub(crate) sealed: Option<Predecessor>,
-    /// Nothing at all is wrong in it, and it fits what came before.
+    /// The segment has no damage and is consistent with the segments before it.
     pub(crate) is_intact: bool,
-    /// Where its batches end.
+    /// The offset at which its valid data ends.
     pub(crate) end: u64,
-    /// The log as of its end.
+    /// The state of the log at the end of this segment.
     pub(crate) after: LogState,
 }
 
-/// A log as far as it can be read.
+/// Everything that could be read from a possibly damaged log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Salvage {
     pub(crate) log_id: LogId,
     /// Oldest first.
     pub(crate) segments: Vec<SalvagedSegment>,
     pub(crate) ledger: Ledger,
-    /// The newest promises found anywhere in the newest segment.
+    /// The latest hard state found anywhere in the newest segment.
     pub(crate) hard_state: GroupHardState,
-    /// The newest State cannot be read: it may have said that entries were lost before.
+    /// The newest segment's State is unreadable. It may have recorded an earlier loss of entries.
     pub(crate) is_stateless: bool,
-    /// What may be lost of the promises.
+    /// Which parts of the hard state may have been lost.
     pub(crate) hidden: HiddenHardState,
-    /// Lost batches, or a State that nothing else tells of, may have held newer metadata.
+    /// Lost batches or an unreadable State may have held newer metadata slot values.
     pub(crate) slots_doubtful: bool,
-    /// Highest commit index that anything valid states.
+    /// The highest commit index in any valid record.
     pub(crate) commit_seen: u64,
-    /// The verdict on the end is unproven: from here on entries may be lost.
+    /// Set if the tail is unproven: entries from this index on may have been lost.
     pub(crate) unproven: Option<u64>,
-    /// Highest sequence of a batch that counts.
+    /// The highest sequence number of a valid batch.
     pub(crate) last_seq: u64,
-    /// Where the newest segment's batches end.
+    /// The end of valid data in the newest segment.
     pub(crate) valid_end: u64,
-    /// Largest batch that any segment allows.
+    /// The largest batch size limit among the segment headers.
     pub(crate) batch_max: u64,
-    /// All groups, where there are many.
+    /// All groups, if this is a multi-group store.
     pub(crate) groups: Option<Box<SalvagedGroups>>,
-    /// Something could not be read: what is missing for that reason is not lost.
+    /// The first read error, if any. Data that is missing because of it must not be treated as
+    /// lost.
     trouble: Option<Trouble>,
 }
 
-/// Promises that damage in the newest segment may hide. Those of older segments stand in its State.
+/// The hard state updates that damage in the newest segment may hide. Damage in older segments
+/// hides none, because the newest segment's State repeats the hard state.
 ///
-/// A batch that changes a promise and the marker behind it are in one write, and never in one page. So
-/// damage within a page hides only one of them.
+/// A batch that changes the hard state and the marker that repeats it are written together but
+/// never share a page. Damage confined to one page therefore destroys at most one of the two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HiddenHardState {
-    /// A newer term or vote.
+    /// A newer term or vote may be lost.
     pub(crate) vote: bool,
-    /// Any newer promise.
+    /// Some newer hard state may be lost: the term, the vote or a `Class::Promise` slot.
     pub(crate) any: bool,
 }
 
 impl HiddenHardState {
     pub(super) const ALL: Self = Self { vote: true, any: true };
 
-    /// Damage from `from` to the next valid head.
+    /// Records damage from offset `from` up to the next valid batch header at `to`.
     fn damage(&mut self, from: u64, to: u64) {
-        // State holds all promises, and the marker behind it too.
+        // Both copies may be gone if the damage starts in State or spans several pages.
         if from == BATCHES_OFFSET || from / PAGE != to.saturating_sub(1).max(from) / PAGE {
             *self = Self::ALL;
         }
     }
 
-    /// A marker repeats all promises, and a hard state the term and the vote.
+    /// Clears the flags that a later batch resolves. A marker repeats the entire hard state; a hard
+    /// state section repeats only the term and vote.
     fn hear(&mut self, changes: &[Change], is_marker: bool) {
         if is_marker {
             *self = Self::default();
@@ -122,7 +126,7 @@ impl HiddenHardState {
     }
 }
 
-/// Reads the log in `fs`; `Ok(None)` where no header of a segment can be read.
+/// Reads the log in `fs`. Returns `Ok(None)` if no segment has a readable header.
 pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>> {
     let headers = SegmentHeaders::read(fs, names);
     let Some((top, _)) = headers.valid.values().next_back() else { return Ok(None) };
@@ -153,7 +157,7 @@ pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>>
     if salvaged.ledger.start_unknown {
         salvaged.ledger.reset_as_lost();
     }
-    // A promise of an older segment never replaces one of the newest.
+    // Hard state from an older segment must never override that of the newest segment.
     salvaged.hard_state.clone().copy_to(&mut salvaged.ledger.state);
     salvaged.find_snapshot(fs, names);
     salvaged.find_prev();
@@ -163,17 +167,17 @@ pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>>
 struct SalvageReplay<'a> {
     fs: &'a dyn Fs,
     found: Salvage,
-    /// The segment on its way into the ledger.
+    /// The header of the segment being replayed.
     header: SegmentHeader,
-    /// Nothing is wrong in it so far.
+    /// No damage has been found in this segment so far.
     is_intact: bool,
-    /// Its State was met, or is given up.
+    /// This segment's State has been read, or has been found unreadable.
     begun: bool,
-    /// The segment before was read to the end that this one states.
+    /// The previous segment was read up to the sealed length that this segment records.
     joined: bool,
-    /// Its State was met.
+    /// This segment's State has been read.
     stated: bool,
-    /// Promises that damage in this one may hide.
+    /// The hard state updates that damage in this segment may hide.
     hidden: HiddenHardState,
 }
 
@@ -214,7 +218,7 @@ impl SalvageReplay<'_> {
             };
             found.is_stateless = !self.stated;
             if gone.is_some() || !is_newest {
-                // What the newest segment said is gone with it.
+                // The newest segment is missing or unreadable, so its updates are lost.
                 found.ledger.add_gap();
                 (found.hidden, found.slots_doubtful) = (HiddenHardState::ALL, true);
             } else if ending.verdict == Verdict::Unproven {
@@ -268,7 +272,7 @@ impl SalvageReplay<'_> {
         for change in changes {
             if let Change::HardState(hs) = change {
                 self.found.ledger.confirm_term(hs.term);
-                // What a marker says of the commit index is no change, and still what was known.
+                // A marker's commit index is not applied, but still shows what was committed.
                 self.found.commit_seen = self.found.commit_seen.max(hs.commit);
             }
         }
@@ -280,7 +284,8 @@ impl SalvageReplay<'_> {
         self.found.commit_seen = self.found.commit_seen.max(commit);
     }
 
-    /// Values of slots are bad, and everything else stands in the head of State.
+    /// Applies a State batch with corrupt slot values. All its other fields are covered by the
+    /// header checksum and are valid. Corrupt slots keep their values from the previous segment.
     fn state_without_slots(&mut self, mut state: LogState) {
         (self.begun, self.stated, self.is_intact) = (true, true, false);
         for (key, slot) in self.found.ledger.state.slots.iter() {
@@ -294,8 +299,8 @@ impl SalvageReplay<'_> {
         self.hidden = HiddenHardState { vote: false, any: true };
     }
 
-    /// State cannot be read: the log stands as the segment before left it, or where the entries
-    /// begin if there is none.
+    /// Handles an unreadable State. The log keeps its state from the end of the previous segment.
+    /// If there is none, the log starts at the first entry found.
     fn without_state(&mut self) {
         self.begun = true;
         self.is_intact = false;
@@ -311,7 +316,7 @@ impl SalvageReplay<'_> {
 
     fn gap(&mut self, gap: &Gap) {
         self.is_intact = false;
-        // Without a head behind it nobody knows how far it went: the file may be cut.
+        // Without a later valid header, the extent is unknown: the file may have been truncated.
         self.hidden.damage(gap.from, gap.next_seq.map_or(u64::MAX, |_| gap.to));
         if gap.from == BATCHES_OFFSET {
             self.without_state();
@@ -335,7 +340,7 @@ impl SalvageReplay<'_> {
             self.without_state();
         }
         let changes = bad.changes.group0_changes();
-        // The values of slots may be bad, term and vote stand in the head.
+        // Slot values may be corrupt, but the header checksum covers the term and vote.
         self.hidden.hear(changes, bad.at.header.is_marker() && bad.only_payloads_bad);
         if bad.at.header.is_marker() {
             return self.marker(changes);
@@ -343,7 +348,7 @@ impl SalvageReplay<'_> {
         if bad.only_payloads_bad {
             self.batch(bad.at.offset, changes);
         } else {
-            // A slot's value is bad; which slot it was, and everything else, stands in the head.
+            // A slot value is corrupt. Apply the other changes, which the header checksum covers.
             let others = changes.iter().filter(|change| !matches!(change, Change::Meta(..)));
             self.batch(bad.at.offset, &others.cloned().collect::<Vec<_>>());
             self.found.slots_doubtful = true;
@@ -355,7 +360,7 @@ impl SalvageReplay<'_> {
 }
 
 impl Salvage {
-    /// The log, if all of it could be read.
+    /// Returns `self` if no read error occurred.
     ///
     /// # Errors
     /// `Io`, `NewerFormat`.
@@ -371,7 +376,8 @@ impl Salvage {
         }
     }
 
-    /// Where the State is lost that named the snapshot before the window, the newest sound one takes its place.
+    /// If the State that named the snapshot is lost, marks the newest intact snapshot that leaves
+    /// no gap before the first entry.
     fn find_snapshot(&mut self, fs: &dyn Fs, found: &Inventory) {
         let state = &self.ledger.state;
         if !self.is_stateless || state.mark.is_some() || state.first <= 1 {
@@ -389,8 +395,8 @@ impl Salvage {
         }
     }
 
-    /// Where the State is lost that named the entry before the window, the log begins one entry later, if a
-    /// snapshot covers that.
+    /// Restores `prev`, the id of the entry before the first, if the State that recorded it is
+    /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
     fn find_prev(&mut self) {
         let LogState { first, prev, mark, .. } = self.ledger.state;
         let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
@@ -403,12 +409,13 @@ impl Salvage {
         }
     }
 
-    /// The commit index that counts no entry that damage may have replaced.
+    /// Returns a commit index that covers no entry that a lost batch may have replaced.
     pub(crate) fn safe_commit(&self) -> u64 {
         self.ledger.before_gap.unwrap_or(self.ledger.state.hard_state.commit)
     }
 
-    /// Where the entries of `id` are to be read to: its end, as far as it counts.
+    /// Returns the offset up to which segment `id` may be read: its sealed length, or `u64::MAX` if
+    /// that is unknown.
     pub(crate) fn end_of(&self, id: SegmentId) -> u64 {
         let part = self.segments.iter().find(|part| part.header.id == id);
         part.and_then(|part| part.sealed).map_or(u64::MAX, |sealed| sealed.sealed_len)

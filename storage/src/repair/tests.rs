@@ -1,4 +1,4 @@
-//! Which damage may hide a vote, and what the log says then.
+//! Which damage may hide a vote and how the repaired log records it; truncation below a snapshot.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ fn options() -> Options {
     Options::new().segment_size(256 << 10).background(false)
 }
 
-/// What is done to the disk.
+/// Which record to corrupt.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Harm {
     Vote,
@@ -22,8 +22,8 @@ enum Harm {
     Both,
 }
 
-/// A log with a vote, an entry before it and one behind, and what else `then` writes; the places of the
-/// vote and of its marker are harmed.
+/// Writes a vote between two entries, followed by whatever `then` writes. Then corrupts the vote,
+/// its marker, or both.
 fn harmed(harm: Harm, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -39,7 +39,7 @@ fn harmed(harm: Harm, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     log.append_commands(3, ["behind"]).unwrap();
     log.sync().unwrap();
     then(&mut log);
-    // States that all of it was durable.
+    // This batch records that everything before it was durable.
     log.append_commands(3, ["last"]).unwrap();
     log.sync().unwrap();
     let fs = fs.kill_image();
@@ -51,7 +51,7 @@ fn harmed(harm: Harm, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     fs
 }
 
-/// Repairs, accepting every loss. Returns whether a vote is in doubt, by the plan and by the log.
+/// Repairs the log, accepting any loss. Returns `vows_doubtful` and the value of the abstain slot.
 fn repaired(fs: &SimFs) -> (bool, Option<Vec<u8>>) {
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
     let planned = plan(fs, &Ask::default()).unwrap();
@@ -72,7 +72,7 @@ fn a_vote_is_in_doubt_where_neither_it_nor_its_marker_is_left_and_nothing_states
         (Harm::Vote, nothing as fn(&mut Log), (false, None)),
         (Harm::Marker, nothing, (false, None)),
         (Harm::Both, nothing, (true, never)),
-        // A hard state says the vote, and nothing of other promises.
+        // A later hard state repeats the vote, but not the `Class::Promise` slots.
         (Harm::Both, commit, (true, None)),
         (Harm::Both, marker, (false, None)),
     ] {

@@ -1,6 +1,5 @@
-//! Whose logs damage touches, where there are many groups: by the rules of an open, which stops only those.
-//!
-//! Above: `judge`. Below: `batch::groups::whose`, which hears what the segments say.
+//! Attributes damage in a multi-group store to groups, by the same rules that an open uses to mark
+//! groups as corrupt.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -17,8 +16,8 @@ use crate::{
 };
 
 impl Analyzer<'_> {
-    /// What a segment that was read says of whose the batches were that are missing in it. A successor's State
-    /// knows more of a sealed one.
+    /// Determines which groups lost batches in a scanned segment. If the segment is sealed and does
+    /// not resolve every gap itself, the successor's State is consulted.
     pub(super) fn gap_attribution(
         &self,
         member: &ScannedSegment,
@@ -29,7 +28,7 @@ impl Analyzer<'_> {
         if let Some(newer) =
             newer.filter(|_| member.sealed.is_some() && whose.first_unattributed().is_some())
         {
-            // Where it cannot be read, that is a finding of its own, and nothing tells.
+            // An unreadable successor is reported separately; the gap then stays unattributed.
             let _ = self.states(newer, &mut whose);
         }
         whose
@@ -49,8 +48,8 @@ impl Analyzer<'_> {
         Ok(())
     }
 
-    /// Names the groups that a gap touches. It counts no longer where each of them has what it needs elsewhere, or
-    /// was stopped for it.
+    /// Adds the affected groups to a gap's finding. The finding becomes obsolete if each of those
+    /// groups no longer needs the segment or is already marked corrupt.
     pub(super) fn attribute_gap(
         &self,
         member: &ScannedSegment,
@@ -66,7 +65,7 @@ impl Analyzer<'_> {
         let here = whose.affected_groups().iter().filter(|(_, gap)| gap.from == finding.offset);
         let mut hit: Vec<GroupNumber> = here.map(|(number, _)| *number).collect();
         if hit.is_empty() {
-            // Of slots with bad values it is known whose they are.
+            // For corrupt slot values, the scan has already recorded the groups.
             hit.clone_from(&finding.numbers);
         }
         let counts = |number: &&GroupNumber| {
@@ -88,7 +87,7 @@ impl Analyzer<'_> {
         finding
     }
 
-    /// Tells of a group that an open has stopped.
+    /// Reports a group that an earlier open marked as corrupt.
     pub(super) fn report_corrupt_group(&mut self, number: GroupNumber, harm: &GroupCorruption) {
         let (severity, says) = match number {
             0 => (Severity::Error, "run wal-tool repair"),

@@ -1,6 +1,4 @@
-//! One log while the segments are judged, from the newest to the oldest.
-//!
-//! Above: `judge`. Below: `brought`. Pure.
+//! The per-group state that `analyze` keeps while it visits segments from newest to oldest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,31 +15,31 @@ use crate::{
     layout::SegmentId,
 };
 
-/// A log that lives.
+/// The analysis of one existing group.
 #[derive(Default)]
 pub(super) struct GroupAnalysis {
-    /// None for the log that every directory has.
+    /// `None` for the default log (group 0).
     pub(super) key: Option<u64>,
     pub(super) summary: Summary,
-    /// An open has stopped it for this damage: nothing else that is wrong with it matters any more.
+    /// Set if an earlier open marked the group corrupt. Further damage to it is then irrelevant.
     pub(super) corruption: Option<GroupCorruption>,
-    /// The oldest segment that it needs.
+    /// The oldest segment that holds one of its live entries.
     pub(super) oldest: Option<SegmentId>,
-    /// Entries that stand nowhere.
+    /// The first range of live entries that no segment holds.
     pub(super) missing: Option<(Index, Index)>,
     pub(super) bytes: u64,
-    /// Newer segments dropped, refilled or carried what an older one brought: from an index on, these, and the
-    /// stretches from one to another.
+    /// How the segments visited so far supersede older ones: the lowest truncation point, the
+    /// refilled indexes, and the half-open ranges of rewritten entries.
     pub(super) dropped_from: Option<Index>,
     pub(super) refilled: BTreeSet<Index>,
     pub(super) rewritten: Vec<(Index, Index)>,
 }
 
-/// All of them, by number: group 0 first.
+/// All groups by number, starting with group 0.
 pub(super) type GroupAnalyses = BTreeMap<GroupNumber, GroupAnalysis>;
 
 impl GroupAnalysis {
-    /// Takes where its entries stand. `id` says which segment a place is in.
+    /// Records where the live entries are stored. `id` maps a range to its segment.
     pub(super) fn set_live_ranges(
         &mut self,
         places: &[LiveRange],
@@ -52,13 +50,13 @@ impl GroupAnalysis {
         self.bytes = places.iter().map(|place| place.bytes).sum();
     }
 
-    /// Whether damage in a segment matters to it: newer ones say all else.
+    /// Returns whether damage in `segment` can affect the group's live entries.
     pub(super) fn needs(&self, segment: SegmentId) -> bool {
         let needs = self.missing.is_some() || self.oldest.is_some_and(|oldest| oldest <= segment);
         needs && self.corruption.is_none()
     }
 
-    /// Whether the bytes of an entry in an older segment count no longer.
+    /// Returns whether an older segment's payload for `id` is no longer needed.
     pub(super) fn is_obsolete(&self, id: &EntryId) -> bool {
         let Self { summary, dropped_from, refilled, rewritten: carried, corruption: harm, .. } =
             self;
@@ -69,7 +67,7 @@ impl GroupAnalysis {
             || carried.iter().any(|(first, next)| (*first..*next).contains(&id.index))
     }
 
-    /// Takes what a segment brought, before an older one is judged.
+    /// Records a segment's truncations, refills and rewrites before older segments are visited.
     pub(super) fn apply_segment(&mut self, brought: &Contribution) {
         let Contribution { lowest_truncation: cut, refills, rewritten: carried, .. } = brought;
         self.dropped_from = self.dropped_from.into_iter().chain(*cut).min();
@@ -77,7 +75,7 @@ impl GroupAnalysis {
         self.rewritten.extend(carried.iter().map(|moved| (moved.first.index, moved.next)));
     }
 
-    /// What is reported of it.
+    /// Converts the analysis into its public summary.
     pub(super) fn into_report(self, number: GroupNumber) -> GroupSummary {
         let Self { key, summary: log, oldest, bytes, corruption: harm, .. } = self;
         let condition = harm.map_or(Condition::Whole, |_| Condition::Corrupt);
@@ -85,7 +83,7 @@ impl GroupAnalysis {
     }
 }
 
-/// What a log says of itself; its window only where that is `known`.
+/// Summarizes `state`. The index range is included only if it is `known`.
 pub(super) fn summary(state: &LogState, known: bool, log_id: Option<LogId>) -> Summary {
     Summary {
         window: known.then_some((state.first, state.next)),

@@ -1,10 +1,10 @@
-//! Goes on with a dump while the log is being written.
+//! Continues a dump while the log is being written, like `tail -f`.
 //!
-//! Above: whoever watches a node. Below: `dump` for everything up to now, then `scan` from there on.
-//! It shows batches as soon as they are whole in the file, durable or not; one that is not whole yet
-//! is waited for. When the segment has a successor it goes on there, behind the successor's P; what a
-//! restart writes again is shown again, since it was written twice.
-//! INVARIANT: memory is one batch, and nothing is held open between two looks.
+//! A batch is emitted as soon as it is complete in the file, whether or not it is durable. When a
+//! successor appears, the current segment is read up to its sealed length and the dump continues in
+//! the successor. Batches that a restart copies to the new segment are therefore shown twice.
+//!
+//! INVARIANT: memory use is one batch, and no file stays open between polls.
 
 use std::ops::ControlFlow;
 
@@ -22,8 +22,8 @@ use crate::{
     },
 };
 
-/// Shows the log in `fs` and then whatever is written to it, until `each` or `wait` says that it is
-/// enough. `wait` is called whenever there is nothing new.
+/// Dumps the log in `fs`, then follows new writes until `each` or `wait` breaks. `wait` is called
+/// whenever there is no new data.
 ///
 /// # Errors
 /// As [`dump`](super::dump).
@@ -36,7 +36,7 @@ pub fn follow(
     let (report, position) = dump_to(fs, options, each)?;
     let Some(mut at) = position else { return Ok(()) };
     let group = report.number_of(options.group);
-    // The tail is what was there; from here on everything is new.
+    // `tail` limits only the existing entries, not the new ones.
     let options = DumpOptions { tail: None, ..options.clone() };
     loop {
         match step(fs, (&options, group), at, each)? {
@@ -49,9 +49,9 @@ pub fn follow(
 }
 
 enum FollowStep {
-    /// Somebody had enough.
+    /// The callback asked to stop.
     Enough,
-    /// Something was shown, or another segment begins.
+    /// Batches were emitted or a new segment was reached. Continue from this point.
     On(ResumePoint),
     Nothing,
 }
@@ -62,7 +62,7 @@ fn step(
     from: ResumePoint,
     each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
 ) -> Result<FollowStep> {
-    // Asked first: a successor that is there now says where this one ended for good.
+    // Check for a successor first. If one exists, it records this segment's final length.
     let next = successor(fs, from.segment)?;
     let segment = match SegmentFile::open_any(fs, from.segment) {
         Ok(segment) => segment,
@@ -86,7 +86,7 @@ fn step(
     let mut scan = Scan::new(&*segment.file, frame, at.offset, at.seq);
     loop {
         let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
-        // Anything else is being written, or is the end.
+        // Anything other than a valid batch is a write in progress or the end of the data.
         let ScanStep::Batch(head) = step else { break };
         let mut flow = ControlFlow::Continue(());
         if head.state {
@@ -113,17 +113,17 @@ fn step(
     })
 }
 
-/// The segment that comes after `id`.
+/// The segment that follows the current one.
 struct NextSegment {
     at: ResumePoint,
-    /// P of `id`; None where another segment came between that is gone.
+    /// The sealed length of the current segment, or `None` if its direct successor is gone.
     sealed: Option<u64>,
 }
 
 fn successor(fs: &dyn Fs, id: u64) -> Result<Option<NextSegment>> {
     let found = look(fs)?;
     for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
-        // One that goes under our eyes is passed over, like one that cannot be read.
+        // Skip a segment that was just deleted or is unreadable.
         let Ok(opened) = SegmentFile::open_any(fs, newer) else { continue };
         let named = opened.header.predecessor;
         let seq = named.map_or(0, |named| named.last_seq);

@@ -1,6 +1,5 @@
-//! The fields of a batch: head, sections, bodies, padding, and the zero head behind it.
-//!
-//! Above: `hex`. Below: nothing; the lengths that stand there are used only within what was read.
+//! Annotates the fields of a batch: header, sections, bodies and padding. Lengths read from the
+//! file are untrusted and are applied only within the bytes that were read.
 
 use std::io;
 
@@ -12,12 +11,12 @@ use crate::{
     segment::scan::ReadContext,
 };
 
-/// Bytes of a batch that are read; what lies behind is said to be left out.
+/// The maximum number of bytes read for one batch. Fields beyond it are shown as cut off.
 const READ_MAX: usize = 1 << 20;
-/// Entries of a section that are shown one by one.
+/// The maximum number of entries shown per section.
 const ENTRIES_MAX: u64 = 1000;
 
-/// What stands at `offset`, read as a batch.
+/// Interprets the bytes at `offset` as a batch.
 pub(super) fn fields(
     file: &dyn File,
     frame: Option<ReadContext>,
@@ -86,14 +85,14 @@ pub(super) fn fields(
     Ok(at.out)
 }
 
-/// A body that a section announces.
+/// A payload or slot value declared by a section.
 struct Body {
     name: String,
     len: u64,
     crc: u32,
 }
 
-/// Takes one section of at most `left` bytes; returns how many it took.
+/// Annotates one section of at most `left` bytes. Returns the number of bytes consumed.
 fn section(
     at: &mut FieldCollector<'_>,
     (left, groups): (u64, bool),

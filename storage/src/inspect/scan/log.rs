@@ -1,6 +1,4 @@
-//! The log of one group while a segment is walked: what each batch means to it, and what is wrong.
-//!
-//! Above: `tally`. Below: `batch::state`, which says what a change means. Pure.
+//! Replays one group's changes during a segment scan and records inconsistencies. Does no I/O.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -20,14 +18,15 @@ use crate::{
     },
 };
 
-/// Findings kept of one segment; the rest is counted.
+/// The maximum number of findings kept per segment. Further findings are only counted.
 const FINDINGS_MAX: usize = 1000;
-/// Term runs remembered, so that a truncation knows the term before it; older ones are forgotten.
+/// The maximum number of term runs kept for finding the term before a truncation point. The oldest
+/// runs are discarded first.
 const RUNS_MAX: usize = 1 << 16;
-/// Refilled entries remembered.
+/// The maximum number of refilled entries that are tracked.
 const REFILLS_MAX: usize = 1 << 16;
 
-/// Findings of one segment, up to a limit.
+/// A bounded list of the findings in one segment.
 #[derive(Debug, Default)]
 pub(crate) struct FindingList {
     pub(crate) list: Vec<Finding>,
@@ -43,47 +42,48 @@ impl FindingList {
         }
     }
 
-    /// Where the next one comes to stand, if there is room for it.
+    /// Returns the position that the next finding will get, or `None` if the list is full.
     pub(super) fn next_position(&self) -> Option<usize> {
         Some(self.list.len()).filter(|&at| at < FINDINGS_MAX)
     }
 }
 
-/// The log of one group, as far as damage lets us know.
+/// The state of one group during a segment scan, as far as damage allows it to be known.
 #[derive(Debug, Default)]
 pub(crate) struct GroupScan {
     number: GroupNumber,
-    /// What State says, if it can be read.
+    /// The state at the start of the segment, or `None` if it is unreadable.
     pub(crate) initial: Option<LogState>,
     /// The state after the last batch.
     pub(crate) current: LogState,
     contents: Contents,
-    /// The lowest index from which this segment drops entries of older ones.
+    /// The lowest index from which this segment truncates the log. A reset counts as 0.
     cut: Option<Index>,
-    /// Refilled entries and the last batch that holds bytes for each.
+    /// Each refilled entry, with the offset of the last batch that refilled it.
     refills: BTreeMap<EntryId, u64>,
     carried: Vec<RewrittenRun>,
-    /// Bad payloads, as damage; whether they count is known only when the newer segments are.
+    /// Corrupt payloads. Whether they are still live is known only after analyzing newer segments.
     bad: Vec<(EntryId, Finding)>,
     runs: Vec<TermRun>,
-    /// Damage hides where the entries go on: the next ones may begin anywhere.
+    /// Damage hides the next index, so the next append may start at any index.
     pub(crate) lost: bool,
-    /// The finding of a gap that ends where the next entries begin.
+    /// The position of a gap's finding and the first index in the gap. The next append shows where
+    /// the gap ends.
     open_gap: Option<(usize, Index)>,
 }
 
 impl GroupScan {
-    /// A log of which nothing is known yet.
+    /// Returns a scan for a group whose initial state is unknown.
     pub(super) fn unknown(number: GroupNumber) -> Self {
         Self { number, lost: true, ..Self::default() }
     }
 
-    /// A log that stands as `state` says.
+    /// Returns a scan for a group that starts in `state`.
     pub(super) fn from_state(number: GroupNumber, state: LogState) -> Self {
         Self { number, initial: Some(state.clone()), current: state, ..Self::default() }
     }
 
-    /// What it comes to; the bad payloads that count for nothing go to `found`.
+    /// Returns the segment's contribution to the group, moving out the rewrites and bad payloads.
     pub(super) fn take_contribution(&mut self) -> Contribution {
         Contribution {
             initial_range: self.initial.as_ref().map(|state| (state.first, state.next)),
@@ -96,7 +96,7 @@ impl GroupScan {
         }
     }
 
-    /// Bytes are lost that may have changed it; `finding` says so.
+    /// Records a gap that may have changed this group. `finding` is the position of its finding.
     pub(super) fn add_gap(&mut self, finding: Option<usize>) {
         if self.initial.is_some() && !self.lost {
             self.open_gap = finding.map(|at| (at, self.current.next));
@@ -104,7 +104,7 @@ impl GroupScan {
         self.lost = true;
     }
 
-    /// Payloads of the batch that was just replayed are bad. `damage` says where.
+    /// Records a corrupt payload in the batch just replayed. `damage` gives its location.
     pub(super) fn mark_bad_payloads(
         &mut self,
         bad: &BadPayload,
@@ -125,7 +125,7 @@ impl GroupScan {
         self.bad.push((id, finding));
     }
 
-    /// Entries of older segments stand here from now on.
+    /// Records that entries were rewritten to the batch at `offset`, superseding earlier copies.
     pub(super) fn record_rewrite(
         &mut self,
         run: &AppendedRun,
@@ -137,7 +137,7 @@ impl GroupScan {
         self.carried.push(moved);
     }
 
-    /// An entry was carried whose bytes could not be read.
+    /// Records the rewrite of an entry whose payload was already unreadable.
     pub(super) fn record_lost_rewrite(
         &mut self,
         id: EntryId,
@@ -151,7 +151,7 @@ impl GroupScan {
         self.bad.push((id, finding.with_detail(says)));
     }
 
-    /// Applies what a batch says, and checks that it fits what came before.
+    /// Applies the changes of one batch and checks that they are consistent with the log so far.
     pub(super) fn replay(
         &mut self,
         (path, offset): (&Path, u64),
@@ -242,7 +242,7 @@ impl GroupScan {
         all.terms = Some(widened(all.terms, term, term));
     }
 
-    /// The id of an entry that this segment brought, or that State names.
+    /// Returns the id at `index` if this segment appended it or its State names it as the last.
     fn id(&self, index: Index) -> Option<EntryId> {
         let at = self.runs.partition_point(|run| run.first <= index).checked_sub(1);
         let begins = self.initial.as_ref().and_then(LogState::last_id);
@@ -251,7 +251,7 @@ impl GroupScan {
             .or_else(|| begins.filter(|id| id.index == index))
     }
 
-    /// What is damaged of these entries counts no longer.
+    /// Reports the corrupt payloads selected by `gone` as obsolete, and stops tracking them.
     pub(super) fn drop_bad(&mut self, found: &mut FindingList, gone: impl Fn(&EntryId) -> bool) {
         let dead = self.bad.extract_if(.., |(id, _)| gone(id));
         dead.for_each(|(_, finding)| found.push(finding.into_obsolete()));

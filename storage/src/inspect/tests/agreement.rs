@@ -1,4 +1,4 @@
-//! Inspection and an open look at the same bytes, and may not contradict each other.
+//! Verification and open must agree about the same files.
 
 use super::*;
 use crate::{
@@ -10,7 +10,7 @@ fn open(fs: &SimFs) -> crate::Result<RecoveryReport> {
     Log::open_on(Arc::new(fs.clone()), options()).map(|(_, report)| report)
 }
 
-/// What must hold between the two, whatever the bytes are.
+/// Asserts that verification and open agree. Returns the outcome and whether the log opens.
 fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
     let report = look_at(fs);
     let quick = verify(fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
@@ -19,7 +19,7 @@ fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
     let details = || format!("{what}: {report}\n{:#?}\n{opened:?}", report.findings);
     match &opened {
         Ok(opened) => {
-            // A quick look reads what an open reads, and payloads of the last segment only.
+            // A quick verification reads what an open reads: only the newest segment's payloads.
             let found = quick.findings.iter().filter(|f| f.severity == Severity::Error);
             let strict: Vec<_> =
                 found.filter(|f| !matches!(f.code, Code::W403 | Code::W404 | Code::W504)).collect();
@@ -29,7 +29,7 @@ fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
             assert_eq!(report.summary.log_id, Some(opened.log_id), "{}", details());
             let torn = report.findings.iter().any(|f| f.code == Code::W101);
             assert_eq!(torn, opened.verdict == Some(Verdict::Unproven), "{}", details());
-            // The same evidence for the same missing markers, wherever an open scans.
+            // Both must report the same missing markers with the same evidence.
             let missing = quick.findings.iter().filter(|f| f.code == Code::W102);
             let mut seen: Vec<_> =
                 missing.map(|f| (f.file.clone(), f.offset, f.len, f.evidence)).collect();
@@ -51,7 +51,7 @@ fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
     (outcome, opened.is_ok())
 }
 
-/// A short history with everything in it, not closed: the power may go at any instant.
+/// Runs a short workload of appends, votes, a truncation and a trim, without closing the log.
 fn history(fs: &SimFs) -> crate::Result<()> {
     let mut log = Log::create_on(Arc::new(fs.clone()), options().segment_size(32 << 10))?;
     log.save_hard_state(HardState { term: 1, vote: Some(2), commit: 0 })?;
@@ -123,8 +123,8 @@ fn whatever_rots_the_two_do_not_contradict_each_other() {
     assert!(damaged > 40, "only {damaged} rounds did any damage");
 }
 
-/// Each marker of the log in turn becomes zeros: where only it is missing, an open says so with the
-/// same place and evidence as inspection, in the newest segment and in those before it.
+/// Zeroes markers one at a time, in the newest and in sealed segments. Open and verification must
+/// report the same location and evidence.
 #[test]
 fn an_open_tells_of_each_missing_marker_what_inspection_tells() {
     let good = SimFs::new(44);

@@ -1,12 +1,12 @@
-//! What counts and what does not: rot of entries that were dropped or replaced, snapshots, leftovers,
-//! and what a dump or a window is asked for.
+//! Damage to live data versus obsolete data (dropped or refilled entries, unmarked snapshots,
+//! obsolete segments), and the selection of rows by `dump` and `Window`.
 
 use std::{io::Write, ops::ControlFlow};
 
 use super::*;
 use crate::{EntryId, OnDamage, layout::snapshot_name};
 
-/// A closed log that somebody wrote so.
+/// Returns a closed log that `script` has written.
 fn written(script: impl FnOnce(&mut Log)) -> SimFs {
     let fs = SimFs::new(61);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
@@ -22,7 +22,7 @@ fn append(log: &mut Log, range: std::ops::Range<u64>, term: u64) {
     log.sync().expect("syncs");
 }
 
-/// Flips a bit of the first payload of `index` that the first segment holds.
+/// Flips a bit in the first copy of the payload of `index` in segment 1.
 fn rot(fs: &SimFs, index: u64) {
     let name = segment_name(1);
     let bytes = fs.read_file(Dir::Root, &name).expect("there");
@@ -31,7 +31,7 @@ fn rot(fs: &SimFs, index: u64) {
     fs.flip_bit(Dir::Root, &name, at.expect("found") as u64 + 9, 2);
 }
 
-/// What a look says of the rot of entry `index` of the first segment.
+/// Corrupts entry `index` in a copy of the log and returns the resulting code and severity.
 fn of_rot(fs: &SimFs, index: u64) -> (Code, Severity) {
     let fs = fs.kill_image();
     rot(&fs, index);
@@ -119,7 +119,7 @@ fn a_snapshot_that_the_log_counts_on_is_damage_and_another_is_a_warning() {
         [(10, Severity::Error, Outcome::Damaged), (15, Severity::Warning, Outcome::Heals)]
     {
         let fs = fs.kill_image();
-        // In the payload: only who reads everything sees it.
+        // The damage is in the payload, so only a full verification finds it.
         fs.flip_bit(Dir::Snapshots, &snapshot_name(index, 1), 1500, 0);
         let report = look_at(&fs);
         let bad: Vec<Severity> = report
@@ -162,13 +162,13 @@ fn what_the_chain_does_not_need_is_a_leftover_and_no_damage() {
     };
     assert!(left(segment_name(1)) && left(index_name(77)), "{:?}", report.findings);
     assert_eq!(report.outcome(), Outcome::Heals, "{:?}", report.findings);
-    // A dump shows what is left over only where that segment is asked for.
+    // A dump shows an obsolete segment only if that segment is selected.
     assert_eq!(shown(&fs, &DumpOptions::default()), (50..60).collect::<Vec<u64>>());
     let one = DumpOptions { segment: Some(1), ..DumpOptions::default() };
     assert_eq!(shown(&fs, &one), [1, 2]);
 }
 
-/// The indexes that a dump shows.
+/// Returns the indexes of the entries in a dump.
 fn shown(fs: &SimFs, options: &DumpOptions) -> Vec<u64> {
     let mut indexes = Vec::new();
     dump(fs, options, &mut |row| {

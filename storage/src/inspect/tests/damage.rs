@@ -1,4 +1,4 @@
-//! One kind of damage each: the code, the verdict, and that everything else is still seen.
+//! One test per kind of damage. Each checks the code, the verdict, and that the rest is still read.
 
 use super::*;
 use crate::segment::{header::BATCHES_OFFSET, verdict::Verdict};
@@ -7,7 +7,7 @@ fn segments(fs: &SimFs) -> Vec<u64> {
     look(fs).expect("a log").segments.into_keys().collect()
 }
 
-/// Where `needle` first stands in a segment, from `from` on.
+/// Returns the offset of the first occurrence of `needle` in a segment, at or after `from`.
 fn find(fs: &SimFs, id: u64, needle: &[u8], from: usize) -> u64 {
     let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("there");
     let at = bytes[from..].windows(needle.len()).position(|window| window == needle);
@@ -52,7 +52,7 @@ fn rot_of_a_head_says_which_entries_lie_under_it() {
     let sealed = segments(&fs)[1];
     let report = look_at(&fs);
     let (first, _) = report.segments[1].contents.expect("read").indexes.expect("entries");
-    // The batch of five entries that begins with the sixth of the segment.
+    // The second batch of the segment, which holds five entries.
     let body = find(&fs, sealed, format!("{:0>300}", first + 5).as_bytes(), 8192);
     let head = body - (40 + 16 + 32 + 5 * 8);
     flip(&fs, sealed, head + 17);
@@ -194,13 +194,13 @@ fn an_unreadable_sector_is_trouble_and_not_damage() {
     assert!(file.read_at(&mut [0; 512], 20_000 / 512 * 512).is_err(), "the sector is bad");
 }
 
-/// Between a batch and its marker, and behind each copy of the header, only zeros are ever written.
+/// The padding before a marker and after each copy of the segment header is always zero.
 #[test]
 fn bytes_where_only_zeros_are_written_are_no_clean_log() {
     let fs = healthy(23);
     let top = *segments(&fs).last().expect("one");
     let bytes = fs.read_file(Dir::Root, &segment_name(top)).expect("there");
-    // State ends before 12 288, where its marker stands.
+    // State ends before offset 12,288, where its marker starts.
     let behind_state = 12_288 - 100;
     for offset in [2000, 6000, behind_state] {
         let zeros = bytes.iter().skip(usize::try_from(offset).expect("small")).take(100);

@@ -1,9 +1,9 @@
-//! Replicas compared: what must agree, what may differ, and what no run of Raft leaves.
+//! Comparison of replicas: harmless differences and violations of Raft's safety properties.
 
 use super::*;
 use crate::EntryId;
 
-/// A log of the entries whose terms are given, from index 1 on, with this commit index.
+/// Returns a log with entries of the given terms, starting at index 1, and this commit index.
 fn replica(seed: u64, terms: &[u64], commit: u64) -> SimFs {
     written(seed, terms, commit, |index, term| format!("{index} of term {term}"))
 }
@@ -55,7 +55,7 @@ fn a_forged_payload_breaks_log_matching() {
 
 #[test]
 fn a_forged_term_is_seen_by_what_agrees_behind_it() {
-    // Nothing is committed, so only Log Matching can tell.
+    // Nothing is committed, so only Log Matching reveals the violation.
     let a = replica(6, &[1, 2, 2, 4, 4], 0);
     let b = replica(7, &[1, 2, 3, 4, 4], 0);
     let report = compare(&[&a, &b]);

@@ -1,18 +1,18 @@
-//! Directories of many groups: each is there, whole, and named where damage hit it.
+//! Inspection of multi-group stores, including the attribution of damage to groups.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
 use super::*;
 use crate::{Groups, fs::sim::Rng};
 
-/// What each group must hold, by key: its first index, and terms and payloads from there on.
+/// The expected contents of each group by key: its first index, and each entry's term and payload.
 type Model = BTreeMap<u64, (u64, Vec<(u64, String)>)>;
 
 fn payload(key: u64, index: u64, term: u64) -> String {
     format!("{key} {index} {term} {}", "x".repeat(usize::try_from(index * 7 % 300).expect("small")))
 }
 
-/// A history of some groups, with files that went because their entries were carried; closed.
+/// Returns a closed store after a random workload that includes rewrites, with its expected state.
 fn history(seed: u64) -> (SimFs, Model) {
     let fs = SimFs::new(seed);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
@@ -23,7 +23,7 @@ fn history(seed: u64) -> (SimFs, Model) {
         model.insert(key, (1, Vec::new()));
     }
     for round in 1..500_u64 {
-        // Group 8 lags: it writes at first only.
+        // Group 8 writes only at the start, so its entries pin old segments.
         let key = [7, 0, 900, if round < 40 { 8 } else { 7 }][rng.below(4)];
         let (log, (first, held)) =
             (logs.get_mut(&key).expect("lives"), model.get_mut(&key).expect("too"));
@@ -166,7 +166,7 @@ fn a_missing_file_names_the_groups_that_it_held() {
     assert_eq!(corrupt.map(|group| group.key).collect::<Vec<_>>(), [Some(2)]);
 }
 
-/// What an open says of each group, by key: whether it is stopped. None where it refuses all.
+/// Opens a copy of the store and returns whether each group is corrupt, or `None` if it fails.
 fn opened(fs: &SimFs) -> Option<BTreeMap<Option<u64>, bool>> {
     let opened = Groups::open_on(Arc::new(fs.kill_image()), options());
     let (groups, report) = match opened {
@@ -179,7 +179,7 @@ fn opened(fs: &SimFs) -> Option<BTreeMap<Option<u64>, bool>> {
     Some(list.chain([(None, own)]).collect())
 }
 
-/// Damages a file of the directory at random, and says how.
+/// Damages a random file and returns a description of the damage.
 fn befall(fs: &SimFs, round: u64) -> String {
     let mut rng = Rng::new(round);
     let names = fs.names(Dir::Root);
@@ -199,7 +199,7 @@ fn befall(fs: &SimFs, round: u64) -> String {
     format!("round {round}: {name} at {at:#x}")
 }
 
-/// `HARDLOG_ROUNDS=N` makes it longer.
+/// Set `HARDLOG_ROUNDS=N` to run more rounds.
 #[test]
 fn damage_is_that_of_the_groups_that_an_open_stops() {
     let rounds = std::env::var("HARDLOG_ROUNDS").map_or(60, |n| n.parse().expect("a number"));
@@ -223,7 +223,7 @@ fn damage_is_that_of_the_groups_that_an_open_stops() {
     assert!(stopped > rounds / 20 && well > rounds / 4, "{stopped} and {well} of {rounds}");
 }
 
-/// An open stops the group, and from then on nothing else is wrong with the directory.
+/// Once an open has marked the group corrupt, the store no longer verifies as damaged.
 #[test]
 fn a_group_that_an_open_has_stopped_is_a_note() {
     let (fs, _) = history(3);
@@ -281,7 +281,7 @@ fn a_dump_shows_one_group_and_an_unknown_key_is_refused() {
     });
     let (first, held) = &model[&8];
     assert_eq!(report.expect("dumps").summary.window, Some((*first, first + held.len() as u64)));
-    // Where it was carried from may be gone.
+    // The segments that held the original appends may have been deleted after a rewrite.
     assert!(shown <= 60, "{shown}");
     let unknown = verify(&fs, VerifyOptions::new().group(Some(5)), &mut |_| {});
     assert!(matches!(unknown, Err(crate::Error::Group { key: 5, .. })), "{unknown:?}");

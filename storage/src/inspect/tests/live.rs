@@ -1,11 +1,11 @@
-//! The window as it counts: the same entries that an open hands out.
+//! A `Window` must yield the same entries as an opened log.
 
 use std::ops::ControlFlow;
 
 use super::*;
 use crate::{Batch, EntryId, OnDamage, fs::sim::Rng};
 
-/// Every row of the window: an entry with its bytes, or what is missing.
+/// Returns the intact entries, and the ranges of corrupt or missing entries.
 fn rows(fs: &SimFs) -> (Vec<Entry>, Vec<(u64, u64)>) {
     let window = Window::look(fs).expect("a log");
     let (mut entries, mut missing) = (Vec::new(), Vec::new());
@@ -64,7 +64,7 @@ fn whatever_a_log_went_through_its_window_is_what_an_open_hands_out() {
             }
             log.write(&batch).expect("writes");
             if term % 30 == 29 {
-                // On a live log too, where nothing is sealed behind the look.
+                // Also check while the log is open and its newest segment is unsealed.
                 let (live, missing) = rows(&fs);
                 let now: Vec<Entry> = log
                     .entries(log.first_log_index()..log.next_log_index(), u64::MAX)

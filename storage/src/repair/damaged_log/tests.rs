@@ -1,4 +1,4 @@
-//! Damage of each kind, mended by what a healthy member gives.
+//! Repair of each kind of damage with data from a healthy peer.
 
 mod histories;
 mod sectors;
@@ -11,7 +11,7 @@ use crate::{
     read::LogReader,
 };
 
-/// Entries of a log; each segment holds some ten.
+/// The number of entries in a test log. Each segment holds about ten.
 const COUNT: u64 = 60;
 
 fn options() -> Options {
@@ -53,7 +53,7 @@ fn patient(fs: &SimFs, aside: &SimFs) -> Box<Patient> {
     }
 }
 
-/// What a member answers, `most` entries at a time.
+/// Returns a peer's reply to `want`, limited to `most` entries.
 fn give(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
     match want {
         Want::Between { from, anchor } => {
@@ -68,7 +68,7 @@ fn give(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
     }
 }
 
-/// Asks until nothing is wanted; with a restart after each answer if it `stumbles`.
+/// Fetches from `peer` until nothing more is needed, optionally restarting after each reply.
 fn heal(fs: &SimFs, aside: &SimFs, peer: &LogReader, stumbles: bool) -> Box<Patient> {
     let mut patient = patient(fs, aside);
     while let Some(want) = patient.wants() {
@@ -88,7 +88,7 @@ fn segments(fs: &SimFs) -> Vec<String> {
     names.filter(|name| name.ends_with(".wal")).collect()
 }
 
-/// Where the payload of `index` begins, and in which file.
+/// Returns the file name and offset of the payload of `index`.
 fn place(fs: &SimFs, index: Index) -> (String, u64) {
     let payload = entry(index).payload;
     let found = segments(fs).into_iter().rev().find_map(|name| {
@@ -99,7 +99,7 @@ fn place(fs: &SimFs, index: Index) -> (String, u64) {
     found.unwrap()
 }
 
-/// Spoils the head of the batch that brought the entry.
+/// Corrupts the header of the batch that holds the entry, and deletes the segment's index file.
 fn spoil_head(fs: &SimFs, index: Index) {
     let (name, at) = place(fs, index);
     fs.flip_bit(Dir::Root, &name, at - 1, 0);
@@ -111,7 +111,7 @@ fn spoil_head(fs: &SimFs, index: Index) {
 
 type Harm = fn(&SimFs);
 
-/// What is done to the disk, each hiding what stood there.
+/// Returns kinds of damage that each destroy the ids of some entries.
 fn harms() -> Vec<(&'static str, Harm)> {
     vec![
         ("a head in a sealed segment", |fs| spoil_head(fs, 14)),
@@ -226,12 +226,12 @@ fn a_lost_end_is_left_out_and_the_log_says_so() {
 #[test]
 fn committed_entries_replace_what_stands_behind_a_gap() {
     let mut log = open(&healthy(7));
-    // Others went on from entry 57, which was the last committed one.
+    // The peers diverged after entry 57, the last committed one.
     log.truncate_from(58).unwrap();
     let others: Vec<Entry> = (58..=63).map(|index| Entry::new(index, 5, "other")).collect();
     log.append(&others).unwrap();
     log.save_commit(63).unwrap();
-    // With a restart after each answer it remembers what it is to replace.
+    // The replacement must also survive a restart after each reply.
     for stumbles in [false, true] {
         let (fs, aside) = (healthy(1), SimFs::new(2));
         spoil_head(&fs, 59);
@@ -255,7 +255,7 @@ fn committed_entries_replace_what_stands_behind_a_gap() {
     }
 }
 
-/// Three files; the second one begins with what replaced the last entries of the first.
+/// Returns a log of three segments. The second starts by replacing the last entries of the first.
 fn with_replaced(seed: u64) -> SimFs {
     let fs = SimFs::new(seed);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -291,7 +291,7 @@ fn what_a_missing_file_had_replaced_stays_so_though_a_hole_stands_before_it() {
     assert_eq!(all(&mended), all(&peer));
 }
 
-/// A log that begins behind a snapshot of entry `index`.
+/// Returns a log that was trimmed up to a snapshot at `index`.
 fn trimmed(seed: u64, index: Index) -> SimFs {
     let fs = healthy(seed);
     let mut log = open(&fs);
@@ -316,7 +316,7 @@ fn give_snapshot(patient: &mut Patient, peer: &Log) {
 
 #[test]
 fn a_snapshot_serves_where_members_have_trimmed_the_entries() {
-    // It ends before the gap does, behind it, and behind the log.
+    // The snapshot ends inside the gap, after the gap, and at the end of the log.
     for last in [16, 40, COUNT] {
         let peer = open(&trimmed(7, last));
         let (fs, aside) = (healthy(1), SimFs::new(2));
@@ -407,9 +407,9 @@ fn a_real_directory_heals_and_nothing_of_it_is_left() {
 
 #[test]
 fn an_empty_log_whose_state_is_damaged_opens_again() {
-    /// Where the value of the only slot begins in State.
+    /// The offset of the only slot's value in the State batch.
     const VALUE: u64 = 8192 + 40 + 16 + 168 + 24;
-    // A value is bad, and everything else is known; or the head is, and nothing is.
+    // Corrupt either the slot value, which leaves the rest of State readable, or the batch header.
     for (slot, at, lost_end) in [(true, VALUE + 2, false), (false, 8192 + 20, true)] {
         let fs = SimFs::new(1);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -523,7 +523,7 @@ fn a_snapshot_is_found_where_the_state_that_named_it_is_lost() {
     log.rotate_now().unwrap();
     log.append(&[entry(COUNT + 1)]).unwrap();
     log.close().unwrap();
-    // The log begins in its newest file. The others may go at any time.
+    // The first entry is in the newest segment, so the others may be deleted at any time.
     let newest = segments(&fs).pop().unwrap();
     let others = fs.names(Dir::Root).into_iter().filter(|name| *name != newest && name != "LOCK");
     others.for_each(|name| fs.remove_file(Dir::Root, &name));

@@ -1,7 +1,5 @@
-//! What the new segment takes over of the one that it replaces: batches as they are, without the sections that no
-//! longer count.
-//!
-//! Above: `groups`. Below: `build`, the codec of groups. Memory is one batch.
+//! Copies batches from the segment being replaced into the new segment, omitting the sections of
+//! unwanted groups. Holds one batch in memory at a time.
 
 use std::ops::{ControlFlow, Range};
 
@@ -21,10 +19,11 @@ use crate::{
     segment::{file::SegmentFile, walk::WalkEvent},
 };
 
-/// Copies the batches of a segment that count, up to its end: `sealed`, if that is known. `wanted` says of whom.
+/// Copies the readable batches of `segment`, up to the length `sealed` if that is known. Only the
+/// sections of groups for which `wanted` returns true are kept.
 ///
-/// A payload that does not have its checksum is copied with it: its entry stays faulty, and a peer can still be
-/// asked for it.
+/// A corrupt payload is copied with its original checksum. The entry stays faulty and can still be
+/// repaired from a peer.
 pub(super) fn copy(
     (segment, sealed): (&SegmentFile, Option<u64>),
     draft: &mut SegmentWriter<'_>,
@@ -47,8 +46,9 @@ pub(super) fn copy(
     copied
 }
 
-/// The sections of a batch that are wanted, as a batch without its place, and who wrote them. None where nothing
-/// is left. `bytes` is the whole batch, and its sections are known.
+/// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
+/// sections. Only the length fields of the new header are set. Returns the batch and the groups
+/// that wrote to it, or `None` if no section is wanted.
 fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
     let head = BatchHeader::peek_any(bytes)?;
     let (mut batch, mut bodies) = (vec![0; BATCH_HEADER_LEN], Vec::new());
@@ -57,13 +57,13 @@ fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, 
     loop {
         let from = head.metadata_len() - all.remaining_len();
         let Some(Ok(GroupSection { number, body: what, .. })) = all.next() else { break };
-        // Whether something may be lost is said in State, for all that came before.
+        // The new State holds the final `maybe_lost`, which an old acknowledgement must not clear.
         if !wanted(number) || matches!(what, SectionBody::Log(Section::AcknowledgeLoss)) {
             continue;
         }
         batch.extend_from_slice(&bytes[from..head.metadata_len() - all.remaining_len()]);
         bodies.extend(body(&what));
-        // To carry does not count as written.
+        // A rewrite does not count as a write by the group.
         let carries = matches!(what, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..));
         if !carries && groups.last() != Some(&number) {
             groups.push(number);
@@ -79,7 +79,7 @@ fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, 
     (sections > 0).then_some((batch, groups))
 }
 
-/// Where the bodies of a section stand in its batch.
+/// Returns the byte range of a section's payloads or slot value within its batch.
 fn body(what: &SectionBody<'_>) -> Option<Range<usize>> {
     match what {
         SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {

@@ -1,9 +1,7 @@
-//! The log of group 0 in a directory of many: what each of its entries is worth, as `salvage` says it of a single
-//! log.
+//! Salvages group 0 of a multi-group store, as `repair::salvage` does for a single log.
 //!
-//! A gap is a loss of group 0 only if a batch of it is missing: the next thing that is said of the group shows that.
-//!
-//! Above: `salvage`. Below: `read`, for the end of the log; `ledger`.
+//! A gap affects group 0 only if it contained one of the group's batches. The group's next record
+//! shows whether it did, because it refers to the group's previous batch by sequence number.
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
@@ -34,15 +32,15 @@ use crate::{
     },
 };
 
-/// The log of group 0, and what is left of all others. `members` is the chain, the newest first; `is_newest`: its first
-/// segment is the newest file that there is.
+/// Salvages the log of group 0 and the state of all other groups. The slice is the segment chain,
+/// newest first. `is_newest` says whether its first segment is the newest file in the directory.
 pub(crate) fn salvage(
     fs: &dyn Fs,
     found: Salvage,
     (members, is_newest): (&[ScannedSegment], bool),
 ) -> Result<Salvage> {
     let Some(top) = members.first() else { return Ok(found) };
-    // Where somebody else knows the end, there was a successor.
+    // If an index file records a sealed length, the segment had a successor, which is now lost.
     let gone = indexed_end(fs, &top.header).filter(|_| is_newest);
     let mut own =
         Group0Salvager { found, groups: false, wrote: None, whose: GapAttribution::default() };
@@ -82,7 +80,7 @@ pub(crate) fn salvage(
     Ok(found)
 }
 
-/// Whether an open takes what the index file of an older segment says, whatever stands in that.
+/// Returns whether an open would trust this sealed segment's index file instead of scanning it.
 fn is_believed(fs: &dyn Fs, member: &ScannedSegment) -> bool {
     let Some(sealed) = member.sealed.filter(|_| member.indexed) else { return false };
     let last = read_prefix(fs, sealed.id).map_or(0, |front| front.last).max(BATCHES_OFFSET);
@@ -92,15 +90,16 @@ fn is_believed(fs: &dyn Fs, member: &ScannedSegment) -> bool {
 
 struct Group0Salvager {
     found: Salvage,
-    /// The segment on its way is one of many groups.
+    /// The segment being replayed uses the multi-group format.
     groups: bool,
-    /// Sequence of the last batch of group 0; None before anything was said of it.
+    /// The sequence number of group 0's last batch, or `None` before the group's first record.
     wrote: Option<u64>,
     whose: GapAttribution,
 }
 
 impl Group0Salvager {
-    /// `named` is what the next newer segment says of the one before it. That may be another one, which is missing.
+    /// Replays one segment. `named` is the predecessor that the next newer segment records. It may
+    /// be a different, missing segment.
     fn part(
         &mut self,
         fs: &dyn Fs,
@@ -142,7 +141,7 @@ impl Group0Salvager {
                 let ledger = &mut self.found.ledger;
                 let _ = ledger.reconcile(&row.state);
                 if row.corruption.is_some() {
-                    // An open found the damage. The log is as it was before that.
+                    // An earlier open recorded the corruption. The row holds the state before it.
                     ledger.add_gap();
                     ledger.confirm_term(row.state.hard_state.term);
                 }
@@ -160,7 +159,8 @@ impl Group0Salvager {
         self.found.commit_seen = self.found.commit_seen.max(commit);
     }
 
-    /// The last batch of the group has the sequence `wrote`. If that is not the one that was read, it is lost.
+    /// Records the sequence number that a later record gives for the group's last batch. If it
+    /// differs from that of the last batch read, a batch was lost.
     fn compare(&mut self, wrote: u64) {
         if self.wrote.replace(wrote).is_some_and(|before| before != wrote) {
             self.found.ledger.add_gap();
@@ -226,7 +226,7 @@ impl Group0Salvager {
         if bad.at.state {
             return;
         }
-        // Of a slot the value may be bad. All else stands in the head.
+        // A slot value may be corrupt. The header checksum covers all other changes.
         let is_known = bad.only_payloads_bad;
         self.batch((segment, bad.at), &bad.changes, |change| {
             is_known || !matches!(change, Change::Meta(..))
@@ -242,7 +242,7 @@ impl Group0Salvager {
     fn gap(&mut self, gap: &Gap) {
         self.found.ledger.end_range();
         if !self.groups && gap.lost != Some(0) {
-            // All batches there were of this log.
+            // In a single-log segment, every lost batch belonged to group 0.
             self.found.ledger.add_gap();
             self.found.slots_doubtful = true;
         }

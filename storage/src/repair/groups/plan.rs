@@ -1,6 +1,5 @@
-//! What a repair writes in a directory of many groups.
-//!
-//! Above: `plan`, which has the steps and the losses. Below: `groups`, `cursor`.
+//! Plans the segment that a repair writes in a multi-group store. `repair::plan` adds the steps and
+//! the losses.
 
 use std::ops::ControlFlow;
 
@@ -17,8 +16,8 @@ use crate::{
 };
 
 impl SalvagedGroups {
-    /// Whether an open refuses something that a repair can mend: all groups, or group 0. `has_replica`: something
-    /// could also be fetched for that.
+    /// Returns whether opening is not enough: the whole store is refused, group 0 is corrupt, or
+    /// group 0 has unusable entries that a replica could supply.
     pub(crate) fn needs_repair(&self, ours: &Salvage, has_replica: bool) -> bool {
         let lacks = ours.ledger.first_unusable() < ours.ledger.state.next;
         self.is_refused || self.is_own_harmed(ours) || (has_replica && lacks)
@@ -30,8 +29,8 @@ impl SalvagedGroups {
 }
 
 impl RepairPlanner<'_> {
-    /// The new segment where nothing of group 0 has to be mended. None in a log of its own, and where `mends_own` says
-    /// otherwise.
+    /// Plans a segment that copies the batches of all groups, including group 0. Returns `None` for
+    /// a single log, if group 0 is corrupt, or if the caller requests changes to group 0.
     pub(crate) fn copy_groups(&mut self, mends_own: bool) -> Option<SegmentSpec> {
         let groups = self.local.groups.as_deref()?;
         let mends_own = mends_own || groups.is_own_harmed(&self.local);
@@ -50,15 +49,15 @@ impl RepairPlanner<'_> {
         })
     }
 
-    /// The new segment where group 0 is mended: all of its entries stand there again, so that nothing of it counts on
-    /// older segments.
+    /// Plans a segment that repairs group 0. All entries of group 0 are rewritten into it, so that
+    /// the group no longer depends on older segments.
     pub(crate) fn write_with_groups(
         &mut self,
         mut state: LogState,
         sources: Vec<Source>,
     ) -> Result<SegmentSpec> {
         let predecessor = self.local.groups.as_deref().and_then(|groups| groups.header.predecessor);
-        // How the log stood where the new segment goes on.
+        // The end of the log as of the new segment's predecessor.
         let mut before = self.local.segments.iter().rev().skip(1);
         let before = before.next().map_or((0, None), |part| (part.after.next, part.after.last));
         let first = state.first;

@@ -1,8 +1,8 @@
-//! Reads the newest segment past any damage: how each log stood when it began, how it stands now, and what the damage
-//! did to it.
+//! Reads the newest segment of a multi-group store, continuing past damage. For each group, it
+//! determines the state at the start and at the end of the segment, and the effect of the damage.
 //!
-//! Above: `groups`. Below: `segment::walk`, and `whose`, which knows whom a gap hit. Reads only. Memory follows the
-//! number of groups.
+//! [`GapAttribution`] decides which groups a gap affects. This module only reads, and its memory
+//! use grows with the number of groups.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -33,11 +33,12 @@ use crate::{
     },
 };
 
-/// So many groups may have been added in a segment that is lost. Their numbers are not given again.
+/// How many group numbers to skip if a segment is lost. Groups may have been added in that segment,
+/// and their numbers must not be reused.
 const NUMBERS_LOST: GroupNumber = 1 << 24;
 
-/// Reads the segment with this header up to `sealed`, if somebody else says where it ends. `is_newest`: none that
-/// came later is lost.
+/// Reads the segment with this header, up to the length `sealed` if that is known. `is_newest` is
+/// false if a later segment existed and is lost.
 pub(super) fn read(
     fs: &dyn Fs,
     header: SegmentHeader,
@@ -71,7 +72,7 @@ pub(super) fn read(
 }
 
 impl SalvagedGroup {
-    /// A new group.
+    /// Returns a newly created, empty group.
     fn new(NewGroup { key, first }: NewGroup) -> Self {
         let now = LogState::new(first);
         Self {
@@ -85,7 +86,8 @@ impl SalvagedGroup {
         }
     }
 
-    /// `is_again`: the batch is older than State, which has newer promises.
+    /// Applies `changes`. If `is_again`, the batch was copied from the previous segment's tail and
+    /// predates State, so the newer hard state from State is kept.
     fn apply(&mut self, changes: &[Change], is_again: bool) {
         let promises = is_again.then(|| GroupHardState::of(&self.current));
         for change in changes {
@@ -102,7 +104,7 @@ struct GroupsReader {
     header: SegmentHeader,
     members: BTreeMap<GroupNumber, SalvagedGroup>,
     whose: GapAttribution,
-    /// Where the last gap begins that may hide a promise.
+    /// The start offset of the last gap that may hide a hard state update.
     hides: Option<u64>,
 }
 
@@ -113,7 +115,7 @@ impl GroupsReader {
             WalkEvent::Batch(at, _, deeds) => self.batch(at, &deeds),
             WalkEvent::BadBody(bad) => {
                 self.batch(bad.at, &bad.changes);
-                // Of a slot the value is bad, and nothing says whether it was a promise.
+                // A slot value is corrupt, and the slot may have been part of the hard state.
                 let (segment, offset) = (self.header.id, bad.at.offset);
                 let harm = GroupCorruption { segment, offset, reason: Reason::Meaning };
                 for number in bad.slots.iter().filter(|_| !bad.at.header.is_marker()) {
@@ -135,7 +137,7 @@ impl GroupsReader {
         >,
     ) {
         let begins = (state.clone(), wrote);
-        // Whoever found the damage did not say whether it hid a promise.
+        // The corruption record does not say whether hard state was lost, so assume that it was.
         let (is_noted, hides_promise) = (harm.is_some(), harm.is_some());
         let (now, is_doubtful) = (state, false);
         let row = SalvagedGroup {
@@ -153,7 +155,7 @@ impl GroupsReader {
     fn batch(&mut self, at: &FoundBatch, deeds: &GroupChanges) {
         if let GroupChanges::Marker(summary) = deeds {
             for &(number, created) in &summary.created {
-                // Its row is lost, or the batch that created it.
+                // The group's State row, or the batch that created it, may be lost.
                 self.members.entry(number).or_insert_with(|| SalvagedGroup::new(created));
             }
         }
@@ -162,7 +164,7 @@ impl GroupsReader {
             if let Some(created) = created {
                 self.members.entry(*number).or_insert_with(|| SalvagedGroup::new(**created));
             }
-            // What stood behind P was written again, also of a group that was destroyed since.
+            // The copied tail of the previous segment can hold batches of a group destroyed since.
             let is_hit = self.whose.affected_groups().contains_key(number);
             let member = self.members.get_mut(number).filter(|member| member.corruption.is_none());
             if let Some(member) = member.filter(|_| !is_hit) {
@@ -172,7 +174,8 @@ impl GroupsReader {
     }
 
     fn gap(&mut self, gap: &Gap) {
-        // A promise and its marker are in one write, and never in one page.
+        // A hard state update and its marker are written together but never share a page, so a gap
+        // within one page cannot hide both.
         let last = gap.to.saturating_sub(1).max(gap.from);
         let is_small = gap.next_seq.is_some() && gap.from / PAGE == last / PAGE;
         if gap.in_state || !is_small {
@@ -180,21 +183,21 @@ impl GroupsReader {
         }
     }
 
-    /// Says what is left to say once all was read.
+    /// Determines each group's final hard state and corruption after the whole segment is read.
     fn settle(&mut self, ending: &WalkEnd, heard: &LatestHardStates) {
         for (&number, hard_states::LiveGroup { created, .. }) in &heard.others {
             self.members.entry(number).or_insert_with(|| {
-                // Only what stands behind the end knows of it: so it is empty.
+                // The group appears only after the end of valid data, so its log is empty.
                 let mut member = SalvagedGroup::new(*created);
                 member.current.mark_tail_lost();
                 SalvagedGroup { tail_may_be_lost: true, ..member }
             });
         }
-        // Where nothing tells who lives, those that did are there still.
+        // Drop destroyed groups, unless the damage hides which groups exist.
         let is_told = self.whose.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some());
         self.members
             .retain(|number, _| *number == 0 || !is_told || heard.others.contains_key(number));
-        // Every directory has it.
+        // Group 0 always exists.
         let own = || SalvagedGroup::new(NewGroup { key: 0, first: 1 });
         self.members.entry(0).or_insert_with(own);
         let untold = self.whose.first_unattributed();
@@ -203,7 +206,7 @@ impl GroupsReader {
             if let Some(newest) = if *number == 0 { Some(&heard.group0) } else { other } {
                 newest.copy_to(&mut member.current);
             }
-            // What a marker or State tells of stands there too, with all promises.
+            // If a later marker or State attributes the gap, it also repeats the hard state.
             let hides = |gap: &LostRange| {
                 let is_untold = untold.is_some_and(|first| first.from <= gap.from);
                 is_untold && self.hides.is_some_and(|from| from >= gap.from)

@@ -1,4 +1,4 @@
-//! The rules of doubt, one by one: what is kept in front of lost batches, and why.
+//! The rules that decide whether entries before a gap are suspect or confirmed.
 
 use super::*;
 use crate::hard_state::HardState;
@@ -37,7 +37,7 @@ fn what_is_committed_is_kept_and_the_rest_is_doubtful() {
 fn a_later_entry_of_the_same_term_vouches_for_all_before_it() {
     let mut ledger = broken();
     assert!(ledger.replay(&[run(12, 2, 2)], 1, 20_000));
-    // 9..=11 were in the lost batches; what stood before them was not dropped.
+    // Entries 9..=11 were in the lost batches. The entries before them were not truncated.
     assert_eq!((ledger.first_unusable(), ledger.state.next, ledger.lost), (9, 14, false));
     assert_eq!(ledger.id(10), None);
     assert_eq!(ledger.id(12), Some(EntryId::new(12, 2)));
@@ -48,7 +48,7 @@ fn a_later_entry_of_a_newer_term_vouches_for_nothing() {
     let mut ledger = broken();
     assert!(ledger.replay(&[run(9, 2, 3)], 1, 20_000));
     assert_eq!(ledger.first_unusable(), 4);
-    // Nor does one more of that term: it says nothing of what the lost batches did.
+    // Another entry of that term reveals nothing about the lost batches either.
     assert!(ledger.replay(&[run(11, 2, 3)], 1, 30_000));
     assert_eq!(ledger.first_unusable(), 4);
 }
@@ -80,7 +80,7 @@ fn the_state_of_the_next_segment_says_where_the_log_stood() {
     said.hard_state.term = 3;
     assert!(ledger.reconcile(&said));
     assert_eq!((ledger.first_unusable(), ledger.state.next), (4, 12));
-    // The very last entry is the one that stood there: nothing was dropped.
+    // If State names the same last entry, nothing was truncated.
     let mut ledger = broken();
     let same = LogState { next: 9, last: Some(EntryId::new(8, 2)), ..LogState::new(1) };
     assert!(ledger.reconcile(&same));
@@ -92,7 +92,7 @@ fn each_lost_stretch_is_doubted_on_its_own() {
     let mut ledger = broken();
     assert!(ledger.replay(&[run(9, 2, 3)], 1, 20_000));
     ledger.add_gap();
-    // Term 3 vouches for what came between the two, not for what came before the first.
+    // Term 3 confirms the entries between the two gaps, but not those before the first.
     assert!(ledger.replay(&[run(11, 1, 3)], 1, 30_000));
     assert_eq!(ledger.first_unusable(), 4);
     assert!(!ledger.may_be_replaced(9) && !ledger.may_be_replaced(10) && ledger.may_be_replaced(8));
@@ -127,7 +127,7 @@ fn the_pieces_cover_the_window_whatever_is_dropped() {
 #[test]
 fn carried_entries_count_where_they_stand_now() {
     let mut ledger = Ledger::unknown();
-    // Entries 1..=8 stand in segments that are gone.
+    // Entries 1..=8 were in segments that have been deleted.
     let said = LogState { next: 9, last: Some(EntryId::new(8, 2)), ..LogState::new(1) };
     assert!(ledger.reconcile(&said));
     assert!(ledger.replay(&[run(9, 4, 2)], 5, 8192));
@@ -145,7 +145,7 @@ fn carried_entries_count_where_they_stand_now() {
     assert_eq!([place(1), place(4)], [(6, 9100, Origin::Rewrite); 2]);
     assert_eq!([place(5), place(10)], [(6, 9000, Origin::Rewrite); 2]);
     assert_eq!([place(11), place(12)], [(5, 8192, Origin::Append); 2]);
-    // Nothing outside of the window comes back.
+    // A rewrite does not restore entries outside the index range.
     assert!(ledger.replay(&[Change::Truncate(11), Change::Trim(3, None)], 6, 9500));
     ledger.record_rewrite(&carried(1, 12), 7, 8192);
     assert_eq!((ledger.ranges[0].first, ledger.ranges[0].last, ledger.ranges.len()), (3, 10, 1));

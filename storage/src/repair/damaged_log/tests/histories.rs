@@ -1,10 +1,11 @@
-//! Random histories of a member whose leaders replace entries. Its files are damaged, and each mend must
-//! bring back exactly what stood there. Later rounds damage what was mended and refilled before.
+//! Random histories of a follower whose entries are replaced by successive leaders. After its files
+//! are damaged, repair must restore exactly the same entries. Later rounds damage data that was
+//! repaired or refilled earlier.
 
 use super::*;
 use crate::entry::Term;
 
-/// A member, and what the leaders' logs held. Such a log is the term of each entry.
+/// A follower and the logs of all leaders so far. A log is modeled as the term of each entry.
 struct History {
     rng: Rng,
     fs: SimFs,
@@ -14,7 +15,7 @@ struct History {
     committed: usize,
 }
 
-/// The entries behind `first`, of these terms.
+/// Returns entries with these terms, starting at index `first + 1`.
 fn entries(first: usize, terms: &[Term]) -> Vec<Entry> {
     let index = |at: usize| u64::try_from(first + at + 1).unwrap();
     let text = |index, term| format!("entry {index} of term {term}; ");
@@ -38,7 +39,7 @@ impl History {
         self.leaders.last().unwrap()
     }
 
-    /// Somebody who holds all that is committed leads, and begins with an entry of the new term.
+    /// Elects a leader that holds all committed entries. It appends an entry of the new term.
     fn elect(&mut self) {
         let committed = &self.leader()[..self.committed];
         let voted = |log: &&Vec<Term>| log.starts_with(committed);
@@ -50,7 +51,7 @@ impl History {
         self.leaders.push(log);
     }
 
-    /// The leader appends, and commits some entry of its own term.
+    /// The leader appends entries and may commit one of its own term.
     fn lead(&mut self) {
         let (count, term) = (self.rng.below(5), self.term);
         let log = self.leaders.last_mut().unwrap();
@@ -62,7 +63,8 @@ impl History {
         }
     }
 
-    /// The member takes some entries of the leader, and hears what is committed: in one batch, in two, or not.
+    /// The follower replicates some entries. It saves the commit index in the same batch, in a
+    /// separate batch, or not at all.
     fn follow(&mut self, log: &mut Log) {
         let leader = self.leader().clone();
         let same = self.own.iter().zip(&leader).take_while(|(a, b)| a == b).count();
@@ -107,7 +109,7 @@ impl History {
                 _ => self.follow(&mut log),
             }
         }
-        // Its newest file is sound, so no promise is in doubt.
+        // Rotate, so that the undamaged newest segment holds the complete hard state.
         log.rotate_now().unwrap();
         log.close().unwrap();
     }
@@ -115,7 +117,7 @@ impl History {
     fn open(&mut self) -> Log {
         match examine(&self.fs, &SimFs::new(3)) {
             Examined::Open(log, _) => log,
-            // It was killed before the index file of a damaged segment said that a head is bad too.
+            // The process was killed before an index file recorded a corrupt batch header.
             Examined::Patient(patient) => {
                 drop(patient);
                 self.heal().0
@@ -123,7 +125,7 @@ impl History {
         }
     }
 
-    /// Damages some of the sealed files.
+    /// Damages some of the sealed segments.
     fn harm(&mut self) {
         let (fs, rng) = (&self.fs, &mut self.rng);
         for _ in 0..1 + rng.below(3) {
@@ -136,7 +138,7 @@ impl History {
             let at = u64::try_from(rng.below(len)).unwrap();
             match rng.below(5) {
                 0 | 1 => fs.remove_file(Dir::Root, name),
-                // Both copies of its header.
+                // Destroy both copies of the segment header.
                 2 => fs.zero(Dir::Root, name, 0..8192),
                 3 => fs.flip_bit(Dir::Root, name, at, 1),
                 _ => fs.zero(Dir::Root, name, at..(at + 600).min(len as u64)),
@@ -148,7 +150,8 @@ impl History {
         }
     }
 
-    /// Opens the damaged log with the help of a member that holds the same. Says whether it was a patient.
+    /// Opens the damaged log using a peer with the same entries. Also returns whether it needed a
+    /// repair.
     fn heal(&mut self) -> (Log, bool) {
         let mut all = entries(0, &self.own);
         let mut peer = Log::create_on(Arc::new(SimFs::new(7)), options()).unwrap();
@@ -166,7 +169,7 @@ impl History {
             }
         };
         if loses {
-            // No entry stood behind the damage: the leader sends the rest again.
+            // No entry survived after the damage, so the leader has to resend the rest.
             all.retain(|entry| entry.id.index < log.next_log_index());
             self.own.truncate(all.len());
         }
@@ -187,7 +190,7 @@ impl History {
     }
 }
 
-/// Three rounds of life, damage and a mend. Says how many logs were mended.
+/// Runs three rounds of writes, damage and repair. Returns how many rounds needed a repair.
 fn rounds(seed: u64) -> u32 {
     let mut history = History::new(seed);
     let (mut log, mut mended) = (history.open(), 0);
@@ -201,7 +204,7 @@ fn rounds(seed: u64) -> u32 {
     mended
 }
 
-/// `HARDLOG_MENDS=A..B` names other seeds.
+/// Set `HARDLOG_MENDS=A..B` to run other seeds.
 #[test]
 fn a_mended_log_holds_what_stood_there_and_nothing_that_was_replaced() {
     let seeds = std::env::var("HARDLOG_MENDS").ok().map(|text| {

@@ -1,4 +1,4 @@
-//! Sectors that the disk cannot read, in the newest file and in sealed ones.
+//! Unreadable sectors in the newest segment and in sealed segments.
 
 use super::*;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     repair::{ApplyOptions, apply, plan, rereading},
 };
 
-/// Makes the sector unreadable in which the payload of `index` begins, or the last byte of its head.
+/// Makes a sector unreadable: one inside the payload of `index`, or the last of its batch header.
 fn lose_sector(fs: &SimFs, index: Index, is_head: bool) -> (String, u64) {
     let (name, at) = place(fs, index);
     let sector = if is_head { (at - 1) / 512 } else { at / 512 + 1 };
@@ -14,7 +14,7 @@ fn lose_sector(fs: &SimFs, index: Index, is_head: bool) -> (String, u64) {
     (name, sector * 512)
 }
 
-/// A healthy log whose newest file holds some entries, too.
+/// Returns a healthy log whose newest segment also holds entries.
 fn grown(seed: u64) -> SimFs {
     let fs = healthy(seed);
     let mut log = open(&fs);
@@ -64,7 +64,7 @@ fn an_entry_in_an_unreadable_sector_is_fetched() {
     }
 }
 
-/// Its peers may have replaced it, so the node must not acknowledge it by its id.
+/// Peers may have replaced the entry, so the node must not acknowledge it based on its id alone.
 #[test]
 fn an_entry_that_is_not_committed_is_asked_for_until_its_fate_is_known() {
     let fs = healthy(1);
@@ -87,7 +87,7 @@ fn a_repair_takes_what_an_unreadable_sector_hid_from_a_replica() {
     apply(&disk, &ask, &how).unwrap();
     let log = open(&fs);
     assert!(has_all(&log));
-    // What cannot be read may have held more than entries. So the log vouches for what is committed.
+    // The sector may have held more than entries, so everything uncommitted is possibly lost.
     assert_eq!(log.maybe_lost(), Some(log.hard_state().commit + 1));
 }
 
