@@ -1,15 +1,17 @@
-//! How fast the tool reads a large log that the page cache holds, beside what the machine does with
-//! the same bytes without it; and how much memory it takes for that.
+//! Measures wal-tool's read throughput and memory use on a large log in the page cache, and
+//! compares them with plain reads of the same files.
 //!
 //! `cargo bench -p wal-tool --bench throughput -- [--mib N] [--rounds N] [--only COMMAND]
 //! [--payload N] [DIR]`
 //!
-//! DIR is a directory with room for the logs; by default one beside the build's output. `--payload N`
-//! leaves out all contents but those with payloads of that length. Each figure is bytes of the log's
-//! files over the seconds that a child process took from start to end, the median of the rounds. The
-//! raw limits: the same files read by `pread` on two threads, with and without a CRC over each 4 KiB;
-//! `cat` of them into /dev/null.
-//! The exit code is 0 whatever the figures are: a busy machine makes no test fail.
+//! DIR needs enough free space for the logs and defaults to a directory under `target`. `--payload
+//! N` runs only the workloads with that payload size.
+//!
+//! Throughput is the size of the log's files divided by the wall time of a child process, as the
+//! median of the rounds. The baselines read the same files with `pread` on two threads, with and
+//! without a CRC of every 4 KiB, and with `cat` into /dev/null.
+//!
+//! The results never affect the exit code, so a busy machine cannot fail the run.
 
 use std::{
     fs::{self, File},
@@ -29,10 +31,10 @@ use hardlog_benches::{
     table::{Figure, HEADING, Target},
 };
 
-/// Bytes of a payload, entries in a batch, and whether the targets are for this content.
+/// Workloads: payload size in bytes, entries per batch, and whether the targets apply.
 const CONTENTS: [(usize, usize, bool); 4] =
     [(256, 64, true), (4 << 10, 8, true), (256, 1, false), (64 << 10, 1, false)];
-/// The small log, whose memory is compared with that of the large one.
+/// Size of the small log that serves as the baseline for memory use.
 const SMALL_MIB: u64 = 64;
 
 struct Plan {
@@ -88,7 +90,7 @@ fn run(plan: &Plan) -> io::Result<()> {
         let files = segments(&large)?;
         let bytes = length(&files)?;
         let rate = |took: Duration| rate(bytes, took);
-        // The first reading puts what the cache lost back there.
+        // Warm the page cache.
         threads_read(&files, false)?;
         let raw = Raw::of(plan, &files, bytes)?;
         for (name, shell, target) in COMMANDS {
@@ -111,7 +113,7 @@ fn run(plan: &Plan) -> io::Result<()> {
             };
             writeln!(out, "{figure}")?;
             let (many, few) = (kib(&runs), measured(shell, &small)?.kib);
-            #[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+            #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^52")]
             let mib = |kib: u64| kib as f64 / 1024.0;
             let figure = Figure {
                 name: format!("{name}, memory beyond that for {SMALL_MIB} MiB"),
@@ -133,7 +135,7 @@ fn run(plan: &Plan) -> io::Result<()> {
     Ok(())
 }
 
-/// Name, what a shell runs where `$0` is the tool and `$1` the log, and gigabytes of log a second.
+/// Name, shell command (`$0` is wal-tool and `$1` the log), and target throughput in GB/s.
 const COMMANDS: [(&str, &str, f64); 5] = [
     ("verify", "exec \"$0\" verify \"$1\" >/dev/null", 2.0),
     ("dump", "exec \"$0\" dump \"$1\" >/dev/null", 0.3),
@@ -142,7 +144,7 @@ const COMMANDS: [(&str, &str, f64); 5] = [
     ("export into a pipe", "\"$0\" export \"$1\" | cat >/dev/null", 0.3),
 ];
 
-/// Writes a closed log of so many payload bytes.
+/// Writes a log with about `bytes` bytes of payload and closes it.
 fn fill(dir: &Path, bytes: u64, (payload, batch): (usize, usize)) -> hardlog::Result<()> {
     let mut log = Log::create(dir, Options::new())?;
     let body = Dice(7).bytes(payload);
@@ -161,13 +163,13 @@ fn length(files: &[PathBuf]) -> io::Result<u64> {
     files.iter().map(|file| fs::metadata(file).map(|meta| meta.len())).sum()
 }
 
-/// Gigabytes (10⁹) a second.
-#[expect(clippy::cast_precision_loss, reason = "some gibibytes")]
+/// Returns throughput in GB/s (10⁹ bytes per second).
+#[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^52")]
 fn rate(bytes: u64, took: Duration) -> f64 {
     bytes as f64 / took.as_secs_f64() / 1e9
 }
 
-/// What the machine does without the tool, in gigabytes a second.
+/// Baseline throughput without wal-tool, in GB/s.
 struct Raw {
     read: f64,
     crc: f64,
@@ -195,7 +197,7 @@ impl Raw {
     }
 }
 
-/// Reads all files on two threads, and sums up each page of them if asked to.
+/// Reads all files on two threads, optionally computing a CRC of each page.
 fn threads_read(files: &[PathBuf], crc: bool) -> io::Result<()> {
     let next = AtomicUsize::new(0);
     let work = || -> io::Result<u32> {
@@ -227,7 +229,7 @@ fn threads_read(files: &[PathBuf], crc: bool) -> io::Result<()> {
 /// One run of a command.
 struct Run {
     took: Duration,
-    /// The most memory that the tool was seen to hold.
+    /// Peak resident memory observed, in KiB.
     kib: u64,
 }
 
@@ -245,14 +247,15 @@ fn measured(shell: &str, dir: &Path) -> io::Result<Run> {
         sleep = (sleep * 2).min(Duration::from_millis(5));
     };
     let took = started.elapsed();
-    // 1: the index file of the last sealed segment was not there yet when the log was closed.
+    // Exit code 1 means that the log was closed before its last index file was written.
     match status.code() {
         Some(0 | 1) => Ok(Run { took, kib }),
         _ => Err(io::Error::other(format!("{shell}: {status}"))),
     }
 }
 
-/// Kibibytes that a process, or the first child of the shell that it still is, has held at most.
+/// Returns the peak resident memory in KiB of the process's first child (in a pipeline), or else of
+/// the process itself.
 fn memory(child: &Child) -> u64 {
     let of = |pid: u32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The command line as a whole: the commands, and what all of them take. What one command takes
-//! stands in its own file.
+//! The list of commands, the global options and shared value parsers. Each command's module
+//! declares its own arguments.
 
 use std::{ops::RangeInclusive, path::PathBuf};
 
@@ -10,7 +10,7 @@ use crate::{
     import, ls, meta, recover, repair, schema, snapshot, stats, status, trim, truncate, verify,
 };
 
-/// Looks at the directory of a log: what it holds, whether it is whole, and what to do if not.
+/// Inspect, verify, back up and repair a hardlog directory.
 #[derive(Debug, Parser)]
 #[command(
     name = "wal-tool",
@@ -31,40 +31,40 @@ pub(crate) struct Arguments {
 /// How results are printed.
 #[derive(Debug, Args)]
 pub(crate) struct Output {
-    /// Output for people, one JSON object, or one JSON object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t, global = true)]
     pub(crate) format: Format,
     /// The same as --format json.
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Colour; `auto` follows NO_COLOR, CLICOLOR_FORCE and whether the output is a terminal.
+    /// When to use colour; `auto` honours NO_COLOR and CLICOLOR_FORCE, and otherwise colours only
+    /// terminal output.
     #[arg(long, value_enum, default_value_t, global = true)]
     pub(crate) color: Colour,
 }
 
-/// Whose log, in a directory of many groups.
+/// Selects one log in a multi-group directory.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Whose {
-    /// The log of the group with this key, in a directory of many; by default the one that every
-    /// directory has.
+    /// Use the log of the group with this key instead of the directory's default log.
     #[arg(long = "group", value_name = "KEY", value_parser = number)]
     pub(crate) key: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Human,
-    /// One object.
+    /// One JSON object.
     Json,
-    /// One row per line, and a summary at the end.
+    /// One JSON object per line, followed by a summary object.
     Ndjson,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Colour {
-    /// On a terminal.
+    /// Only on a terminal.
     #[default]
     Auto,
     /// Always.
@@ -75,85 +75,86 @@ pub(crate) enum Colour {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// One screen: who has the log open, what it holds, and a quick verdict.
+    /// Summarise a log: lock holder, contents and the result of a quick check.
     Status(status::Args),
-    /// One row for each group of a directory that holds the logs of many.
+    /// List the groups in a multi-group directory.
     Groups(groups::Args),
-    /// One row for each segment or snapshot.
+    /// List segments or snapshots.
     Ls(ls::Args),
-    /// One entry with everything known about it.
+    /// Show one entry with its location and checksums.
     Get(get::Args),
-    /// A header or a batch byte by byte, with the name of each field.
+    /// Show an annotated hex dump of a segment header or batch.
     Hex(hex::Args),
-    /// Entries and bytes by term and kind, truncations, and the space that a trim would free.
+    /// Count entries and bytes by term and kind, and estimate the space that a trim would free.
     Stats(stats::Args),
-    /// Compare replicas: what they share, where they differ, whether Log Matching holds.
+    /// Compare the logs of replicas and check Raft's Log Matching property.
     Diff(diff::Args),
-    /// The entries, row by row. Damage is a row too.
+    /// Print entries, state changes and damage in the order in which they were written.
     Dump(dump::Args),
-    /// Read every byte and check everything.
+    /// Read the whole log and verify every checksum.
     Verify(verify::Args),
     /// List, show, verify, export and import snapshots.
     Snapshot(snapshot::Args),
-    /// Write the log as lines of JSON.
+    /// Export the log as newline-delimited JSON.
     Export(export::Args),
-    /// Make a new log from an export.
+    /// Create a new log from an export.
     Import(import::Args),
-    /// Copy the files of a log, which may be open, with a list of their checksums.
+    /// Copy a log, which may be open, and write a manifest of checksums.
     Backup(backup::BackupArgs),
-    /// Make one tar file to send to somebody; --redact leaves out all stored data.
+    /// Create a diagnostic tar archive; --redact omits all stored data.
     Bundle(bundle::Args),
-    /// Make a new directory from a backup, and verify it.
+    /// Restore a backup into a new directory and verify it.
     Restore(backup::RestoreArgs),
-    /// Show a plan for a damaged log and what would be lost. Writes only with --apply.
+    /// Plan the repair of a damaged log and report what would be lost. Writes only with --apply.
     Repair(repair::Args),
-    /// Copy every sound entry into a new directory; the old one is only read.
+    /// Copy the entries before the first damaged one to a new directory, leaving the source
+    /// unchanged.
     Recover(recover::Args),
-    /// Drop the end of a log. Shows a plan; writes only with --apply.
+    /// Drop the entries after an index. Shows a plan; writes only with --apply.
     Truncate(truncate::Args),
-    /// Drop the front of a log. Shows a plan; writes only with --apply.
+    /// Drop the entries before an index. Shows a plan; writes only with --apply.
     Trim(trim::Args),
-    /// DAMAGE a log for drills; only if its directory has a file `.lab`.
+    /// DAMAGE a log for a recovery drill. Requires a file named `.lab` in its directory.
     Corrupt(corrupt::Args),
-    /// Measure a write and its fdatasync, and say whether that suits Raft. Writes a test file.
+    /// Measure write and fdatasync latency and assess the disk for Raft. Writes a test file.
     BenchDisk(bench_disk::Args),
-    /// Say what a finding code means, how dangerous it is, and what to do.
+    /// Explain the cause, risk and remedy of a finding code.
     Explain(explain::Args),
     /// Print completions for a shell.
     Completions(meta::CompletionsArgs),
     /// Print the manual page.
     #[command(after_help = exit::CODES)]
     Man,
-    /// Print the JSON Schema of all output for programs.
+    /// Print the JSON Schema of the machine-readable output.
     Schema(schema::Args),
 }
 
-/// Reads a number that may be grouped by blanks or `_`.
+/// Parses a number whose digits may be grouped by spaces or `_`.
 pub(crate) fn number(text: &str) -> Result<u64, String> {
     let digits: String = text.chars().filter(|c| !c.is_whitespace() && *c != '_').collect();
     if let Some((before, after)) = digits.split_once(',') {
         let (joined, parts) = (digits.replace(',', ""), format!("{before} and {after}"));
         return Err(format!(
-            "a comma may group digits ({joined}) or stand between indexes ({parts}): type {joined}, or \
-             one index or range at a time"
+            "a comma is ambiguous: it could mean {joined}, or {parts}; give one index or range, \
+             without commas"
         ));
     }
     if digits.is_empty() {
-        return Err("a number is missing".to_owned());
+        return Err("expected a number".to_owned());
     }
     digits.parse::<u64>().map_err(|e| match e.kind() {
-        std::num::IntErrorKind::PosOverflow => format!("{text:?} is larger than any index"),
-        _ => format!("{text:?} is no number; digits may be grouped by blanks or _"),
+        std::num::IntErrorKind::PosOverflow => format!("{text:?} is larger than the maximum index"),
+        _ => format!("{text:?} is not a number; digits may be grouped by spaces or _"),
     })
 }
 
-/// Reads `7`, `40..60`, `40-60`, `40..` or `..60`.
+/// Parses `7`, `40..60`, `40-60`, `40..` or `..60`. Both ends are inclusive.
 pub(crate) fn indexes(text: &str) -> Result<RangeInclusive<u64>, String> {
     let text = text.trim();
     if text.contains("...") || text.contains(':') {
-        return Err("a range is typed as 40..60, both ends included".to_owned());
+        return Err("write a range as 40..60 (both ends are inclusive)".to_owned());
     }
-    // What people type for "to", and what editors make of it.
+    // Also accept a hyphen, or the en dash that some editors substitute for it.
     let dash = || text.split_once(['-', '\u{2013}']).filter(|(low, _)| !low.is_empty());
     let Some((low, high)) = text.split_once("..").or_else(dash) else {
         return number(text).map(|index| index..=index);
@@ -162,7 +163,7 @@ pub(crate) fn indexes(text: &str) -> Result<RangeInclusive<u64>, String> {
     let high = high.strip_prefix('=').unwrap_or(high);
     let high = if high.is_empty() { u64::MAX } else { number(high)? };
     if low > high {
-        return Err(format!("{low} lies behind {high}"));
+        return Err(format!("the range starts at {low}, which is after its end {high}"));
     }
     Ok(low..=high)
 }

@@ -1,8 +1,8 @@
-//! `backup` and `restore`: copies of a log's files, with a list of their checksums.
+//! `backup` and `restore`: copy a log's files together with a manifest of their checksums.
 //!
 //! ```text
-//!   PATH/manifest.json    every file: length, CRC-32
-//!   PATH/log/             the files, as they lay
+//!   PATH/manifest.json    name, length and CRC-32 of every file
+//!   PATH/log/             the files, in their original layout
 //! ```
 
 use std::{
@@ -26,38 +26,38 @@ use crate::{
     place::Fresh,
 };
 
-/// The list of files, beside them.
+/// File name of the manifest.
 const MANIFEST: &str = "manifest.json";
-/// Where the files lie.
+/// Subdirectory that contains the copied files.
 const FILES: &str = "log";
-/// Longest list of files that is read.
+/// Maximum size of a manifest, in bytes.
 const MANIFEST_MAX: u64 = 256 << 20;
 
-/// What `backup` takes.
+/// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct BackupArgs {
     /// The log's directory; a process may have it open.
     pub(crate) dir: PathBuf,
-    /// Where the backup goes; it must not exist, or be empty.
+    /// The backup directory to create; it must be missing or empty.
     pub(crate) to: PathBuf,
-    /// An earlier backup of the same log, on the same disk: files that have not changed since then are
-    /// not copied, but get a second name. Each backup is whole, and may be removed alone.
+    /// An earlier backup of the same log on the same file system. Unchanged files are hard-linked
+    /// instead of copied. Each backup is complete and can be deleted independently.
     #[arg(long, value_name = "BACKUP")]
     pub(crate) since: Option<PathBuf>,
 }
 
-/// What `restore` takes.
+/// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct RestoreArgs {
-    /// A backup.
+    /// A directory created by `wal-tool backup`.
     pub(crate) backup: PathBuf,
-    /// The directory of the log; it must not exist, or be empty.
+    /// The log directory to create; it must be missing or empty.
     pub(crate) dir: PathBuf,
 }
 
-/// Copies a log away.
+/// Runs `backup`.
 pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
     let fresh = Fresh::new(&args.to)?;
     let to = fresh.path().join(FILES);
@@ -89,16 +89,18 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
     if out.human() {
         said(&made, "copied to", &args.to, out)?;
         if made.shared > 0 {
-            let shared = number::count_of(made.shared as u64, "file is", "files are");
-            out.line(&format!("  {shared} the same as in the earlier backup, and take no space"))?;
+            let shared = number::count_of(made.shared as u64, "file", "files");
+            out.line(&format!(
+                "  {shared} hard-linked to the earlier backup, using no extra space"
+            ))?;
         }
         if code == DAMAGED {
-            out.line("  The log is damaged, and so is the copy: the damage was copied with it.")?;
+            out.line("  The log is damaged, and the backup contains the same damage.")?;
             out.line(&format!("  next: {}", next::repair_said(&args.dir)))?;
         }
         let (to, dir) = (next::typed(&args.to), next::typed(&args.dir));
         out.line(&format!(
-            "  back again: wal-tool restore {to} NEW-DIRECTORY   (never over {dir})"
+            "  to restore: wal-tool restore {to} NEW-DIRECTORY   (never over {dir})"
         ))?;
     } else {
         let mut object = json::tagged("wal-tool.backup/1", manifest);
@@ -136,7 +138,7 @@ fn file(file: &CopiedFile) -> Value {
     })
 }
 
-/// The files that a list names; one that no backup has is passed over.
+/// Returns the files listed in a manifest, skipping malformed rows.
 fn files(manifest: &Value) -> Vec<CopiedFile> {
     let file = |row: &Value| {
         let dir = Dir::ALL.into_iter().find(|dir| row["dir"] == dir.name())?;
@@ -150,10 +152,11 @@ fn write_manifest(path: &Path, manifest: &Value) -> Result<(), Failure> {
     let failed = |e| Failure::Io(format!("write {}: {e}", path.display()));
     let mut to = fs::File::create_new(path).map_err(failed)?;
     to.write_all(format!("{manifest:#}\n").as_bytes()).map_err(failed)?;
-    // DURABILITY: before the backup gets its name: without the list no restore believes it.
+    // DURABILITY: sync the manifest before the backup is renamed into place, because a backup
+    // cannot be restored without it.
     to.sync_all().map_err(failed)?;
     if read_manifest(path)? != *manifest {
-        return Err(failed(std::io::Error::other("it reads back differently; check the disk")));
+        return Err(failed(std::io::Error::other("the data read back differs; check the disk")));
     }
     Ok(())
 }
@@ -164,7 +167,7 @@ fn said(made: &Backup, how: &str, path: &Path, out: &mut Out) -> std::io::Result
     out.line(&format!("{files}, {size} {how} {}", path.display()))
 }
 
-/// Brings a backup back as a new directory.
+/// Runs `restore`.
 pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
     let path = args.backup.join(MANIFEST);
     let listed = read_manifest(&path)?;
@@ -178,7 +181,8 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
     let wanted: BTreeSet<_> = files(&listed).into_iter().map(identity).collect();
     if let Some((name, ..)) = copied.symmetric_difference(&wanted).next() {
         return Err(Failure::Damaged(format!(
-            "the backup is not as it was made: {name} differs from {}; nothing was restored",
+            "the backup has changed since it was made: {name} does not match {}; nothing was \
+             restored",
             path.display()
         )));
     }
@@ -188,9 +192,9 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
     if out.human() {
         said(&made, "restored to", &args.dir, out)?;
         out.line(&format!("  {}", report.outcome().name().to_lowercase()))?;
-        out.line("  It is as old as the backup: votes and entries since then are forgotten.")?;
-        out.line("  Do not let it vote under its old name while the others run; rebuild it")?;
-        out.line("  from them, or start a new cluster from the backup (hardlog-kv restore).")?;
+        out.line("  This copy lacks all votes and entries written since the backup. While the")?;
+        out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
+        out.line("  To start a new cluster from the backup, use hardlog-kv restore.")?;
     } else {
         out.object(&json!({
             "schema": "wal-tool.restore/1",
@@ -208,12 +212,12 @@ fn read_manifest(path: &Path) -> Result<Value, Failure> {
     let failed = |e: &dyn std::fmt::Display| Failure::Io(format!("read {}: {e}", path.display()));
     let found = fs::symlink_metadata(path).map_err(|e| failed(&e))?;
     if !found.is_file() || found.len() > MANIFEST_MAX {
-        return Err(failed(&"no list of a backup"));
+        return Err(failed(&"not a backup manifest"));
     }
     let text = fs::read(path).map_err(|e| failed(&e))?;
     let manifest: Value = serde_json::from_slice(&text).map_err(|e| failed(&e))?;
     if manifest["schema"] != "wal-tool.manifest/1" {
-        return Err(failed(&"no list of a backup, or one of another version"));
+        return Err(failed(&"not a backup manifest, or an unsupported version of one"));
     }
     Ok(manifest)
 }

@@ -1,10 +1,8 @@
-//! `bench-disk`: measures a write and its fdatasync, in the way a log does them.
+//! `bench-disk`: measures the latency of a write followed by fdatasync.
 //!
-//! It writes to one file of its own, which it removes again; in a log's directory the file lies in
-//! `tmp/`, which every open empties. All through the engine's own file system, so it measures the very
-//! calls that the engine makes.
-//!
-//! Above: `main`. Below: the engine's `Fs`, and `mount`, which says on what the directory lies.
+//! The benchmark writes one temporary file and then removes it. In a log directory, the file is
+//! created in `tmp/`, which the engine cleans up on open. All I/O uses the engine's `Fs`, so the
+//! system calls are the same as the engine's.
 
 use std::{
     io,
@@ -24,31 +22,30 @@ use crate::{
     table::{Side, Table, bar},
 };
 
-/// Bytes of one write: a small batch.
+/// Size of each write in bytes, equivalent to a small batch.
 const WRITE: usize = 4096;
-/// Bytes of the file, written over from its front when it is full, as no log does; it has to end.
+/// Size of the test file. Unlike a log, the benchmark wraps around to bound its disk usage.
 const FILE: u64 = 16 << 20;
-/// A sync that is faster than this did not wait for any disk.
+/// A sync faster than this cannot have reached a disk.
 const NO_SYNC: Duration = Duration::from_micros(10);
-/// What Raft implementations ask of the slowest of a hundred.
+/// The p99 commit latency that Raft implementations usually recommend.
 const FIT: Duration = Duration::from_millis(10);
 const SLOW: Duration = Duration::from_millis(50);
-/// Half a turn of the fastest disk that turns: no sync of such a disk is faster.
+/// Half a rotation of the fastest hard disk, a lower bound on its median sync latency.
 const TURN: Duration = Duration::from_millis(2);
 
-/// What `bench-disk` takes.
+/// Arguments of `bench-disk`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// A directory on the disk to measure. It may be the directory of a log, even of one that is
-    /// open.
+    /// A directory on the disk to measure. It may be a log directory, even one that is in use.
     pub(crate) dir: PathBuf,
     /// Duration in seconds.
     #[arg(long, default_value_t = 3.0)]
     pub(crate) seconds: f64,
 }
 
-/// What was measured, each list in rising order.
+/// Latency samples, sorted in ascending order.
 struct Measured {
     /// A write and its sync.
     both: Vec<Duration>,
@@ -103,12 +100,12 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     Ok(CLEAN)
 }
 
-/// The figures by which it is judged.
+/// The statistics on which the verdict is based.
 struct Times {
     p50: Duration,
     p99: Duration,
     max: Duration,
-    /// The sync alone, the middle one.
+    /// Median latency of the sync alone.
     sync: Duration,
 }
 
@@ -125,11 +122,11 @@ impl Times {
 
 fn measure(file: &dyn File, limit: Duration) -> io::Result<Measured> {
     let mut bytes = vec![0; WRITE];
-    // Blocks that were written before, as in a segment that was prepared.
+    // Zero-fill the file first, as the engine does for a preallocated segment.
     for offset in (0..FILE).step_by(WRITE) {
         file.write_at(&bytes, offset)?;
     }
-    // DURABILITY: nothing of value; so that what is measured below is one write and no more.
+    // DURABILITY: flush the zero-fill, so that each measured sync covers exactly one write.
     file.sync()?;
     let (mut both, mut sync) = (Vec::new(), Vec::new());
     let (begun, mut offset) = (Instant::now(), 0);
@@ -138,7 +135,7 @@ fn measure(file: &dyn File, limit: Duration) -> io::Result<Measured> {
         let at = Instant::now();
         file.write_at(&bytes, offset)?;
         let written = Instant::now();
-        // DURABILITY: this is what is measured.
+        // DURABILITY: this is the sync being measured; the data has no value.
         file.sync()?;
         sync.push(written.elapsed());
         both.push(at.elapsed());
@@ -149,7 +146,7 @@ fn measure(file: &dyn File, limit: Duration) -> io::Result<Measured> {
     Ok(Measured { both, sync })
 }
 
-/// The value below which so many of a hundred lie.
+/// Returns a percentile of the sorted samples, using the nearest-rank method.
 fn at(rising: &[Duration], percent: usize) -> Duration {
     let place = (rising.len() * percent).div_ceil(100).saturating_sub(1);
     rising.get(place).copied().unwrap_or_default()
@@ -159,7 +156,7 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Powers of two in microseconds, and how many lie below each and not below the one before.
+/// Returns the non-empty power-of-two buckets as (exclusive upper bound in microseconds, count).
 fn histogram(rising: &[Duration]) -> Vec<(u64, u64)> {
     let mut rows: Vec<(u64, u64)> = Vec::new();
     for time in rising {
@@ -172,12 +169,12 @@ fn histogram(rising: &[Duration]) -> Vec<(u64, u64)> {
     rows
 }
 
-/// What to make of the numbers.
+/// An assessment of the measurements.
 struct Verdict {
     word: &'static str,
     tone: Tone,
     says: String,
-    /// What to give elections at least.
+    /// The recommended minimum election timeout.
     election: Option<Duration>,
 }
 
@@ -186,48 +183,54 @@ impl Verdict {
         let sync = said(times.sync);
         if mount.is_memory() || times.sync < NO_SYNC {
             let why = match mount.is_memory() {
-                true => format!("This is {}: memory, which a power cut empties.", mount.kind),
+                true => format!(
+                    "This is {}, an in-memory file system that a power cut erases.",
+                    mount.kind
+                ),
                 false => format!(
-                    "A sync returns after {sync}, before any disk could have answered: this is \
-                     memory, or a disk, virtual machine or library that ignores syncs."
+                    "A sync returns after {sync}, faster than any disk can respond. The storage \
+                     is memory, or a disk, virtual machine or library ignores syncs."
                 ),
             };
             let says = format!(
-                "{why} Do not run Raft on it where a power cut may happen: votes and entries would \
-                 be forgotten."
+                "{why} Do not run Raft on it if power can fail: votes and entries would be lost."
             );
             return Self { word: "no sync", tone: Tone::Bad, says, election: None };
         }
         let election = election(times.p99);
         let (word, tone, mut says) = if times.p99 < FIT {
             let says = format!(
-                "Fit for Raft: 99 of 100 commits are durable in under {}. Give elections at least \
-                 {}. That a sync is honest no measurement can prove; this one looks like a disk.",
+                "Suitable for Raft: 99% of commits are durable within {}. Use an election timeout \
+                 of at least {}. The latency is plausible for a real disk, but no measurement can \
+                 prove that a sync is durable.",
                 said(times.p99),
                 said(election)
             );
             ("fit", Tone::Good, says)
         } else if times.p99 < SLOW {
             let says = format!(
-                "Usable: give elections at least {}, and keep other programs off this disk.",
+                "Usable: set an election timeout of at least {}, and keep other programs off this \
+                 disk.",
                 said(election)
             );
             ("slow", Tone::Warn, says)
         } else {
-            let says = "Not fit for Raft as it is: with syncs this slow leaders lose their \
-                        followers. Look for other programs on this disk, or take another one.";
+            let says = "Not suitable for Raft: syncs this slow cause leaders to lose their \
+                        followers. Check for other programs that use this disk, or use a \
+                        different disk.";
             ("unfit", Tone::Bad, says.to_owned())
         };
         if mount.rotating == Some(true) && times.sync < TURN {
             says.push_str(&format!(
-                " The kernel takes this for a disk that turns, which cannot sync in {sync}: in a \
-                 virtual machine that means nothing; a real one answers from its cache, which a \
-                 power cut empties unless it has power of its own (hdparm -W 0 turns it off)."
+                " The kernel reports a rotational disk, which cannot sync in {sync}. In a virtual \
+                 machine the report is unreliable. A physical disk this fast is using its write \
+                 cache, which a power cut erases unless it has backup power (hdparm -W 0 \
+                 disables the cache)."
             ));
         }
         if mount.is_remote() {
             says.push_str(&format!(
-                " On {} a sync is worth what the other side makes of it.",
+                " On {}, durability depends on how the server handles syncs.",
                 mount.kind
             ));
         }
@@ -236,13 +239,14 @@ impl Verdict {
     }
 }
 
-/// Ten times what 99 of 100 commits take, and no less than a tenth of a second, in steps of 50 ms.
+/// Recommends an election timeout: ten times the p99 latency, at least 100 ms, rounded up to a
+/// multiple of 50 ms.
 fn election(p99: Duration) -> Duration {
     let ms = (p99 * 10).as_millis().max(100).next_multiple_of(50);
     Duration::from_millis(u64::try_from(ms).unwrap_or(u64::MAX))
 }
 
-/// A duration as people say it.
+/// Formats a duration in a suitable unit.
 fn said(time: Duration) -> String {
     let us = micros(time);
     match us {
@@ -265,7 +269,7 @@ fn human(
         Table::new(&[("below", Side::Right), ("writes", Side::Right), ("", Side::Left)]);
     let mut next = rows.first().map_or(1, |(below, _)| *below);
     for (below, count) in rows {
-        // A gap is a gap, also where nobody counts the rows.
+        // Print empty buckets too, so that gaps in the distribution are visible.
         while next < below {
             table.row(vec![said(Duration::from_micros(next)), "0".to_owned(), String::new()]);
             next *= 2;
@@ -325,13 +329,13 @@ mod tests {
     #[test]
     fn memory_is_no_disk_however_slow_and_a_turning_disk_is_not_that_fast() {
         let memory = Verdict::of(&times(20_000, 3000), &on("tmpfs", false));
-        assert_eq!((memory.word, memory.says.contains("tmpfs: memory")), ("no sync", true));
+        assert_eq!((memory.word, memory.says.contains("tmpfs, an in-memory")), ("no sync", true));
         let says = |sync, rotating| {
             let verdict = Verdict::of(&times(9000, sync), &on("ext4", rotating));
-            verdict.says.contains("a disk that turns")
+            verdict.says.contains("a rotational disk")
         };
         assert_eq!([says(300, true), says(8000, true), says(300, false)], [true, false, false]);
-        assert!(Verdict::of(&times(9000, 300), &on("nfs4", false)).says.contains("other side"));
+        assert!(Verdict::of(&times(9000, 300), &on("nfs4", false)).says.contains("the server"));
     }
 
     #[test]

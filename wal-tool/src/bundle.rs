@@ -1,17 +1,19 @@
-//! `bundle`: one file to send, with everything that somebody else needs to judge a log.
+//! `bundle`: creates a tar archive with everything needed to diagnose a log on another machine.
 //!
 //! ```text
-//!   NAME/README.txt      what it is, and what it holds that may be secret
-//!   NAME/bundle.json     the list of files, and what was left out
-//!   NAME/*.txt *.json    what the commands that look say
-//!   NAME/hex/…           the bytes around what is wrong           ┐ not with --redact
-//!   NAME/log/…           the files themselves, up to a limit      ┘
+//!   NAME/README.txt      describes the archive and any sensitive data in it
+//!   NAME/bundle.json     lists the included and omitted files
+//!   NAME/*.txt *.json    output of the read-only commands
+//!   NAME/hex/…           hex dumps of damaged regions             ┐ omitted by --redact
+//!   NAME/log/…           the log's files, up to a size limit      ┘
 //! ```
 //!
-//! Above: `main`. Below: the commands whose words it keeps, run on memory instead of a terminal, and
-//! `tar`. It reads as they do: without a lock, also on a live node.
-//! INVARIANT: with `--redact` nothing comes in that was read from an entry, a metadata slot, a snapshot
-//! or the lock: each part that could hold such bytes is left out as a whole, none is edited.
+//! The command runs the read-only commands with their output captured in memory. Like them, it
+//! takes no lock and works on a running node.
+//!
+//! INVARIANT: with `--redact`, the archive contains no bytes from an entry payload, a metadata
+//! slot, a snapshot or the lock file. Any file or field that could contain them is omitted
+//! entirely.
 
 use std::path::{Path, PathBuf};
 
@@ -31,32 +33,32 @@ use crate::{
     snapshot, stats, status, tar, verify,
 };
 
-/// Entries at the end of the log whose rows are kept.
+/// Number of entries from the end of the log to include in the dump.
 const TAIL: u64 = 1000;
-/// Damaged places that are shown byte by byte.
+/// Maximum number of damaged regions to include as hex dumps.
 const PLACES_MAX: usize = 20;
-/// Bytes that are copied at once.
+/// Size of the copy buffer, in bytes.
 const PIECE: usize = 1 << 20;
 
-/// What `bundle` takes.
+/// Arguments of `bundle`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory; a process may have it open.
     pub(crate) dir: PathBuf,
-    /// The tar file, which must not exist; `NAME.bundle.tar` in the current directory by default.
+    /// The tar file to create; it must not exist. Defaults to `NAME.bundle.tar`.
     #[arg(long, short, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
-    /// Leave out all stored data: payloads, metadata, snapshots, and who has the log open. Lengths
-    /// and names stay.
+    /// Omit all stored data: payloads, metadata, snapshots and the lock holder. Lengths and names
+    /// are kept.
     #[arg(long)]
     pub(crate) redact: bool,
-    /// Bytes of the log's own files to include at most; damaged files come first.
+    /// Maximum total size of the log files to include. Damaged files take priority.
     #[arg(long, value_name = "BYTES", value_parser = parse, default_value_t = 256 << 20)]
     pub(crate) files_max: u64,
 }
 
-/// What was put in, and what was not.
+/// The files added to the archive, and the reasons for any omissions.
 #[derive(Default)]
 struct List {
     files: Vec<(String, u64)>,
@@ -104,7 +106,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
         out.line(&format!("{count}, {} in {}", number::size(bytes), place.display()))?;
         out.paragraph("  ", holds(args.redact))?;
         for what in &list.left_out {
-            out.paragraph("  ", &format!("left out: {what}"))?;
+            out.paragraph("omitted: {what}", &format!("left out: {what}"))?;
         }
         let look = format!("tar xf {}", next::typed(&place));
         out.next(&[look, format!("less {}/README.txt", next::typed(Path::new(&name)))])?;
@@ -115,7 +117,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     Ok(code)
 }
 
-/// What the directory is called; `.` and the like by what they are.
+/// Returns the directory's name with unusual characters removed, after resolving `.` and `..`.
 fn name(dir: &Path) -> String {
     let full = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
     let name = full.file_name().map_or_else(|| "log".to_owned(), |n| n.to_string_lossy().into());
@@ -124,18 +126,18 @@ fn name(dir: &Path) -> String {
 
 const fn holds(redacted: bool) -> &'static str {
     if redacted {
-        "It holds no payload, no metadata, no snapshot and no name of a process or host. It does hold \
-         indexes, terms, lengths, checksums, and the directory as you typed it. A short payload can be \
-         guessed from its checksum."
+        "The archive contains no payloads, metadata, snapshots, process names or host names. It \
+         does contain indexes, terms, lengths, checksums and the directory path. A short payload \
+         can be guessed from its checksum."
     } else {
-        "It holds payloads, as they were written: send it only to whom you would show the data; \
-         --redact leaves them out."
+        "The archive contains entry payloads. Share it only with recipients who may see the data, \
+         or use --redact to omit them."
     }
 }
 
 fn readme(args: &Args, manifest: &Value) -> String {
     let mut text = format!(
-        "Made by wal-tool {} of a hardlog directory: {}.\n\n",
+        "Diagnostic bundle created by wal-tool {}. Verification result: {}.\n\n",
         env!("CARGO_PKG_VERSION"),
         manifest["verdict"].as_str().unwrap_or_default()
     );
@@ -144,18 +146,18 @@ fn readme(args: &Args, manifest: &Value) -> String {
         text.push('\n');
     }
     text.push_str(
-        "\nverify.txt and verify.json: what is wrong, if anything; begin there.\n\
-         ls.txt, snapshots.json, stats.json, status.json: what the directory holds.\n\
-         dump.ndjson: the rows of the last entries, and what is damaged between them.\n\
-         hex/: the bytes of damaged places, each field named. log/: the files themselves.\n\
-         bundle.json: this list, and what was left out.\n",
+        "\nverify.txt and verify.json: the verification report. Start here.\n\
+         ls.txt, snapshots.json, stats.json, status.json: the directory's contents.\n\
+         dump.ndjson: the last entries, and any damage between them.\n\
+         hex/: annotated hex dumps of damaged regions. log/: the log's files.\n\
+         bundle.json: the list of included and omitted files.\n",
     );
     text
 }
 
 type Into<'a, 'b> = (&'a mut tar::Writer<'b>, &'a mut List);
 
-/// What the commands say, each as it would be typed.
+/// Runs the read-only commands and adds their output to the archive.
 fn words(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Result<(), Failure> {
     let (dir, whose) = (&args.dir, Whose::default());
     let mut keep = |name: &str, format: Format, say: &mut dyn FnMut(&mut Out) -> Ended| {
@@ -165,7 +167,7 @@ fn words(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Resul
         let mut text = out.taken();
         match said {
             Ok(_) => {}
-            // A part that cannot be made is no reason to have none.
+            // Record the failure and continue, because a partial bundle is still useful.
             Err(Failure::Output(e)) => list.left_out.push(format!("part of {name}: {e}")),
             Err(failure) => {
                 let (_, why) = failure.says();
@@ -195,7 +197,7 @@ fn words(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Resul
     keep("dump.ndjson", rows, &mut |out| dump::run(&last, out))
 }
 
-/// The same without who has the log open.
+/// Removes the lock holder from a JSON report.
 fn without_holder(text: &[u8]) -> Vec<u8> {
     let Ok(mut object) = serde_json::from_slice::<Value>(text) else { return Vec::new() };
     if let Some(holder) = object.pointer_mut("/lock/holder") {
@@ -204,7 +206,7 @@ fn without_holder(text: &[u8]) -> Vec<u8> {
     format!("{object:#}\n").into_bytes()
 }
 
-/// The bytes around what is wrong.
+/// Adds hex dumps of the damaged regions.
 fn places(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Result<(), Failure> {
     let bad = report.findings.iter().filter(|finding| finding.severity > Severity::Note);
     let mut bad: Vec<(u64, u64)> = bad
@@ -216,14 +218,14 @@ fn places(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Resu
         .collect();
     bad.dedup();
     if bad.len() > PLACES_MAX {
-        list.left_out.push(format!("hex of {} more places", bad.len() - PLACES_MAX));
+        list.left_out.push(format!("hex dumps of {} more damaged regions", bad.len() - PLACES_MAX));
     }
     for (id, offset) in bad.into_iter().take(PLACES_MAX) {
         let of = hex::Args { dir: args.dir.clone(), place: (id, Some(offset)) };
         let mut out = Out::in_memory(Format::Human);
         let name = format!("hex/{id}@{offset:#x}.txt");
         if let Err(failure) = hex::run(&of, &mut out) {
-            // A file that is missing or cannot be read is a finding itself.
+            // The verification report already lists missing and unreadable files.
             let (_, why) = failure.says();
             list.left_out.push(format!("{name}: {}", why.unwrap_or_default()));
             continue;
@@ -236,7 +238,7 @@ fn places(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Resu
     Ok(())
 }
 
-/// The log's own files, the damaged first, then the newest, as long as there is room.
+/// Adds the log's files up to `--files-max`: damaged files first, then from newest to oldest.
 fn files(
     args: &Args,
     (disk, report): (&DiskFs, &VerifyReport),
@@ -245,7 +247,7 @@ fn files(
     let mut room = args.files_max;
     let mut all: Vec<(Dir, String)> = Vec::new();
     for dir in [Dir::Root, Dir::Snapshots] {
-        // What cannot be listed is in the findings.
+        // The verification report already lists directories that cannot be read.
         for found in disk.list(dir).unwrap_or_default() {
             let ours = [".wal", ".idx", ".snap"].iter().any(|end| found.name.ends_with(end));
             if ours {
@@ -268,7 +270,7 @@ fn files(
         };
         if len > room {
             let size = number::size(len);
-            list.left_out.push(format!("{kept}: {size}, more than --files-max leaves"));
+            list.left_out.push(format!("{kept}: {size} would exceed --files-max"));
             continue;
         }
         room -= len;
@@ -278,7 +280,8 @@ fn files(
     Ok(())
 }
 
-/// A file as long as it was when it was opened: where it shrinks meanwhile zeros stand for the rest.
+/// Copies exactly `len` bytes, as the tar header requires. Pads with zeros if the file has shrunk
+/// or a read fails.
 fn copy(
     file: &dyn File,
     (name, len): (&str, u64),

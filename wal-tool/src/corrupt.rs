@@ -1,8 +1,8 @@
-//! `corrupt`: damages a log on purpose, for drills. Only where a file `.lab` says that it may.
+//! `corrupt`: deliberately damages a log for recovery drills.
 //!
-//! Above: `main`. Below: `inspect`, which says where things are, and the files themselves: the engine
-//! has no way to write over what is there.
-//! The same directory, kind and seed give the same damage.
+//! The command refuses directories that have no `.lab` file. It locates its target with `inspect`
+//! and modifies the files directly, because the engine has no API for overwriting data. The same
+//! directory, kind and seed always produce the same damage.
 
 use std::{
     fs::{self, OpenOptions},
@@ -26,48 +26,48 @@ use crate::{
     out::Out,
 };
 
-/// The file that marks a directory as one for drills.
+/// The file that allows a directory to be damaged.
 const LAB: &str = ".lab";
-/// Bytes of a block.
+/// Size of the block that [`Kind::Block`] zeroes, in bytes.
 const BLOCK: u64 = 512;
 
-/// What `corrupt` takes.
+/// Arguments of `corrupt`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The log's directory; it must hold a file named `.lab`.
+    /// The log's directory; it must contain a file named `.lab`.
     pub(crate) dir: PathBuf,
     /// Kind of damage.
     #[arg(long, value_enum)]
     pub(crate) kind: Kind,
-    /// Chooses the place of the damage.
+    /// Random seed that selects the location of the damage.
     #[arg(long, value_parser = number, default_value = "0", value_name = "N")]
     pub(crate) seed: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Kind {
-    /// One bit of any segment.
+    /// Flip one bit in a segment.
     Bit,
-    /// A block of 512 bytes of any segment becomes zeros.
+    /// Zero a 512-byte block in a segment.
     Block,
-    /// The head of a batch.
+    /// Flip one bit in a batch header.
     Head,
-    /// The payload of an entry.
+    /// Flip one bit in an entry's payload.
     Payload,
-    /// Both copies of a segment's header.
+    /// Zero both copies of a segment header.
     Header,
-    /// A segment is cut short.
+    /// Truncate a segment.
     Cut,
-    /// A segment is removed.
+    /// Delete a segment.
     Missing,
-    /// An index file.
+    /// Flip one bit in an index file.
     Index,
-    /// A snapshot file.
+    /// Flip one bit in a snapshot file.
     Snapshot,
 }
 
-/// Where, and what is done there.
+/// The location and description of the injected damage. `what` is also a JSON value.
 struct Harm {
     file: PathBuf,
     offset: u64,
@@ -78,7 +78,7 @@ struct Harm {
 pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     if !fs::symlink_metadata(args.dir.join(LAB)).is_ok_and(|meta| meta.is_file()) {
         let text = format!(
-            "{} has no file {LAB}: only a directory for drills is damaged",
+            "refusing to damage {}: create a file named {LAB} in it to allow drills",
             args.dir.display()
         );
         return Err(Failure::Refused(text));
@@ -118,7 +118,7 @@ fn failed(op: &'static str, path: &Path, source: io::Error) -> Error {
     Error::Io { op, path: path.to_path_buf(), source }
 }
 
-/// Numbers that look random and follow from the seed (splitmix64).
+/// A deterministic pseudo-random number generator (splitmix64).
 struct Numbers(u64);
 
 impl Numbers {
@@ -138,7 +138,7 @@ impl Numbers {
 
 fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Harm, Failure> {
     let mut random = Numbers(args.seed);
-    let nothing = || Failure::Usage("there is nothing of that kind to damage".to_owned());
+    let nothing = || Failure::Usage("the log has no target for this kind of damage".to_owned());
     let segments: Vec<(String, u64)> =
         found.segments.iter().map(|(&id, &len)| (segment_name(id), len)).collect();
     let root = &args.dir;
@@ -166,7 +166,7 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Harm, Failure
         Kind::Head => {
             let places = batches(disk)?;
             let (segment, offset) = random.pick(&places).ok_or_else(nothing)?;
-            // The sequence, which no other bytes can make good.
+            // Target the sequence number, which the header checksum always covers.
             let at = offset + 16 + random.below(8);
             flip(root.join(segment_name(segment)), at, "one bit of the head of a batch is flipped")
         }
@@ -181,7 +181,7 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Harm, Failure
     }
 }
 
-/// Damage that needs no knowledge of what stands there.
+/// Injects the kinds of damage that do not require parsing the segment.
 fn whole(kind: Kind, file: PathBuf, (at, len): (u64, u64)) -> Result<Harm, Failure> {
     let (offset, bytes, what) = match kind {
         Kind::Missing => {
@@ -190,7 +190,7 @@ fn whole(kind: Kind, file: PathBuf, (at, len): (u64, u64)) -> Result<Harm, Failu
         }
         Kind::Cut => {
             let open = OpenOptions::new().write(true).open(&file);
-            open.and_then(|open| open.set_len(at)).map_err(|e| failed("cut", &file, e))?;
+            open.and_then(|open| open.set_len(at)).map_err(|e| failed("truncate", &file, e))?;
             (at, len - at, "the file is cut")
         }
         Kind::Header => {
@@ -235,7 +235,7 @@ fn length(file: &Path) -> Result<u64, Failure> {
     Ok(fs::metadata(file).map_err(|e| failed("stat", file, e))?.len())
 }
 
-/// Segment and offset of batches.
+/// Returns the segment and offset of each batch.
 fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
     let mut places = Vec::new();
     inspect::dump(disk, &DumpOptions::default(), &mut |row| {
@@ -247,7 +247,7 @@ fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
     Ok(places)
 }
 
-/// Segment, offset of the batch, and bytes of payloads.
+/// Returns the segment, batch offset and payload of each entry with 8 to 4095 payload bytes.
 fn payloads(disk: &DiskFs) -> Result<Vec<(u64, u64, Vec<u8>)>, Failure> {
     let mut places = Vec::new();
     inspect::dump(disk, &DumpOptions::default(), &mut |row| {
@@ -261,12 +261,12 @@ fn payloads(disk: &DiskFs) -> Result<Vec<(u64, u64, Vec<u8>)>, Failure> {
     Ok(places)
 }
 
-/// A drill needs no more places to choose from.
+/// Stops the scan once there are enough candidates, to bound time and memory.
 fn bounded(places: usize) -> ControlFlow<()> {
     if places < 10_000 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }
 
-/// Where the payload stands behind the head of its batch.
+/// Returns the file offset of `payload`, searching from its batch header at `offset`.
 fn find(file: &Path, offset: u64, payload: &[u8]) -> Result<Option<u64>, Failure> {
     let mut bytes = Vec::new();
     let mut open = fs::File::open(file).map_err(|e| failed("open", file, e))?;

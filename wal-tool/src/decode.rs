@@ -1,7 +1,7 @@
-//! `--decode`: shows the commands in the entries of services that this program knows.
+//! `--decode`: displays the application commands stored in entry payloads.
 //!
-//! A command of hardlog-kv stands in an entry as a request of a session, which says whose it is and
-//! that it is applied once; or bare, as a node without sessions writes it.
+//! hardlog-kv stores a command in one of two forms: wrapped in a session request, which identifies
+//! the client for exactly-once execution, or unwrapped, if the node does not use sessions.
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -11,20 +11,20 @@ use hardlog_raft::{payload::Payload, sessions::Request};
 
 use crate::number;
 
-/// Characters of a key or value that are shown.
+/// Maximum number of bytes shown of a key or value.
 const SHOWN_MAX: usize = 60;
-/// Keys or pairs of one command that are shown.
+/// Maximum number of keys or pairs shown of a command.
 const LIST_MAX: usize = 4;
 
-/// Whose entries they are.
+/// The application that wrote the entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Decode {
-    /// Those of the key-value server (hardlog-kv).
+    /// The key-value server, hardlog-kv.
     RaftKv,
 }
 
 impl Decode {
-    /// One line about a payload; what cannot be decoded is said to be so.
+    /// Describes a payload in one line, or explains why it cannot be decoded.
     pub(crate) fn of(self, payload: &[u8]) -> String {
         match self {
             Self::RaftKv => raft_kv(payload),
@@ -37,13 +37,13 @@ fn raft_kv(payload: &[u8]) -> String {
     match Payload::of(&entry) {
         Ok(Payload::NoOp) => "no-op: begins a leader's term".to_owned(),
         Ok(Payload::Command(command)) => command_of(&command),
-        // Raft's own entries, of whatever kinds there will be.
+        // Fall back to `Debug` for Raft's internal entry kinds, including future ones.
         Ok(other) => shortened(&format!("{other:?}")),
-        Err(e) => format!("no entry of hardlog-raft: kind {:?}", e.kind),
+        Err(e) => format!("not a hardlog-raft entry: kind {:?}", e.kind),
     }
 }
 
-/// A command, and the session that it belongs to, if any.
+/// Describes a command and its session, if it has one.
 fn command_of(bytes: &Bytes) -> String {
     let in_session = match Request::decode(bytes) {
         Ok(Request::Open) => Some("begins a session".to_owned()),
@@ -54,7 +54,8 @@ fn command_of(bytes: &Bytes) -> String {
             .map(|op| format!("{}  (session {client}, command {serial})", shown(&op))),
         Err(_) => None,
     };
-    // The first byte of a bare command may be that of a request, but hardly is the rest one too.
+    // An unwrapped command may start with the same byte as a session request, but it is very
+    // unlikely to parse as one in full.
     in_session.unwrap_or_else(|| match Op::decode(bytes.clone()) {
         Ok(op) => shown(&op),
         Err(e) => format!("a command that {e}"),
@@ -72,7 +73,7 @@ fn shown(op: &Op) -> String {
         Op::Append { key, value } => format!("APPEND {} {}", text(key), text(value)),
         Op::Add { key, by } => format!("INCRBY {} {by}", text(key)),
         Op::GetDel { key } => format!("GETDEL {}", text(key)),
-        // Conditions, transactions, and what will be added: as the server's own code prints them.
+        // Fall back to `Debug` for conditional commands, transactions and future commands.
         other => shortened(&format!("{other:?}")),
     }
 }
@@ -118,7 +119,7 @@ mod tests {
         assert_eq!(Decode::RaftKv.of(&Payload::no_op()), "no-op: begins a leader's term");
     }
 
-    /// What the server writes: the same commands behind the first bytes of a session's request.
+    /// The server wraps each command in a session request.
     #[test]
     fn commands_are_read_with_and_without_a_session() {
         let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
@@ -144,7 +145,7 @@ mod tests {
 
     #[test]
     fn what_is_none_of_its_entries_is_said_to_be_none() {
-        assert!(Decode::RaftKv.of(b"").contains("no entry of hardlog-raft"));
+        assert!(Decode::RaftKv.of(b"").contains("not a hardlog-raft entry"));
         assert!(Decode::RaftKv.of(&[9, 9]).contains("kind Some(9)"));
         assert!(Decode::RaftKv.of(&[1, 77]).contains("cannot be decoded"));
     }

@@ -1,4 +1,4 @@
-//! `diff`: the logs of several replicas, entry by entry.
+//! `diff`: compares the logs of several replicas entry by entry.
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use crate::{
     table::{Side, Table},
 };
 
-/// What `diff` takes.
+/// Arguments of `diff`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
@@ -101,7 +101,7 @@ fn difference(difference: &Difference, dirs: &[PathBuf]) -> Value {
             Broken::Bytes(index) => ("log matching: other bytes", index),
             Broken::Behind(index) => ("log matching: equal behind a difference", index),
             Broken::Committed(index) => ("state machine safety", index),
-            _ => ("something this version has no word for", difference.index),
+            _ => ("unknown violation", difference.index),
         };
         json!({ "what": what, "index": index, "says": broken.to_string() })
     });
@@ -120,7 +120,7 @@ fn findings(report: &DiffReport, dirs: &[PathBuf]) -> Value {
     rows.map(|(finding, difference)| json::finding(finding, &dirs[difference.replicas.1])).collect()
 }
 
-/// How many entries a replica lacks that the longest log holds.
+/// Returns the number of entries by which a replica trails the most advanced one.
 fn behind(replica: &Replica, report: &DiffReport) -> u64 {
     let next = |replica: &Replica| replica.report.summary.window.map_or(0, |(_, next)| next);
     let longest = report.replicas.iter().map(next).max().unwrap_or(0);
@@ -135,7 +135,7 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
         ("term", Right),
         ("vote", Right),
         ("commit", Right),
-        ("behind", Right),
+        ("lag", Right),
         ("", Left),
     ]);
     for (replica, dir) in report.replicas.iter().zip(dirs) {
@@ -153,16 +153,13 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
     }
     crate::ls::print(&table, out)?;
     let common = report.common.map_or("none".to_owned(), number::span);
-    out.line(&format!("  the same in all  {common}"))?;
+    out.line(&format!("  identical in all replicas: {common}"))?;
     for difference in &report.differences {
         one(difference, dirs, out)?;
     }
     for (replica, dir) in report.replicas.iter().zip(dirs).filter(|(r, _)| r.missing > 0) {
         let missing = number::count_of(replica.missing, "entry", "entries");
-        out.line(&format!(
-            "  ? {missing} of {} cannot be read, and were not compared",
-            title(dir)
-        ))?;
+        out.line(&format!("  ? {missing} of {} could not be read or compared", title(dir)))?;
     }
     let (tone, word) = match report.is_consistent() {
         true => (Tone::Good, "CONSISTENT"),
@@ -194,7 +191,7 @@ fn one(difference: &Difference, dirs: &[PathBuf], out: &mut Out) -> io::Result<(
     let index = number::grouped(difference.index);
     out.line(&format!("      entry {index} has term {left} in {a} and term {right} in {b}"))?;
     match difference.breaks {
-        None => out.line("      not committed by both: the next leader settles it"),
+        None => out.line("      not committed on both: the next leader will resolve this"),
         Some(broken) => out.paragraph("      ", &broken.to_string()),
     }
 }

@@ -1,4 +1,5 @@
-//! `dump`: the log row by row, as it was written. Nothing is collected: a log of any size streams.
+//! `dump`: prints the log's contents in the order in which they were written. Rows are streamed, so
+//! memory use does not depend on the size of the log.
 
 use std::{
     cell::RefCell,
@@ -25,7 +26,7 @@ use crate::{
     verify,
 };
 
-/// Characters of a payload that are shown where nobody asked for all of them.
+/// Number of payload bytes shown if `--value` is not given.
 const GLIMPSE: usize = 28;
 
 #[derive(Debug, clap::Args)]
@@ -51,13 +52,13 @@ pub(crate) struct Args {
     /// Show new entries as they are written, until Ctrl-C. Not with --format json.
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Decode payloads; replaces their bytes.
+    /// Show decoded commands instead of raw payloads.
     #[arg(long, value_enum)]
     pub(crate) decode: Option<Decode>,
     /// Show each batch before its entries.
     #[arg(long)]
     pub(crate) batches: bool,
-    /// How payloads are shown. By default their beginning as text, and in JSON as base64.
+    /// Payload encoding. Defaults to a short text preview, or to base64 in JSON.
     #[arg(long, value_enum)]
     pub(crate) value: Option<Value>,
     #[command(flatten)]
@@ -65,7 +66,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// The last so many entries of a log, with or without their payloads.
+    /// Returns the arguments for dumping the last `tail` entries, with or without payloads.
     pub(crate) fn of_the_last(dir: &Path, tail: u64, payloads: bool) -> Self {
         Self {
             dir: dir.to_path_buf(),
@@ -120,19 +121,21 @@ impl Kind {
 /// How a payload is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Value {
-    /// Not at all.
+    /// Omit the payload.
     None,
-    /// As text; other bytes are escaped.
+    /// Text, with non-printable bytes escaped.
     Utf8,
-    /// Two digits per byte.
+    /// Hexadecimal.
     Hex,
-    /// RFC 4648.
+    /// Base64 (RFC 4648).
     Base64,
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     if args.follow && out.format == Format::Json {
-        return Err(Failure::Usage("one object cannot be followed: --format ndjson".to_owned()));
+        return Err(Failure::Usage(
+            "--follow cannot produce a single JSON object; use --format ndjson".to_owned(),
+        ));
     }
     let source = Source::open(&args.dir)?;
     if let Some(id) = args.segment
@@ -189,7 +192,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     Ok(code)
 }
 
-/// Why no entry was shown, and what there is.
+/// Explains why no entry was printed, and which entries the log contains.
 fn nothing(args: &Args, window: Option<(u64, u64)>) -> String {
     let holds = match window {
         Some((first, next)) if first < next => {
@@ -198,11 +201,11 @@ fn nothing(args: &Args, window: Option<(u64, u64)>) -> String {
         Some((first, _)) => {
             format!("the log is empty, the next entry is {}", number::grouped(first))
         }
-        None => "what the log holds is not known".to_owned(),
+        None => "the log's index range is unknown".to_owned(),
     };
     let filtered = args.term.is_some() || args.segment.is_some() || !args.kind.is_empty();
     let asked = match &args.indexes {
-        _ if filtered => "nothing is as asked for".to_owned(),
+        _ if filtered => "no rows match the filters".to_owned(),
         Some(asked) if asked.start() == asked.end() => {
             format!("no entry {}", number::grouped(*asked.start()))
         }
@@ -235,14 +238,14 @@ fn close(args: &Args, out: &mut Out, (rows, code): (u64, u8)) -> io::Result<()> 
     }
 }
 
-/// The one object of `--format json` begins with the first row: a failure before it is an object of
-/// its own.
+/// Starts the `--format json` object. This is deferred until the first row, so that an earlier
+/// failure can be reported as an ordinary error object.
 fn open(args: &Args, out: &mut Out) -> io::Result<()> {
     let dir = json!(args.dir.display().to_string());
     out.raw(&format!("{{\"schema\": \"wal-tool.dump/1\", \"dir\": {dir}, \"rows\": ["))
 }
 
-/// Ends the one object where a failure ended the dump.
+/// Closes the `--format json` object after a failure in the middle of the dump.
 fn cut_short(out: &mut Out, rows: u64, failure: &Failure) -> Ended {
     let (code, text) = failure.says();
     let text = text.unwrap_or_default();
@@ -253,24 +256,24 @@ fn cut_short(out: &mut Out, rows: u64, failure: &Failure) -> Ended {
     Ok(code)
 }
 
-/// Prints rows as they come.
+/// Filters and prints rows as they are read.
 struct Printer<'a> {
     args: &'a Args,
     out: &'a mut Out,
-    /// Of the last batch: markers and State repeat what is known.
+    /// Kind of the batch that the current rows belong to.
     kind: BatchKind,
     rows: u64,
-    /// How many of them are entries.
+    /// Number of printed rows that are entries.
     entries: u64,
     failed: Option<io::Error>,
-    /// Where a line is put together.
+    /// Reusable buffer for formatting a line.
     line: Vec<u8>,
 }
 
 impl Printer<'_> {
-    /// Shows what is there and then what is written, until somebody ends it.
+    /// Prints the existing rows and then new ones as they are written, until interrupted.
     fn follow(mut self, fs: &dyn Fs, options: &DumpOptions) -> Ended {
-        /// Between two looks at a log to which nothing was written.
+        /// Polling interval while the log is idle.
         const PAUSE: Duration = Duration::from_millis(100);
         let printer = RefCell::new(&mut self);
         let each = &mut |row: Row<'_>| printer.borrow_mut().row(&row);
@@ -303,7 +306,7 @@ impl Printer<'_> {
         let asked = self.args.batches || self.args.segment.is_some();
         let hidden = match row {
             Row::Batch(_) => !self.args.batches,
-            // State and markers repeat what other batches said.
+            // State batches and markers only repeat earlier changes, so hide them by default.
             Row::Change(..) => !asked && self.kind != BatchKind::Batch,
             _ => false,
         };
@@ -359,7 +362,7 @@ impl Printer<'_> {
         }
     }
 
-    /// An entry as JSON, without a tree in between: most of a dump is entries.
+    /// Prints an entry as JSON. This is the hot path, so it avoids building a `serde_json::Value`.
     fn entry_json(&mut self, entry: &EntryRow<'_>) -> io::Result<()> {
         let EntryRow { id, segment, offset, payload, sound, .. } = *entry;
         let mut line = std::mem::take(&mut self.line);
@@ -402,9 +405,9 @@ impl Printer<'_> {
         written
     }
 
-    /// An entry for people, without a string in between: most of a dump is entries.
+    /// Prints an entry as text. This is the hot path, so it avoids allocating a `String`.
     fn entry(&mut self, entry: &EntryRow<'_>) -> io::Result<()> {
-        /// Columns of the index.
+        /// Width of the index column.
         const WIDTH: usize = 12;
         let EntryRow { id, segment, offset, payload, sound, .. } = *entry;
         let mut line = std::mem::take(&mut self.line);
@@ -442,7 +445,7 @@ impl Printer<'_> {
     }
 }
 
-/// A payload for people, behind what is in `line`.
+/// Appends a payload to `line` in the requested encoding.
 fn value_into(line: &mut Vec<u8>, asked: Value, payload: &[u8]) {
     match asked {
         Value::None => {}
@@ -456,14 +459,14 @@ fn value_into(line: &mut Vec<u8>, asked: Value, payload: &[u8]) {
     }
 }
 
-/// A payload for people.
+/// Formats a payload for text output.
 pub(crate) fn value(asked: Value, payload: &[u8]) -> String {
     let mut line = Vec::new();
     value_into(&mut line, asked, payload);
-    String::from_utf8(line).expect("all that is put there is text")
+    String::from_utf8(line).expect("every payload encoding produces UTF-8")
 }
 
-/// A payload for programs: the name of the field, and its text.
+/// Returns the JSON field name and value for a payload, or `None` if it is omitted.
 pub(crate) fn value_json(value: Option<Value>, payload: &[u8]) -> Option<(&'static str, String)> {
     match value.unwrap_or(Value::Base64) {
         Value::None => None,
@@ -487,7 +490,7 @@ fn changed(change: &ChangeRow) -> String {
         }
         ChangeRow::TruncateFrom(from) => format!("truncate from {}", number::grouped(*from)),
         ChangeRow::TrimBefore(first) => format!("trim before {}", number::grouped(*first)),
-        ChangeRow::Reset(first) => format!("reset: go on at {}", number::grouped(*first)),
+        ChangeRow::Reset(first) => format!("reset: next index {}", number::grouped(*first)),
         ChangeRow::SnapshotMark(mark) => format!(
             "snapshot of entry {} (term {}), {}",
             number::grouped(mark.id.index),
@@ -498,12 +501,14 @@ fn changed(change: &ChangeRow) -> String {
             format!("refill of entry {} (term {})", number::grouped(id.index), id.term)
         }
         ChangeRow::AcknowledgeLoss => "loss acknowledged".to_owned(),
-        ChangeRow::Created(first) => format!("the group begins at {}", number::grouped(*first)),
-        ChangeRow::Destroyed => "the group is removed".to_owned(),
-        ChangeRow::Carried(first, last) => {
-            format!("{} carried here from an older segment", number::span((*first, *last)))
+        ChangeRow::Created(first) => {
+            format!("group created, first index {}", number::grouped(*first))
         }
-        _ => "a section this version may skip".to_owned(),
+        ChangeRow::Destroyed => "group removed".to_owned(),
+        ChangeRow::Carried(first, last) => {
+            format!("entries {} rewritten from an older segment", number::span((*first, *last)))
+        }
+        _ => "unknown optional section".to_owned(),
     }
 }
 
@@ -526,7 +531,7 @@ fn as_json(row: &Row<'_>, dir: &Path) -> Json {
             }
             object
         }
-        // Entries have a way of their own.
+        // Entries are formatted by `Printer::entry_json`.
         Row::Damage(finding) => {
             let mut object = json::finding(finding, dir);
             if let Some(fields) = object.as_object_mut() {

@@ -1,67 +1,67 @@
-//! The exit codes, which are the same for every command, and the failures behind them.
+//! Exit codes, and the failures that map to them.
 //!
-//! Above: every command. Below: nothing. The codes are API: scripts compare them.
+//! The codes mean the same for every command. They are a stable API, because scripts compare them.
 
 use std::io;
 
 use hardlog::{Error, repair::RepairError};
 
-/// What a command ends with: an exit code, or a failure that has one by its kind.
+/// The result of a command: an exit code, or a failure whose variant determines the exit code.
 pub(crate) type Ended = Result<u8, Failure>;
 
-/// Nothing is wrong.
+/// No problems were found.
 pub(crate) const CLEAN: u8 = 0;
-/// Only what opening the log heals by itself.
+/// The only problems found are ones that the next open recovers from automatically.
 pub(crate) const HEALS: u8 = 1;
-/// The question makes no sense.
+/// The arguments are invalid.
 pub(crate) const USAGE: u8 = 2;
-/// Damage that an open does not heal, or replicas that contradict each other.
+/// The log has damage that an open cannot recover from, or replicas contradict each other.
 pub(crate) const DAMAGED: u8 = 3;
-/// Something could not be read or written, or is no log.
+/// An I/O operation failed, or the path does not contain a log.
 pub(crate) const UNREADABLE: u8 = 4;
-/// A live process has the log open, and this command writes.
+/// The command needs to write, but another process has the log open.
 pub(crate) const LOCKED: u8 = 5;
-/// A safety rail said no.
+/// A safety check refused the operation.
 pub(crate) const REFUSED: u8 = 6;
-/// A newer version wrote it.
+/// The log was written in a newer format.
 pub(crate) const NEWER: u8 = 7;
 
-/// Somebody asked to stop.
+/// The command was interrupted by a signal.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// Stands under the help of every command.
+/// Printed after the help of every command.
 pub(crate) const CODES: &str = "\
 Exit codes:
   0    clean
-  1    something that the next open heals by itself (unproven tail, stale temporary file)
-  2    wrong arguments
-  3    damage that an open does not heal (start the node first), or replicas differ
+  1    the next open recovers automatically (torn tail, stale temporary file)
+  2    invalid arguments
+  3    damage that needs peers or a repair (start the node first), or replicas conflict
   4    I/O error, or not a log
-  5    a process has the log open, and the command writes
+  5    the command needs to write, but another process has the log open
   6    refused for safety; nothing was changed
   7    written by a newer version
   130  interrupted
-A closed pipe is no failure.";
+A closed pipe is not a failure.";
 
-/// Why a command could not do its work.
+/// The reason why a command failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The engine could not.
+    /// The storage engine returned an error.
     Log(Error),
     /// The output could not be written.
     Output(io::Error),
-    /// Something beside the log could not be read or written.
+    /// An I/O operation outside the engine failed, for example on an export or a manifest.
     Io(String),
-    /// The question makes no sense.
+    /// The arguments are invalid.
     Usage(String),
-    /// What was asked for is damaged.
+    /// The requested data is damaged.
     Damaged(String),
-    /// It would do harm.
+    /// The operation is unsafe, or its input was rejected.
     Refused(String),
 }
 
 impl Failure {
-    /// The exit code, and what to say on standard error, if anything.
+    /// Returns the exit code and the message for standard error. A closed pipe has no message.
     pub(crate) fn says(&self) -> (u8, Option<String>) {
         let (code, text) = match self {
             Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => return (CLEAN, None),

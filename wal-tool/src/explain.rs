@@ -1,4 +1,4 @@
-//! `explain`: cause, danger and remedy of each finding code.
+//! `explain`: describes the cause, risk and remedy of each finding code.
 
 use hardlog::inspect::Code;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::{
     out::{Out, Tone},
 };
 
-/// One page.
+/// The explanation of one code. The first sentence of `cause` also appears in docs/wal-tool.md.
 struct Page {
     cause: &'static str,
     danger: &'static str,
@@ -21,13 +21,14 @@ const fn page(cause: &'static str, danger: &'static str, action: &'static str) -
     Page { cause, danger, action }
 }
 
-/// The ways out of damage, the same for every kind.
-const WAYS_OUT: &str = "Start the node first: it may heal from the others. If it does not, wal-tool repair \
-DIR shows what can be done and what would be lost, and changes nothing. The ways out, in this order: \
-fetch what is missing from a healthy replica (--from-replica); rebuild this node under a new id from the \
-others; only if there is no other replica, accept the loss (--accept-loss).";
+/// The remedy shared by most kinds of damage.
+const WAYS_OUT: &str = "Start the node first: it may repair itself from its peers. If it does \
+    not, run wal-tool repair DIR, which shows a plan and any data loss without changing anything. \
+    The options, in order of preference: copy the missing data from a healthy replica \
+    (--from-replica); replace the node with an empty one under a new id; or, only if no other \
+    replica exists, accept the loss (--accept-loss).";
 
-/// What `explain` takes.
+/// Arguments of `explain`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
@@ -40,7 +41,10 @@ pub(crate) fn run(code: &str, out: &mut Out) -> Ended {
         Code::ALL.to_vec()
     } else {
         let unknown = || {
-            Failure::Usage(format!("no code {code}; `{} explain all` lists them", next::program()))
+            Failure::Usage(format!(
+                "unknown code {code}; `{} explain all` lists the codes",
+                next::program()
+            ))
         };
         vec![Code::parse(code).ok_or_else(unknown)?]
     };
@@ -54,7 +58,7 @@ pub(crate) fn run(code: &str, out: &mut Out) -> Ended {
         }
         let name = out.toned(Tone::Strong, code.name());
         out.line(&format!("{name}  {}", code.title()))?;
-        for (label, text) in [("cause", cause), ("danger", danger), ("do", action)] {
+        for (label, text) in [("cause", cause), ("danger", danger), ("action", action)] {
             for (at, line) in number::wrapped(text, 70).iter().enumerate() {
                 let label = if at == 0 { label } else { "" };
                 out.line(&format!("  {label:<7} {line}"))?;
@@ -64,7 +68,7 @@ pub(crate) fn run(code: &str, out: &mut Out) -> Ended {
     Ok(CLEAN)
 }
 
-/// One object a page in ndjson, one with all pages in JSON where there are several.
+/// Prints one object per code, except that `--format json` combines several codes in one object.
 fn objects(codes: &[Code], out: &mut Out) -> Ended {
     let page = |code: &Code| {
         let Page { cause, danger, action } = about(*code);
@@ -103,14 +107,14 @@ fn about(code: Code) -> Page {
 fn heals(code: Code) -> Page {
     match code {
         Code::W101 => page(
-            "The last bytes of the log are no valid batch, and nothing behind them states that \
-             they were durable. A power cut or a kill during a write leaves exactly this. Rot of \
-             the very last batch can look the same.",
-            "None, if the disk keeps its promises: everything acknowledged was synced, and a \
-             later batch or marker proves that. The log reports which entries may be lost (`maybe \
-             lost`) until somebody acknowledges it.",
-            "Start the node. It continues without these bytes. If this is the only replica, look \
-             at them first: wal-tool dump DIR --batches.",
+            "The log ends with an invalid batch, and no later record shows that it was synced. \
+             This is normal after a power cut or a crash during a write. Corruption of the very \
+             last batch can look the same.",
+            "None, provided that the disk preserves synced data: every acknowledged write was \
+             synced, and a later batch or marker records that. The log reports the entries that \
+             may be lost (`maybe lost`) until the application acknowledges the loss.",
+            "Start the node, which discards these bytes. If this is the only replica, inspect \
+             them first with wal-tool dump DIR --batches.",
         ),
         Code::W107 => page(
             "The newest segment is shorter than any crash can leave it. An interrupted copy is the \
@@ -121,38 +125,38 @@ fn heals(code: Code) -> Page {
              and add a new one under a new id.",
         ),
         Code::W102 => page(
-            "A marker is missing, and the batches behind it continue in order. A marker only \
-             repeats what other batches say.",
+            "A marker is missing, but the batches after it are in sequence. A marker only repeats \
+             information from other batches.",
             "None.",
-            "Nothing. If it comes back, look at the disk.",
+            "None. If it happens again, check the disk.",
         ),
         Code::W103 => page(
-            "An unfinished file, or a file that a trim or a recovery no longer needed and had no \
-             time to remove.",
-            "None: the chain of segments does not name it.",
-            "Nothing: the next open removes it. Never delete segment files by hand.",
+            "A temporary file is incomplete, or a trim or recovery stopped before it deleted an \
+             obsolete file.",
+            "None: no segment of the log refers to the file.",
+            "None: the next open removes the file. Never delete segment files manually.",
         ),
         Code::W104 => page(
-            "The index file beside a sealed segment is missing, torn, or speaks of another segment. \
-             It is derived from the segment and not synced with care.",
-            "None: an open scans the segment instead, which takes longer, and writes the index \
-             anew.",
-            "Nothing.",
+            "The index file of a sealed segment is missing, torn, or belongs to another segment. \
+             Index files are derived from segments and need not be durable.",
+            "None: the next open scans the segment instead, which is slower, and rebuilds the \
+             index file.",
+            "None.",
         ),
         Code::W106 => page(
-            "An open found damage that hit a group of a directory with many, and stopped that group \
-             alone. The damaged file is kept in quarantine/.",
-            "The group may have lost entries or a vote, so nobody gets its log any more. The other \
-             groups work.",
-            "Remove the group, add it again under its key, and let it join its peers as a new member: \
-             it takes a snapshot from one of them. The log that every directory has cannot be removed: \
-             wal-tool repair DIR mends it.",
+            "An earlier open found damage in one group of a multi-group directory and disabled \
+             that group. The damaged file is kept in quarantine/.",
+            "The group may have lost entries or a vote, so its log cannot be opened. The other \
+             groups are unaffected.",
+            "Remove the group, add it again under the same key, and let it join its peers as a \
+             new member, which receives a snapshot from one of them. The directory's default log \
+             cannot be removed; fix it with wal-tool repair DIR.",
         ),
         _ => page(
-            "Damaged bytes that no longer count: the entries were trimmed, truncated, or supplied \
-             anew; or only padding is damaged.",
-            "None for the log. But the disk has lost data.",
-            "Nothing for the log. Check the disk (smartctl, dmesg) before it loses more.",
+            "The damage affects only padding, or entries that have since been trimmed, truncated \
+             or refilled.",
+            "None for the log, but the disk has lost data.",
+            "The log needs no repair. Check the disk (smartctl, dmesg) before it loses more data.",
         ),
     }
 }
@@ -160,36 +164,36 @@ fn heals(code: Code) -> Page {
 fn batches(code: Code) -> Page {
     match code {
         Code::W202 => page(
-            "The bytes of an entry differ from their checksum, while the head of their batch is \
-             good. The entry's index and term are known, and something later proves that it was \
-             durable: this is rot or a misdirected write, not a torn one.",
-            "The entry may have been acknowledged. If it lies at or below the commit index it was. \
-             Truncating there would take back what clients were told.",
+            "An entry's payload does not match its checksum. The batch header is valid, so the \
+             entry's index and term are known. A later record shows that the entry was synced, so \
+             this is bit rot or a misdirected write rather than a torn write.",
+            "The entry may have been acknowledged, and certainly was if it is at or below the \
+             commit index. Truncating the log there would discard writes that clients were told \
+             had succeeded.",
             WAYS_OUT,
         ),
         Code::W203 => page(
-            "A head names more bytes than the file or the limit of this segment can hold.",
-            "As for W201: the content of the batch is unknown.",
+            "A batch header specifies a length that exceeds the file or the segment's size limit.",
+            "As for W201: the contents of the batch are unknown.",
             WAYS_OUT,
         ),
         Code::W204 => page(
-            "Every checksum of the batch is right, but no version of this log writes such a \
-             batch.",
-            "A faulty version wrote it, or somebody edited the file. The engine refuses the log.",
-            "Keep a copy and report it. Then as for other damage: fetch from a healthy replica, or \
-             rebuild the node under a new id.",
+            "A batch has valid checksums, but contents that no version of hardlog writes.",
+            "The batch was written by faulty software, or the file was edited. The engine refuses \
+             to open the log.",
+            "Keep a copy and report the problem. Then repair the log from a healthy replica, or \
+             replace the node under a new id.",
         ),
         Code::W205 => page(
-            "A valid batch stands where another sequence was expected: batches between are missing.",
-            "Whole batches are lost that were durable; they may have held entries, votes or \
-             truncations.",
+            "A valid batch has an unexpected sequence number, so batches before it are missing.",
+            "Synced batches are lost. They may have contained entries, votes or truncations.",
             WAYS_OUT,
         ),
         _ => page(
-            "The head of a batch differs from its checksum, or zeros stand where a batch was, and \
-             something later proves that it was durable.",
-            "The content of the batch is unknown: entries, a truncation, or a vote. The engine \
-             refuses the log, in every mode.",
+            "A batch header is zeroed or does not match its checksum, and a later record shows \
+             that the batch was synced.",
+            "The contents of the batch are unknown: it may have contained entries, a truncation \
+             or a vote. The engine refuses to open the log in every mode.",
             WAYS_OUT,
         ),
     }
@@ -198,29 +202,32 @@ fn batches(code: Code) -> Page {
 fn chain(code: Code) -> Page {
     match code {
         Code::W301 => page(
-            "A segment is missing. Its successor names it, or an index file proves that it had a \
-             successor. Somebody deleted it, a restore left it out, or the directory lost a name.",
-            "All entries of that file are missing.",
-            "Start the node first: it may heal from the others. If it does not, look for the file: in \
-             backups, in the trash, in lost+found. Put back exactly that file. Otherwise: wal-tool \
-             repair DIR --from-replica PEER, or rebuild this node under a new id from the others.",
+            "A segment file is missing. Either the next segment refers to it, or an index file \
+             shows that it existed. It was deleted, omitted from a restore, or lost by the file \
+             system.",
+            "All entries in that file are missing.",
+            "Start the node first: it may repair itself from its peers. If it does not, look for \
+             the file in backups, the trash and lost+found, and restore exactly that file. \
+             Otherwise run wal-tool repair DIR --from-replica PEER, or replace the node under a \
+             new id.",
         ),
         Code::W302 => page(
-            "A segment is not the one that its successor names (another salt), or is shorter than \
-             its successor states. Files of two copies of a directory were mixed, or one was cut.",
-            "Entries may be missing or belong to another history.",
-            "Find out where the files came from. Never mix the files of two copies of a log.",
+            "A segment's salt or length does not match what the next segment records about it. \
+             Files from two copies of the directory were mixed, or a file was truncated.",
+            "Entries may be missing or belong to a different history.",
+            "Find out where the files came from. Never mix files from two copies of a log.",
         ),
         Code::W303 => page(
-            "The file carries the id of another log.",
-            "None: the file says nothing about this node.",
-            "Move it away and find out how it got here. Then look for the file that belongs here.",
+            "The file has the id of a different log.",
+            "The file contains no data of this node, so it cannot be used.",
+            "Move the file away and find out where it came from. Then look for the file that it \
+             replaced.",
         ),
         _ => page(
-            "A segment's header stands twice in the file. One copy is bad (a warning: the other \
-             serves), both are bad, or they differ.",
-            "If both copies are bad, nothing in the file can be checked, since all its checksums \
-             depend on the header.",
+            "One or both copies of a segment header are invalid, or the copies differ. A single \
+             invalid copy is only a warning, because the engine uses the other.",
+            "If both copies are invalid, nothing in the file can be verified, because all of its \
+             checksums depend on the header.",
             WAYS_OUT,
         ),
     }
@@ -229,27 +236,27 @@ fn chain(code: Code) -> Page {
 fn meaning(code: Code) -> Page {
     match code {
         Code::W401 => page(
-            "Entries do not continue where the ones before them end.",
-            "Batches are missing, or a faulty program wrote them like this. The engine refuses \
-             the log.",
+            "Entry indexes are not contiguous.",
+            "Batches are missing, or faulty software wrote the log. The engine refuses to open \
+             it.",
             WAYS_OUT,
         ),
         Code::W402 => page(
-            "An entry has a lower term than the one before it. Raft never makes such a log.",
+            "An entry has a lower term than the previous entry. Raft never produces such a log.",
             "This replica may disagree with the others about committed entries.",
-            "Compare it with the other replicas before it takes part again.",
+            "Compare it with the other replicas (wal-tool diff) before it rejoins the cluster.",
         ),
         Code::W403 => page(
-            "The commit index lies beyond the last entry: committed entries are missing.",
-            "This node has forgotten entries that it once confirmed. If it votes, a leader could \
-             be elected that never had them.",
-            "Do not let it vote: rebuild it under a new id from the others.",
+            "The commit index is greater than the last index, so committed entries are missing.",
+            "This node has lost entries that it acknowledged. If it votes, it could help elect a \
+             leader that lacks them.",
+            "Do not let the node vote. Replace it under a new id.",
         ),
         _ => page(
-            "The term of the hard state is below that of an entry. A promise was forgotten, or \
-             the program that uses the log did not save it.",
+            "The term in the hard state is lower than the term of an entry. A hard state update \
+             was lost, or the application did not save it.",
             "The node might vote twice in one term.",
-            "Do not let it vote: rebuild it under a new id from the others.",
+            "Do not let the node vote. Replace it under a new id.",
         ),
     }
 }
@@ -257,22 +264,23 @@ fn meaning(code: Code) -> Page {
 fn replicas(code: Code) -> Page {
     match code {
         Code::W601 => page(
-            "Two replicas hold different entries at an index that both call committed. Raft never \
-             does that: one of the logs was edited, mixed up, restored from an older copy, or lost \
-             a promise; or the program broke a rule.",
-            "Clients were told one thing by one replica and another by the other. State machines \
+            "Two replicas have different entries at an index that both consider committed. Raft \
+             never allows this. One of the logs was edited, swapped, restored from an older copy \
+             or lost its hard state, or the application violated the protocol.",
+            "The replicas may have given clients conflicting results, and their state machines \
              have diverged.",
-            "Stop the replicas. Keep all directories. Find the one that differs from the majority, \
-             and how it came to do so, before anything is rebuilt: wal-tool dump A..B on each.",
+            "Stop the replicas and keep all directories. Before rebuilding anything, find out \
+             which replica differs from the majority and why: run wal-tool dump DIR A..B on each.",
         ),
         _ => page(
-            "Two replicas hold different entries above what both call committed. As a note this is \
-             what elections leave: entries that an old leader could not get to a majority. As an \
-             error the two agree on an entry behind the difference, or on index and term and not on \
-             the bytes: that breaks Log Matching.",
-            "None for the note: the next leader overwrites these entries. For the error: a leader \
-             could take different logs for equal.",
-            "Nothing for the note. For the error, as for W601.",
+            "Two replicas have different entries at an index that at least one of them has not \
+             committed. As a note, this is the normal result of an election: a former leader \
+             failed to replicate the entries to a majority. As an error, it violates Log \
+             Matching: the replicas agree on a later entry, or have different payloads for the \
+             same index and term.",
+            "None for a note, because the next leader overwrites these entries. For an error, a \
+             leader could mistake different logs for identical ones.",
+            "None for a note. For an error, proceed as for W601.",
         ),
     }
 }
@@ -280,32 +288,33 @@ fn replicas(code: Code) -> Page {
 fn snapshots(code: Code) -> Page {
     match code {
         Code::W502 => page(
-            "The log marks a snapshot as complete, and there is no such file. The mark is written \
-             only when the file is durable under its name, so somebody removed it.",
-            "The entries that it covers are gone from the log. Starting with an empty state machine \
-             would be silent loss, so the engine refuses.",
-            "Start the node first: it may take one from the others. If it does not, put the file back \
-             from a backup, copy it from a replica (wal-tool repair DIR --from-replica PEER), or \
-             rebuild this node from the others.",
+            "The log refers to a snapshot whose file is missing. A snapshot is marked in the log \
+             only after its file is durable, so the file was deleted later.",
+            "The entries that the snapshot covers may have been trimmed from the log. Starting \
+             with an empty state machine would silently lose them, so the engine refuses.",
+            "Start the node first: it may fetch a snapshot from its peers. If it does not, \
+             restore the file from a backup, copy it from a replica (wal-tool repair DIR \
+             --from-replica PEER), or replace the node.",
         ),
         Code::W503 => page(
-            "A snapshot file has no valid trailer. Files get their name only when they are \
-             complete, so it was cut short afterwards.",
+            "A snapshot file has no valid trailer. Snapshots are renamed into place only when \
+             complete, so the file was truncated or damaged later.",
             "As for W501.",
             "As for W501.",
         ),
         Code::W504 => page(
-            "The log begins behind the newest marked snapshot: the entries between are nowhere.",
+            "The entries between the newest marked snapshot and the start of the log are missing.",
             "The state machine cannot be brought up to date from this disk.",
-            "Let the leader send a newer snapshot, or rebuild this node.",
+            "Let the leader send a newer snapshot, or replace the node.",
         ),
         _ => page(
-            "A snapshot file differs from its checksums.",
-            "If it is the newest marked snapshot, the state machine cannot be restored from it; \
-             an older one serves only if the log reaches back to it. The log does not need any \
-             other snapshot.",
-            "Start the node first: it may take one from the others. If it does not, copy it from a \
-             replica (wal-tool repair DIR --from-replica PEER), or rebuild this node.",
+            "A snapshot file does not match its checksums.",
+            "If this is the newest marked snapshot, the state machine cannot be restored from it. \
+             An older snapshot is usable only if the log still has all entries after it. Damage \
+             to any other snapshot does not affect the log.",
+            "Start the node first: it may fetch a snapshot from its peers. If it does not, copy \
+             the snapshot from a replica (wal-tool repair DIR --from-replica PEER), or replace \
+             the node.",
         ),
     }
 }

@@ -1,14 +1,14 @@
-//! `export`: the log as lines of JSON, from which `import` makes an equal one.
+//! `export`: writes the log as newline-delimited JSON, from which `import` can recreate it.
 //!
 //! ```text
-//!   header   window, id before it, hard state, metadata, what snapshot it counts on
-//!   snapshot its payload in pieces                    (row "snapshot")
-//!   entries  in order                                 (row "entry")
-//!   end      how many, and a checksum of all bytes before      (row "end")
+//!   "header"     index range, previous entry id, hard state, metadata, marked snapshot
+//!   "snapshot"   length and metadata of the marked snapshot; "piece" rows hold its payload
+//!   "entry"      one row per entry, in index order
+//!   "end"        number of entries, and a checksum of all preceding bytes
 //! ```
 //!
-//! It holds what a log means and not how it lies on the disk: no log id, no segment, no salt. So the
-//! export of an import is the same text again.
+//! An export has the log's logical contents but no physical details such as the log id, segments or
+//! salts. Exporting an imported log therefore reproduces the same text.
 
 use std::{
     io::{self, Read, Write},
@@ -33,12 +33,12 @@ use crate::{
     snapshot::store,
 };
 
-/// Payload bytes of a snapshot on one line.
+/// Snapshot payload bytes per line.
 const PIECE: usize = 192 << 10;
-/// Bytes that are collected before they are written.
+/// Size of the output buffer, in bytes.
 const BUFFER: usize = 256 << 10;
 
-/// What `export` takes.
+/// Arguments of `export`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
@@ -61,7 +61,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     let report = window.report();
     if report.summary.window.is_none() {
         let (dir, next) = (args.dir.display(), next::verify(&args.dir));
-        let text = format!("{dir}: what the log holds is not known; see {next}");
+        let text = format!("cannot export {dir}: the log's index range is unknown; run {next}");
         return Err(Failure::Damaged(text));
     }
     let mut file = args.output.as_deref().map(FreshFile::new).transpose()?;
@@ -106,7 +106,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
         file.done()?;
     }
     if damaged {
-        eprintln!("wal-tool: the export has holes; see {}", next::verify(&args.dir));
+        eprintln!("wal-tool: the export is incomplete; run {}", next::verify(&args.dir));
     }
     if let Some(hint) = groups::hint(window.report(), &args.dir) {
         eprintln!("wal-tool: the log is empty; {hint}");
@@ -139,7 +139,7 @@ fn header(summary: &Summary) -> Value {
     })
 }
 
-/// Writes the marked snapshot, if there is one; false where it cannot be read whole.
+/// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
 fn snapshot(
     (dir, whose): (&Path, Whose),
     report: &VerifyReport,
@@ -168,7 +168,7 @@ fn snapshot(
     }
 }
 
-/// Lines on their way, with a checksum of all of them.
+/// Buffers the lines of an export and maintains their checksum.
 pub(crate) struct Lines<'a> {
     to: Box<dyn Write + 'a>,
     line: Vec<u8>,
@@ -198,9 +198,9 @@ impl<'a> Lines<'a> {
         self.pass(BUFFER)
     }
 
-    /// Passes on what was collected once it is `enough`.
-    fn pass(&mut self, enough: usize) -> io::Result<()> {
-        if self.line.len() < enough {
+    /// Flushes the buffer if it contains at least `threshold` bytes.
+    fn pass(&mut self, threshold: usize) -> io::Result<()> {
+        if self.line.len() < threshold {
             return Ok(());
         }
         self.sum.update(&self.line);
@@ -210,7 +210,8 @@ impl<'a> Lines<'a> {
         Ok(())
     }
 
-    /// The last line: how many entries, where there are any to count, and a checksum of all bytes.
+    /// Writes the final line, with the entry count (if given) and the checksum of all earlier
+    /// lines.
     pub(crate) fn end(mut self, schema: &str, entries: Option<u64>, code: u8) -> io::Result<()> {
         self.pass(0)?;
         let crc = self.sum.clone().finalize();

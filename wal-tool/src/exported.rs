@@ -1,6 +1,5 @@
-//! The lines that `export` wrote, as they come back from editors, mail programs and other systems.
-//!
-//! Above: `import`, `snapshot import`. Below: a file, or standard input. Memory is one line.
+//! Reads an export for `import` and `snapshot import`, tolerating the formatting changes that
+//! editors and mail programs make. Only one line is held in memory at a time.
 
 use std::{
     fs,
@@ -18,16 +17,17 @@ use crate::{exit::Failure, number};
 const LINE_MAX: u64 = 48 << 20;
 /// The most JSON values in a line. A parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 4096;
-/// What some editors put in front of a text in UTF-8.
+/// The UTF-8 byte order mark.
 const MARK: &[u8] = b"\xEF\xBB\xBF";
 
-/// A text in UTF-8; one in UTF-16, as a redirection in Windows' PowerShell writes it, is made so. An
-/// export is ASCII, so each of its signs is one byte.
+/// Converts UTF-16 input, which PowerShell redirection produces, to UTF-8, and passes other input
+/// through unchanged. Exports are ASCII, so each UTF-16 code unit becomes one byte.
 struct Narrow<R> {
     from: R,
-    /// What stands in front of a text in UTF-16 says which byte of two is the sign; None for UTF-8.
+    /// For UTF-16, the position of the low byte in each code unit, as given by the byte order mark.
+    /// `None` for UTF-8.
     wide: Option<usize>,
-    /// Bytes that were read and not handed out.
+    /// Bytes that were read but not yet returned.
     kept: Vec<u8>,
     begun: bool,
 }
@@ -74,7 +74,7 @@ impl<R: Read> Read for Narrow<R> {
         let signs = self.kept.as_chunks::<2>().0;
         for (to, pair) in buf.iter_mut().zip(signs) {
             if pair[1 - sign] != 0 || !pair[sign].is_ascii() {
-                let text = "an export in UTF-16 with signs that no export has";
+                let text = "the UTF-16 input contains non-ASCII characters, so it is not an export";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             *to = pair[sign];
@@ -85,15 +85,15 @@ impl<R: Read> Read for Narrow<R> {
     }
 }
 
-/// The lines of an export, counted and summed.
+/// Parses the lines of an export and maintains their checksum.
 ///
-/// What editors and mail programs change about a text's lines does not matter: how they end, whether the
-/// last one ends, blank ones, and a mark in front. The checksum covers each line as `export` formats it,
-/// so the order of keys, spaces and escapes do not matter either.
+/// Line endings, a missing final newline, blank lines and byte order marks are ignored. The
+/// checksum covers each line as `export` formats it, so key order, spacing and escapes do not
+/// matter either.
 pub(crate) struct Lines<'a> {
     input: Box<dyn BufRead + 'a>,
     line: Vec<u8>,
-    /// Of all lines before the current one.
+    /// Checksum of all lines before the current one.
     sum: Hasher,
     bytes: u64,
     number: u64,
@@ -122,7 +122,7 @@ impl Lines<'_> {
             let read = input.read_until(b'\n', &mut self.line);
             let read = read.map_err(|e| Failure::Io(format!("read the export: {e}")))?;
             if read == 0 {
-                return Err(self.wrong("the export ends too early"));
+                return Err(self.wrong("the export is truncated"));
             }
             if read as u64 > LINE_MAX {
                 return Err(self.over_limit(&format!("{} MiB", LINE_MAX >> 20)));
@@ -141,8 +141,8 @@ impl Lines<'_> {
             return Err(self.over_limit(&format!("{VALUES_MAX} JSON values")));
         }
         let row: Value = serde_json::from_slice(&self.line).map_err(|e| {
-            // Cut off within a line it is no JSON either.
-            if ends { self.wrong(&e.to_string()) } else { self.wrong("the export ends too early") }
+            // Invalid JSON in an unterminated last line indicates truncation.
+            if ends { self.wrong(&e.to_string()) } else { self.wrong("the export is truncated") }
         })?;
         self.line.clear();
         serde_json::to_writer(&mut self.line, &row).map_err(|e| self.wrong(&e.to_string()))?;
@@ -162,7 +162,7 @@ impl Lines<'_> {
     }
 
     pub(crate) fn number(&self, of: &Value, name: &str) -> Result<u64, Failure> {
-        of[name].as_u64().ok_or_else(|| self.wrong(&format!("{name} is no number")))
+        of[name].as_u64().ok_or_else(|| self.wrong(&format!("{name} is missing or not a number")))
     }
 
     pub(crate) fn id(&self, of: &Value) -> Result<Option<EntryId>, Failure> {
@@ -174,17 +174,17 @@ impl Lines<'_> {
     }
 
     pub(crate) fn entry(&self, row: &Value) -> Result<Entry, Failure> {
-        let id = self.id(row)?.ok_or_else(|| self.wrong("an entry without an id"))?;
+        let id = self.id(row)?.ok_or_else(|| self.wrong("the entry has no id"))?;
         let payload = row["base64"].as_str().and_then(number::unbase64);
-        let payload = payload.ok_or_else(|| self.wrong("an entry without its bytes"))?;
+        let payload = payload.ok_or_else(|| self.wrong("the entry has no valid base64 payload"))?;
         Ok(Entry { id, payload: payload.into() })
     }
 
-    /// Holds the last line against all lines before it.
+    /// Checks the checksum, byte count and entry count in the final line.
     pub(crate) fn check_end(&self, end: &Value, entries: Option<u64>) -> Result<(), Failure> {
         let crc = format!("{:08x}", self.sum.clone().finalize());
         if end["crc"] != crc || end["bytes"] != self.bytes || entries != end["entries"].as_u64() {
-            return Err(self.wrong("the export is not as it was written: its checksum differs"));
+            return Err(self.wrong("checksum mismatch: the export was modified or damaged"));
         }
         Ok(())
     }

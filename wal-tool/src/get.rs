@@ -1,4 +1,4 @@
-//! `get`: one entry, with everything that is known of it.
+//! `get`: shows one entry with its location, commit status and checksums.
 
 use std::{io, ops::ControlFlow, path::PathBuf};
 
@@ -16,16 +16,16 @@ use crate::{
     verify,
 };
 
-/// What `get` takes.
+/// Arguments of `get`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The log's directory, or one segment file.
+    /// The log's directory, or a single segment file.
     pub(crate) dir: PathBuf,
     /// The entry's index.
     #[arg(value_parser = crate::args::number)]
     pub(crate) index: u64,
-    /// How the payload is shown; as text by default.
+    /// Payload encoding. Defaults to text, or to base64 in JSON.
     #[arg(long, value_enum)]
     pub(crate) value: Option<Value>,
     /// Decode the payload.
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     ended
 }
 
-/// Why the window has no such entry.
+/// Describes an index that is outside the log's range.
 fn outside(index: u64, window: &Window) -> String {
     let index = number::grouped(index);
     match window.report().summary.window {
@@ -73,7 +73,7 @@ fn outside(index: u64, window: &Window) -> String {
         Some((first, next)) => {
             format!("no entry {index}: the log holds {}", number::span((first, next - 1)))
         }
-        None => format!("no entry {index}, and what the log holds is not known"),
+        None => format!("no entry {index}: the log's index range is unknown"),
     }
 }
 
@@ -112,11 +112,11 @@ fn entry_found(
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<10} {text}"));
     let tag = if entry.id.tag == 0 { String::new() } else { format!(", tag {}", entry.id.tag) };
     row("entry", format!("{}, term {}{tag}", number::grouped(entry.id.index), entry.id.term))?;
-    let brought = if entry.refilled { ", which refilled it" } else { "" };
+    let brought = if entry.refilled { " (refilled)" } else { "" };
     let (segment, offset, sequence) = (entry.segment, entry.offset, entry.sequence);
     let sequence = number::grouped(sequence);
-    row("stands", format!("in the batch {segment}@{offset:#08x}, sequence {sequence}{brought}"))?;
-    let below = if committed { "not above" } else { "above" };
+    row("location", format!("batch {segment}@{offset:#08x}, sequence {sequence}{brought}"))?;
+    let below = if committed { "at or below" } else { "above" };
     row("commit", format!("{below} the commit index {}", number::grouped(commit)))?;
     row("length", format!("{} bytes", number::grouped(entry.payload.len() as u64)))?;
     let computed = hex(crc32fast::hash(entry.payload));
@@ -125,20 +125,20 @@ fn entry_found(
         Some(decoded) => folded("decoded", &decoded, out)?,
         None => match args.value {
             Some(Value::None) => {}
-            // What was asked for by its form is for a program, or for the eye of somebody who scrolls.
+            // Do not wrap an explicitly requested encoding, because a script may parse it.
             Some(value) => row("value", dump::value(value, entry.payload))?,
             None => folded("value", &dump::value(Value::Utf8, entry.payload), out)?,
         },
     }
     if !entry.sound {
         let word = out.toned(Tone::Bad, "BAD");
-        out.line(&format!("  {word}        the bytes are not those that were written"))?;
+        out.line(&format!("  {word}        the payload does not match its checksum"))?;
         out.next(&[next::verify(&args.dir), next::repair_said(&args.dir)])?;
     }
     Ok(code)
 }
 
-/// A long text in lines of 80 columns; nothing is put in or left out where it is broken.
+/// Prints a labelled value wrapped at 80 columns, without adding or removing any characters.
 fn folded(name: &str, text: &str, out: &mut Out) -> io::Result<()> {
     const FRONT: usize = 13;
     let letters: Vec<char> = text.chars().collect();
@@ -159,7 +159,7 @@ fn missing(args: &Args, why: Option<Finding>, out: &mut Out) -> io::Result<()> {
             "finding": why.map(|why| json::finding(&why, &args.dir)),
         }));
     }
-    out.line(&format!("  entry {} cannot be had", number::grouped(args.index)))?;
+    out.line(&format!("  entry {} cannot be read", number::grouped(args.index)))?;
     if let Some(why) = why {
         verify::print(&why, &args.dir, out)?;
     }

@@ -1,6 +1,8 @@
-//! `groups`: a row for each group of a directory that holds the logs of many.
+//! `groups`: lists the groups in a multi-group directory. It uses a quick verification, which also
+//! works while the directory is being written.
 //!
-//! Above: `main`, and whoever names a group. Below: a quick look, which also works while a program writes.
+//! This module also formats group names and hints for the other commands. The *default log* is the
+//! one that every directory has (group number 0); it has no key.
 
 use std::{
     io,
@@ -19,16 +21,16 @@ use crate::{
     table::{Side, Table},
 };
 
-/// Groups that are named for people in one line.
+/// Maximum number of groups named in one line.
 const NAMED_MAX: usize = 6;
 
-/// What `groups` takes.
+/// Arguments of `groups`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The directory; a process may have it open.
     pub(crate) dir: PathBuf,
-    /// Only groups with which something is wrong.
+    /// List only damaged groups.
     #[arg(long)]
     pub(crate) damaged: bool,
 }
@@ -70,7 +72,7 @@ fn human(
 ) -> io::Result<()> {
     use Side::{Left, Right};
     if report.groups.is_empty() {
-        out.line(&format!("{} holds a single log, and no groups", dir.display()))?;
+        out.line(&format!("{} contains a single log and no groups", dir.display()))?;
         return out.next(&[next::status(dir)]);
     }
     let mut table = Table::new(&[
@@ -82,7 +84,7 @@ fn human(
         ("oldest file", Right),
         ("", Left),
     ]);
-    // A log to which nobody writes is no news.
+    // Hide the default log if the application does not use it.
     let unused = is_unused(report);
     for group in rows.iter().filter(|group| group.key.is_some() || !unused) {
         let log = &group.log;
@@ -110,20 +112,20 @@ fn human(
     out.next(&commands)
 }
 
-/// Refuses a group with a command that writes to the log that every directory has and to no other.
+/// Rejects `--group` for a command that can modify only the default log.
 pub(crate) fn only_own(whose: Whose, command: &str) -> Result<(), Failure> {
     let Some(key) = whose.key else { return Ok(()) };
     Err(Failure::Refused(format!(
-        "{command} does not write to the logs of groups: the program that has group {key} can do it"
+        "{command} cannot modify group {key}; use the application that owns the group instead"
     )))
 }
 
-/// How a group is called: by its key. The log that every directory has is of none.
+/// Returns a group's display name: its key, or `default log`.
 pub(crate) fn name(key: Option<u64>) -> String {
-    key.map_or("own log".to_owned(), |key| key.to_string())
+    key.map_or("default log".to_owned(), |key| key.to_string())
 }
 
-/// `3 groups; 1 corrupt: 7`.
+/// Summarises the groups, for example `3 groups; 1 corrupt: 7`.
 pub(crate) fn counted(report: &VerifyReport) -> String {
     let mut text = number::count(report.added().count() as u64, "group");
     for condition in [Condition::Lacking, Condition::Corrupt] {
@@ -137,14 +139,15 @@ pub(crate) fn counted(report: &VerifyReport) -> String {
     text
 }
 
-/// Some groups on one line.
+/// Joins the names of the first [`NAMED_MAX`] groups.
 fn names(keys: &[Option<u64>]) -> String {
     let shown: Vec<String> = keys.iter().take(NAMED_MAX).map(|&key| name(key)).collect();
     let more = if keys.len() > NAMED_MAX { ", …" } else { "" };
     format!("{}{more}", shown.join(", "))
 }
 
-/// Whose logs a finding touches; None where nothing says that, or there is only one.
+/// Names the groups that a finding affects. Returns `None` if they are unknown or the directory has
+/// a single log.
 pub(crate) fn touched(keys: &[Option<u64>]) -> Option<String> {
     let named = names(keys);
     match keys {
@@ -155,7 +158,7 @@ pub(crate) fn touched(keys: &[Option<u64>]) -> Option<String> {
     }
 }
 
-/// Whether nobody writes to the log that was looked at, since the directory is used for its groups.
+/// Returns whether the inspected log is the unused default log of a multi-group directory.
 pub(crate) fn is_unused(report: &VerifyReport) -> bool {
     let log = &report.summary;
     let is_own = report.groups.first().is_some_and(|own| own.log.log_id == log.log_id);
@@ -163,7 +166,7 @@ pub(crate) fn is_unused(report: &VerifyReport) -> bool {
     is_own && is_empty && log.hard_state.term == 0 && log.mark.is_none() && log.slots == 0
 }
 
-/// What to try where the log that every directory has is empty, and others are not.
+/// Suggests `--group` if the default log is unused but some groups have entries.
 pub(crate) fn hint(report: &VerifyReport, dir: &Path) -> Option<String> {
     let holds = |group: &&GroupSummary| group.log.window.is_some_and(|(first, next)| first < next);
     let count = report.added().filter(holds).count() as u64;

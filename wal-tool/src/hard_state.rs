@@ -12,7 +12,7 @@ const VOTE_SLOT: u64 = 1;
 /// Empty, or index, term and tag as little-endian `u64`.
 const COMMITTED_SLOT: u64 = 2;
 
-/// What can be read of the openraft adapter's hard state without the application's types.
+/// The part of the openraft adapter's hard state that can be read without the application's types.
 struct Openraft {
     commit: Option<Index>,
 }

@@ -1,4 +1,4 @@
-//! `hex`: the bytes of a header or a batch, each field named.
+//! `hex`: prints an annotated hex dump of a segment header or batch.
 
 use std::{io, path::PathBuf};
 
@@ -13,18 +13,18 @@ use crate::{
     source::Source,
 };
 
-/// What `hex` takes.
+/// Arguments of `hex`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The log's directory, or one segment file.
+    /// The log's directory, or a single segment file.
     pub(crate) dir: PathBuf,
-    /// `7` shows the header of segment 7, `7@0x2000` the batch at that offset or around it.
+    /// `7` shows the header of segment 7; `7@0x2000` shows the batch at or around that offset.
     #[arg(value_parser = place, value_name = "SEGMENT[@OFFSET]")]
     pub(crate) place: (u64, Option<u64>),
 }
 
-/// Reads `7`, `7@8192` or `7@0x2000`.
+/// Parses `7`, `7@8192` or `7@0x2000`.
 fn place(text: &str) -> Result<(u64, Option<u64>), String> {
     let number = |text: &str| {
         let parsed = match text.strip_prefix("0x") {
@@ -89,9 +89,9 @@ fn object(field: &Field) -> Value {
 }
 
 fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
-    /// Bytes on one line.
+    /// Bytes per line.
     const ROW: usize = 8;
-    /// The column behind offset, bytes and name.
+    /// The column at which the description starts, after the offset, bytes and field name.
     const SAYS_AT: usize = 58;
     for field in fields {
         if field.len == 0 {
@@ -114,7 +114,7 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
         let offset = out.toned(Tone::Quiet, &format!("{:#08x}", field.offset));
         let mut says = format!("{}{sign}", field.says);
         let room = COLUMNS.saturating_sub(SAYS_AT);
-        // What does not fit behind the name stands below it.
+        // Move a description that does not fit to the next line.
         let below =
             if number::columns(&says) > room { std::mem::take(&mut says) } else { String::new() };
         let text = format!("{offset}  {first:<23}  {:<22} {says}", field.name);

@@ -1,7 +1,7 @@
-//! `import`: makes a log of what `export` wrote.
+//! `import`: creates a log from the output of `export`.
 //!
-//! The log is made under another name beside its place and gets its own only when everything is
-//! there and durable: an import that was cut off never looks like a log.
+//! The log is built in a staging directory and moved into place only when it is complete and
+//! durable, so an interrupted import is never mistaken for a valid log.
 
 use std::{
     io::Write,
@@ -25,16 +25,16 @@ use crate::{
 /// Bytes of entries that are buffered before they are appended.
 const BATCH: usize = 1 << 20;
 
-/// What `import` takes.
+/// Arguments of `import`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The directory of the new log; it must not exist, or be empty.
+    /// The log directory to create; it must be missing or empty.
     pub(crate) dir: PathBuf,
-    /// An export; `-` for standard input.
+    /// An export file, or `-` for standard input.
     #[arg(default_value = "-", value_name = "FILE")]
     pub(crate) input: PathBuf,
-    /// Bytes of a segment of the new log.
+    /// Segment size of the new log, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20)]
     pub(crate) segment_size: u64,
 }
@@ -51,7 +51,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     if out.human() {
         let entries = number::count_of(entries, "entry", "entries");
         out.line(&format!("{entries} imported into {}", args.dir.display()))?;
-        out.line("  It is a log of its own, with an id of its own.")?;
+        out.line("  The imported log has a new log id.")?;
         out.line(&format!("  next: {}", next::verify(&args.dir)))?;
     } else {
         out.object(&json!({
@@ -67,14 +67,17 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
 fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Failure> {
     let header = lines.next()?;
     if header["schema"] != "wal-tool.export/1" {
-        return Err(lines.wrong("this is no export, or one of another version"));
+        return Err(lines.wrong("not an export, or an unsupported export version"));
     }
     if !header["maybe_lost"].is_null() {
-        eprintln!("wal-tool: what the source may have lost is not carried over; see its status");
+        eprintln!(
+            "wal-tool: the source may have lost entries (maybe_lost); the imported log does not \
+             record this"
+        );
     }
     let first = lines.number(&header, "first")?;
     let prev = lines.id(&header["prev"])?;
-    // The id before the window comes with an entry that is trimmed at once.
+    // To restore the id that precedes the first entry, append a placeholder and trim it at once.
     let begin = prev.map_or(first, |prev| prev.index);
     let mut log = Log::create(dir, options.first_index(begin))?;
     if let Some(prev) = prev {
@@ -102,15 +105,15 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
             }
             Some("end") => break row,
             Some("missing") => {
-                return Err(lines.wrong("the export has holes: no log is made of it"));
+                return Err(lines.wrong("cannot import an export with missing entries"));
             }
-            _ => return Err(lines.wrong("a row that this version does not know")),
+            _ => return Err(lines.wrong("unknown row type")),
         }
     };
     log.append(&waiting)?;
     lines.check_end(&end, Some(entries))?;
     if mark_id.is_some() && mark.is_none() {
-        return Err(lines.wrong("the snapshot that the log counts on is not in the export"));
+        return Err(lines.wrong("the export lacks the snapshot that its header refers to"));
     }
     finish(&mut log, lines, &header, mark)?;
     if log.next_log_index() != lines.number(&header, "next")? {
@@ -120,7 +123,7 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
     Ok(entries)
 }
 
-/// Everything that is no entry, in one batch at the end.
+/// Writes the metadata, snapshot mark and hard state in one final batch, and syncs the log.
 fn finish(
     log: &mut Log,
     lines: &Lines<'_>,
@@ -131,7 +134,8 @@ fn finish(
     for slot in header["meta"].as_array().into_iter().flatten() {
         let class = if slot["promise"] == true { Class::Promise } else { Class::Ordered };
         let value = slot["base64"].as_str().and_then(number::unbase64);
-        let value = value.ok_or_else(|| lines.wrong("a metadata slot without its value"))?;
+        let value =
+            value.ok_or_else(|| lines.wrong("a metadata slot has no valid base64 value"))?;
         batch.meta(lines.number(slot, "key")?, class, value);
     }
     if let Some(mark) = mark {
@@ -156,25 +160,25 @@ fn snapshot(
     log: &Log,
     id: Option<EntryId>,
 ) -> Result<SnapshotMark, Failure> {
-    let id = id.ok_or_else(|| lines.wrong("a snapshot that the header does not name"))?;
+    let id = id.ok_or_else(|| lines.wrong("the header does not refer to this snapshot"))?;
     Ok(pieces(lines, row, (&log.snapshots(), id))?.commit()?)
 }
 
-/// The payload of the snapshot that `row` announces.
+/// Copies the payload of the snapshot described by `row` into an uncommitted snapshot file.
 pub(crate) fn pieces(
     lines: &mut Lines<'_>,
     row: &Value,
     (store, id): (&SnapshotStore, EntryId),
 ) -> Result<SnapshotWriter, Failure> {
     let meta = row["meta"].as_str().and_then(number::unbase64);
-    let meta = meta.ok_or_else(|| lines.wrong("a snapshot without its metadata"))?;
+    let meta = meta.ok_or_else(|| lines.wrong("the snapshot has no valid base64 metadata"))?;
     let len = lines.number(row, "len")?;
     let mut writer = store.begin(id, &meta)?;
     while writer.len() < len {
         let piece = lines.next()?;
         let bytes = piece["base64"].as_str().filter(|_| piece["row"] == "piece");
         let bytes = bytes.and_then(number::unbase64).filter(|bytes| !bytes.is_empty());
-        let bytes = bytes.ok_or_else(|| lines.wrong("a snapshot that ends too early"))?;
+        let bytes = bytes.ok_or_else(|| lines.wrong("the snapshot payload is truncated"))?;
         writer.write_all(&bytes).map_err(|e| Failure::Io(e.to_string()))?;
     }
     Ok(writer)

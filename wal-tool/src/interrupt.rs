@@ -1,18 +1,17 @@
-//! Ctrl-C: what is not finished goes, what must not stop half-way is finished first, and the exit
-//! code is 130.
+//! Handles Ctrl-C (and Ctrl-Break on Windows), exiting with code 130.
 //!
 //! ```text
-//!   looking                     ends at once
-//!   making something new        what was made is removed, then it ends     (unfinished)
-//!   applying a plan             is finished, then it ends                  (whole)
+//!   while reading                 exit immediately
+//!   while creating a new output   remove the partial output, then exit    (CleanupGuard)
+//!   while applying a plan         finish the plan, then exit              (deferred)
 //! ```
 //!
-//! Above: `main`, and every command that writes. Below: signal-hook, and a thread that waits. On Windows
-//! Ctrl-Break does the same as Ctrl-C.
-//! INVARIANT: nothing is removed while it is given its name: both happen under one lock.
-//! A second Ctrl-C ends even the application of a plan, which may be cut off anywhere: it is planned
-//! and run again then. Nothing here helps against SIGKILL; what is left behind then has a name that
-//! says so (`.partial`, `tmp/`).
+//! A second Ctrl-C also aborts a plan. That is safe, because a repair can be interrupted at any
+//! point and then planned and applied again. SIGKILL cannot be handled, but the files it leaves are
+//! recognisable by name (`.partial`, `tmp/`).
+//!
+//! INVARIANT: a partial output is never removed while it is being renamed into place, because both
+//! operations hold the same mutex.
 
 use std::{
     fs,
@@ -34,7 +33,7 @@ use crate::exit::INTERRUPTED;
 
 static WORK: Mutex<Work> = Mutex::new(Work { unfinished: Vec::new(), whole: false, asked: false });
 
-/// What is under way.
+/// State shared with the signal-handling thread.
 struct Work {
     unfinished: Vec<PathBuf>,
     whole: bool,
@@ -42,11 +41,12 @@ struct Work {
 }
 
 fn work() -> MutexGuard<'static, Work> {
-    // Whoever panicked with it left a list that is still right.
+    // The state remains consistent even if a thread panicked while holding the mutex.
     WORK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Begins to listen. Where that is not possible the system's own way stays: the process ends.
+/// Starts the signal-handling thread. If registration fails, the default action terminates the
+/// process.
 #[cfg(unix)]
 pub(crate) fn listen() {
     let Ok(mut signals) = Signals::new([SIGINT, SIGTERM]) else { return };
@@ -57,7 +57,8 @@ pub(crate) fn listen() {
     });
 }
 
-/// Begins to listen. Windows has no call that waits for a signal, so a thread looks.
+/// Starts the signal-handling thread. It polls a flag, because signal-hook has no blocking iterator
+/// on Windows.
 #[cfg(windows)]
 pub(crate) fn listen() {
     use std::{
@@ -68,12 +69,12 @@ pub(crate) fn listen() {
         time::Duration,
     };
 
-    /// Ctrl-Break, by the number that C gives it there.
+    /// The C runtime's signal number for Ctrl-Break.
     const SIGBREAK: i32 = 21;
     const LOOK: Duration = Duration::from_millis(20);
     let came = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGBREAK] {
-        // Where that is not possible the process ends.
+        // If registration fails, the default action terminates the process.
         let _ = signal_hook::flag::register(signal, Arc::clone(&came));
     }
     thread::spawn(move || {
@@ -90,35 +91,35 @@ fn heard(signal: i32) {
     let mut work = work();
     if work.whole && !work.asked {
         work.asked = true;
-        say("interrupted: what has begun is finished first (once more to stop at once)");
+        say("interrupted: finishing the current operation (interrupt again to abort it)");
         return;
     }
     for path in &work.unfinished {
-        // A writer may add to the directory while it is removed.
+        // Retry, because the main thread may still be adding files to the directory.
         let mut tries = 0..100;
         while fs::symlink_metadata(path).is_ok() && tries.next().is_some() {
             let gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-            // What cannot be removed has a name that says what it is.
+            // Ignore errors: a leftover file is recognisable by its name.
             drop(gone);
         }
     }
     say("interrupted");
     if signal == SIGTERM {
-        // Ends the process as if nobody had listened.
+        // Terminate as if no handler were installed.
         drop(low_level::emulate_default_handler(SIGTERM));
     }
-    // The lock is kept: nothing gets its name any more.
+    // Exit with the mutex held, so that the main thread cannot rename a partial output.
     process::exit(i32::from(INTERRUPTED));
 }
 
 fn say(text: &str) {
-    // Over the line of progress, if there is one.
+    // Erase the progress bar, if there is one.
     let clear = if stderr().is_terminal() { "\r\x1b[2K" } else { "" };
-    // Nobody can be told if that fails.
+    // There is nowhere to report a failure to print.
     let _ = writeln!(stderr(), "{clear}wal-tool: {text}");
 }
 
-/// Runs what must not stop half-way.
+/// Runs `run`, deferring the first interrupt until it returns.
 pub(crate) fn whole<T>(run: impl FnOnce() -> T) -> T {
     work().whole = true;
     let done = run();
@@ -126,12 +127,12 @@ pub(crate) fn whole<T>(run: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Whether somebody asked to stop while something was finished first.
+/// Returns whether an interrupt was deferred.
 pub(crate) fn asked() -> bool {
     work().asked
 }
 
-/// Something that is removed where the process is interrupted before it is finished.
+/// Registers a path to be removed if the process is interrupted while the guard exists.
 #[derive(Debug)]
 pub(crate) struct Unfinished(PathBuf);
 
@@ -141,7 +142,8 @@ impl Unfinished {
         Self(path.to_path_buf())
     }
 
-    /// Finishes it: `name` gives it the name under which it stays.
+    /// Calls `name`, which renames the output into place, and unregisters the path under the same
+    /// mutex.
     pub(crate) fn finish<T>(self, name: impl FnOnce() -> T) -> T {
         let mut work = work();
         let named = name();

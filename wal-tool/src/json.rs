@@ -1,5 +1,5 @@
-//! Results as JSON. Numbers are plain, absent values are null, and every top-level object names its
-//! schema.
+//! Converts inspection results to JSON. Numbers are unformatted, absent values are null, and every
+//! top-level object names its schema.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::next;
 
-/// `object` with the name of its schema in front.
+/// Adds a `schema` field to `object`.
 pub(crate) fn tagged(schema: &str, object: Value) -> Value {
     let mut out = serde_json::Map::new();
     out.insert("schema".to_owned(), json!(schema));
@@ -25,7 +25,7 @@ pub(crate) fn tagged(schema: &str, object: Value) -> Value {
     Value::Object(out)
 }
 
-/// The whole report.
+/// Converts a complete verification report.
 pub(crate) fn report(schema: &str, report: &VerifyReport, dir: &Path) -> Value {
     let all = |items: Vec<Value>| Value::Array(items);
     let mut object = json!({
@@ -51,7 +51,7 @@ pub(crate) fn report(schema: &str, report: &VerifyReport, dir: &Path) -> Value {
     object
 }
 
-/// A group of a directory.
+/// Converts one group of a multi-group directory.
 pub(crate) fn group(group: &GroupSummary) -> Value {
     json!({
         "key": group.key,
@@ -97,7 +97,7 @@ fn summary(summary: &Summary) -> Value {
     })
 }
 
-/// A segment of the log that was looked at.
+/// Converts one segment of the report `of`.
 pub(crate) fn segment(segment: &SegmentReport, of: &VerifyReport) -> Value {
     let mut object = json!({
         "id": segment.id,

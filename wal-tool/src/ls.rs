@@ -1,4 +1,4 @@
-//! `ls`: a row for each segment, or for each snapshot file.
+//! `ls`: lists segments or snapshot files.
 
 use std::{io, path::PathBuf};
 
@@ -14,16 +14,16 @@ use crate::{
     table::{Side, Table},
 };
 
-/// What `ls` takes.
+/// Arguments of `ls`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The log's directory, or one segment file.
+    /// The log's directory, or a single segment file.
     pub(crate) dir: PathBuf,
     /// List snapshots instead of segments.
     #[arg(long)]
     pub(crate) snapshots: bool,
-    /// Do not read every segment; leave out terms, batches and entries.
+    /// Do not read every segment; omit the terms and the batch and entry counts.
     #[arg(long)]
     pub(crate) quick: bool,
     #[command(flatten)]
@@ -76,7 +76,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     Ok(code)
 }
 
-/// The snapshots that were asked for: of all groups, or of one.
+/// Returns the snapshots of the selected group, or all snapshots if no group is selected.
 fn listed<'a>(report: &'a VerifyReport, args: &Args) -> impl Iterator<Item = &'a SnapshotReport> {
     let key = args.whose.key;
     report.snapshots.iter().filter(move |snapshot| key.is_none() || snapshot.group == key)
@@ -86,7 +86,7 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
     use Side::{Left, Right};
     let many = !report.groups.is_empty() && args.whose.key.is_none();
     let mut columns = vec![("segment", Right), ("", Left)];
-    // The indexes of several groups have nothing to do with each other.
+    // Index and term ranges are meaningless across groups, so show a group count instead.
     columns.extend(if many {
         vec![("groups", Right)]
     } else {
@@ -99,24 +99,24 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
     }
     print(&table, out)?;
     let live: u64 = report.segments.iter().map(|segment| counting(segment, many)).sum();
-    // Only within a known window do the segments share the entries out among them.
+    // Live entries can be counted only if the log's index range is known.
     let live = Some(live).filter(|_| many || report.summary.window.is_some());
-    let unknown = || "an unknown number of entries".to_owned();
+    let unknown = || "an unknown number of live entries".to_owned();
     out.line(&format!(
-        "{}, {}, {} that count; {}",
+        "{}, {}, {}; {}",
         number::count(report.segments.len() as u64, "segment"),
         number::size(report.segments.iter().map(|segment| segment.len).sum()),
-        live.map_or_else(unknown, |live| number::count_of(live, "entry", "entries")),
+        live.map_or_else(unknown, |live| number::count_of(live, "live entry", "live entries")),
         report.outcome().name().to_lowercase(),
     ))
 }
 
-/// How many entries of a segment count: of all groups, or of one.
+/// Returns the number of live entries in a segment, over all groups if `many` is set.
 fn counting(segment: &SegmentReport, many: bool) -> u64 {
     if many { segment.needed.1 } else { segment.live.map_or(0, |(first, last)| last - first + 1) }
 }
 
-/// Where somebody has to look closer.
+/// Suggests further commands if the log is damaged or unreadable.
 fn next_command(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()> {
     if report.outcome().code() < exit::DAMAGED {
         return Ok(());
@@ -132,7 +132,7 @@ fn row(segment: &SegmentReport, many: bool) -> Vec<String> {
     let live = counting(segment, many);
     let share = contents.map_or_else(unknown, |contents| match contents.entries {
         0 => "-".to_owned(),
-        // Those that were carried here stand beside the ones that were written.
+        // Cap at 100%, because `live` includes rewritten entries and `all` does not.
         all => format!("{} %", (u128::from(live) * 100 / u128::from(all)).min(100)),
     });
     let mut cells = vec![segment.id.to_string(), segment.role.name().to_owned()];
@@ -170,13 +170,13 @@ fn snapshots(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()
     out.line(&number::count(listed(report, args).count() as u64, "snapshot"))
 }
 
-/// What a snapshot file is to the log.
+/// Describes a snapshot's condition and whether the log depends on it.
 pub(crate) fn about(snapshot: &SnapshotReport) -> &'static str {
     match (snapshot.sound, snapshot.marked) {
-        (true, true) => "the newest marked one",
+        (true, true) => "current",
         (true, false) => "not marked",
-        (false, true) => "DAMAGED, and the log counts on it",
-        (false, false) => "damaged, and nothing counts on it",
+        (false, true) => "DAMAGED, required by the log",
+        (false, false) => "damaged, not required",
     }
 }
 

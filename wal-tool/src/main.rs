@@ -1,13 +1,10 @@
-//! `wal-tool`: the program for an operator whose node does not start.
+//! `wal-tool` inspects, backs up and repairs hardlog directories.
 //!
-//! ```text
-//!   args ─▶ one file per command ─▶ hardlog::inspect (looking) · hardlog (the rest)
-//!                  └─▶ out, json, number, table: how it is said;  exit: how it ends
-//! ```
+//! Each command has its own module. The `hardlog` crate does the work (`inspect`, `repair` and
+//! `backup`); this crate parses arguments, formats the results and chooses the exit code.
 //!
-//! The engine does the work; this program has the arguments, the words and the exit codes. Commands
-//! that look take no lock and write nothing, so they are safe on a running node, on a read-only
-//! mount, and on a damaged log. Commands that write say so in their help.
+//! Read-only commands take no lock and write nothing to the log, so they are safe on a running
+//! node, a read-only mount or a damaged log. Commands that write say so in their help.
 
 mod args;
 mod backup;
@@ -75,10 +72,11 @@ fn main() -> ExitCode {
     ExitCode::from(if interrupt::asked() { exit::INTERRUPTED } else { code })
 }
 
-/// Help, the version, or what is wrong with the arguments; programs get that as an object too.
+/// Prints help, the version or a usage error. If JSON output was requested, also prints the error
+/// as a JSON object.
 fn misread(error: &clap::Error) -> ExitCode {
     let code = u8::try_from(error.exit_code()).unwrap_or(exit::USAGE);
-    // Nobody can be told if that fails.
+    // There is nowhere to report a failure to print.
     let _ = error.print();
     let asked: Vec<String> = std::env::args().skip(1).collect();
     let json = asked.iter().any(|word| matches!(&**word, "--json" | "--format=json"));
@@ -87,7 +85,7 @@ fn misread(error: &clap::Error) -> ExitCode {
     if code != exit::CLEAN && (json || lines || matches!(format, Some("json" | "ndjson"))) {
         let text = error.to_string();
         let text = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        // Nor if this does.
+        // There is nowhere to report a failure to print.
         let _ = writeln!(std::io::stdout(), "{}", error_object(code, text));
     }
     ExitCode::from(code)
@@ -97,7 +95,8 @@ fn error_object(code: u8, text: &str) -> serde_json::Value {
     serde_json::json!({ "schema": "wal-tool.error/1", "exit": code, "error": text })
 }
 
-/// Says why, to people on standard error and to programs where they look for results.
+/// Prints the failure to standard error, and also to standard output if the format is JSON. Returns
+/// the exit code.
 fn fail(failure: &Failure, out: &mut Out) -> u8 {
     let (code, text) = failure.says();
     let Some(mut text) = text else { return code };
@@ -110,7 +109,7 @@ fn fail(failure: &Failure, out: &mut Out) -> u8 {
     out.still();
     eprintln!("wal-tool: {text}");
     if out.format != Format::Human {
-        // It was said above; a pipe that is closed by now is no news.
+        // The failure is already on standard error, so a closed pipe can be ignored.
         let _ = out.object(&error_object(code, &text)).and_then(|()| out.finish());
     }
     code
@@ -120,7 +119,9 @@ fn run(arguments: Arguments, out: &mut Out) -> Ended {
     match (arguments.command, arguments.dir) {
         (Some(_), Some(dir)) => {
             let dir = dir.display();
-            Err(Failure::Usage(format!("the command comes first, then {dir}: wal-tool --help")))
+            Err(Failure::Usage(format!(
+                "the command must come before the directory {dir}; see wal-tool --help"
+            )))
         }
         (Some(Command::Status(args)), _) => near::status((&args.dir, args.whose), out),
         (None, Some(dir)) => near::status((&dir, Whose::default()), out),
@@ -148,6 +149,6 @@ fn run(arguments: Arguments, out: &mut Out) -> Ended {
         (Some(Command::Completions(args)), _) => meta::completions(&args, out),
         (Some(Command::Man), _) => meta::man(out),
         (Some(Command::Schema(args)), _) => schema::run(&args, out),
-        (None, None) => Err(Failure::Usage("which directory? See wal-tool --help".to_owned())),
+        (None, None) => Err(Failure::Usage("no directory given; see wal-tool --help".to_owned())),
     }
 }

@@ -1,7 +1,5 @@
-//! `completions` and `man`: the program prints its own completions and manual page, so they always
-//! match its version.
-//!
-//! Above: `main`. Below: the command line as `args` declares it; clap_complete and clap_mangen.
+//! `completions` and `man`: generate shell completions and the manual page from the argument
+//! definitions, so that they always match this binary.
 
 use clap::{Arg, Command, CommandFactory};
 use clap_complete::Shell;
@@ -13,7 +11,7 @@ use crate::{
     out::Out,
 };
 
-/// What `completions` takes.
+/// Arguments of `completions`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct CompletionsArgs {
@@ -30,7 +28,7 @@ pub(crate) fn completions(args: &CompletionsArgs, out: &mut Out) -> Ended {
     Ok(CLEAN)
 }
 
-/// Prints the manual: the whole, and behind it the page of each command.
+/// Prints the manual page: an overview, a section for each command, and the exit codes.
 pub(crate) fn man(out: &mut Out) -> Ended {
     let mut command = Arguments::command().version(env!("CARGO_PKG_VERSION"));
     command.build();
@@ -59,7 +57,7 @@ pub(crate) fn man(out: &mut Out) -> Ended {
     Ok(CLEAN)
 }
 
-/// A section for each command below `of`, and for those below them.
+/// Appends a section for each subcommand of `of`, recursively.
 fn commands(of: &Command, page: &mut Vec<u8>) -> std::io::Result<()> {
     for one in of.get_subcommands().filter(|one| one.get_name() != "help") {
         let name = one.get_bin_name().unwrap_or(one.get_name());
@@ -85,7 +83,7 @@ fn commands(of: &Command, page: &mut Vec<u8>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// An argument as it is typed, and what it does.
+/// Returns an argument's syntax and its description.
 fn described(argument: &Arg) -> (String, String) {
     let takes = argument.get_action().takes_values();
     let names: Vec<&str> =
@@ -110,7 +108,7 @@ fn described(argument: &Arg) -> (String, String) {
     (name, format!("{says} ({})", values.join(", ")))
 }
 
-/// Text that roff does not take for anything else.
+/// Escapes text for roff.
 fn roff(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let lines = text.lines().map(|line| match line.starts_with(['.', '\'']) {

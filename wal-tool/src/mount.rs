@@ -1,28 +1,28 @@
-//! Finds the file system and the device of a directory.
+//! Identifies the file system and device that a directory is on, for `bench-disk`.
 //!
-//! Above: `bench-disk`. Below: `/proc/self/mountinfo` and `/sys/dev/block`. Where these are missing, or
-//! say something else, nothing is known, and nothing depends on it.
+//! The information comes from `/proc/self/mountinfo` and `/sys/dev/block`. If those are missing or
+//! cannot be parsed, the fields are left empty.
 
 use std::{fs, path::Path};
 
-/// What is known of a mount.
+/// A mounted file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mount {
-    /// `ext4`, `tmpfs`, …; empty where it is not known.
+    /// The file system type, such as `ext4`. Empty if unknown.
     pub(crate) kind: String,
-    /// What is mounted, `/dev/sda1`.
+    /// The mount source, such as `/dev/sda1`.
     pub(crate) device: String,
-    /// Whether the kernel takes the device for a disk that turns; `None` where it does not say.
+    /// Whether the kernel reports the device as rotational. `None` if unknown.
     pub(crate) rotating: Option<bool>,
 }
 
 impl Mount {
-    /// Of the directory, or of whatever it is a link to.
+    /// Looks up the mount that contains `dir`, following symlinks.
     pub(crate) fn of(dir: &Path) -> Self {
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let path = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
         let Some((mut mount, numbers)) = find(&table, &path) else { return Self::default() };
-        // A partition has no queue of its own: its disk has.
+        // For a partition, the queue attributes are on the parent device.
         let places = ["queue/rotational", "../queue/rotational"];
         let said = places
             .iter()
@@ -35,20 +35,20 @@ impl Mount {
         mount
     }
 
-    /// Whether it is memory, which a power cut empties.
+    /// Returns whether this is an in-memory file system.
     pub(crate) fn is_memory(&self) -> bool {
         ["tmpfs", "ramfs", "devtmpfs"].contains(&self.kind.as_str())
     }
 
-    /// Whether another machine does the syncing, or another program.
+    /// Returns whether another machine or a user-space program handles syncs.
     pub(crate) fn is_remote(&self) -> bool {
         let kinds = ["nfs", "cifs", "smb", "ceph", "fuse", "9p", "virtiofs", "glusterfs"];
         kinds.iter().any(|kind| self.kind.starts_with(kind))
     }
 }
 
-/// The mount on which `path` lies, and the numbers of its device: the deepest, and of several in the
-/// same place the last.
+/// Returns the mount that contains `path`, and its `major:minor` device number. The deepest mount
+/// point wins; among mounts on the same point, the last one wins.
 fn find(table: &str, path: &Path) -> Option<(Mount, String)> {
     let mut best: Option<(usize, Mount, String)> = None;
     for line in table.lines() {
@@ -90,7 +90,7 @@ rubbish";
         };
         assert_eq!(of("/data/n1"), is("ext4", "/dev/vda", "254:0"));
         assert_eq!(of("/dev/shm/n1"), is("tmpfs", "tmpfs", "0:23"));
-        // A name that only begins alike is another place.
+        // Paths are compared by component, not by string prefix.
         assert_eq!(of("/dev/shmx"), is("ext4", "/dev/vda", "254:0"));
         assert_eq!(of("/my disk/n1"), is("nfs4", "server:/x", "8:33"));
         assert_eq!(find("", Path::new("/")), None);

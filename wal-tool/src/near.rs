@@ -1,8 +1,8 @@
-//! Finds logs near a path that holds none. Somebody may have typed the directory above a log, or a
-//! file inside it.
+//! Finds logs near a path that is not a log, in case the user gave the parent of a log directory or
+//! a file inside one.
 //!
-//! Above: `main`, for `status`; `exit`, for what every other command says. Below: names of directories;
-//! no file is opened but by the quick look at each log that is listed.
+//! The search only lists directories. Files are opened only for the quick check of each log that
+//! `status` lists.
 
 use std::{
     fs, io,
@@ -24,13 +24,14 @@ use crate::{
     status,
 };
 
-/// Directories below that are looked into; a log of a cluster lies one or two further down.
+/// Maximum number of subdirectories to search.
 const LOOKS_MAX: usize = 1000;
+/// A cluster's logs are usually one or two levels below its data directory.
 const DEPTH_MAX: usize = 2;
-/// Logs that are named.
+/// Maximum number of logs to list.
 const NAMED_MAX: usize = 20;
 
-/// `status`, and what a directory holds that is no log itself.
+/// Runs `status`. If `dir` is not a log, lists the logs below it instead.
 pub(crate) fn status((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
     let ended = status::run((dir, whose), out);
     let Err(Failure::Log(Error::NotALog { .. })) = &ended else { return ended };
@@ -39,13 +40,13 @@ pub(crate) fn status((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
         return ended;
     }
     list(dir, &logs, out)?;
-    // As for every directory that holds no log: a script that meant one of them must notice.
+    // Still fail, so that a script that was given the wrong directory notices.
     Ok(UNREADABLE)
 }
 
 fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
     let count = number::count(logs.len() as u64, "log");
-    out.line(&format!("{} is no log itself; in it: {count}", dir.display()))?;
+    out.line(&format!("{} is not a log, but contains {count}", dir.display()))?;
     let shown = &logs[..logs.len().min(NAMED_MAX)];
     let width = shown.iter().map(|log| number::columns(&next::typed(log))).max().unwrap_or(0);
     for log in shown {
@@ -74,11 +75,11 @@ fn said(report: &VerifyReport) -> String {
     format!("{window}  {}", report.outcome().name())
 }
 
-/// What is said of a path that holds no log: where the nearest ones are.
+/// Returns a hint about nearby logs, to append to the error for a path that is not a log.
 pub(crate) fn hint(path: &Path) -> Option<String> {
     let inside = path.ancestors().skip(1).take(2).map(current).find(|dir| is_log(dir));
     if let Some(log) = inside {
-        return Some(format!("it lies in the log {}", next::typed(&log)));
+        return Some(format!("it is inside the log {}", next::typed(&log)));
     }
     let logs = below(path);
     let named: Vec<String> = logs.iter().take(3).map(|log| next::typed(log)).collect();
@@ -86,23 +87,23 @@ pub(crate) fn hint(path: &Path) -> Option<String> {
     (!named.is_empty()).then(|| format!("but there is one in {}{more}", named.join(", ")))
 }
 
-/// The parent of a bare name is the directory in which it was typed.
+/// Replaces the empty path, which is the parent of a bare file name, with `.`.
 fn current(dir: &Path) -> PathBuf {
     if dir == Path::new("") { PathBuf::from(".") } else { dir.to_path_buf() }
 }
 
-/// The logs in the directories below, sorted by name.
+/// Returns the logs in the subdirectories of `dir`, sorted by name.
 fn below(dir: &Path) -> Vec<PathBuf> {
     let (mut logs, mut level, mut looks) = (Vec::new(), vec![dir.to_path_buf()], 0);
     for _ in 0..DEPTH_MAX {
         let mut deeper = Vec::new();
         for dir in level {
             let Ok(found) = fs::read_dir(&dir) else { continue };
-            // Links are not followed: they may lead anywhere, also back.
+            // Do not follow symlinks, which could leave the tree or form a cycle.
             let dirs = found.flatten().filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir()));
             for entry in dirs.take(LOOKS_MAX - looks) {
                 looks += 1;
-                // `./node-1` is how nobody types it.
+                // Print `node-1` rather than `./node-1`.
                 let here = dir == Path::new(".");
                 let path = if here { entry.file_name().into() } else { entry.path() };
                 if is_log(&path) { logs.push(path) } else { deeper.push(path) }

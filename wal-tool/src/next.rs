@@ -1,6 +1,5 @@
-//! The next command to type: what stands behind `next:`, ready to be pasted into a shell.
-//!
-//! Above: every command. Below: nothing but what a path is.
+//! Builds the suggested commands that are printed after `next:`, quoted so that they can be pasted
+//! into a shell.
 
 use std::path::{Path, PathBuf};
 
@@ -8,8 +7,8 @@ use hardlog::inspect::{Code, Finding, Outcome, Severity, VerifyReport};
 
 use crate::number::columns;
 
-/// This program as it was called, so that a command works where it is printed: after `cargo run` there
-/// is no `wal-tool` in the PATH.
+/// Returns the name by which this program was invoked. Suggestions use it because `wal-tool` may
+/// not be in `PATH`, for example after `cargo run`.
 pub(crate) fn program() -> String {
     let called = std::env::args_os().next().map(PathBuf::from);
     called.filter(|name| !name.as_os_str().is_empty()).map_or("wal-tool".to_owned(), |p| typed(&p))
@@ -20,13 +19,13 @@ pub(crate) fn status(dir: &Path) -> String {
     format!("{} {}", program(), typed(dir))
 }
 
-/// A path as a shell takes it: in quotes where it holds anything but plain signs.
+/// Formats a path as one shell word, quoting it if it contains special characters.
 pub(crate) fn typed(path: &Path) -> String {
     let text = path.display().to_string();
     if cfg!(windows) { typed_on_windows(text) } else { typed_on_unix(text) }
 }
 
-/// For cmd and PowerShell. No name on Windows holds a double quote.
+/// Quotes for cmd and PowerShell. Windows file names cannot contain a double quote.
 fn typed_on_windows(text: String) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || r"\/._-+:=".contains(c);
     let front = if text.starts_with('-') { r".\" } else { "" };
@@ -41,7 +40,7 @@ fn typed_on_unix(text: String) -> String {
     if !text.is_empty() && !text.starts_with('-') && text.chars().all(plain) {
         return text;
     }
-    // A name that begins with a dash would be an option.
+    // A leading dash would be parsed as an option.
     let front = if text.starts_with('-') { "./" } else { "" };
     format!("'{front}{}'", text.replace('\'', r"'\''"))
 }
@@ -56,25 +55,25 @@ pub(crate) fn groups(dir: &Path) -> String {
     format!("{} groups {}", program(), typed(dir))
 }
 
-/// `wal-tool repair DIR`, where there is a directory to repair and not one lone file.
+/// `wal-tool repair DIR`, or `None` if the path is a single file, which cannot be repaired.
 pub(crate) fn repair(dir: &Path) -> Option<String> {
     (!dir.is_file()).then(|| format!("{} repair {}", program(), typed(dir)))
 }
 
-/// The same for people.
+/// Like [`repair`], with a note for human readers. Empty for a single file.
 pub(crate) fn repair_said(dir: &Path) -> String {
     repair(dir)
         .map_or(String::new(), |command| format!("{command}   (shows a plan, changes nothing)"))
 }
 
-/// The parts of a command in lines of at most `width` columns, broken so that a shell reads one line. The
-/// shells of Windows have no common way to break one.
+/// Wraps a command at `width` columns using backslash continuations. Does not wrap on Windows,
+/// whose shells have no common continuation character.
 pub(crate) fn broken(parts: &[String], width: usize) -> Vec<String> {
     let width = if cfg!(windows) { usize::MAX } else { width };
     let mut lines: Vec<String> = Vec::new();
     for part in parts {
         match lines.last_mut() {
-            // Room for the backslash that may follow.
+            // Reserve columns for the separating space and a possible trailing backslash.
             Some(line) if columns(line) + columns(part) + 3 <= width => {
                 line.push(' ');
                 line.push_str(part);
@@ -89,8 +88,8 @@ pub(crate) fn broken(parts: &[String], width: usize) -> Vec<String> {
     lines
 }
 
-/// Whether a node may get back from others all that is damaged. With other damage nobody should start it
-/// before somebody has looked.
+/// Returns whether all errors are of kinds that a node may repair from its peers. With any other
+/// error, an operator should investigate before starting the node.
 pub(crate) fn may_heal(report: &VerifyReport) -> bool {
     use Code::{W201, W202, W203, W205, W301, W304, W501, W502, W503, W504};
     let heals = [W201, W202, W203, W205, W301, W304, W501, W502, W503, W504];
@@ -98,10 +97,10 @@ pub(crate) fn may_heal(report: &VerifyReport) -> bool {
     report.outcome() == Outcome::Damaged && errors.all(|finding| heals.contains(&finding.code))
 }
 
-/// What to type next about a finding: the plan first where an open does not heal it.
+/// Suggests commands for a finding. For an error, the repair plan comes first.
 pub(crate) fn about(finding: &Finding, dir: &Path) -> Vec<String> {
     let error = finding.severity == Severity::Error;
-    // Replicas that differ are no damage of one directory.
+    // A difference between replicas cannot be fixed by repairing one directory.
     let replicas = matches!(finding.code, Code::W601 | Code::W602);
     let mut commands: Vec<String> =
         repair(dir).filter(|_| error && !replicas).into_iter().collect();

@@ -1,20 +1,20 @@
-//! Numbers and bytes as people read them. Pure.
+//! Formats numbers, bytes and text for display, and decodes base64. Performs no I/O.
 
-/// `48213` as `48 213`.
+/// Formats `48213` as `48 213`.
 pub(crate) fn grouped(number: u64) -> String {
     let mut out = Vec::with_capacity(DECIMALS_MAX);
     grouped_into(&mut out, number);
     String::from_utf8(out).expect("digits and spaces are ASCII")
 }
 
-/// Digits of the largest number, with the spaces between them.
+/// Length of `u64::MAX` when formatted with separators.
 const DECIMALS_MAX: usize = 26;
 
-/// Puts the same behind what is in `out`. Returns how many characters that were.
+/// Like [`grouped`], but appends to `out`. Returns the number of characters appended.
 pub(crate) fn grouped_into(out: &mut Vec<u8>, number: u64) -> usize {
     let (mut text, mut at, mut rest) = ([b' '; DECIMALS_MAX], DECIMALS_MAX, number);
     loop {
-        // From the back, where each fourth place stays a space.
+        // Fill from the right, skipping every fourth position to leave a space.
         at -= 1 + usize::from((DECIMALS_MAX - at) % 4 == 3);
         text[at] = b'0' + u8::try_from(rest % 10).unwrap_or(0);
         rest /= 10;
@@ -26,7 +26,7 @@ pub(crate) fn grouped_into(out: &mut Vec<u8>, number: u64) -> usize {
     DECIMALS_MAX - at
 }
 
-/// Bytes with one digit behind the point: `212.4 MiB`.
+/// Formats a byte count with one decimal place, such as `212.4 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {
@@ -52,21 +52,21 @@ pub(crate) fn count_of(number: u64, one: &str, many: &str) -> String {
     format!("{} {}", grouped(number), if number == 1 { one } else { many })
 }
 
-/// A window of indexes, both ends included, as `40 001..48 230`.
+/// Formats an inclusive range, such as `40 001..48 230`.
 pub(crate) fn span((first, last): (u64, u64)) -> String {
     if first == last { grouped(first) } else { format!("{}..{}", grouped(first), grouped(last)) }
 }
 
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// RFC 4648, with padding.
+/// Encodes as padded base64 (RFC 4648).
 pub(crate) fn base64(bytes: &[u8]) -> String {
     let mut out = Vec::with_capacity(bytes.len().div_ceil(3) * 4);
     base64_into(&mut out, bytes);
-    String::from_utf8(out).expect("digits of base64 are ASCII")
+    String::from_utf8(out).expect("base64 is ASCII")
 }
 
-/// Puts the same behind what is in `out`.
+/// Like [`base64`], but appends to `out`.
 pub(crate) fn base64_into(out: &mut Vec<u8>, bytes: &[u8]) {
     let (threes, rest) = bytes.as_chunks::<3>();
     let digit = |word: u32, shift: u32| DIGITS[(word >> shift & 63) as usize];
@@ -90,7 +90,7 @@ pub(crate) fn base64_into(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// The bytes of a text in base64, with padding; None where it is none.
+/// Decodes padded base64. Returns `None` if the input is invalid.
 pub(crate) fn unbase64(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes();
     let (fours, rest) = digits.as_chunks::<4>();
@@ -98,7 +98,7 @@ pub(crate) fn unbase64(text: &str) -> Option<Vec<u8>> {
         return None;
     }
     let byte = |word: u32, shift: u32| u8::try_from(word >> shift & 255).unwrap_or(0);
-    // What is said of a digit's worth is looked up once, not searched for each time.
+    // Build a reverse lookup table to avoid searching the alphabet for each digit.
     let mut values = [None; 256];
     for (value, digit) in (0_u32..).zip(DIGITS) {
         values[usize::from(*digit)] = Some(value);
@@ -120,35 +120,35 @@ pub(crate) fn unbase64(text: &str) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Two digits a byte.
+/// Encodes as lower-case hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     let mut out = Vec::with_capacity(bytes.len() * 2);
     hex_into(&mut out, bytes);
     String::from_utf8(out).expect("hexadecimal digits are ASCII")
 }
 
-/// Puts the same behind what is in `out`.
+/// Like [`hex`], but appends to `out`.
 pub(crate) fn hex_into(out: &mut Vec<u8>, bytes: &[u8]) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let digit = |nibble: u8| DIGITS[usize::from(nibble & 15)];
     out.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(*byte)]));
 }
 
-/// Columns that a text takes; what colours it takes none.
+/// Returns the number of characters in `text`, excluding ANSI colour sequences.
 pub(crate) fn columns(text: &str) -> usize {
     let mut coloured = text.split('\x1b');
     let plain = coloured.next().map_or(0, |first| first.chars().count());
     plain + coloured.map(|p| p.split_once('m').map_or(0, |(_, t)| t.chars().count())).sum::<usize>()
 }
 
-/// As text; control characters and what is no text are escaped.
+/// Formats bytes as text, escaping quotes, backslashes, control characters and invalid UTF-8.
 pub(crate) fn text(bytes: &[u8]) -> String {
     let mut out = Vec::with_capacity(bytes.len());
     text_into(&mut out, bytes);
-    String::from_utf8(out).expect("what is no UTF-8 was escaped")
+    String::from_utf8(out).expect("invalid UTF-8 was escaped")
 }
 
-/// Puts the same behind what is in `out`.
+/// Like [`text`], but appends to `out`.
 pub(crate) fn text_into(out: &mut Vec<u8>, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -168,7 +168,7 @@ pub(crate) fn text_into(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// `text` in lines of at most `width` characters, broken between words.
+/// Wraps `text` between words at `width` characters. A longer word gets its own line.
 pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {

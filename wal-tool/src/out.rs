@@ -1,7 +1,6 @@
-//! Where results go: standard output, with or without colour, and a line of progress on standard
-//! error where a person watches.
+//! Writes results to standard output, and shows progress on standard error if that is a terminal.
 //!
-//! INVARIANT: colour adds no information: words and signs are the same without it.
+//! INVARIANT: colour adds no information. The text and symbols are the same without it.
 
 use std::{
     env,
@@ -18,19 +17,19 @@ use crate::{
     number,
 };
 
-/// How far it is: share, bytes, speed, time left, the file that was read last.
+/// Progress bar template: percentage, bytes, throughput and the current file.
 const BAR: &str =
     "{percent:>3} % {bar:24} {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} {wide_msg}";
-/// The same where the end is not known: what, and for how long by now.
+/// Spinner template for operations of unknown length: description and elapsed time.
 const BUSY: &str = "{spinner} wal-tool: {msg} {elapsed}";
-/// Columns of a terminal in which everything for people can be read.
+/// The terminal width that text output is designed for.
 pub(crate) const COLUMNS: usize = 80;
-/// Bytes that wait for the next write to standard output.
+/// Size of the output buffer, in bytes.
 const BUFFER: usize = 64 << 10;
-/// Bytes that are kept of what is said into memory.
+/// Maximum size of output captured in memory, in bytes.
 const KEPT_MAX: usize = 64 << 20;
 
-/// How a piece of text is meant.
+/// The style in which text is highlighted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tone {
     Good,
@@ -52,11 +51,11 @@ impl Tone {
     }
 }
 
-/// Where it goes.
+/// The destination of the output.
 #[derive(Debug)]
 enum Target {
     Stdout(io::StdoutLock<'static>),
-    /// What is kept, and how much of it may be.
+    /// The captured bytes and their size limit.
     Memory(Vec<u8>, usize),
 }
 
@@ -79,13 +78,13 @@ impl Write for Target {
     }
 }
 
-/// Standard output as the arguments ask for it.
+/// A buffered output stream with the requested format and colour setting.
 #[derive(Debug)]
 pub(crate) struct Out {
     pub(crate) format: Format,
     colour: bool,
     to: BufWriter<Target>,
-    /// Hidden unless a terminal listens on standard error.
+    /// Hidden unless standard error is a terminal.
     bar: ProgressBar,
 }
 
@@ -105,15 +104,15 @@ impl Out {
         Self { format, colour, to, bar: line(BAR) }
     }
 
-    /// One that keeps what is said, up to a limit, and shows nothing.
+    /// Creates an output that captures up to [`KEPT_MAX`] bytes in memory and shows no progress.
     pub(crate) fn in_memory(format: Format) -> Self {
         let to = BufWriter::with_capacity(BUFFER, Target::Memory(Vec::new(), KEPT_MAX));
         Self { format, colour: false, to, bar: ProgressBar::hidden() }
     }
 
-    /// What was kept; an end that did not fit is missing.
+    /// Returns the captured output, truncated if it exceeded the limit.
     pub(crate) fn taken(mut self) -> Vec<u8> {
-        // What does not fit was said when it was written.
+        // An overflow was already reported by the write or flush that caused it.
         let _ = self.to.flush();
         match self.to.into_parts().0 {
             Target::Memory(kept, _) => kept,
@@ -121,22 +120,22 @@ impl Out {
         }
     }
 
-    /// Whether a person reads the result.
+    /// Returns whether the format is human-readable text.
     pub(crate) fn human(&self) -> bool {
         self.format == Format::Human
     }
 
-    /// Standard output itself, for what has a form of its own.
+    /// Returns the underlying writer, for commands that do their own formatting.
     pub(crate) fn writer(&mut self) -> &mut dyn Write {
         &mut self.to
     }
 
-    /// A line for people.
+    /// Prints a line of text.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
         writeln!(self.to, "{text}")
     }
 
-    /// Text for people in lines of 80 columns, each behind `indent`.
+    /// Prints text wrapped at 80 columns, prefixing each line with `indent`.
     pub(crate) fn paragraph(&mut self, indent: &str, text: &str) -> io::Result<()> {
         let width = COLUMNS.saturating_sub(indent.chars().count());
         for line in number::wrapped(text, width) {
@@ -145,15 +144,16 @@ impl Out {
         Ok(())
     }
 
-    /// Pieces of text in lines of 80 columns, broken between them; `first` stands before the first
-    /// line, and the others begin two columns further in.
+    /// Prints items separated by `between`, wrapping at 80 columns, preferably between items.
+    /// `first` prefixes the first line; later lines are indented by its width plus two.
     pub(crate) fn pieces(&mut self, first: &str, between: &str, all: &[String]) -> io::Result<()> {
         self.broken(first, number::columns(first) + 2, (between, all, false))
     }
 
-    /// What to type next: commands one behind the other, or below each other where they are long. One
-    /// that is longer than a line stays whole, since a shell would take two lines for two commands; what
-    /// is said behind it is left out then.
+    /// Prints suggested commands after `next:`, on one line if they fit.
+    ///
+    /// A command is never split, because a shell would run the halves separately. If a command is
+    /// too long for a line, its parenthesised note is dropped.
     pub(crate) fn next(&mut self, commands: &[String]) -> io::Result<()> {
         let first = "  next: ";
         let room = COLUMNS - number::columns(first);
@@ -199,12 +199,12 @@ impl Out {
         self.line(line.trim_end())
     }
 
-    /// Raw text, without a line's end.
+    /// Prints text without a trailing newline.
     pub(crate) fn raw(&mut self, text: &str) -> io::Result<()> {
         self.to.write_all(text.as_bytes())
     }
 
-    /// One JSON object, on one line or spread out as the format has it.
+    /// Prints a JSON object: on one line for ndjson, pretty-printed otherwise.
     pub(crate) fn object(&mut self, object: &Value) -> io::Result<()> {
         match self.format {
             Format::Ndjson => writeln!(self.to, "{object}"),
@@ -212,22 +212,22 @@ impl Out {
         }
     }
 
-    /// `text` in a tone, where there is colour.
+    /// Returns `text` highlighted with `tone`, or unchanged if colour is disabled.
     pub(crate) fn toned(&self, tone: Tone, text: &str) -> String {
         if self.colour { format!("\x1b[{}m{text}\x1b[0m", tone.code()) } else { text.to_owned() }
     }
 
-    /// Whether what is said goes where somebody may watch.
+    /// Returns whether the output goes to standard output rather than to memory.
     fn is_watched(&self) -> bool {
         matches!(self.to.get_ref(), Target::Stdout(_))
     }
 
-    /// Tells whoever watches how far it is; at most ten times a second.
+    /// Updates the progress bar, which is redrawn at most ten times per second.
     pub(crate) fn progress(&mut self, at: Progress<'_>) {
         self.step((at.done, at.total), at.file);
     }
 
-    /// The same for so many of so many bytes.
+    /// Updates the progress bar from a byte count and a file name.
     pub(crate) fn step(&mut self, (done, total): (u64, u64), what: &str) {
         if !self.is_watched() {
             return;
@@ -237,11 +237,11 @@ impl Out {
         }
         self.bar.set_length(total);
         self.bar.set_position(done);
-        // Names of segments begin with many zeros, and the line is as wide as the terminal.
+        // Strip the leading zeros of segment names so that they fit the terminal.
         self.bar.set_message(what.trim_start_matches('0').to_owned());
     }
 
-    /// Tells whoever watches that something is under way of which nobody knows how long it takes.
+    /// Shows a spinner for an operation of unknown length.
     pub(crate) fn busy(&mut self, what: &'static str) {
         if !self.is_watched() {
             return;
@@ -252,14 +252,14 @@ impl Out {
         self.bar.enable_steady_tick(Duration::from_millis(200));
     }
 
-    /// The same, but not where the rows of a result run over the same terminal.
+    /// Shows a spinner unless standard output is a terminal, where it would mix with streamed rows.
     pub(crate) fn busy_behind(&mut self, what: &'static str) {
         if !io::stdout().is_terminal() {
             self.busy(what);
         }
     }
 
-    /// Takes the line away.
+    /// Removes the progress bar or spinner.
     pub(crate) fn still(&mut self) {
         self.bar.disable_steady_tick();
         self.bar.finish_and_clear();
@@ -271,10 +271,10 @@ impl Out {
     }
 }
 
-/// A line of progress on standard error, at most ten times a second, hidden where nobody watches.
+/// Creates a progress bar on standard error, which is hidden unless that is a terminal.
 fn line(template: &str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(10));
-    // A template without colour: the same everywhere, and within 80 columns.
+    // The templates use no colour, so they look the same everywhere, and they fit 80 columns.
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style.progress_chars("█▌ "));
     }

@@ -1,20 +1,20 @@
-//! A directory or a file that is made under another name and gets its own only when all of it is
-//! durable.
+//! Creates output directories and files under a temporary name, and moves them into place once they
+//! are complete and durable.
 //!
 //! ```text
-//!   new directory   n1.partial/… ─▶ n1                     one rename
-//!   empty one       n1/.partial/… ─▶ n1/…                  one by one: the newest segment is the first
-//!   new file        out.partial ─▶ out
+//!   new directory     n1.partial/… ─▶ n1         one rename
+//!   empty directory   n1/.partial/… ─▶ n1/…      file by file, newest segment first
+//!   new file          out.partial ─▶ out         one rename
 //! ```
 //!
-//! An empty directory is filled where it is, since it may be a mount point, or the only place where
-//! the user may write.
+//! An existing empty directory is filled in place, because it may be a mount point or the only
+//! location that the user can write to.
 //!
-//! Above: `import`, `restore`, `backup`, `recover`; `export`, `bundle`, `snapshot export`. Below: the
-//! operating system.
-//! INVARIANT: nothing that exists is replaced, and what was not finished never has the name, or, in a
-//! directory that was there, is refused by an open.
-//! INVARIANT: nothing is made inside a log: it would go with the log that it may have to replace.
+//! INVARIANT: existing files are never replaced. Incomplete output never has the final name, except
+//! while an existing directory is being filled; the engine refuses to open such a partial log.
+//!
+//! INVARIANT: output is never created inside a log directory, where it would be lost together with
+//! the log that it may have to replace.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -30,20 +30,20 @@ use hardlog::{
 
 use crate::{exit::Failure, interrupt::Unfinished};
 
-/// What a file system puts into its own root.
+/// A directory that some file systems create in their root.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Refuses a place that lies inside a log, whatever symlinks and relative names lead there.
+/// Fails if `place` is inside a log directory, including through symlinks or relative paths.
 pub(crate) fn outside(place: &Path) -> Result<(), Failure> {
     let Some(log) = log_around(place) else { return Ok(()) };
     Err(Failure::Refused(format!(
-        "{} lies inside the log {}: what is kept there is lost with it; name a place outside",
+        "{} is inside the log {} and would be lost with it; choose a path outside the log",
         place.display(),
         log.display()
     )))
 }
 
-/// The log in whose directory `place` lies or would lie.
+/// Returns the log directory that contains `place`, which need not exist yet.
 fn log_around(place: &Path) -> Option<PathBuf> {
     let typed = absolute(place).ok()?;
     let real = typed.ancestors().find_map(|above| fs::canonicalize(above).ok());
@@ -51,13 +51,14 @@ fn log_around(place: &Path) -> Option<PathBuf> {
         let itself = usize::from(fs::metadata(place).is_ok());
         real.ancestors().skip(itself).map(Path::to_path_buf).collect::<Vec<_>>()
     });
-    // A symlink inside a log leads out of it, and what lies behind it is still a part of the log.
+    // Also check the unresolved path: a symlink inside a log may point elsewhere, but its target is
+    // still part of the log.
     let leads_back = typed.components().any(|part| part == Component::ParentDir);
     let typed = typed.ancestors().skip(1).filter(|_| !leads_back).map(Path::to_path_buf);
     real.chain(typed).find(|dir| is_of_log(dir))
 }
 
-/// Whether there are segments, or snapshots, in a directory.
+/// Returns whether `dir` contains segment, index or snapshot files.
 fn is_of_log(dir: &Path) -> bool {
     let Ok(names) = fs::read_dir(dir) else { return false };
     names.flatten().any(|entry| {
@@ -68,30 +69,31 @@ fn is_of_log(dir: &Path) -> bool {
     })
 }
 
-/// A directory in the making. Dropped without [`Fresh::done`] it is removed.
+/// A directory under construction. It is removed if dropped before [`StagedDir::commit`].
 #[derive(Debug)]
 pub(crate) struct Fresh {
     place: PathBuf,
     partial: PathBuf,
-    /// The place was there, and is filled.
+    /// Whether the destination already exists and must be filled in place.
     fills: bool,
     unfinished: Option<Unfinished>,
 }
 
 impl Fresh {
-    /// Prepares to make `place`, which must not exist, or be an empty directory.
+    /// Creates the staging directory for `place`, which must be missing or empty.
     pub(crate) fn new(place: &Path) -> Result<Self, Failure> {
         outside(place)?;
         let fills = match fs::read_dir(place) {
             Ok(mut found) => {
                 if found.any(|name| name.is_ok_and(|name| name.file_name() != LOST_AND_FOUND)) {
-                    let text = format!("{} is not empty: nothing is overwritten", place.display());
+                    let text =
+                        format!("{} is not empty; refusing to overwrite it", place.display());
                     return Err(Failure::Refused(text));
                 }
                 true
             }
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
-            Err(e) => return Err(Failure::Io(format!("look into {}: {e}", place.display()))),
+            Err(e) => return Err(Failure::Io(format!("list {}: {e}", place.display()))),
         };
         let partial = if fills { place.join(".partial") } else { partial(place) };
         if let Err(e) = make_dir(&partial) {
@@ -99,11 +101,11 @@ impl Fresh {
                 io::ErrorKind::AlreadyExists => {
                     let partial = partial.display();
                     return Err(Failure::Refused(format!(
-                        "{partial} is left of one that was cut off, or one is under way: look, \
-                         then remove it"
+                        "{partial} already exists: another command is running or was interrupted; \
+                         if none is running, remove it"
                     )));
                 }
-                _ => format!("make {}: {e}", partial.display()),
+                _ => format!("create {}: {e}", partial.display()),
             };
             return Err(Failure::Io(text));
         }
@@ -111,16 +113,17 @@ impl Fresh {
         Ok(Self { place: place.to_path_buf(), partial, fills, unfinished })
     }
 
-    /// Where to make it.
+    /// Returns the staging directory, in which the caller writes its files.
     pub(crate) fn path(&self) -> &Path {
         &self.partial
     }
 
-    /// Gives it its name.
+    /// Moves the staged files into place and makes the move durable.
     pub(crate) fn done(mut self) -> Result<(), Failure> {
-        let failed = |e: io::Error| Failure::Io(format!("name {}: {e}", self.place.display()));
-        // DURABILITY: what is inside was synced by whoever made it; its names with this call, and
-        // the new name with the one behind the rename.
+        let failed =
+            |e: io::Error| Failure::Io(format!("move the output to {}: {e}", self.place.display()));
+        // DURABILITY: the caller has synced the file contents. This sync persists their directory
+        // entries, and `sync_parent` below persists the rename.
         sync_dir(&self.partial).map_err(failed)?;
         if let Some(unfinished) = self.unfinished.take() {
             let named = unfinished.finish(|| match self.fills {
@@ -136,40 +139,42 @@ impl Fresh {
 impl Drop for Fresh {
     fn drop(&mut self) {
         if self.unfinished.is_some() {
-            // Nobody can be helped if that fails: the name says what it is.
+            // Ignore errors: a leftover directory is recognisable by its name.
             let _ = fs::remove_dir_all(&self.partial);
         }
     }
 }
 
-/// Moves all that is in `from` to `to`, the directory above it. Where that fails, nothing stays there.
+/// Moves the contents of `from` into its parent `to`. If a move fails, removes what was moved.
 fn move_up(from: &Path, to: &Path) -> io::Result<()> {
     let mut names = Vec::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         names.push((entry.file_type()?.is_dir(), entry.file_name()));
     }
-    // Directories, then the newest segment: what is cut off is refused by an open.
+    // Move directories first and then the newest segment, so that the engine refuses to open the
+    // result of an interrupted move.
     names.sort_unstable_by(|a, b| b.cmp(a));
     let newest = names.iter().map(|(_, name)| name).find(|name| is_segment(name));
     let mut moved: Vec<&OsString> = Vec::new();
     let done = names.iter().try_for_each(|(_, name)| {
         fs::rename(from.join(name), to.join(name))?;
         moved.push(name);
-        // DURABILITY: the newest first: older ones alone would be a shorter log.
+        // DURABILITY: persist the newest segment's name first. Older segments without it would look
+        // like a valid but shorter log.
         if newest == Some(name) { sync_dir(to) } else { Ok(()) }
     });
     if done.is_err() {
         for name in moved.iter().rev().map(|name| to.join(name)) {
             let gone =
                 if name.is_dir() { fs::remove_dir_all(&name) } else { fs::remove_file(&name) };
-            // What cannot be removed is refused by an open, like anything that was cut off.
+            // Ignore errors: the engine refuses to open an incomplete log.
             drop(gone);
         }
         return done;
     }
     fs::remove_dir(from)?;
-    // DURABILITY: the names, before anybody is told that they are there.
+    // DURABILITY: persist the new directory entries before reporting success.
     sync_dir(to)
 }
 
@@ -177,15 +182,15 @@ fn is_segment(name: &OsStr) -> bool {
     matches!(classify(Dir::Root, &name.to_string_lossy()), Classified::Segment(_))
 }
 
-/// `n1` → `n1.partial`, beside it.
+/// Returns the staging path next to `place`: `n1.partial` for `n1`.
 fn partial(place: &Path) -> PathBuf {
     let mut name = place.file_name().unwrap_or(OsStr::new("")).to_os_string();
     name.push(".partial");
     place.with_file_name(name)
 }
 
-/// For its owner only, as the engine makes them: entries are stored in clear. Windows gives it the rights
-/// of the folder around it.
+/// Creates a directory that only its owner can access, as the engine does, because entries are
+/// stored unencrypted. On Windows it inherits its parent's permissions.
 fn make_dir(dir: &Path) -> io::Result<()> {
     #[cfg(unix)]
     let made =
@@ -201,11 +206,11 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
 
 fn sync_parent(place: &Path) -> io::Result<()> {
     let parent = place.parent().filter(|parent| *parent != Path::new(""));
-    // DURABILITY: the name, before anybody is told that it is there.
+    // DURABILITY: persist the rename before reporting success.
     sync_dir(parent.unwrap_or(Path::new(".")))
 }
 
-/// A file in the making. Dropped without [`FreshFile::done`] it is removed.
+/// A file under construction. It is removed if dropped before [`StagedFile::commit`].
 #[derive(Debug)]
 pub(crate) struct FreshFile {
     place: PathBuf,
@@ -215,14 +220,14 @@ pub(crate) struct FreshFile {
 }
 
 impl FreshFile {
-    /// Bytes that wait for the next write.
+    /// Size of the write buffer, in bytes.
     const BUFFER: usize = 256 << 10;
 
-    /// Prepares to make `place`, where nothing may be.
+    /// Creates the staging file for `place`, which must not exist.
     pub(crate) fn new(place: &Path) -> Result<Self, Failure> {
         outside(place)?;
         if fs::symlink_metadata(place).is_ok() {
-            let text = format!("{} is there: nothing is overwritten", place.display());
+            let text = format!("{} already exists; refusing to overwrite it", place.display());
             return Err(Failure::Refused(text));
         }
         let partial = partial(place);
@@ -233,11 +238,12 @@ impl FreshFile {
         Ok(Self { place: place.to_path_buf(), partial, to, unfinished })
     }
 
-    /// Gives it its name.
+    /// Syncs the file and renames it into place.
     pub(crate) fn done(mut self) -> Result<(), Failure> {
         let failed = |e: io::Error| Failure::Io(format!("write {}: {e}", self.place.display()));
         self.to.flush().map_err(failed)?;
-        // DURABILITY: all bytes before the name.
+        // DURABILITY: sync the contents before the rename, so that the final name never refers to a
+        // partial file.
         self.to.get_ref().sync_all().map_err(failed)?;
         if let Some(unfinished) = self.unfinished.take() {
             let named = unfinished.finish(|| fs::rename(&self.partial, &self.place));
@@ -260,7 +266,7 @@ impl Write for FreshFile {
 impl Drop for FreshFile {
     fn drop(&mut self) {
         if self.unfinished.is_some() {
-            // Nobody can be helped if that fails: the name says what it is.
+            // Ignore errors: a leftover file is recognisable by its name.
             let _ = fs::remove_file(&self.partial);
         }
     }

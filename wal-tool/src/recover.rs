@@ -1,6 +1,6 @@
-//! `recover`: salvages a log into a new directory; the source is only read.
+//! `recover`: salvages a log into a new directory without modifying the source.
 //!
-//! The new directory gets its name when all of it is there: one that was cut off is called `.partial`.
+//! The output is staged under a `.partial` name and moved into place when it is complete.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -19,16 +19,16 @@ use crate::{
     place::Fresh,
 };
 
-/// What `recover` takes.
+/// Arguments of `recover`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The log's directory; nothing is changed there.
+    /// The log's directory, which is not modified.
     pub(crate) dir: PathBuf,
     /// The new directory; it must be missing or empty.
     #[arg(long, value_name = "NEW")]
     pub(crate) output: PathBuf,
-    /// Directory of a healthy peer; lost entries are taken from there.
+    /// The log directory of a healthy peer from which to copy lost entries.
     #[arg(long, value_name = "DIR")]
     pub(crate) from_replica: Option<PathBuf>,
 }
@@ -76,14 +76,14 @@ fn say(recovered: &Recovered, args: &Args, code: u8, out: &mut Out) -> std::io::
     };
     out.line(&format!("{title}  {window}  {}", report.outcome().name()))?;
     for name in quarantined {
-        out.line(&format!("  {name}: kept in quarantine/ as it is"))?;
+        out.line(&format!("  {name}: copied unchanged to quarantine/"))?;
     }
     match &plan.loss {
-        None => out.line("  everything that the log holds is there"),
+        None => out.line("  all entries were recovered"),
         Some(loss) => {
             let word = out.toned(Tone::Bad, "LOST");
             out.line(&format!(
-                "  {word}  entries {}: {} of them can still be read in quarantine/",
+                "  {word}  entries {}: {} of them are still readable in quarantine/",
                 loss.range(),
                 number::grouped(loss.complete)
             ))

@@ -1,10 +1,11 @@
-//! `repair`: a plan of what would be done and lost, and, when it is asked for, exactly that plan.
+//! `repair`: shows a repair plan with any data loss, and applies exactly that plan on request.
 //!
-//! Here is also what `truncate` and `trim` share with it: they are plans too, with the same rails.
+//! `truncate` and `trim` use the same code and safety checks. `hardlog::repair` creates and applies
+//! the plans; this module handles confirmation and output.
 //!
-//! Above: `main`. Below: `hardlog::repair`, which plans and applies; here are the words.
-//! INVARIANT: without `--apply` nothing is written. Without a terminal `--apply` needs the digest of
-//! the plan that was read. The directory is an argument, never a variable of the environment.
+//! INVARIANT: nothing is written without `--apply`. Without a terminal, `--apply` requires the
+//! digest of a previously shown plan. The directory is always an explicit argument and never comes
+//! from the environment.
 
 use std::{
     fs, io,
@@ -31,41 +32,41 @@ use crate::{
     verify,
 };
 
-/// Findings printed for people; `verify` shows all.
+/// Maximum number of findings in text output.
 const FINDINGS_MAX: usize = 20;
-/// Stretches of keys printed for people of the groups that nothing happens to.
+/// Maximum number of key ranges printed for unaffected groups.
 const KEYS_MAX: usize = 12;
 
-/// What `repair` takes.
+/// Arguments of `repair`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
-    /// Directory of a healthy peer or of a backup; lost entries are taken from there. Of many groups only the
-    /// directory's own log gets any.
+    /// The log directory of a healthy peer or backup from which to copy lost entries. In a
+    /// multi-group directory, this applies only to the default log.
     #[arg(long, value_name = "DIR")]
     pub(crate) from_replica: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) apply: Apply,
 }
 
-/// What every command takes that works by a plan.
+/// Options shared by the commands that apply a plan.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Apply {
-    /// Do what the plan says. WRITES into the directory. Ends with 5 if a process has the log open.
+    /// Apply the plan. WRITES to the directory. Exits with 5 if a process has the log open.
     #[arg(long)]
     pub(crate) apply: bool,
-    /// The digest of the plan that you read; required without a terminal.
+    /// The digest of the plan that you reviewed; required without a terminal.
     #[arg(long, value_name = "D", requires = "apply")]
     pub(crate) plan_digest: Option<String>,
     /// On a terminal: apply the plan without asking.
     #[arg(long, requires = "apply")]
     pub(crate) yes: bool,
-    /// Where the log is copied first; beside the directory by default.
+    /// Where to back up the log before changing it. Defaults to a sibling of the directory.
     #[arg(long, value_name = "PATH", requires = "apply")]
     pub(crate) backup: Option<PathBuf>,
-    /// The entries that may be dropped: exactly the range that the plan names.
+    /// Allow these entries to be dropped; must be exactly the range shown in the plan.
     #[arg(long, value_parser = indexes, value_name = "A..B", requires = "apply")]
     pub(crate) accept_loss: Option<RangeInclusive<u64>>,
 }
@@ -80,7 +81,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     plan_or_apply((&args.dir, &words), &ask, &args.apply, out)
 }
 
-/// Shows the plan, or applies it. `words` is the command that makes it.
+/// Shows or applies the plan. `command` is the command line to suggest for applying it.
 pub(crate) fn plan_or_apply(
     (dir, words): (&Path, &str),
     ask: &Ask<'_>,
@@ -88,7 +89,7 @@ pub(crate) fn plan_or_apply(
     out: &mut Out,
 ) -> Ended {
     let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
-    // Before anybody is asked anything.
+    // Validate the backup path before prompting.
     how.backup.as_deref().map_or(Ok(()), outside)?;
     if !how.apply {
         let plan = planned(&*disk, ask, out)?;
@@ -135,7 +136,7 @@ fn planned(disk: &dyn Fs, ask: &Ask<'_>, out: &mut Out) -> Result<Plan, Failure>
     Ok(plan?)
 }
 
-/// `n1` → `n1.backup-1a2b3c4d`. Where the directory was typed as `.` or `..`, its own name counts.
+/// Returns the default backup path: `n1.backup-1a2b3c4d` for `n1`. Resolves `.` and `..` first.
 fn beside(dir: &Path, digest: &str) -> PathBuf {
     let real = if dir.file_name().is_none() { fs::canonicalize(dir).ok() } else { None };
     let dir = real.as_deref().unwrap_or(dir);
@@ -144,24 +145,24 @@ fn beside(dir: &Path, digest: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Whether a person reads the plan that is going to be applied.
+/// Fails unless a user can review and confirm the plan on a terminal.
 fn watched(out: &Out) -> Result<(), Failure> {
     let why = match (out.human(), io::stdin().is_terminal() && io::stderr().is_terminal()) {
         (true, true) => return Ok(()),
-        (true, false) => "without a terminal --apply needs --plan-digest: read the plan first",
-        (false, _) => "for a program --apply needs --plan-digest: read the plan first",
+        (true, false) => "--apply needs --plan-digest without a terminal; review the plan first",
+        (false, _) => "--apply needs --plan-digest with JSON output; review the plan first",
     };
     Err(Failure::Refused(why.to_owned()))
 }
 
-/// Asks the person at the terminal whether what was shown is to be done.
+/// Prompts for confirmation of the plan that was just shown.
 fn asked(plan: &Plan, how: &Apply) -> Result<(), Failure> {
     let accepts = match (plan.to_accept(), &how.accept_loss) {
         (None, None) => true,
         (Some(loss), Some(range)) => loss.is(range),
         _ => false,
     };
-    // Where there is nothing to do, or a rail says no whatever the answer, nobody is asked.
+    // Also skip the prompt if the plan is empty, or if a safety check will reject it anyway.
     if how.yes || plan.is_empty() || plan.hopeless.is_some() || !accepts {
         return Ok(());
     }
@@ -172,7 +173,7 @@ fn asked(plan: &Plan, how: &Apply) -> Result<(), Failure> {
     if answer.trim() == "yes" {
         return Ok(());
     }
-    Err(Failure::Refused("nothing was changed".to_owned()))
+    Err(Failure::Refused("cancelled; nothing was changed".to_owned()))
 }
 
 fn show(plan: &Plan, what: (&Path, &str), out: &mut Out) -> io::Result<()> {
@@ -197,10 +198,10 @@ fn human(plan: &Plan, (dir, words): (&Path, &str), out: &mut Out) -> io::Result<
         out.line(&format!("  … and {} (wal-tool verify)", number::count(hidden, "finding")))?;
     }
     if plan.lock.may_be_live() {
-        out.line("  live: somebody has it open; stop that process before anything is applied")?;
+        out.line("  live: a process has the log open; stop it before applying the plan")?;
     }
     if let Some(why) = &plan.hopeless {
-        let no = out.toned(Tone::Bad, "NO WAY HERE");
+        let no = out.toned(Tone::Bad, "CANNOT REPAIR");
         paragraph(&format!("  {no}  "), why, out)?;
     }
     for (number, step) in plan.steps.iter().enumerate() {
@@ -217,7 +218,7 @@ fn human(plan: &Plan, (dir, words): (&Path, &str), out: &mut Out) -> io::Result<
         let mut next =
             vec![words.to_owned(), "--apply".to_owned(), format!("--plan-digest {}", plan.digest)];
         next.extend(plan.to_accept().map(|loss| format!("--accept-loss {}", loss.range())));
-        out.line("  nothing was changed; to do exactly this:")?;
+        out.line("  nothing was changed; to apply this plan, run:")?;
         for line in next::broken(&next, COLUMNS - 4) {
             out.line(&format!("    {line}"))?;
         }
@@ -227,7 +228,7 @@ fn human(plan: &Plan, (dir, words): (&Path, &str), out: &mut Out) -> io::Result<
 
 fn ways_out(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for (number, way) in plan.ways_out().into_iter().enumerate() {
-        paragraph(&format!("  way out {}: ", number + 1), way, out)?;
+        paragraph(&format!("  option {}: ", number + 1), way, out)?;
     }
     Ok(())
 }
@@ -236,9 +237,9 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let window = |window: Option<(u64, u64)>| match window {
         Some((first, next)) if first < next => number::span((first, next - 1)),
         Some((first, _)) => format!("empty, next {}", number::grouped(first)),
-        None => "not known".to_owned(),
+        None => "unknown".to_owned(),
     };
-    let log = if plan.groups.is_empty() { "log" } else { "own log of the directory:" };
+    let log = if plan.groups.is_empty() { "log" } else { "default log" };
     if plan.hopeless.is_none() {
         out.line(&format!("  {log} {} becomes {}", window(plan.before), window(plan.after)))?;
     }
@@ -252,36 +253,38 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     }
     if let Some(index) = plan.unproven {
         let text = format!(
-            "unproven: entries from {} on may have been lost; nothing states that they were durable",
+            "unproven: entries from {} on may have been lost; no record shows that they were \
+             synced",
             number::grouped(index)
         );
         paragraph("  ", &text, out)?;
     }
     if plan.vows_doubtful {
-        let text = "a newer term or vote may be lost with it: this node may vote twice in a term";
+        let text =
+            "a newer term or vote may have been lost: this node could vote twice in one term";
         paragraph("  ", text, out)?;
     }
     if plan.slots_doubtful {
-        out.line("  newer metadata may be lost with it")?;
+        out.line("  newer metadata may have been lost")?;
     }
     groups(plan, out)
 }
 
-/// What becomes of the groups of a directory. Those with the same fate share a line.
+/// Prints the plan's effect on the groups, with one paragraph for each outcome.
 fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let kinds = [
         (
             Fate::Corrupt,
             Some("CORRUPT"),
-            "batches of theirs are lost, or a vote may be; nobody gets their logs",
+            "batches were lost or a vote may have been lost; these logs cannot be opened",
         ),
         (
             Fate::Doubtful,
             Some("MAYBE LOST"),
-            "they keep all that can be read; their last entries may be missing, and they say so until \
-             that is acknowledged",
+            "all readable entries are kept, but the last ones may be missing; these logs report \
+             maybe_lost until the loss is acknowledged",
         ),
-        (Fate::Kept, None, "they keep everything"),
+        (Fate::Kept, None, "no data is lost"),
     ];
     for (fate, word, says) in kinds {
         let of: Vec<&GroupPlan> = plan.groups.iter().filter(|group| group.fate == fate).collect();
@@ -295,22 +298,18 @@ fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
                 _ => keys.push((group.key, group.key)),
             }
         }
-        // Each group that something happens to is named.
+        // List every affected group; abbreviate only the unaffected ones.
         let shown = if word.is_some() { keys.len() } else { KEYS_MAX };
-        // As they are typed.
+        // Print keys without digit grouping, so that they can be pasted.
         let span = |&(first, last): &(u64, u64)| {
             if first == last { first.to_string() } else { format!("{first}..{last}") }
         };
         let spans: Vec<String> = keys.iter().take(shown).map(span).collect();
-        let more = if keys.len() > shown { ", … (all: --json)" } else { "" };
+        let more = if keys.len() > shown { ", … (--json lists all)" } else { "" };
         let sign = word
             .map_or_else(|| "  ".to_owned(), |word| format!("  {}  ", out.toned(Tone::Bad, word)));
         let count = number::count(of.len() as u64, "group");
-        paragraph(
-            &sign,
-            &format!("{count}, with the keys {}{more}: {says}", spans.join(", ")),
-            out,
-        )?;
+        paragraph(&sign, &format!("{count} ({}{more}): {says}", spans.join(", ")), out)?;
     }
     Ok(())
 }
@@ -326,16 +325,16 @@ const fn fate(fate: Fate) -> &'static str {
 fn sentence(loss: &Loss) -> String {
     let range = match loss.last {
         Some(last) => format!("entries {}", number::span((loss.first, last))),
-        None => format!("entries from {} on, nobody knows how many", number::grouped(loss.first)),
+        None => format!("an unknown number of entries from {} on", number::grouped(loss.first)),
     };
     let committed = match loss.committed {
-        0 => "none of them committed by what this disk knows".to_owned(),
-        n => format!("{} of them committed by what this disk knows", number::grouped(n)),
+        0 => "none known to be committed".to_owned(),
+        n => format!("{} known to be committed", number::grouped(n)),
     };
-    format!("{range}; {committed}; {} can still be read", number::grouped(loss.complete))
+    format!("{range}; {committed}; {} still readable", number::grouped(loss.complete))
 }
 
-/// Text within 80 columns, under a sign in front of its first line.
+/// Prints wrapped text with `sign` as the prefix of its first line.
 fn paragraph(sign: &str, text: &str, out: &mut Out) -> io::Result<()> {
     for (at, line) in number::wrapped(text, 64).into_iter().enumerate() {
         let front = if at == 0 { sign } else { "       " };
@@ -364,7 +363,7 @@ fn done(applied: &Applied, (dir, backup): (&Path, &Path), out: &mut Out) -> io::
     losses(plan, out)?;
     out.line(&format!("  backup: {}", backup.display()))?;
     let says = out.toned(Tone::Strong, report.outcome().name());
-    out.line(&format!("RESULT  {says} after verifying everything"))
+    out.line(&format!("RESULT  {says} after full verification"))
 }
 
 fn loss(loss: &Loss) -> Value {
@@ -377,7 +376,7 @@ fn loss(loss: &Loss) -> Value {
     })
 }
 
-/// The plan for programs.
+/// Converts a plan to JSON.
 fn object(plan: &Plan, dir: &Path) -> Value {
     let window = |window: Option<(u64, u64)>| {
         window.map(|(first, next)| json!({ "first": first, "next": next }))

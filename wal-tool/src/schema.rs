@@ -1,15 +1,12 @@
-//! `schema`: one JSON Schema (draft 2020-12) for all output for programs.
+//! `schema`: prints the JSON Schema (draft 2020-12) of all machine-readable output.
 //!
-//! ```text
-//!   words (below) ─▶ look, rows, change: one definition for each object ─▶ document ─▶ stdout
-//! ```
+//! The submodules define the objects with the builder functions in this file. The schema is written
+//! out rather than derived from the output code, so that the tests, which validate all JSON output
+//! against it, detect fields that are added or removed by accident.
 //!
-//! Above: `main`, and the tests, which hold every object that any test makes the tool print against
-//! it. Below: nothing: the schema is written down here and not derived, so that a field that comes
-//! or goes by accident is noticed.
-//! INVARIANT: objects are complete: every field is there, absent things are null, but for the few
-//! whose name ends with `?` here. They are open, since a later version may say more; the tests close
-//! them, so that no field is printed that is not named here.
+//! INVARIANT: every field is required unless its name ends with `?` here, and absent values are
+//! null. The schema allows additional fields, so that later versions can add some. The tests reject
+//! additional fields, so every printed field must be declared here.
 
 mod change;
 mod look;
@@ -22,19 +19,18 @@ use crate::{
     out::Out,
 };
 
-/// What `schema` takes.
+/// Arguments of `schema`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// Only this object and its parts: `verify`, `finding`, `dump.entry`, …; all objects by
-    /// default.
+    /// Print only the schema of this object, such as `verify`, `finding` or `dump.entry`.
     pub(crate) name: Option<String>,
 }
 
-/// One object by its name.
+/// The name and schema of one object.
 type Definition = (&'static str, Value);
 
-/// Prints the schema; it is JSON whatever the format.
+/// Prints the schema as JSON, regardless of `--format`.
 pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     let schema = match &args.name {
         None => document(None),
@@ -44,7 +40,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
             if !definitions().iter().any(|(known, _)| *known == short) {
                 let all: Vec<&str> = definitions().iter().map(|(name, _)| *name).collect();
                 let all = all.join(", ");
-                return Err(Failure::Usage(format!("no object {name}; there are {all}")));
+                return Err(Failure::Usage(format!(
+                    "unknown object {name}; the objects are {all}"
+                )));
             }
             document(Some(short))
         }
@@ -58,15 +56,16 @@ fn definitions() -> Vec<Definition> {
         .concat()
 }
 
-/// Everything, or what one object needs; a document of its own either way.
+/// Builds a self-contained schema document for all objects, or only for the named one.
 fn document(only: Option<&str>) -> Value {
     let definitions = definitions();
     let all: Map<String, Value> =
         definitions.iter().map(|(name, object)| ((*name).to_owned(), object.clone())).collect();
     let mut out = json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
-        "title": "What wal-tool prints with --format json and ndjson, and what it reads",
-        "description": "Schemas wal-tool.NAME/1: fields may be added under the same number; \
+        "JSON and ndjson output and input of wal-tool": "What wal-tool prints with --format json and ndjson, and what it reads",
+        "Fields may be added to wal-tool.NAME/1 without changing its version number. Removing a \
+         field or changing its meaning increments the number.": "Schemas wal-tool.NAME/1: fields may be added under the same number; \
             a field that is taken away or changes its meaning raises it.",
     });
     match only {
@@ -83,7 +82,7 @@ fn document(only: Option<&str>) -> Value {
     out
 }
 
-/// `name` and every definition that it reaches.
+/// Returns the definition `name` and all definitions that it refers to, transitively.
 fn needed(name: &str, all: &Map<String, Value>) -> Map<String, Value> {
     let mut found = Map::new();
     let mut open = vec![name.to_owned()];
@@ -100,12 +99,12 @@ fn pointer(name: &str) -> String {
     format!("#/$defs/{name}")
 }
 
-/// Whatever another definition says.
+/// A reference to another definition.
 fn part(name: &str) -> Value {
     json!({ "$ref": pointer(name) })
 }
 
-/// A number that is never negative.
+/// A non-negative integer.
 fn count() -> Value {
     json!({ "type": "integer", "minimum": 0 })
 }
@@ -118,7 +117,7 @@ fn yes_or_no() -> Value {
     json!({ "type": "boolean" })
 }
 
-/// Eight digits of a CRC, or more of something longer.
+/// A hexadecimal byte string, such as a CRC or a log id.
 fn hex() -> Value {
     json!({ "type": "string", "pattern": "^([0-9a-f][0-9a-f])*$" })
 }
@@ -127,7 +126,7 @@ fn base64() -> Value {
     json!({ "type": "string", "pattern": "^[A-Za-z0-9+/]*={0,2}$" })
 }
 
-/// One of some words.
+/// One of a fixed set of strings.
 fn word(words: &[&str]) -> Value {
     json!({ "enum": words })
 }
@@ -136,7 +135,7 @@ fn list(of: Value) -> Value {
     json!({ "type": "array", "items": of })
 }
 
-/// First and last, both included.
+/// An inclusive `[first, last]` range.
 fn span() -> Value {
     json!({ "type": "array", "items": count(), "minItems": 2, "maxItems": 2 })
 }
@@ -153,12 +152,12 @@ fn exit_code() -> Value {
     json!({ "enum": [0, 1, 2, 3, 4, 5, 6, 7, 130] })
 }
 
-/// What `Outcome` is called in lower case.
+/// The lower-case name of an `Outcome`.
 fn verdict() -> Value {
     word(&["clean", "heals on open", "damaged", "unreadable", "newer format"])
 }
 
-/// An object; a field whose name ends with `?` may be left out.
+/// An object. Fields whose names end with `?` are optional.
 fn object(fields: Vec<(&str, Value)>) -> Value {
     let must: Vec<&str> =
         fields.iter().map(|(name, _)| *name).filter(|name| !name.ends_with('?')).collect();
@@ -169,21 +168,21 @@ fn object(fields: Vec<(&str, Value)>) -> Value {
     json!({ "type": "object", "properties": all, "required": must })
 }
 
-/// An object that stands alone and says what it is.
+/// A top-level object, which names its schema in a `schema` field.
 fn alone(name: &'static str, fields: Vec<(&str, Value)>) -> Definition {
     let mut all = vec![("schema", json!({ "const": format!("wal-tool.{name}/1") }))];
     all.extend(fields);
     (name, object(all))
 }
 
-/// What `dir`, `exit` and the like are in nearly every object.
+/// Prepends the `exit` and `dir` fields that most results have.
 fn ended(fields: Vec<(&'static str, Value)>) -> Vec<(&'static str, Value)> {
     let mut all = vec![("exit", exit_code()), ("dir", text())];
     all.extend(fields);
     all
 }
 
-/// A list, or in ndjson, where its rows stood on lines of their own, how many they were.
+/// A list or, in ndjson, the number of rows that were printed on separate lines.
 fn list_or_count(name: &str) -> Value {
     any(&[list(part(name)), count()])
 }

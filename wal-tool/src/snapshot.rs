@@ -1,12 +1,8 @@
-//! `snapshot`: the snapshot files beside a log, looked at, checked, and carried elsewhere.
+//! `snapshot`: lists, shows and verifies a log's snapshot files. Export and import are in
+//! `transfer`.
 //!
-//! ```text
-//!   ls   show   verify                         (here: only reading)
-//!   export ─▶ lines of JSON, or the bare payload ─▶ import      (carry)
-//! ```
-//!
-//! Above: `main`. Below: `hardlog::SnapshotStore` and `hardlog::inspect`.
-//! A file counts for a log only when the log marks it; what is said of marks is what `verify` says.
+//! A log depends on a snapshot file only if it has recorded a *mark* for it. The marks are taken
+//! from the verification report.
 
 mod carry;
 
@@ -33,10 +29,10 @@ use crate::{
     verify,
 };
 
-/// Payload bytes that are shown.
+/// Number of payload bytes to preview.
 const GLIMPSE: usize = 40;
 
-/// What `snapshot` takes.
+/// Arguments of `snapshot`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
@@ -46,7 +42,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// One row for each snapshot.
+    /// List the snapshots.
     #[command(after_help = exit::CODES)]
     Ls {
         /// The log's directory.
@@ -54,26 +50,27 @@ enum What {
         #[command(flatten)]
         whose: Whose,
     },
-    /// One snapshot: what it covers, whether the log needs it, and how its payload begins.
+    /// Show a snapshot's last entry, whether the log needs it, and the start of its payload.
     #[command(after_help = exit::CODES)]
     Show(One),
     /// Read snapshots and verify every checksum.
     #[command(after_help = exit::CODES)]
     Verify(One),
-    /// Write one snapshot as lines of JSON, or only its payload.
+    /// Export a snapshot as newline-delimited JSON, or only its payload.
     #[command(after_help = exit::CODES)]
     Export(carry::ExportArgs),
-    /// WRITE an exported snapshot into a log of the same history, or begin a new log behind it.
+    /// WRITE an exported snapshot into a log with the same history, or create a new log from it.
     #[command(after_help = exit::CODES)]
     Import(carry::ImportArgs),
 }
 
-/// Which snapshot of which log.
+/// Selects a log and one of its snapshots.
 #[derive(Debug, clap::Args)]
 struct One {
     /// The log's directory.
     dir: PathBuf,
-    /// Last entry that the snapshot covers; by default the snapshot that the log needs.
+    /// Index of the snapshot's last entry. By default, `show` uses the current snapshot and
+    /// `verify` checks all.
     #[arg(value_parser = parse)]
     index: Option<u64>,
     #[command(flatten)]
@@ -90,12 +87,12 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     }
 }
 
-/// A row for each.
+/// Runs `snapshot ls`.
 pub(crate) fn list((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
     ls::run(&ls::Args { dir: dir.to_path_buf(), snapshots: true, quick: true, whose }, out)
 }
 
-/// The snapshots of the log that was looked at; None where it is not known whose they are.
+/// Returns the snapshot store of the selected log, or `None` if the log id is unknown.
 pub(crate) fn store(dir: &Path, whose: Whose, report: &VerifyReport) -> Option<SnapshotStore> {
     let group = report.groups.iter().find(|group| group.key == whose.key);
     let own = report.groups.first().map_or(&report.summary, |own| &own.log);
@@ -103,7 +100,7 @@ pub(crate) fn store(dir: &Path, whose: Whose, report: &VerifyReport) -> Option<S
     Some(group.map_or(store.clone(), |group| store.of_group(group.number)))
 }
 
-/// The snapshots of a log, and what the log says of itself.
+/// A log's snapshot store, together with a quick verification report of the log.
 struct Shelf {
     whose: Whose,
     store: SnapshotStore,
@@ -116,16 +113,17 @@ impl Shelf {
         let report = inspect::verify(&DiskFs::new(dir), options, &mut |_| {})?;
         let unknown = || {
             let next = next::verify(dir);
-            Failure::Damaged(format!("{}: whose log it is is not known; see {next}", dir.display()))
+            Failure::Damaged(format!("{}: cannot determine the log id; run {next}", dir.display()))
         };
         let store = store(dir, whose, &report).ok_or_else(unknown)?;
         Ok(Self { whose, store, report })
     }
 
-    /// The one of `index`; without it the newest that is marked, and where none is, the newest.
+    /// Finds the snapshot at `index`. Defaults to the marked snapshot or, if none is marked, the
+    /// newest file.
     fn find(&self, (dir, index): (&Path, Option<u64>)) -> Result<SnapshotInfo, Failure> {
         let all = match self.store.list() {
-            // A copy without its empty directories is still a log.
+            // A copy of a log may lack its empty subdirectories.
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Vec::new(),
             listed => listed?,
         };
@@ -138,16 +136,18 @@ impl Shelf {
             match (index, wanted) {
                 (Some(index), _) if have.is_empty() => {
                     let index = number::grouped(index);
-                    Failure::Usage(format!("{dir_said} has no snapshots, so none of entry {index}"))
+                    Failure::Usage(format!(
+                        "{dir_said} has no snapshots (requested index: {index})"
+                    ))
                 }
                 (Some(index), _) => Failure::Usage(format!(
-                    "{dir_said} has no snapshot of entry {}; there are those of {}",
+                    "{dir_said} has no snapshot at index {}; available: {}",
                     number::grouped(index),
                     have.join(", ")
                 )),
                 (None, Some(wanted)) => Failure::Damaged(format!(
-                    "the log counts on a snapshot of entry {} (W502), and there is no such file; \
-                     see {}",
+                    "the log requires the snapshot at index {}, but its file is missing (W502); \
+                     run {}",
                     number::grouped(wanted),
                     next::verify(dir)
                 )),
@@ -156,7 +156,7 @@ impl Shelf {
         })
     }
 
-    /// The name of the file.
+    /// Returns the snapshot's file name.
     fn name(&self, info: &SnapshotInfo) -> String {
         let id = (info.id.index, info.id.term);
         let named = self.report.snapshots.iter().filter(|row| (row.id.index, row.id.term) == id);
@@ -229,24 +229,24 @@ fn show(args: &One, out: &mut Out) -> Ended {
     Ok(code)
 }
 
-/// How many bytes, and how they begin.
+/// Formats a length and a preview of the first bytes.
 fn glimpsed(front: &[u8], len: u64) -> String {
     if len == 0 {
         return "none".to_owned();
     }
     let shown = front.get(..GLIMPSE).unwrap_or(front);
-    // A binary payload says nothing in forty escapes of four characters.
+    // Limit the preview again after escaping, which expands each binary byte to four characters.
     let text: String = number::text(shown).chars().take(GLIMPSE).collect();
     let more = if (shown.len() as u64) < len || text.len() == GLIMPSE { "…" } else { "" };
     format!("{}  \"{text}{more}\"", number::size(len))
 }
 
-/// What a snapshot file is to the log.
+/// Describes whether the log depends on a snapshot.
 fn about(marked: bool, sound: bool) -> &'static str {
     match (marked, sound) {
-        (true, true) => "the newest marked one: the log counts on it",
-        (true, false) => "the log counts on it",
-        (false, _) => "not marked: the log does not count on it",
+        (true, true) => "current snapshot, required by the log",
+        (true, false) => "required by the log",
+        (false, _) => "not marked, not required by the log",
     }
 }
 
@@ -257,7 +257,8 @@ fn advice(code: u8, dir: &Path, out: &mut Out) -> io::Result<()> {
     }
 }
 
-/// Whether a row, or a finding, is about the snapshot that was asked for.
+/// Returns whether a finding concerns one of the `shown` snapshots, or any snapshot if `all` is
+/// set.
 fn concerns(finding: &Finding, shown: &[&SnapshotReport], all: bool) -> bool {
     let name = finding.file_name();
     let named = shown.iter().any(|row| row.name == name);

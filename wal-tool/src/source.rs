@@ -1,7 +1,7 @@
-//! The argument of a command that looks: a log's directory, or a single segment file.
+//! The path argument of a read-only command: a log directory or a single segment file.
 //!
-//! Above: every command that looks. Below: the engine's file systems, which never follow a symlink
-//! inside a directory, never open anything but regular files, and here only for reading.
+//! Files are read through the engine's `Fs`, which opens only regular files and does not follow
+//! symlinks to them.
 
 use std::{
     fs,
@@ -15,17 +15,17 @@ use hardlog::{
 
 use crate::exit::Failure;
 
-/// An opened argument.
+/// A file system view of the path argument.
 #[derive(Debug)]
 pub(crate) enum Source {
-    /// A directory.
+    /// A log directory.
     Whole(DiskFs),
-    /// A file.
+    /// A single segment file.
     Lone(LoneFile<DiskFs>),
 }
 
 impl Source {
-    /// Looks at what `path` is; opens no file of a directory.
+    /// Determines whether `path` is a file or a directory. Opens no files in a directory.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
         let Some(name) = path.file_name().filter(|_| is_file) else {
@@ -35,9 +35,9 @@ impl Source {
             Some(dir) if dir != Path::new("") => dir.to_path_buf(),
             _ => PathBuf::from("."),
         };
-        let name = name
-            .to_str()
-            .ok_or_else(|| Failure::Usage(format!("{}: the name is no text", path.display())))?;
+        let name = name.to_str().ok_or_else(|| {
+            Failure::Usage(format!("{}: the file name is not UTF-8", path.display()))
+        })?;
         Ok(Self::Lone(LoneFile::new(DiskFs::new(dir), name)?))
     }
 
@@ -49,7 +49,7 @@ impl Source {
     }
 }
 
-/// A directory's name as it stands at the head of a report.
+/// Returns the name of a directory for the heading of a report.
 pub(crate) fn title(dir: &Path) -> String {
     let name = dir.file_name().map(|name| name.to_string_lossy().into_owned());
     name.unwrap_or_else(|| dir.display().to_string())

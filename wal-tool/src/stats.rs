@@ -1,4 +1,4 @@
-//! `stats`: entries and bytes of a log by term and kind.
+//! `stats`: counts a log's entries and bytes by term, kind and size.
 
 use std::{io, path::PathBuf};
 
@@ -14,14 +14,14 @@ use crate::{
     table::{Side, Table, bar},
 };
 
-/// Terms shown for people; more are counted together.
+/// Number of recent terms listed in text output. Older terms are summed in one row.
 const TERMS_SHOWN: usize = 12;
 
-/// What `stats` takes.
+/// Arguments of `stats`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
-    /// The log's directory, or one segment file.
+    /// The log's directory, or a single segment file.
     pub(crate) dir: PathBuf,
     #[command(flatten)]
     pub(crate) whose: Whose,
@@ -85,12 +85,12 @@ fn rows(key: &str, all: impl Iterator<Item = (Value, Count)>) -> Vec<Value> {
     all.map(row).collect()
 }
 
-/// One more than the longest entry of a row of the histogram, in bytes.
+/// Returns the exclusive upper bound of a size histogram bucket, in bytes.
 fn below(bits: u32) -> u64 {
     1_u64.checked_shl(bits).unwrap_or(u64::MAX)
 }
 
-/// What a trim would free.
+/// The space that a trim would free.
 struct Trim {
     up_to: &'static str,
     before: u64,
@@ -153,11 +153,11 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
     crate::ls::print(&sizes, out)?;
     out.line("")?;
     let dropped = number::count_of(stats.dropped, "entry", "entries");
-    out.line(&format!("  {dropped} written and dropped again by truncations and resets"))?;
+    out.line(&format!("  {dropped} discarded by truncations and resets"))?;
     if stats.damage > 0 {
         out.line(&format!(
-            "  {} met: wal-tool verify",
-            number::count(stats.damage, "damaged place")
+            "  {} found; run wal-tool verify",
+            number::count(stats.damage, "damaged region")
         ))?;
     }
     for Trim { up_to, segments, bytes, before } in trims(report) {

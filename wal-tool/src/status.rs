@@ -1,4 +1,4 @@
-//! `status`: one screen about a directory.
+//! `status`: summarises a directory on one screen, based on a quick verification.
 
 use std::{
     io,
@@ -22,10 +22,10 @@ use crate::{
     verify,
 };
 
-/// Findings shown on the one screen.
+/// Maximum number of findings in text output.
 const FINDINGS_MAX: usize = 5;
 
-/// What `status` takes.
+/// Arguments of `status`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
@@ -59,14 +59,14 @@ pub(crate) fn run((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
     Ok(report.outcome().code())
 }
 
-/// Bytes free where the log lies, and where its snapshots do.
+/// Free bytes on the file systems of the log and of its snapshots.
 struct Free {
     log: Option<u64>,
     snapshots: Option<u64>,
 }
 
 impl Free {
-    /// One size, or two where the snapshots have a disk of their own.
+    /// Formats one size, or both if they differ because the snapshots are on a separate disk.
     fn text(&self) -> String {
         let size = |bytes: Option<u64>| bytes.map_or("unknown".to_owned(), number::size);
         let (log, snapshots) = (size(self.log), size(self.snapshots));
@@ -93,13 +93,13 @@ fn human(
     if !report.groups.is_empty() {
         row("groups", groups::counted(report))?;
     }
-    // Where nobody uses the log that every directory has, there is nothing to say of it.
+    // Omit the default log's details if the application does not use it.
     let unused = groups::is_unused(report);
     if summary.window.is_some() && !unused {
         row("hard state", hard_state::phrases(summary).join(", "))?;
     }
     if !unused {
-        row("window", window(report))?;
+        row("entries", window(report))?;
     }
     if let Some(lost) = summary.maybe_lost {
         row("maybe lost", format!("from entry {} on", number::grouped(lost)))?;
@@ -110,23 +110,23 @@ fn human(
     row("free space", free.text())?;
     if !found.quarantined.is_empty() {
         let files = number::count(found.quarantined.len() as u64, "file");
-        row("quarantine", format!("{files} that a repair set aside"))?;
+        row("quarantine", format!("{files} set aside by recovery or repair"))?;
     }
     if !found.foreign.is_empty() {
-        row("foreign", format!("{} (left alone)", found.foreign.join(", ")))?;
+        row("foreign", format!("{} (ignored)", found.foreign.join(", ")))?;
     }
     verdict(report, dir, out)
 }
 
 fn lock(lock: &LockState) -> String {
     match lock {
-        LockState::Free => "free: nobody has it open".to_owned(),
+        LockState::Free => "free: no process has the log open".to_owned(),
         LockState::Held(holder) => format!("live: {}", holder_for_people(holder)),
         LockState::Stale(holder) => {
-            format!("stale: {}; that process is gone", holder_for_people(holder))
+            format!("stale: {}; that process has exited", holder_for_people(holder))
         }
         LockState::Unknown(holder) => format!(
-            "not known, so taken for live: {}, on another host or in another container",
+            "unknown, assumed live: {}, on another host or in another container",
             holder_for_people(holder)
         ),
     }
@@ -135,7 +135,7 @@ fn lock(lock: &LockState) -> String {
 fn window(report: &VerifyReport) -> String {
     match report.summary.window {
         Some((first, next)) if first < next => format!(
-            "{} ({}), last of term {}",
+            "{} ({}), last term {}",
             number::span((first, next - 1)),
             if next - first == 1 {
                 "1 entry".to_owned()
@@ -156,11 +156,11 @@ fn snapshots(report: &VerifyReport) -> String {
     };
     if groups::is_unused(report) {
         let marked = report.snapshots.iter().filter(|snapshot| snapshot.marked).count() as u64;
-        return format!("{files}; groups count on {}", number::grouped(marked));
+        return format!("{files}; {} required by groups", number::grouped(marked));
     }
     match report.summary.mark {
         Some(mark) => format!(
-            "{files}; the newest mark is of entry {} (term {}), {}",
+            "{files}; current snapshot at index {} (term {}), {}",
             number::grouped(mark.id.index),
             mark.id.term,
             number::size(mark.size)
@@ -189,7 +189,8 @@ fn segments(report: &VerifyReport) -> String {
     text
 }
 
-/// Findings of entries whose bytes are bad and whose ids are known: a node that starts fetches these.
+/// Returns the findings for entries with a damaged payload but a known id. A running node fetches
+/// these from its peers.
 fn lacking(report: &VerifyReport) -> impl Iterator<Item = &Finding> {
     report.findings.iter().filter(|f| f.code == Code::W202 && f.severity == Severity::Error)
 }
@@ -210,21 +211,21 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let count = lacking(report).count();
     let lacks = number::count_of(count as u64, "entry", "entries");
     let them = if count == 1 { "it" } else { "them" };
-    let lacks = format!("lacks {lacks}: start the node, it fetches {them}");
+    let lacks = format!("{lacks} faulty: start the node to fetch {them} from peers");
     let heals = count > 0 && count == report.count(Severity::Error);
     let (tone, says) = match outcome {
         Outcome::Damaged if heals => (Tone::Warn, lacks.as_str()),
-        Outcome::Clean => (Tone::Good, "an open would find nothing wrong"),
-        Outcome::Heals => (Tone::Warn, "an open would heal it by itself"),
+        Outcome::Clean => (Tone::Good, "the log will open normally"),
+        Outcome::Heals => (Tone::Warn, "the next open recovers automatically"),
         Outcome::Damaged if next::may_heal(report) => {
-            (Tone::Bad, "start the node first: it may heal from the others")
+            (Tone::Bad, "start the node first: it may recover from its peers")
         }
-        Outcome::Damaged => (Tone::Bad, "an open would refuse it"),
-        Outcome::Unreadable => (Tone::Bad, "not everything could be read"),
-        Outcome::NewerFormat => (Tone::Bad, "a newer version wrote it"),
+        Outcome::Damaged => (Tone::Bad, "the log needs attention before it is used"),
+        Outcome::Unreadable => (Tone::Bad, "some files could not be read"),
+        Outcome::NewerFormat => (Tone::Bad, "the log was written by a newer version"),
     };
     let word = out.toned(tone, outcome.name());
-    out.line(&format!("  {:<11} {word}: {says}", "quick look"))?;
+    out.line(&format!("  {:<11} {word}: {says}", "quick check"))?;
     let mut commands = vec![format!("{}   (reads every byte)", next::verify(dir))];
     if !report.groups.is_empty() {
         commands.push(next::groups(dir));
@@ -243,7 +244,7 @@ mod tests {
     fn a_holder_that_cannot_be_looked_for_is_not_called_nobody() {
         let holder = "process 7 on pod, since 1700000000 (seconds after 1970, UTC)".to_owned();
         let says = lock(&LockState::Unknown(holder));
-        assert!(says.starts_with("not known, so taken for live: process 7 on pod"), "{says}");
-        assert!(says.contains("2023-11-14 22:13:20 UTC") && !says.contains("gone"), "{says}");
+        assert!(says.starts_with("unknown, assumed live: process 7 on pod"), "{says}");
+        assert!(says.contains("2023-11-14 22:13:20 UTC") && !says.contains("exited"), "{says}");
     }
 }

@@ -1,14 +1,13 @@
-//! Tables for people: columns fit their content, numbers are aligned to the right, and no line is
-//! too long. Pure.
+//! Formats text tables with aligned columns that are as wide as their contents. Performs no I/O.
 
-/// Where the text of a column stands.
+/// The alignment of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Left,
     Right,
 }
 
-/// Rows under a headline.
+/// A header row followed by data rows.
 #[derive(Debug)]
 pub(crate) struct Table {
     sides: Vec<Side>,
@@ -25,7 +24,7 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// The lines, the headline first.
+    /// Renders the table, starting with the header row.
     pub(crate) fn lines(&self) -> Vec<String> {
         let width = |column: usize| {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
@@ -48,7 +47,7 @@ impl Table {
     }
 }
 
-/// A bar of at most `width` signs: `part` of `whole`.
+/// Draws a bar of at most `width` characters for the fraction `part / whole`, rounded up.
 pub(crate) fn bar(part: u64, whole: u64, width: u64) -> String {
     let signs = (u128::from(part) * u128::from(width)).div_ceil(u128::from(whole.max(1)));
     "█".repeat(usize::try_from(signs).unwrap_or(0).min(usize::try_from(width).unwrap_or(0)))

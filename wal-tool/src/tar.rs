@@ -1,34 +1,34 @@
-//! A tar archive, written: the oldest form (POSIX ustar), which every tar reads.
+//! A minimal writer for POSIX ustar archives, which every tar implementation can read.
 //!
 //! ```text
-//!   ┌──────────┬────────────────────┬──────────┬─────┬──────────────┐
-//!   │ head 512 │ bytes, to 512 full │ head 512 │  …  │ 1024 zeros   │
-//!   └──────────┴────────────────────┴──────────┴─────┴──────────────┘
+//!   ┌────────────┬──────────────────────┬────────────┬─────┬────────────┐
+//!   │ header 512 │ data, padded to 512  │ header 512 │  …  │ 1024 zeros │
+//!   └────────────┴──────────────────────┴────────────┴─────┴────────────┘
 //! ```
 //!
-//! Above: `bundle`. Below: whatever takes bytes. Files only, each below one directory, and of less than
-//! 8 GiB; names are ours and short. It reads nothing.
+//! It supports only what `bundle` needs: regular files smaller than 8 GiB under one root directory,
+//! with paths of at most 100 bytes.
 
 use std::{io::Write, time::Duration};
 
 use crate::exit::Failure;
 
-/// Everything is a multiple of this.
+/// Headers and file data are padded to a multiple of this size.
 const BLOCK: usize = 512;
 /// Largest file whose length fits eleven octal digits.
 const FILE_MAX: u64 = (1 << 33) - 1;
 
-/// An archive in the making.
+/// An archive being written.
 pub(crate) struct Writer<'a> {
     to: &'a mut dyn Write,
-    /// The directory in which everything lies.
+    /// The directory that contains all files of the archive.
     root: String,
-    /// For all files, since 1970.
+    /// The modification time of all files, since the Unix epoch.
     time: Duration,
     written: u64,
 }
 
-/// The bytes of one file.
+/// Receives the data of one file.
 pub(crate) struct Body<'a, 'b> {
     of: &'a mut Writer<'b>,
     left: u64,
@@ -40,23 +40,24 @@ impl<'a> Writer<'a> {
         Self { to, root: root.to_owned(), time, written: 0 }
     }
 
-    /// A file whose bytes are here.
+    /// Adds a file from memory.
     pub(crate) fn file(&mut self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
         let mut body = self.begin(name, bytes.len() as u64)?;
         body.put(bytes)?;
         body.end()
     }
 
-    /// A file of `len` bytes, which follow.
+    /// Starts a file. The caller must write exactly `len` bytes to the returned body.
     pub(crate) fn begin(&mut self, name: &str, len: u64) -> Result<Body<'_, 'a>, Failure> {
         let path = format!("{}/{name}", self.root);
         let head = head(&path, len, self.time);
-        let head = head.ok_or_else(|| Failure::Refused(format!("{name} does not fit into tar")))?;
+        let head =
+            head.ok_or_else(|| Failure::Refused(format!("{name} exceeds the limits of tar")))?;
         self.put(&head)?;
         Ok(Body { of: self, left: len, len })
     }
 
-    /// The end; how many bytes it has become.
+    /// Writes the end-of-archive marker and returns the archive's size in bytes.
     pub(crate) fn end(mut self) -> Result<u64, Failure> {
         self.put(&[0; 2 * BLOCK])?;
         self.to.flush()?;
@@ -71,14 +72,14 @@ impl<'a> Writer<'a> {
 }
 
 impl Body<'_, '_> {
-    /// Some more of it.
+    /// Appends to the file. Panics if this exceeds the declared length.
     pub(crate) fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         assert!(bytes.len() as u64 <= self.left, "{} of {} bytes", bytes.len(), self.left);
         self.left -= bytes.len() as u64;
         self.of.put(bytes)
     }
 
-    /// All of it was put.
+    /// Pads the file to a block boundary. Panics if it is shorter than declared.
     pub(crate) fn end(self) -> Result<(), Failure> {
         assert_eq!(self.left, 0, "bytes are missing");
         let over = usize::try_from(self.len % BLOCK as u64).unwrap_or(0);
@@ -87,7 +88,7 @@ impl Body<'_, '_> {
     }
 }
 
-/// The block in front of a file; None where it does not fit.
+/// Encodes a file header. Returns `None` if the path is too long or the file too large.
 fn head(path: &str, len: u64, time: Duration) -> Option<[u8; BLOCK]> {
     if path.len() > 100 || len > FILE_MAX {
         return None;
@@ -101,7 +102,7 @@ fn head(path: &str, len: u64, time: Duration) -> Option<[u8; BLOCK]> {
     put(116, "0000000\0");
     put(124, &format!("{len:011o}\0"));
     put(136, &format!("{:011o}\0", time.as_secs().min(FILE_MAX)));
-    // The sum counts its own field as blanks.
+    // The checksum is computed with its own field set to spaces.
     put(148, "        ");
     put(156, "0");
     put(257, "ustar\x0000");

@@ -1,4 +1,4 @@
-//! `trim`: drops the front of a log, by a plan.
+//! `trim`: plans and applies the removal of entries from the start of a log.
 
 use std::path::PathBuf;
 
@@ -12,13 +12,13 @@ use crate::{
     repair::{Apply, plan_or_apply},
 };
 
-/// What `trim` takes.
+/// Arguments of `trim`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
-    /// The first entry that stays; at most one behind the newest snapshot.
+    /// The first entry to keep; at most the newest snapshot's index plus one.
     #[arg(long, value_parser = number, value_name = "N")]
     pub(crate) before: u64,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `truncate`: drops the end of a log, by a plan.
+//! `truncate`: plans and applies the removal of entries from the end of a log.
 
 use std::path::PathBuf;
 
@@ -12,13 +12,13 @@ use crate::{
     repair::{Apply, plan_or_apply},
 };
 
-/// What `truncate` takes.
+/// Arguments of `truncate`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
-    /// The last entry that stays.
+    /// The last entry to keep.
     #[arg(long, value_parser = number, value_name = "N")]
     pub(crate) after: u64,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `verify`: reads everything, reports every finding, and ends with a verdict.
+//! `verify`: reads the whole log, reports every finding and prints a verdict.
 
 use std::{
     io,
@@ -23,18 +23,19 @@ use crate::{
     source::{Source, title},
 };
 
-/// Sound segments named one by one; more are counted.
+/// Maximum number of intact segments, and of intact snapshots, listed in text output.
 const SOUND_MAX: usize = 12;
-/// Findings printed for people; more are counted.
+/// Maximum number of findings in text output. The rest are only counted.
 const FINDINGS_MAX: usize = 100;
 
-/// What `verify` takes.
+/// Arguments of `verify`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
-    /// Read only what an open reads: headers, index files, the last segment, ends of snapshots.
+    /// Read only what an open reads: headers, index files, the last segment, and the start and end
+    /// of each snapshot.
     #[arg(long)]
     pub(crate) quick: bool,
 }
@@ -47,7 +48,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     show(&report, &args.dir, out)
 }
 
-/// What a verification found, in every form.
+/// Prints a verification report in the requested format.
 pub(crate) fn show(report: &VerifyReport, dir: &Path, out: &mut Out) -> Ended {
     match out.format {
         Format::Human => human(report, dir, out)?,
@@ -82,7 +83,9 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     out.pieces("", "  ", &[vec![head], heading(report)].concat())?;
     if report.lock.may_be_live() {
         let has = if matches!(report.lock, LockState::Held(_)) { "has" } else { "may have" };
-        out.line(&format!("  live: somebody {has} it open; what is being written is not judged"))?;
+        out.line(&format!(
+            "  live: a process {has} the log open; in-flight writes are not checked"
+        ))?;
     }
     sound(report, out)?;
     for finding in report.findings.iter().take(FINDINGS_MAX) {
@@ -98,18 +101,18 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     }
     if !report.foreign.is_empty() {
         let names = report.foreign.join(", ");
-        out.paragraph("  ", &format!("not of this log, left alone: {names}"))?;
+        out.paragraph("  ", &format!("unrelated files, ignored: {names}"))?;
     }
     result(report, out)?;
     advice(report, dir, out)
 }
 
-/// What the log says of itself, on one line.
+/// Returns the items of the report's heading, which summarise the log's state.
 fn heading(report: &VerifyReport) -> Vec<String> {
     let summary = &report.summary;
     let mut says = vec!["format 1".to_owned()];
     match summary.window {
-        None => says.push("what it holds is not known".to_owned()),
+        None => says.push("index range unknown".to_owned()),
         _ if groups::is_unused(report) => {}
         Some((first, next)) => {
             let log = match first < next {
@@ -128,7 +131,7 @@ fn heading(report: &VerifyReport) -> Vec<String> {
     says
 }
 
-/// The segments with which nothing is wrong, three a line.
+/// Lists the intact segments, three per line, and the intact snapshots.
 fn sound(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let bad = |segment: &SegmentReport| {
         let mut all = report.findings.iter();
@@ -154,7 +157,7 @@ fn sound(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     }
     let snapshots = report.snapshots.iter().filter(|s| s.sound);
     for snapshot in snapshots.take(SOUND_MAX) {
-        let marked = if snapshot.marked { ", the newest marked one" } else { "" };
+        let marked = if snapshot.marked { ", current" } else { "" };
         let of = snapshot.group.map_or(String::new(), |key| format!(" of group {key}"));
         out.line(&format!(
             "  {sign} snapshot of entry {} (term {}){of}{marked}",
@@ -165,13 +168,13 @@ fn sound(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     Ok(())
 }
 
-/// Which entries a segment holds, as far as they were read.
+/// Describes the entries in a segment, as far as they are known.
 pub(crate) fn holds(segment: &SegmentReport) -> String {
     match (segment.contents, segment.begins) {
         (Some(contents), _) => match (contents.indexes, contents.entries) {
             (Some(span), _) => number::span(span),
             (None, 0) => "no entries".to_owned(),
-            // Of many groups, whose indexes have nothing to do with each other.
+            // The segment holds several groups, so a single index range would be meaningless.
             (None, entries) => number::count_of(entries, "entry", "entries"),
         },
         (None, Some(begins)) => format!("from {}", number::grouped(begins)),
@@ -179,7 +182,7 @@ pub(crate) fn holds(segment: &SegmentReport) -> String {
     }
 }
 
-/// One finding: place, what, which entries, and what proves it.
+/// Prints a finding: its location, code, affected entries and evidence.
 pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<()> {
     let (tone, sign) = match finding.severity {
         Severity::Error => (Tone::Bad, "✘"),
@@ -214,12 +217,12 @@ pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<
     Ok(())
 }
 
-/// Why it is damage and not a torn write.
+/// Describes the evidence that a finding is corruption rather than a torn write.
 fn proof(finding: &Finding) -> Option<String> {
     let evidence = finding.evidence.filter(|_| finding.verdict == Some(Verdict::Corrupt))?;
     let text = match evidence {
         Evidence::LaterBatch { offset, durable } => format!(
-            "the batch at {offset:#08x} states everything up to sequence {} durable",
+            "the batch at {offset:#08x} records that sequence {} was synced",
             number::grouped(durable)
         ),
         other => other.to_string(),
@@ -238,7 +241,7 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let errors = report.count(Severity::Error) as u64;
     let warnings = report.count(Severity::Warning) as u64;
     let looked = match report.quick {
-        true => "quick look: what an open reads",
+        true => "quick check: only what an open reads",
         false if report.troubles.is_empty() => "all bytes read",
         false => "not all bytes could be read",
     };
@@ -249,7 +252,7 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     out.pieces("RESULT  ", "   ", &pieces)
 }
 
-/// What to make of it, and the next command to type.
+/// Prints advice and suggests the next commands.
 fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let acknowledged = report.acknowledged().next();
     if let Some((finding, (first, last))) = acknowledged.and_then(|f| Some((f, f.indexes?))) {
@@ -259,17 +262,17 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
             groups::touched(&finding.groups).map_or(String::new(), |group| format!(" of {group}"));
         let what = format!("{noun} {}{of} {is}", number::span((first, last)));
         let commit = number::grouped(report.commit_of(finding));
-        let says = format!("{what} not above commit {commit}: {was} acknowledged.");
+        let says = format!("{what} at or below commit index {commit}: {was} acknowledged.");
         out.pieces("  ", " ", &[says, "Do not truncate here.".to_owned()])?;
     }
     if let Some(lost) = report.summary.maybe_lost {
         out.line(&format!(
-            "  maybe lost: from entry {} on; the cluster knows, this disk does not",
+            "  maybe lost: entries from {} on; only the other replicas can confirm",
             number::grouped(lost)
         ))?;
     }
     if next::may_heal(report) && next::repair(dir).is_some() {
-        out.line("  Start the node first: it may heal from the others. If it does not:")?;
+        out.line("  Start the node first: it may repair itself from its peers. Otherwise:")?;
     }
     if report.findings.iter().any(|finding| finding.code == Code::W107) {
         out.line("  A vote may be lost: do not let this node vote under its old id.")?;

@@ -1,4 +1,5 @@
-//! The output of commands that write: plans, applied plans, copies, drills and disk tests.
+//! Schemas for the commands that write: repair plans, imports, backups, bundles, `corrupt` and
+//! `bench-disk`.
 
 use serde_json::Value;
 
@@ -9,7 +10,7 @@ use super::{
 
 type Fields = Vec<(&'static str, Value)>;
 
-/// What stands inside others.
+/// Definitions that appear only inside other objects.
 pub(super) fn parts() -> Vec<Definition> {
     vec![
         ("window", object(vec![("first", count()), ("next", count())])),
@@ -44,7 +45,7 @@ pub(super) fn parts() -> Vec<Definition> {
     ]
 }
 
-/// What stands in a document of its own.
+/// Definitions of top-level objects.
 pub(super) fn alone() -> Vec<Definition> {
     let mut repaired = plan();
     repaired.push(("backup", or_null(text())));
@@ -95,7 +96,7 @@ fn plan() -> Fields {
         ("ways_out", list(text())),
         ("bytes", count()),
         ("findings", list(part("a.finding"))),
-        // Where there are many.
+        // Present only for multi-group directories.
         ("groups?", list(part("a.group-plan"))),
     ])
 }
@@ -125,7 +126,7 @@ fn bundle() -> Fields {
         ("redacted", super::yes_or_no()),
         ("files", list(file)),
         ("left_out", list(text())),
-        // Not in the archive itself, which cannot know it.
+        // The archive's size, which the copy of this object inside the archive cannot include.
         ("bytes?", count()),
     ])
 }

@@ -1,5 +1,5 @@
-//! The output of commands that look: `status`, `verify`, `ls`, `get`, `hex`, `stats`, `diff`,
-//! `snapshot`, `explain`, and a failure.
+//! Schemas for the read-only commands (`status`, `verify`, `groups`, `ls`, `get`, `hex`, `stats`,
+//! `diff`, `snapshot` and `explain`) and for errors.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use super::{
 
 type Fields = Vec<(&'static str, Value)>;
 
-/// What stands inside others.
+/// Definitions that appear only inside other objects.
 pub(super) fn parts() -> Vec<Definition> {
     vec![
         ("a.segment", object(segment())),
@@ -39,7 +39,7 @@ pub(super) fn parts() -> Vec<Definition> {
     ]
 }
 
-/// What stands on a line, or in a document, of its own.
+/// Definitions of top-level objects and ndjson rows.
 pub(super) fn alone() -> Vec<Definition> {
     let mut status = report();
     status.extend([("lacks", count()), ("free_bytes", or_null(count()))]);
@@ -84,7 +84,7 @@ pub(super) fn alone() -> Vec<Definition> {
     ]
 }
 
-/// `verify`, and most of `status`.
+/// The fields of `verify`, which `status` extends.
 fn report() -> Fields {
     ended(vec![
         ("verdict", verdict()),
@@ -99,7 +99,7 @@ fn report() -> Fields {
         ("omitted", count()),
         ("troubles", list(part("trouble"))),
         ("foreign", list(text())),
-        // Here and below: only where the directory has many groups.
+        // This and the other optional group fields are present only for multi-group directories.
         ("groups?", count()),
     ])
 }
@@ -214,7 +214,7 @@ fn ls() -> Fields {
     ])
 }
 
-/// An entry, or why there is none: one of `id` and `missing` is there.
+/// The result of `get`, which has either `id` or `missing`.
 fn get() -> Fields {
     ended(vec![
         ("id?", part("entry-id")),

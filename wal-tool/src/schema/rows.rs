@@ -1,4 +1,4 @@
-//! The rows of `dump` and the lines of `export`.
+//! Schemas for the rows of `dump` and `export`.
 
 use serde_json::{Value, json};
 
@@ -13,17 +13,18 @@ fn is(word: &str) -> Value {
     json!({ "const": word })
 }
 
-/// The rows, without a schema: a log is long. `row` says which it is.
+/// Definitions that appear only inside other objects.
 pub(super) fn parts() -> Vec<Definition> {
     let names = ["dump.entry", "dump.batch", "dump.change", "dump.damage"];
     let slot = vec![("key", count()), ("promise", yes_or_no()), ("base64", base64())];
     vec![("dump.row", any(&names.map(part))), ("slot", object(slot))]
 }
 
-/// What stands on a line, or in a document, of its own.
+/// Definitions of top-level objects. To save space, rows have no `schema` field; their `row` field
+/// identifies them.
 pub(super) fn alone() -> Vec<Definition> {
     let head = ended(vec![
-        // As one object the rows and how many they are; at the end of ndjson the number alone.
+        // With `--format json`, the list of rows. In the ndjson summary, the number of rows.
         ("rows", any(&[list(part("dump.row")), count()])),
         ("row_count?", count()),
         ("error?", text()),
@@ -73,7 +74,7 @@ fn batch() -> Value {
     ])
 }
 
-/// What a batch changes beside entries.
+/// Rows for the changes in a batch other than appended entries.
 fn changes() -> Vec<Value> {
     let change = |row: &str, fields: Fields| {
         let mut all = vec![("row", is(row)), ("segment", count()), ("offset", count())];

@@ -1,16 +1,17 @@
-//! `snapshot export` and `snapshot import`: a snapshot as lines of JSON, and back.
+//! `snapshot export` and `snapshot import`, which use the same line format as `export`.
 //!
 //! ```text
-//!   header   which entry it covers                     (row "header")
-//!   snapshot how long it is, what stands beside it     (row "snapshot")
-//!   piece    its payload, piece by piece               (row "piece")
-//!   end      a checksum of all bytes before            (row "end")
+//!   "header"     id of the last entry that the snapshot covers
+//!   "snapshot"   payload length and application metadata
+//!   "piece"      one row for each chunk of the payload
+//!   "end"        checksum of all preceding bytes
 //! ```
 //!
-//! Above: `snapshot`. Below: the lines of `export` and `import`, of which these are a part.
-//! INVARIANT: a snapshot comes only into a log of whose history it is by what the log itself says: the
-//! one that it counts on, or one of an entry that it holds and calls committed. Everything else would
-//! let a node confirm what it never had. A directory that holds nothing becomes a new log behind it.
+//! Importing into a missing or empty directory creates a log that starts after the snapshot.
+//!
+//! INVARIANT: an existing log accepts a snapshot only if the log itself shows that they share a
+//! history: the snapshot is the marked one, or its last entry is in the log and committed.
+//! Otherwise the node could acknowledge entries that it never had.
 
 use std::{
     fs,
@@ -35,33 +36,33 @@ use crate::{
     place::{Fresh, FreshFile},
 };
 
-/// Payload bytes that are copied at once.
+/// Size of the copy buffer, in bytes.
 const PIECE: usize = 192 << 10;
 
-/// What `snapshot export` takes.
+/// Arguments of `snapshot export`.
 #[derive(Debug, clap::Args)]
 pub(super) struct ExportArgs {
     /// The log's directory.
     dir: PathBuf,
-    /// The last entry that it covers; without it the one that the log counts on.
+    /// Index of the snapshot's last entry. Defaults to the current snapshot.
     #[arg(value_parser = parse)]
     index: Option<u64>,
     /// Write to this file, which must not exist, instead of standard output.
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Only the bytes that the application wrote, as they are.
+    /// Write only the raw payload, as the application stored it.
     #[arg(long)]
     payload: bool,
     #[command(flatten)]
     whose: Whose,
 }
 
-/// What `snapshot import` takes.
+/// Arguments of `snapshot import`.
 #[derive(Debug, clap::Args)]
 pub(super) struct ImportArgs {
-    /// A log's directory that nobody has open, or a new one.
+    /// A log directory that no process has open, or a directory to create.
     dir: PathBuf,
-    /// What `snapshot export` wrote; `-` for standard input.
+    /// The output of `snapshot export`, or `-` for standard input.
     #[arg(default_value = "-", value_name = "FILE")]
     input: PathBuf,
 }
@@ -120,7 +121,7 @@ fn lines(reader: &mut SnapshotReader, mut lines: export::Lines<'_>) -> Result<()
     Ok(())
 }
 
-/// Fills `piece` as far as the payload goes.
+/// Reads until `piece` is full or the payload ends. Returns the number of bytes read.
 fn fill(reader: &mut SnapshotReader, piece: &mut [u8]) -> Result<usize, Failure> {
     let mut got = 0;
     while got < piece.len() {
@@ -136,15 +137,15 @@ fn fill(reader: &mut SnapshotReader, piece: &mut [u8]) -> Result<usize, Failure>
     Ok(got)
 }
 
-/// What became of a snapshot.
+/// The outcome of a snapshot import.
 enum Became {
-    /// The file that the log counts on is there again.
+    /// The missing or damaged file of the marked snapshot was replaced.
     Replaced,
-    /// The log counts on it from now on.
+    /// The snapshot was added and marked as the log's current one.
     Marked,
-    /// A log of its own begins behind it.
+    /// A new log was created that starts after the snapshot.
     New,
-    /// It was there, whole.
+    /// The snapshot was already present and intact.
     There,
 }
 
@@ -160,13 +161,13 @@ impl Became {
 
     const fn says(&self) -> &'static str {
         match self {
-            Self::Replaced => "The log counted on it, and its file is there again.",
-            Self::Marked => "The log counts on it from now on.",
+            Self::Replaced => "The snapshot file that the log requires has been restored.",
+            Self::Marked => "This is now the log's current snapshot.",
             Self::New => {
-                "A new log begins behind it. It has no vote, and no other node knows it: \
-                 add it to the cluster under a new id."
+                "A new log was created that starts after the snapshot. It has no vote, and no \
+                 other node knows it: add it to the cluster under a new id."
             }
-            Self::There => "It was there, whole: nothing was changed.",
+            Self::There => "The snapshot was already present and intact; nothing was changed.",
         }
     }
 }
@@ -175,10 +176,10 @@ pub(super) fn import(args: &ImportArgs, out: &mut Out) -> Ended {
     let mut lines = import::Lines::open(&args.input)?;
     let header = lines.next()?;
     if header["schema"] != "wal-tool.snapshot.export/1" {
-        return Err(lines.wrong("this is no export of a snapshot, or one of another version"));
+        return Err(lines.wrong("not a snapshot export, or an unsupported export version"));
     }
     let id = lines.id(&header["id"])?;
-    let id = id.ok_or_else(|| lines.wrong("it does not say which entry it covers"))?;
+    let id = id.ok_or_else(|| lines.wrong("the header has no entry id"))?;
     out.busy("importing");
     let became = match is_empty(&args.dir) {
         true => new(&args.dir, id, &mut lines),
@@ -210,7 +211,7 @@ fn is_empty(dir: &Path) -> bool {
     }
 }
 
-/// A new log behind the snapshot.
+/// Creates a log that starts after the snapshot.
 fn new(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<Became, Failure> {
     let fresh = Fresh::new(dir)?;
     let mut log = Log::create(fresh.path(), Options::new().background(false))?;
@@ -224,7 +225,7 @@ fn new(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<Became,
     Ok(Became::New)
 }
 
-/// Into a log that is there.
+/// Imports the snapshot into an existing log.
 fn into(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<Became, Failure> {
     let disk = DiskFs::new(dir);
     let shelf = Shelf::open(dir, Whose::default())?;
@@ -235,8 +236,8 @@ fn into(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<Became
             return Ok(Became::There);
         }
         disk.make_dirs().map_err(|e| Failure::Io(format!("{}: {e}", dir.display())))?;
-        // The mark's checksum is of the file that was: any snapshot of the same entry will do, as
-        // when one is taken again.
+        // The new file need not match the checksum in the mark. Any snapshot of the same entry is
+        // valid, just as when the application takes the snapshot again.
         copy(&shelf.store, id, lines)?;
         drop(lock);
         return Ok(Became::Replaced);
@@ -259,34 +260,35 @@ fn locked(disk: &DiskFs, error: &std::io::Error) -> Failure {
     Failure::Io(format!("lock {}: {error}", path.display()))
 }
 
-/// Why a snapshot of `id` is none of this log's, as far as the log knows.
+/// Returns the reason why the log cannot accept a snapshot ending at `id`, if there is one.
 fn misfit(log: &Log, id: EntryId) -> Option<String> {
     let index = number::grouped(id.index);
     if let Some(mark) = log.snapshot_mark().filter(|mark| mark.id.index >= id.index) {
         let newer = number::grouped(mark.id.index);
-        return Some(format!("the log already counts on a snapshot of entry {newer}"));
+        return Some(format!("the log already has a snapshot at index {newer}"));
     }
     let commit = log.hard_state().commit;
     if id.index > commit {
         let commit = number::grouped(commit);
         return Some(format!(
-            "entry {index} is not committed by what this log knows (commit {commit}): only a leader \
-             can install such a snapshot; or import it into a new directory"
+            "entry {index} is not committed in this log (commit index {commit}); let the leader \
+             install the snapshot, or import it into a new directory"
         ));
     }
     let held = log.prev_id().filter(|prev| prev.index == id.index).or(log.id_at(id.index).ok());
     match held {
         Some(held) if held == id => None,
         Some(held) => Some(format!(
-            "entry {index} has term {} here and term {} in the snapshot: not the same history",
+            "entry {index} has term {} in the log but term {} in the snapshot, so their histories \
+             differ",
             number::grouped(held.term),
             number::grouped(id.term)
         )),
-        None => Some(format!("the log does not hold entry {index}, so nothing vouches for it")),
+        None => Some(format!("cannot match the snapshot to the log, which lacks entry {index}")),
     }
 }
 
-/// The payload into a file of this log's own, complete and durable.
+/// Writes the snapshot to `store`, committing it only if the export's checksum is valid.
 fn copy(
     store: &SnapshotStore,
     id: EntryId,

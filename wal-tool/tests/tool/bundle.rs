@@ -1,4 +1,4 @@
-//! `bundle`: what is sent holds the evidence, and with `--redact` nothing that was stored.
+//! A bundle contains the reports and log files, and a redacted bundle contains no stored data.
 
 use std::{fs, path::Path, process::Command};
 
@@ -45,7 +45,7 @@ fn a_bundle_is_an_archive_of_the_words_and_the_files() {
         }
     }
     assert_eq!(code(&tool(home, "bundle n1")), 6, "nothing is overwritten");
-    // Where there is little room, the damaged file is the one that comes.
+    // Damaged files take priority under a small size limit.
     assert_eq!(code(&tool(home, "bundle n1 -o small.tar --files-max 70000")), 3);
     unpacked(home, "small.tar", "small");
     let kept = fs::read_dir(home.join("small/n1/log")).expect("listed");
@@ -53,7 +53,7 @@ fn a_bundle_is_an_archive_of_the_words_and_the_files() {
     let segments: Vec<String> = kept.filter(|name| name.ends_with(".wal")).collect();
     assert_eq!(segments, ["00000000000000000002.wal"]);
     let said = fs::read_to_string(home.join("small/n1/bundle.json")).expect("read");
-    assert!(said.contains("more than --files-max leaves"), "{said}");
+    assert!(said.contains("would exceed --files-max"), "{said}");
     assert_eq!(code(&tool(home, "bundle nowhere")), 4);
     assert!(!home.join("nowhere.bundle.tar").exists());
 }
@@ -67,7 +67,7 @@ fn a_redacted_bundle_holds_nothing_that_was_stored() {
     let (mut log, _) = Log::open(home.join("n1"), made::options()).expect("opens");
     log.save_meta(7, Class::Ordered, b"the slot's own value").expect("saves");
     log.sync().expect("syncs");
-    // A live one: who has it open is nobody's business either.
+    // Keep the log open, to check that the lock holder is redacted too.
     let holder = fs::read_to_string(home.join("n1/LOCK")).expect("read").trim().to_owned();
     assert!(holder.len() > 3, "{holder:?}");
     let find = |archive: &[u8], what: &[u8]| archive.windows(what.len()).any(|at| at == what);
@@ -80,8 +80,9 @@ fn a_redacted_bundle_holds_nothing_that_was_stored() {
         for secret in secrets {
             assert!(!find(&archive, secret), "{dir}: {}", String::from_utf8_lossy(secret));
         }
-        assert!(find(&archive, b"\"row\":\"entry\""), "{dir}: without the rows");
-        // The whole one does hold them, or the test above would prove nothing.
+        assert!(find(&archive, b"\"row\":\"entry\""), "{dir}: the entry rows are missing");
+        // Check that an unredacted bundle has the secrets; otherwise the search above proves
+        // nothing.
         assert_eq!(code(&tool(home, &format!("bundle {dir} -o {dir}-whole.tar"))), exit);
         let archive = fs::read(home.join(format!("{dir}-whole.tar"))).expect("read");
         assert!(find(&archive, secrets[0]) && find(&archive, secrets[3]), "{dir}");

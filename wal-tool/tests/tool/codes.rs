@@ -1,7 +1,7 @@
-//! A directory for each finding code, with everything that the tool says about it: kept under
-//! `codes/`, for people and as JSON.
+//! Builds a directory for each finding code and compares the text and JSON output with the golden
+//! files in `codes/`.
 //!
-//! `UPDATE_SAMPLES=1 cargo test -p wal-tool codes` writes them anew; read the difference then.
+//! `UPDATE_SAMPLES=1 cargo test -p wal-tool codes` regenerates the files; review the diff.
 
 use std::{collections::BTreeMap, env, fs, path::Path};
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::{code, directories as made, forge::Forge, samples::settled, text, tool};
 
-/// Code, exit code, and what makes the directory.
+/// A finding code, the expected exit code, and a function that builds the directory.
 type Case = (&'static str, i32, fn() -> SimFs);
 
 const CASES: [Case; 24] = [
@@ -45,7 +45,7 @@ const CASES: [Case; 24] = [
     ("W504", 3, hole_behind_the_snapshot),
 ];
 
-/// The entries batch in the middle of a segment.
+/// Returns the offset of the batch of entries in the middle of a segment.
 fn middle(forge: &Forge) -> usize {
     let all = forge.of_kind(1, false);
     all[all.len() / 2]
@@ -59,7 +59,7 @@ fn forged(segment: u64, change: impl FnOnce(&mut Forge)) -> SimFs {
     disk
 }
 
-/// A marker behind the first vote has become zeros.
+/// The marker after the first vote is zeroed.
 fn markerless() -> SimFs {
     forged(1, |forge| {
         let born = forge.born_end();
@@ -130,7 +130,7 @@ fn commit_past_the_end() -> SimFs {
     })
 }
 
-/// Term and vote of an earlier day, in every place that repeats them.
+/// Every hard state record in the last segment has an older term than the last entry.
 fn forgetful() -> SimFs {
     forged(5, |forge| {
         let born = forge.born_end();
@@ -142,7 +142,7 @@ fn forgetful() -> SimFs {
     })
 }
 
-/// The log was trimmed beyond its newest snapshot.
+/// The log was trimmed past its newest snapshot.
 fn hole_behind_the_snapshot() -> SimFs {
     let disk = made::healthy();
     let options = made::options();
@@ -174,7 +174,7 @@ fn each_code_has_a_directory_that_shows_it_and_its_words_are_kept() {
             let output = tool(home, arguments);
             let stdout = settled(&text(&output.stdout));
             assert_eq!(code(&output), *exit, "{arguments}: {stdout}{}", text(&output.stderr));
-            assert!(stdout.contains(name), "{arguments} does not say {name}: {stdout}");
+            assert!(stdout.contains(name), "{arguments} does not report {name}: {stdout}");
             for line in stdout.lines().filter(|_| arguments == human) {
                 assert!(line.chars().count() <= 80, "{arguments}: {line}");
             }
@@ -189,20 +189,20 @@ fn each_code_has_a_directory_that_shows_it_and_its_words_are_kept() {
             wrong.push(format!("--- {name}\n{all}"));
         }
     }
-    assert!(wrong.is_empty(), "not as kept:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "output differs from the golden files:\n{}", wrong.join("\n"));
     let shown: Vec<&str> = runs.iter().map(|run| run.0).collect();
     let mut known: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
     known.sort_unstable();
-    assert_eq!(shown, known, "each code has a directory");
+    assert_eq!(shown, known, "every code needs a test directory");
 }
 
-/// The words of a page's first sentence, without what a table cannot hold.
+/// Returns the first sentence of `cause`, made safe for a Markdown table.
 fn first_sentence(cause: &str) -> String {
     let end = cause.find(". ").unwrap_or(cause.trim_end_matches('.').len());
     cause[..end].replace('|', "/")
 }
 
-/// How bad a code is in the directory that shows it: what its kept JSON says, at worst.
+/// Returns the highest severity of a code in the JSON output of its golden file.
 fn severity(name: &str) -> String {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/codes/{name}.txt"));
     let session = fs::read_to_string(kept).expect("kept");
@@ -216,17 +216,18 @@ fn severity(name: &str) -> String {
     words[worst.expect("it is shown")].to_owned()
 }
 
-/// Every code with its meaning, severity, exit code and directory, made of what the code, `explain` and
-/// the kept runs say. `UPDATE_SAMPLES=1` writes it anew.
+/// Checks the table of codes in docs/wal-tool.md against `explain` and the golden files.
+/// `UPDATE_SAMPLES=1` regenerates the table.
 #[test]
 fn the_table_of_codes_is_what_the_code_and_the_directories_say() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("CODES.md");
+    let _guard = crate::PAGES.lock();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/wal-tool.md");
     let readme = fs::read_to_string(&path).expect("a page");
     let pages = tool(Path::new("."), "explain all --json").stdout;
     let pages: Value = serde_json::from_slice(&pages).expect("JSON");
     let exits: BTreeMap<&str, i32> =
         CASES.iter().map(|case| (case.0, case.1)).chain([("W601", 3), ("W602", 0)]).collect();
-    let mut table = "| code | what it means | there | exit |\n|---|---|---|---|\n".to_owned();
+    let mut table = "| Code | Meaning | Severity | Exit |\n|---|---|---|---|\n".to_owned();
     for code in Code::ALL {
         let name = code.name();
         let mut pages = pages["pages"].as_array().expect("pages").iter();
@@ -234,17 +235,17 @@ fn the_table_of_codes_is_what_the_code_and_the_directories_say() {
         assert_eq!(page["title"], code.title());
         let says = first_sentence(page["cause"].as_str().expect("text"));
         table.push_str(&format!(
-            "| [{name}](tests/codes/{name}.txt) | **{}**: {says} | {} | {} |\n",
+            "| [{name}](../wal-tool/tests/codes/{name}.txt) | **{}**: {says} | {} | {} |\n",
             code.title(),
             severity(name),
             exits[name]
         ));
     }
-    let from = readme.find("| code |").expect("the table");
+    let from = readme.find("| Code |").expect("the table");
     let len = readme[from..].find("\n\n").expect("its end") + 1;
     let now = format!("{}{table}{}", &readme[..from], &readme[from + len..]);
     if env::var_os("UPDATE_SAMPLES").is_some() {
         return fs::write(&path, &now).expect("writes");
     }
-    assert!(now == readme, "the table is now\n{table}");
+    assert!(now == readme, "the table is out of date; expected:\n{table}");
 }

@@ -1,4 +1,4 @@
-//! Directories with a story each.
+//! Builds healthy and damaged log directories on the simulated disk.
 
 use std::{fs, io::Write, path::Path, sync::Arc};
 
@@ -13,7 +13,8 @@ pub(crate) fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false)
 }
 
-/// `set key-7 …`, padded to some 300 bytes, so that a small segment holds few of them.
+/// Entries of the form `set key-7 …`, padded to about 300 bytes so that small segments fill
+/// quickly.
 pub(crate) fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
     range.map(|i| Entry::new(i, term, payload(i))).collect()
 }
@@ -22,12 +23,12 @@ fn payload(index: u64) -> String {
     format!("set key-{index} {:.<280}", format!("value of entry {index} "))
 }
 
-/// A log that was closed in peace: a snapshot of entry 100, entries 101..=600, commit 590.
+/// A cleanly closed log with a snapshot at index 100, entries 101..=600 and commit index 590.
 pub(crate) fn healthy() -> SimFs {
     written(7)
 }
 
-/// The same story with other random numbers: another log.
+/// Builds the log of [`healthy`]. The seed determines its log id and salts.
 fn written(seed: u64) -> SimFs {
     let disk = SimFs::new(seed);
     let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("creates");
@@ -55,7 +56,7 @@ pub(crate) fn segments(disk: &SimFs) -> Vec<u64> {
     inspect::look(disk).expect("a log").segments.into_keys().collect()
 }
 
-/// Offset of the payload of an entry in a segment.
+/// Returns the offset of an entry's payload in a segment.
 fn place(disk: &SimFs, id: u64, index: u64) -> u64 {
     let bytes = disk.read_file(Dir::Root, &segment_name(id)).expect("there");
     let needle = payload(index);
@@ -63,7 +64,7 @@ fn place(disk: &SimFs, id: u64, index: u64) -> u64 {
     at.expect("the segment holds the entry") as u64
 }
 
-/// The second segment and an index in the middle of it.
+/// Returns the second segment and an index in the middle of it.
 fn middle(disk: &SimFs) -> (u64, u64) {
     let report = inspect::verify(disk, inspect::VerifyOptions::new(), &mut |_| {}).expect("a log");
     let segment = &report.segments[1];
@@ -71,7 +72,7 @@ fn middle(disk: &SimFs) -> (u64, u64) {
     (segment.id, first.midpoint(last))
 }
 
-/// A payload that was acknowledged has rotted.
+/// A committed entry has a flipped bit in its payload.
 pub(crate) fn rotten() -> SimFs {
     let disk = healthy();
     let (id, index) = middle(&disk);
@@ -79,7 +80,7 @@ pub(crate) fn rotten() -> SimFs {
     disk
 }
 
-/// Payloads have rotted that no longer count: one was trimmed, one truncated.
+/// Two obsolete payloads are damaged: one of a trimmed entry and one of a truncated entry.
 pub(crate) fn harmless() -> SimFs {
     let disk = healthy();
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("opens");
@@ -93,35 +94,35 @@ pub(crate) fn harmless() -> SimFs {
     disk
 }
 
-/// A segment of another log stands under the name of one of ours.
+/// A segment was replaced by the segment with the same name from another log.
 pub(crate) fn foreign() -> SimFs {
     let disk = healthy();
     let name = segment_name(segments(&disk)[1]);
-    let other = written(8).read_file(Dir::Root, &name).expect("the same story");
+    let other = written(8).read_file(Dir::Root, &name).expect("both logs have this segment");
     disk.write_file(Dir::Root, &name, &other);
     disk
 }
 
-/// A sealed segment is shorter than its successor states.
+/// A sealed segment is shorter than the length recorded in its successor.
 pub(crate) fn short() -> SimFs {
     let disk = healthy();
     disk.truncate_file(Dir::Root, &segment_name(segments(&disk)[1]), 30_000);
     disk
 }
 
-/// The head of a batch has rotted.
+/// A batch header has a flipped bit.
 pub(crate) fn headless() -> SimFs {
     let disk = healthy();
     let (id, index) = middle(&disk);
-    // Batches hold ten entries, the first of which ends in 1: 40 bytes of head, a section of 16,
-    // its fields of 32, and 8 for each entry.
+    // Each batch has ten entries, and its first index ends in 1. The payloads follow a 40-byte
+    // batch header, a 16-byte section header, 32 bytes of section fields and 8 bytes per entry.
     let first = index / 10 * 10 + 1;
     let head = place(&disk, id, first) - (40 + 16 + 32 + 10 * 8);
     disk.flip_bit(Dir::Root, &segment_name(id), head + 17, 0);
     disk
 }
 
-/// Power went while the last batch was on its way.
+/// The last batch was torn by a power cut.
 pub(crate) fn torn() -> SimFs {
     let disk = healthy();
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("opens");
@@ -135,35 +136,35 @@ pub(crate) fn torn() -> SimFs {
     disk
 }
 
-/// Somebody deleted a segment.
+/// A segment was deleted.
 pub(crate) fn gap() -> SimFs {
     let disk = healthy();
     disk.remove_file(Dir::Root, &segment_name(segments(&disk)[1]));
     disk
 }
 
-/// Somebody deleted the snapshot that the log counts on.
+/// The marked snapshot was deleted.
 pub(crate) fn stateless() -> SimFs {
     let disk = healthy();
     disk.remove_file(Dir::Snapshots, &snapshot_name(100, 5));
     disk
 }
 
-/// The snapshot has rotted.
+/// The snapshot has a flipped bit.
 pub(crate) fn bad_snapshot() -> SimFs {
     let disk = healthy();
     disk.flip_bit(Dir::Snapshots, &snapshot_name(100, 5), 5000, 1);
     disk
 }
 
-/// The snapshot was cut short.
+/// The snapshot was truncated.
 pub(crate) fn short_snapshot() -> SimFs {
     let disk = healthy();
     disk.truncate_file(Dir::Snapshots, &snapshot_name(100, 5), 9000);
     disk
 }
 
-/// An index file is bad and another is gone.
+/// One index file is damaged and another is missing.
 pub(crate) fn bad_index() -> SimFs {
     let disk = healthy();
     let ids = segments(&disk);
@@ -172,7 +173,7 @@ pub(crate) fn bad_index() -> SimFs {
     disk
 }
 
-/// Files of somebody else, and one of unfinished work.
+/// The directory contains unrelated files.
 pub(crate) fn cluttered() -> SimFs {
     let disk = healthy();
     disk.write_file(Dir::Root, "notes.txt", b"remember the milk");
@@ -180,7 +181,7 @@ pub(crate) fn cluttered() -> SimFs {
     disk
 }
 
-/// A newer version wrote the last segment.
+/// The last segment has a newer format version.
 pub(crate) fn newer() -> SimFs {
     let disk = healthy();
     let name = segment_name(*segments(&disk).last().expect("some"));
@@ -202,7 +203,7 @@ fn crc32(bytes: &[u8]) -> u32 {
     })
 }
 
-/// A replica of the log in [`healthy`] that holds only the first entries, and commit 590 at most.
+/// A replica with the same payloads as [`healthy`]. `terms` lists (term, last index) pairs.
 pub(crate) fn replica(seed: u64, terms: &[(u64, u64)], commit: u64) -> SimFs {
     replica_of(seed, terms, commit, payload)
 }
@@ -227,7 +228,8 @@ fn replica_of(
     disk
 }
 
-/// Three replicas after an election: one trails, one has a tail that no majority took.
+/// Three replicas after an election: one is current, one lags, and one has an uncommitted tail from
+/// an older term.
 pub(crate) fn cluster() -> [SimFs; 3] {
     [
         replica(21, &[(1, 40), (2, 70), (4, 120)], 118),
@@ -236,13 +238,14 @@ pub(crate) fn cluster() -> [SimFs; 3] {
     ]
 }
 
-/// One of [`cluster`] in which somebody has rewritten entry 55.
+/// A replica of [`cluster`] with a different payload for entry 55.
 pub(crate) fn forged() -> SimFs {
     let forge = |i| if i == 55 { "set key-55 forged".to_owned() } else { payload(i) };
     replica_of(24, &[(1, 40), (2, 70), (4, 110)], 105, forge)
 }
 
-/// Groups 7, 12 and 40 in one directory: 12 has a snapshot, 40 wrote long ago.
+/// Groups 7, 12 and 40 in one directory. Group 12 has a snapshot, and group 40 wrote only at the
+/// start.
 pub(crate) fn many() -> SimFs {
     let disk = SimFs::new(31);
     let groups = Groups::create_on(Arc::new(disk.clone()), options()).expect("creates");
@@ -266,7 +269,7 @@ pub(crate) fn many() -> SimFs {
     disk
 }
 
-/// The same; a payload of group 12 has rotted, and the snapshot that it counts on.
+/// Like [`many`], but a payload and the marked snapshot of group 12 are damaged.
 pub(crate) fn many_rotten() -> SimFs {
     let disk = many();
     let needle = payload(250);
@@ -275,15 +278,15 @@ pub(crate) fn many_rotten() -> SimFs {
         let at = bytes.windows(needle.len()).rposition(|window| window == needle.as_bytes())?;
         Some((name, at as u64))
     });
-    // The last is that of the group that wrote last.
-    let (name, at) = places.next_back().expect("it stands somewhere");
+    // Groups 7 and 12 have the same payloads, and group 12 wrote last.
+    let (name, at) = places.next_back().expect("the payload is in a segment");
     disk.flip_bit(Dir::Root, &name, at + 30, 1);
     let snapshot = disk.names(Dir::Snapshots).pop().expect("there is one");
     disk.flip_bit(Dir::Snapshots, &snapshot, 5000, 1);
     disk
 }
 
-/// The same as [`many`]; an open has found a damaged batch of group 7, and stopped that group.
+/// Like [`many`], but an open has found a damaged batch of group 7 and marked the group corrupt.
 pub(crate) fn many_stopped() -> SimFs {
     let disk = many();
     let mut last = None;
@@ -303,7 +306,7 @@ pub(crate) fn many_stopped() -> SimFs {
     disk
 }
 
-/// Lays the files of `disk` under `root`.
+/// Writes the files of the simulated disk to the real directory `root`.
 pub(crate) fn lay(disk: &SimFs, root: &Path) {
     for dir in Dir::ALL {
         let path = root.join(dir.name());

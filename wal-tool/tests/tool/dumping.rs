@@ -1,5 +1,5 @@
-//! `dump` beyond its samples: rows of chosen kinds, payloads of the key-value server, and a log that is
-//! followed while it is written to; and what every command does whose reader goes away.
+//! Tests of `dump` (filters, decoding and `--follow`), and of how all commands handle closed pipes,
+//! invalid options and read-only mounts.
 
 use std::{
     fs,
@@ -54,7 +54,7 @@ fn rows_of_chosen_kinds_are_exactly_those_among_all() {
         let both = |row: &&Value| row["row"] == "entry" || row["row"] == "truncate";
         assert_eq!(these, all.iter().filter(both).count(), "{two}");
     }
-    assert!(seen >= 9, "only {seen} kinds were there");
+    assert!(seen >= 9, "only {seen} kinds had rows");
     assert_eq!(code(&tool(home.path(), "dump n1 --kind nonsense")), 2);
 }
 
@@ -78,7 +78,7 @@ fn entries_of_the_key_value_server_are_decoded_and_others_are_said_to_be_none() 
         "no-op: begins a leader's term",
         r#"SET "greeting" "hello\n""#,
         r#"SET "greeting" "hello\n"  (session 9, command 4)"#,
-        "no entry of",
+        "not a hardlog-raft entry",
     ];
     let human = text(&tool(home.path(), "dump n1 --decode raft-kv --kind entry").stdout);
     let machine = tool(home.path(), "dump n1 --decode raft-kv --kind entry --format ndjson");
@@ -87,7 +87,10 @@ fn entries_of_the_key_value_server_are_decoded_and_others_are_said_to_be_none() 
     for ((says, line), row) in says.iter().zip(human.lines()).zip(machine) {
         assert!(line.contains(says), "{line}");
         assert!(row["decoded"].as_str().expect("decoded").contains(says), "{row}");
-        assert!(row["base64"].is_null() && row["utf8"].is_null(), "the bytes too: {row}");
+        assert!(
+            row["base64"].is_null() && row["utf8"].is_null(),
+            "the raw payload was printed too: {row}"
+        );
     }
     let one = text(&tool(home.path(), "get n1 2 --decode raft-kv").stdout);
     assert!(one.contains(says[1]), "{one}");
@@ -102,7 +105,7 @@ fn a_range_that_is_not_there_says_what_is() {
         ("dump n1 4042", "no entry 4 042: the log holds 101..600"),
         ("dump n1 4040..4042", "no entry in 4 040..4 042: the log holds 101..600"),
         ("dump n1 601.. --format ndjson", "no entry from 601 on: the log holds 101..600"),
-        ("dump n1 --term 99 --json", "nothing is as asked for: the log holds 101..600"),
+        ("dump n1 --term 99 --json", "no rows match the filters: the log holds 101..600"),
     ];
     for (arguments, says) in cases {
         let output = tool(home.path(), arguments);
@@ -133,10 +136,10 @@ fn what_is_written_while_somebody_follows_is_shown_as_it_comes() {
         .expect("runs");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     let mut next = || -> Value {
-        let line = lines.next().expect("it goes on").expect("read");
+        let line = lines.next().expect("another line").expect("read");
         serde_json::from_str(&line).expect("JSON")
     };
-    // Twice a segment's bytes, so that it goes on in another file.
+    // The second loop writes twice the segment size, so the dump must cross segments.
     let mut expected = 19;
     while expected < 21 {
         let row = next();
@@ -157,7 +160,7 @@ fn what_is_written_while_somebody_follows_is_shown_as_it_comes() {
             }
         }
     }
-    // The reader goes, and with the next line it ends, without a word.
+    // After the pipe is closed, the next row makes the tool exit silently.
     drop(lines);
     log.append(&made::entries(421..422, 2)).expect("appends");
     log.sync().expect("syncs");
@@ -219,10 +222,11 @@ fn whoever_reads_may_go_away_from_every_command() {
         drop(child.stdout.take());
         let output = child.wait_with_output().expect("ends");
         let said = text(&output.stderr);
-        // A short word may have been written before the reader went: then the code is the command's.
+        // Short output may be written before the pipe closes, in which case the command exits with
+        // its usual code.
         let ends = [Some(0), Some(1), Some(3)].contains(&output.status.code());
         assert!(ends && !said.contains("panicked"), "{arguments}: {output:?}");
-        let holes = arguments == "export n1" && said.contains("has holes");
+        let holes = arguments == "export n1" && said.contains("is incomplete");
         assert!(said.is_empty() || holes, "{arguments}: {said}");
     }
 }
@@ -272,7 +276,7 @@ fn options_that_nobody_knows_end_with_two_everywhere() {
         assert_eq!(code(&help), 0, "{command}");
         assert!(text(&help.stdout).contains("130  interrupted"), "{command}: no exit codes");
     }
-    // A range and an index that are none, options that need another, and a command behind its directory.
+    // Invalid values, missing required options, and a command given after the directory.
     let wrong = [
         "dump n1 9..8",
         "get n1 x",
@@ -292,7 +296,7 @@ fn options_that_nobody_knows_end_with_two_everywhere() {
     }
 }
 
-/// A mount that cannot be written to, which not even root can.
+/// Uses a read-only mount, because file permissions do not restrict root.
 #[cfg(target_os = "linux")]
 #[test]
 fn looking_works_on_a_mount_that_is_read_only() {
@@ -311,7 +315,7 @@ fn looking_works_on_a_mount_that_is_read_only() {
         run.expect("there is unshare")
     };
     if !run("true").status.success() {
-        eprintln!("skipped: nothing can be mounted here");
+        eprintln!("skipped: cannot create mounts on this machine");
         return;
     }
     let cases = [
@@ -328,7 +332,7 @@ fn looking_works_on_a_mount_that_is_read_only() {
         ("snapshot verify n1", 0),
         ("bundle n1", 3),
         ("backup n1 kept", 0),
-        // What has to write says that it cannot.
+        // A command that has to write fails with an I/O error.
         ("bench-disk n1 --seconds 0.05", 4),
     ];
     for (arguments, exit) in cases {

@@ -1,4 +1,4 @@
-//! One exit code and the codes of the findings for each kind of directory.
+//! Exit codes and finding codes for each kind of damage.
 
 use std::{
     path::Path,
@@ -49,7 +49,7 @@ fn every_kind_of_damage_has_its_exit_code_and_its_finding() {
         let worth: Vec<&str> = found.iter().map(String::as_str).collect();
         let worth: Vec<&str> = worth.into_iter().filter(|f| !f.ends_with("note")).collect();
         if ["gap", "foreign", "short"].contains(&name) {
-            // What is missing there shows in other places too.
+            // Missing data in these cases also causes secondary findings.
             assert!(worth.contains(&expected[0]), "{name}: {worth:?}");
         } else {
             assert_eq!(worth, expected, "{name}: {stdout}");
@@ -58,18 +58,18 @@ fn every_kind_of_damage_has_its_exit_code_and_its_finding() {
         assert!(last.contains(&format!("\"exit\":{exit},")), "{name}: {last}");
         assert!(last.contains("\"schema\":\"wal-tool.verify/1\""), "{name}: {last}");
     }
-    // Names that are nobody's are listed.
+    // Unrelated files are listed.
     let output = tool(home.path(), "verify cluttered");
-    assert!(text(&output.stdout).contains("left alone: 1.wal, notes.txt"), "{output:?}");
-    // What a quick look can see it sees.
+    assert!(text(&output.stdout).contains("ignored: 1.wal, notes.txt"), "{output:?}");
+    // The quick check detects these kinds of damage too.
     for (name, exit) in [("healthy", 0), ("torn", 1), ("gap", 3), ("stateless", 3), ("newer", 7)] {
         assert_eq!(code(&tool(home.path(), &format!("verify {name} --quick"))), exit, "{name}");
         assert_eq!(code(&tool(home.path(), &format!("status {name}"))), exit, "{name}");
-        assert_eq!(code(&tool(home.path(), name)), exit, "{name}: bare is status");
+        assert_eq!(code(&tool(home.path(), name)), exit, "{name}: the default command is status");
     }
 }
 
-/// The kept directories of format 1, whose contents another reader has checked.
+/// The format 1 fixtures, whose contents an independent reader has checked.
 #[test]
 fn the_fixtures_of_the_format_get_the_verdict_they_deserve() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
@@ -161,7 +161,7 @@ fn a_log_that_lacks_single_entries_sends_nobody_to_an_operator() {
     made::lay(&disk, &home.path().join("n1"));
     let output = tool(home.path(), "status n1");
     let said = text(&output.stdout);
-    assert!(said.contains("lacks 1 entry: start the node, it fetches it"), "{said}");
+    assert!(said.contains("1 entry faulty: start the node to fetch it from peers"), "{said}");
     assert!(code(&output) == 3 && !said.contains("repair"), "{said}");
     let json = text(&tool(home.path(), "status n1 --json").stdout);
     assert!(json.contains("\"lacks\": 1,") || json.contains("\"lacks\":1,"), "{json}");

@@ -1,4 +1,4 @@
-//! The fixtures of the format, written on Linux, opened on the disk of whatever system runs this.
+//! Opens the format fixtures, which were written on Linux, on the host's real file system.
 
 use std::{fs, path::Path};
 
@@ -19,7 +19,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The window and the entries, as `expected.txt` has them.
+/// Formats the index range and the entries as in `expected.txt`.
 fn entries(log: &Log) -> String {
     let (first, next) = (log.first_log_index(), log.next_log_index());
     let mut lines = format!("window {first} {next}\n");

@@ -1,14 +1,14 @@
-//! Batches changed so that their checksums fit again: what no disk does and a fault in a program may.
+//! Edits batches and recomputes their checksums, simulating software bugs rather than disk faults.
 //!
-//! It knows the format from its description alone, so that it does not share a mistake with the
-//! engine.
+//! The code follows the format specification and does not use the engine's codec, so that the two
+//! cannot share a bug.
 
 use hardlog::{
     fs::{Dir, sim::SimFs},
     layout::segment_name,
 };
 
-/// A segment's bytes, to be changed.
+/// A segment loaded into memory for editing.
 pub(crate) struct Forge {
     id: u64,
     bytes: Vec<u8>,
@@ -39,7 +39,7 @@ impl Forge {
         (8192..self.bytes.len() - 40).step_by(8).filter(at).collect()
     }
 
-    /// The batches whose first section has this kind; markers or not.
+    /// Returns the offsets of the markers, or non-markers, whose first section has this kind.
     pub(crate) fn of_kind(&self, kind: u64, marker: bool) -> Vec<usize> {
         let fits = |at: &usize| {
             self.number(at + 40, 2) == kind && (self.number(at + 32, 8) == 1) == marker
@@ -51,7 +51,8 @@ impl Forge {
         le(&self.bytes[at..at + len])
     }
 
-    /// Where the head's account of what was synced before the file got its name ends.
+    /// Returns the header's initial synced length: the bytes synced before the file was renamed
+    /// into place.
     pub(crate) fn born_end(&self) -> usize {
         usize::try_from(self.number(120, 8)).expect("small")
     }
@@ -64,7 +65,7 @@ impl Forge {
         self.bytes[from..from + len].fill(0);
     }
 
-    /// Makes the checksum of the head of the batch at `at` right again.
+    /// Recomputes the header checksum of the batch at offset `at`.
     pub(crate) fn seal(&mut self, at: usize) {
         let sections = usize::try_from(self.number(at + 8, 4)).expect("small");
         let mut crc = crc32fast::Hasher::new();

@@ -1,4 +1,4 @@
-//! Directories that hold the logs of many groups: every command knows whose log is meant.
+//! Commands on multi-group directories.
 
 use std::{
     fs,
@@ -42,7 +42,7 @@ fn each_command_about_entries_shows_the_group_that_was_asked_for() {
         fs::write(home.path().join("lines"), &exported).expect("writes");
         let imported = run(&format!("import new-{key} lines"));
         assert_eq!(code(&imported), 0, "{imported:?}");
-        // The snapshot came too.
+        // The export includes the snapshot.
         let same = run(&format!("export new-{key}"));
         assert_eq!(text(&same.stdout), exported, "{key}");
         assert_eq!(json(home.path(), &format!("stats many --group {key}"))["damage"], 0);
@@ -102,7 +102,7 @@ fn one_file_alone_is_looked_at_for_what_it_holds() {
     assert!(text(&got.stdout).contains("set key-300 "), "{got:?}");
 }
 
-/// Files come and go while the tool looks.
+/// Segments are created and deleted while the tool reads the directory.
 #[test]
 fn a_busy_directory_is_never_called_damaged() {
     let home = tempfile::tempdir().expect("a directory");
@@ -124,7 +124,7 @@ fn a_busy_directory_is_never_called_damaged() {
         });
         let commands = ["verify busy", "groups busy", "busy", "ls busy", "backup busy kept"];
         let mut wrong = Vec::new();
-        // Some eight rounds fill a file.
+        // About eight rounds fill a segment.
         while written.load(Ordering::Relaxed) < 300 {
             for command in commands {
                 let looked = tool(home.path(), command);
@@ -171,9 +171,9 @@ fn a_backup_has_all_groups_and_the_next_one_copies_only_what_is_new() {
     run("backup many first");
     let options = || Options::new().segment_size(64 << 10);
     let (groups, _) = Groups::open(home.path().join("many"), options()).expect("opens");
-    let mut log = groups.get(40).expect("lives");
+    let mut log = groups.get(40).expect("the group exists");
     log.append(&made::entries(21..31, 5)).expect("appends");
-    // Its files go while they are copied, unless the copy looks again.
+    // Take this backup while the store is open and may delete files.
     let second = json(home.path(), "backup many second --since first");
     drop(log);
     groups.close().expect("closes");
@@ -188,5 +188,5 @@ fn a_backup_has_all_groups_and_the_next_one_copies_only_what_is_new() {
     let (groups, _) = Groups::open(home.path().join("again"), options()).expect("opens");
     let log = groups.get(12).expect("lives");
     let mark = log.snapshot_mark().expect("marked");
-    log.snapshots().verify(mark.id).expect("its snapshot came too");
+    log.snapshots().verify(mark.id).expect("the snapshot was restored");
 }

@@ -1,5 +1,4 @@
-//! Directories that somebody made to do harm, or that an accident did: no panic, no hang, no more
-//! memory than there is.
+//! Malformed directories and inputs must not cause a panic, a hang or excessive memory use.
 
 use std::{
     ffi::OsStr,
@@ -17,7 +16,7 @@ use hardlog::{
 
 use crate::{code, directories as made, text, tool};
 
-/// Longer than that a look at a small directory must not take.
+/// The time after which a command on a small directory is considered to hang.
 const LONG: Duration = Duration::from_secs(300);
 
 #[test]
@@ -59,13 +58,13 @@ fn files_of_no_length_and_of_a_terabyte_are_looked_at_in_seconds() {
         (index_name(1), 1 << 28),
         (index_name(3), 1 << 40),
         (format!("snapshots/{}", snapshot_name(600, 6)), 1 << 40),
-        // Its contents are good, and behind them is nothing but a hole.
+        // Valid contents followed by a sparse region.
         (segment_name(5), 1 << 40),
     ] {
         let file =
             fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(name));
         let Ok(()) = file.expect("opens").set_len(len) else {
-            eprintln!("SKIPPED: this file system takes no sparse file of {len} bytes");
+            eprintln!("SKIPPED: this file system does not support a sparse file of {len} bytes");
             return;
         };
     }
@@ -90,17 +89,17 @@ fn a_log_whose_newest_segment_was_cut_off_is_listed() {
     let dir = home.path().join("n1");
     made::lay(&made::healthy(), &dir);
     let newest = OpenOptions::new().write(true).open(dir.join(segment_name(5))).expect("opens");
-    newest.set_len(8300).expect("cuts within State");
+    newest.set_len(8300).expect("truncates within the State batch");
     let output = tool(home.path(), "ls n1");
     let said = text(&output.stdout);
     assert_eq!(code(&output), 3, "{output:?}");
-    assert!(said.contains("an unknown number of entries that count; damaged"), "{said}");
+    assert!(said.contains("an unknown number of live entries; damaged"), "{said}");
 }
 
-/// Segments whose names something may get.
+/// The segment ids that [`mutate`] may target.
 pub(crate) const SEGMENTS: std::ops::Range<u64> = 1..9;
 
-/// A name of ours, there or not.
+/// Returns a random path that the engine might use, whether or not it exists.
 fn ours(dir: &Path, rng: &mut Rng) -> PathBuf {
     let id = SEGMENTS.start + rng.below(8) as u64;
     dir.join(match rng.below(9) {
@@ -117,15 +116,15 @@ fn byte(rng: &mut Rng) -> u8 {
     rng.next_u64().to_le_bytes()[0]
 }
 
-/// Takes away whatever stands there.
+/// Removes any file or directory at `path`.
 fn clear(path: &Path) {
     if fs::remove_file(path).is_err() {
         fs::remove_dir_all(path).ok();
     }
 }
 
-/// Does one thing to the log in `dir` that no log does, and says what. Things that the system does
-/// not allow here (a device without the rights for it) are left out: then less is wrong.
+/// Applies one random mutation to the log in `dir` and returns its description. Mutations that the
+/// system refuses, such as creating a device without permission, are skipped.
 pub(crate) fn befall(dir: &Path, rng: &mut Rng) -> String {
     let (path, other) = (ours(dir, rng), ours(dir, rng));
     let kind = rng.below(16);
@@ -160,7 +159,8 @@ pub(crate) fn befall(dir: &Path, rng: &mut Rng) -> String {
             drop(File::create(&path));
         }
         7 | 8 => {
-            // What is read to its end stays short enough for a test; the rest is a terabyte.
+            // Keep existing segments, which are read in full, short. Other files grow to as much as
+            // 1 TiB.
             let sealed = path.extension() == Some(OsStr::new("wal"));
             let len = if sealed && path.exists() { 1 << rng.below(26) } else { 1 << rng.below(41) };
             if !fs::symlink_metadata(&path).is_ok_and(|meta| meta.is_file()) {
@@ -196,7 +196,7 @@ pub(crate) fn befall(dir: &Path, rng: &mut Rng) -> String {
     format!("{kind} {path:?} {other:?}")
 }
 
-/// A field of a header that checks and says something wild, in both copies.
+/// Sets a header field to an extreme value in both copies, with valid checksums.
 fn header(path: &Path, rng: &mut Rng) {
     const VALUES: [u64; 7] = [0, 1, 3, 1 << 31, 1 << 40, u64::MAX - 1, u64::MAX];
     let Some(mut bytes) = read_if_file(path) else { return };
@@ -225,14 +225,14 @@ fn garble(path: &Path, rng: &mut Rng) {
     write_if_file(path, &bytes);
 }
 
-/// Never through a link, into a pipe or onto a device.
+/// Writes only to a regular file, never to a symlink, pipe or device.
 fn write_if_file(path: &Path, bytes: &[u8]) {
     if fs::symlink_metadata(path).is_ok_and(|meta| meta.is_file()) {
         fs::write(path, bytes).ok();
     }
 }
 
-/// The bytes of a file that is one, and not a terabyte.
+/// Reads `path` if it is a regular file smaller than 64 MiB.
 fn read_if_file(path: &Path) -> Option<Vec<u8>> {
     let meta = fs::symlink_metadata(path).ok()?;
     if meta.is_file() && meta.len() < 1 << 26 { fs::read(path).ok() } else { None }

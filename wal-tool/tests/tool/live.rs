@@ -1,4 +1,4 @@
-//! A log that is written to, rotated and trimmed while it is looked at is never called damaged.
+//! A log that is written, rotated and trimmed during inspection is never reported as damaged.
 
 use std::{
     sync::{
@@ -48,11 +48,11 @@ fn a_live_log_is_clean_or_heals_whatever_its_writer_does() {
         assert!(code(&output) <= 1, "{command}: {stdout}{}", text(&output.stderr));
         seen += u64::from(stdout.contains("live"));
     }
-    assert!(seen > 10, "the log was told to be live only {seen} times");
+    assert!(seen > 10, "the log was reported as live only {seen} times");
     stop.store(true, Ordering::Relaxed);
     let log = writer.join().expect("the writer ends");
-    assert!(rounds.load(Ordering::Relaxed) > 10, "nothing was written meanwhile");
+    assert!(rounds.load(Ordering::Relaxed) > 10, "the writer made no progress");
     drop(log);
     let output = tool(home.path(), "status n1");
-    assert!(text(&output.stdout).contains("free: nobody has it open"), "{output:?}");
+    assert!(text(&output.stdout).contains("free: no process has the log open"), "{output:?}");
 }

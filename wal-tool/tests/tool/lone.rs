@@ -1,4 +1,4 @@
-//! One segment file on its own, under any name.
+//! Inspection of a single segment file, under any name.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ fn one_file_of_a_log_can_be_looked_at_wherever_it_lies() {
     made::lay(&disk, &home.path().join("n1"));
     let second = home.path().join("n1").join(segment_name(2));
     fs::copy(&second, home.path().join("evidence.bin")).expect("copies");
-    // The same damage as in its directory, and no word about files that are not here.
+    // The damage is reported as in the directory, but the absent files are not.
     let output = tool(home.path(), "verify evidence.bin --format ndjson");
     let stdout = text(&output.stdout);
     assert_eq!(code(&output), 3, "{stdout}");
@@ -41,7 +41,7 @@ fn a_file_that_is_no_segment_is_named_and_nothing_is_believed() {
     let home = tempfile::tempdir().expect("a directory");
     fs::write(home.path().join("notes.txt"), vec![b'x'; 20_000]).expect("writes");
     assert_eq!(code(&tool(home.path(), "verify notes.txt")), 4);
-    // With a segment's name or a segment's first bytes it is one, and damaged.
+    // A file with a segment's name or magic bytes is treated as a damaged segment.
     for (name, bytes) in [(segment_name(9), "x"), ("begun".to_owned(), "hardlog\n")] {
         fs::write(home.path().join(&name), bytes.repeat(3000)).expect("writes");
         let output = tool(home.path(), &format!("verify {name}"));

@@ -1,7 +1,7 @@
-//! The program as it is run: exit codes, samples of its output, live logs, and rubbish.
+//! End-to-end tests that run the wal-tool binary.
 //!
-//! Directories are made by the engine on the simulated disk, so that they come out the same each
-//! time, and are then laid on the real one.
+//! Most logs are built on the simulated disk, which makes them deterministic, and then copied to
+//! the real file system.
 
 mod codes;
 mod directories;
@@ -30,7 +30,7 @@ mod near;
 #[cfg(unix)]
 mod places;
 
-// These need what only Linux has: `/proc`, `ulimit -v`, `setsid --ctty`.
+// These need Linux features: `/proc`, `ulimit -v` and `setsid --ctty`.
 #[cfg(target_os = "linux")]
 mod hostile;
 #[cfg(target_os = "linux")]
@@ -48,21 +48,24 @@ use std::{
     sync::Mutex,
 };
 
-/// Whoever writes a page anew holds this.
+/// Held while reading or regenerating the documentation pages.
 static PAGES: Mutex<()> = Mutex::new(());
 
-/// The program.
+/// The pages whose example sessions are tested, relative to this crate.
+const PAGE_PATHS: [&str; 2] = ["../docs/wal-tool.md", "../docs/recovery.md"];
+
+/// Path of the binary under test.
 const TOOL: &str = env!("CARGO_BIN_EXE_wal-tool");
 
-/// Runs the tool in `dir`; the arguments are split at spaces. What it prints for programs is held
-/// against the tool's own schema.
+/// Runs the tool in `dir`, splitting `arguments` at whitespace. Validates any JSON output against
+/// the tool's schema.
 fn tool(dir: &Path, arguments: &str) -> Output {
     let output = run(dir, arguments);
     schema::hold(arguments, &output.stdout);
     output
 }
 
-/// Called as one that is installed: commands that it prints begin with that name.
+/// Invokes the tool as `wal-tool`, so that suggested commands start with that name.
 #[cfg(unix)]
 fn installed() -> Command {
     let mut command = Command::new(TOOL);

@@ -1,10 +1,10 @@
-//! The manual, the completions, and the line of the README that installs them.
+//! The manual page, the shell completions, and the documented commands that install them.
 
 use std::{fs, path::Path, process::Command};
 
 use crate::{TOOL, code, run, text};
 
-/// Every command that `--help` lists, but for `help`.
+/// Returns the commands that `--help` lists, except `help`.
 fn commands() -> Vec<String> {
     let help = text(&run(Path::new("."), "--help").stdout);
     let (_, rest) = help.split_once("Commands:\n").expect("a list of commands");
@@ -57,7 +57,7 @@ fn the_manual_has_every_command_with_its_options_and_every_exit_code() {
     for option in ["\\-\\-plan\\-digest", "\\-\\-follow", "\\-\\-seconds", "\\-\\-color"] {
         assert!(page.contains(option), "{option}");
     }
-    // No line that roff would take for a request it does not know.
+    // Every line that starts with a dot must be a known roff request.
     let requests = ["SH", "SS", "TP", "PP", "TH", "ie", "el", "br", "RS", "RE", "IP"];
     for line in page.lines().filter(|line| line.starts_with('.')) {
         let request = line[1..].split_whitespace().next().unwrap_or_default();
@@ -65,12 +65,14 @@ fn the_manual_has_every_command_with_its_options_and_every_exit_code() {
     }
 }
 
-/// Runs the README's lines as they stand there; only `cargo install`, which takes minutes, is a
-/// program of this test that puts the binary where cargo would.
+/// Runs the documented commands verbatim. `cargo install` would take minutes, so a script stands in
+/// for it and copies the binary to the same place.
 #[test]
 fn the_lines_of_the_readme_install_program_manual_and_completions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let readme = fs::read_to_string(root.join("README.md")).expect("a README");
+    let guard = crate::PAGES.lock();
+    let readme = fs::read_to_string(root.join("../docs/wal-tool.md")).expect("a page");
+    drop(guard);
     let block = readme.split("```").find(|block| block.contains("cargo install"));
     let lines = block.expect("an install line").trim_start_matches("sh").trim();
     let home = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,5 @@
-//! Export and import, backup and restore: what comes back is the same log.
+//! Round trips through export and import and through backup and restore, and a test of
+//! `bench-disk`.
 
 use std::{fs, path::Path};
 
@@ -79,12 +80,12 @@ fn an_export_that_is_not_whole_becomes_no_log() {
         assert!([4, 6].contains(&code(&output)), "{what}: {output:?}");
         assert!(!home.join("new").exists() && !home.join("new.partial").exists(), "{what}");
     }
-    // And nothing is overwritten.
+    // An existing log is not overwritten.
     fs::write(home.join("in"), &whole).expect("writes");
     assert_eq!(code(&tool(home, "import healthy in")), 6);
 }
 
-/// As editors, mail programs and Windows save a text: the same log comes of it.
+/// Covers the changes that editors, mail programs and Windows make to text files.
 #[test]
 fn an_export_is_taken_as_people_save_it() {
     let home = tempfile::tempdir().expect("a directory");
@@ -110,7 +111,7 @@ fn an_export_is_taken_as_people_save_it() {
         fs::write(home.join("in"), bytes).expect("writes");
         let output = tool(home, "import new in --segment-size 65536");
         assert_eq!(code(&output), 0, "{what}: {output:?}");
-        assert!(tool(home, "export new").stdout == whole, "{what}: another log");
+        assert!(tool(home, "export new").stdout == whole, "{what}: the imported log differs");
         fs::remove_dir_all(home.join("new")).expect("removes");
     }
 }
@@ -167,7 +168,7 @@ fn a_disk_is_measured_and_nothing_is_left_on_it() {
     assert_eq!(fs::read_dir(home).expect("listed").count(), 1);
     assert_eq!(code(&tool(home, "verify healthy")), 0);
     assert_eq!(code(&tool(home, "bench-disk nowhere")), 4);
-    // Memory is told from a disk.
+    // An in-memory file system is recognised.
     match tempfile::tempdir_in("/dev/shm") {
         Ok(memory) => {
             let output = tool(memory.path(), "bench-disk . --seconds 0.1");

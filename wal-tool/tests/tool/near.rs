@@ -1,4 +1,4 @@
-//! What people type that is no log: the directory above, a file inside, the program by its path.
+//! Hints for paths that are near a log, and suggested commands.
 
 use std::{fs, process::Command};
 
@@ -14,15 +14,15 @@ fn a_directory_of_logs_lists_them_and_says_how_to_look_at_one() {
     for arguments in ["data", "status data"] {
         let output = tool(home, arguments);
         let said = text(&output.stdout);
-        assert_eq!(code(&output), 4, "no log is no log: {output:?}");
+        assert_eq!(code(&output), 4, "the parent is not a log: {output:?}");
         let lines: Vec<&str> = said.lines().collect();
-        assert_eq!(lines[0], "data is no log itself; in it: 2 logs");
+        assert_eq!(lines[0], "data is not a log, but contains 2 logs");
         assert_eq!(lines[1], "  'data/node 2'  101..600  CLEAN");
         assert_eq!(lines[2], "  data/node-1    101..600  CLEAN");
         assert_eq!(lines[3], "  next: wal-tool 'data/node 2'");
         assert!(output.stderr.is_empty(), "{output:?}");
     }
-    // Where one stands in it, the names are shorter; and one level up they are longer.
+    // Paths are printed relative to the working directory.
     let here = text(&tool(&home.join("data"), ".").stdout);
     assert!(here.contains("\n  node-1 "), "{here}");
     assert!(text(&tool(home, "status .").stdout).contains("\n  data/node-1 "));
@@ -48,14 +48,14 @@ fn a_file_or_directory_inside_names_the_log_that_it_lies_in() {
         let output = tool(home, &format!("status {inside}"));
         assert_eq!(code(&output), 4, "{inside}: {output:?}");
         let said = text(&output.stderr);
-        assert!(said.contains("it lies in the log n1"), "{inside}: {said}");
+        assert!(said.contains("it is inside the log n1"), "{inside}: {said}");
     }
     let here = text(&tool(&home.join("n1"), "verify LOCK").stderr);
-    assert!(here.contains("it lies in the log ."), "{here}");
+    assert!(here.contains("it is inside the log ."), "{here}");
     assert_eq!(code(&tool(&home.join("n1"), ".")), 0);
 }
 
-/// After `cargo run` there is no `wal-tool` in the PATH: what is printed begins as it was called.
+/// `wal-tool` may not be in `PATH`, so suggestions must use the name by which it was invoked.
 #[test]
 fn the_next_command_works_as_it_is_printed() {
     let home = tempfile::tempdir().expect("a directory");

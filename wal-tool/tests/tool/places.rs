@@ -1,10 +1,11 @@
-//! Where something new may be made: never inside a log, and in an empty directory that is there.
+//! Output paths: new files are never created inside a log, and an empty directory is filled in
+//! place.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 use crate::{code, directories as made, text, tool};
 
-/// All names below a directory.
+/// Lists all paths under `dir`, recursively.
 fn names(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).expect("listed") {
@@ -26,7 +27,7 @@ fn nothing_is_made_inside_a_log_whatever_leads_there() {
         made::lay(&made::healthy(), &home.join(name));
     }
     symlink("n1", home.join("link")).expect("links");
-    // The snapshots of n2 lie on another disk, as it were.
+    // Simulate a log whose snapshots are on another disk.
     fs::rename(home.join("n2/snapshots"), home.join("big")).expect("moves");
     symlink(home.join("big"), home.join("n2/snapshots")).expect("links");
     assert_eq!(code(&tool(home, "backup n1 kept")), 0);
@@ -59,7 +60,7 @@ fn nothing_is_made_inside_a_log_whatever_leads_there() {
         let output = tool(&home.join(from), command);
         let said = text(&output.stderr);
         assert_eq!(code(&output), 6, "{command}: {output:?}");
-        assert!(said.contains("lies inside the log"), "{command}: {said}");
+        assert!(said.contains("is inside the log"), "{command}: {said}");
         assert_eq!(names(home), before, "{command}");
     }
     for (from, command) in [("n1", "backup . ../beside"), ("", "backup n1 n1/../another")] {
@@ -67,7 +68,7 @@ fn nothing_is_made_inside_a_log_whatever_leads_there() {
     }
 }
 
-/// An empty volume is a mount point, and may hold `lost+found`: it cannot be replaced by a rename.
+/// An empty volume is a mount point, which a rename cannot replace, and may contain `lost+found`.
 #[test]
 fn an_empty_directory_is_filled_and_stays_the_same_directory() {
     use std::os::unix::fs::MetadataExt;
@@ -92,7 +93,7 @@ fn an_empty_directory_is_filled_and_stays_the_same_directory() {
     assert_eq!(code(&tool(home, "verify here")), 0);
 }
 
-/// Memory is another disk than that of the temporary directory: no file can be renamed to there.
+/// `/dev/shm` is a separate file system, so files cannot be renamed between it and the log.
 #[test]
 fn a_log_whose_snapshots_lie_on_another_disk_is_copied_whole_and_repaired() {
     let (home, memory) = match tempfile::tempdir_in("/dev/shm") {

@@ -1,4 +1,4 @@
-//! Commands that write: what they refuse, what they do, what they leave.
+//! Commands that modify a log: their safety checks, effects and backups.
 
 #[cfg(unix)]
 use std::os::unix::fs::MetadataExt;
@@ -11,14 +11,14 @@ use hardlog::{
 
 use crate::{code, directories as made, text, tool};
 
-/// A directory `n1` with the log of `disk` in it.
+/// Writes `disk` to `n1` in a new temporary directory.
 fn laid(disk: &SimFs) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a directory");
     made::lay(disk, &home.path().join("n1"));
     home
 }
 
-/// Names, lengths and contents of everything under `dir`, LOCK left out.
+/// Returns the name and contents of every file except `LOCK` and those in `tmp/`.
 fn shape(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "quarantine"] {
@@ -34,9 +34,9 @@ fn shape(dir: &Path) -> Vec<(String, Vec<u8>)> {
     all
 }
 
-/// The words of the command that the plan tells to type, behind the name of the tool.
+/// Extracts the arguments of the command that a plan suggests.
 fn told(plan: &str) -> String {
-    // A shell joins what a backslash breaks.
+    // Join backslash continuations, as a shell would.
     let joined = plan.replace("\\\n", " ");
     let line = joined.lines().find(|line| line.contains("--apply")).expect("a command to type");
     let words: Vec<&str> = line.split_whitespace().collect();
@@ -51,7 +51,11 @@ fn a_repair_is_planned_refused_applied_and_then_has_nothing_to_do() {
     let plan = tool(home.path(), "repair n1");
     let says = text(&plan.stdout);
     assert_eq!(code(&plan), 3, "{says}");
-    assert_eq!(text(&tool(home.path(), "repair n1").stdout), says, "the plan is always the same");
+    assert_eq!(
+        text(&tool(home.path(), "the plan is deterministic").stdout),
+        says,
+        "the plan is always the same"
+    );
     let command = told(&says);
     let (without_loss, loss) = command.split_once(" --accept-loss ").expect("entries are lost");
     let (first, last) = loss.split_once("..").expect("a range");
@@ -61,7 +65,7 @@ fn a_repair_is_planned_refused_applied_and_then_has_nothing_to_do() {
         let output = tool(home.path(), refused);
         assert_eq!(code(&output), 6, "{refused}: {output:?}");
     }
-    assert_eq!(shape(&dir), before, "nothing is written without leave");
+    assert_eq!(shape(&dir), before, "a refused repair writes nothing");
     let done = tool(home.path(), &command);
     assert_eq!(code(&done), 0, "{done:?}");
     let after = tool(home.path(), "verify n1");
@@ -74,8 +78,8 @@ fn a_repair_is_planned_refused_applied_and_then_has_nothing_to_do() {
     let again = tool(home.path(), "repair n1");
     assert_eq!((code(&again), text(&again.stdout).contains("nothing to do")), (0, true));
     let twice = tool(home.path(), &command);
-    assert_eq!(code(&twice), 6, "the old digest is of another directory: {twice:?}");
-    // The backup holds the log as it was, the sealed files as second names of the same bytes.
+    assert_eq!(code(&twice), 6, "the old digest must no longer match: {twice:?}");
+    // The backup contains the original log, with hard links to its sealed segments.
     let backup = fs::read_dir(home.path()).expect("listed").map(|e| e.expect("read").path());
     let backup = backup.into_iter().find(|p| p.to_string_lossy().contains("n1.backup-"));
     let backup = backup.expect("a backup");
@@ -123,7 +127,7 @@ fn recover_leaves_the_source_alone_and_gives_an_equal_log_where_nothing_is_wrong
         keys.map(|key| log[key].clone())
     };
     assert_eq!(says("n1"), says("new"));
-    assert_eq!(code(&tool(home.path(), "recover n1 --output new")), 6, "the place is taken");
+    assert_eq!(code(&tool(home.path(), "the output already exists")), 6, "the place is taken");
     made::lay(&made::headless(), &home.path().join("n3"));
     let output = tool(home.path(), "recover n3 --output rest --json");
     let object: serde_json::Value = serde_json::from_str(&text(&output.stdout)).expect("JSON");
@@ -142,7 +146,7 @@ fn surgery_is_a_plan_too() {
     let plan = text(&tool(home.path(), "trim n1 --before 101").stdout);
     assert!(plan.contains("no entry is dropped"), "{plan}");
     let beyond = tool(home.path(), "trim n1 --before 102");
-    assert_eq!(code(&beyond), 6, "entries behind the newest snapshot are needed: {beyond:?}");
+    assert_eq!(code(&beyond), 6, "entries after the newest snapshot are needed: {beyond:?}");
     let (log, _) = Log::open(home.path().join("n1"), Options::default()).expect("opens");
     assert_eq!((log.first_log_index(), log.next_log_index()), (101, 596));
     let command = "truncate n1 --after 590 --apply --plan-digest 0 --accept-loss 591..595";
@@ -172,7 +176,7 @@ fn drills_happen_only_in_a_laboratory() {
         alarmed += u32::from(verdict == 3);
         let certain = ["head", "payload", "header", "missing", "snapshot"];
         assert!(verdict == 3 || !certain.contains(&kind), "{kind}: {verdict}");
-        // Whatever it was: there is a plan, or a word on why there is none.
+        // Every kind of damage yields a plan, even if it only explains why no repair is possible.
         let plan = tool(home.path(), "repair n1 --json");
         let object: serde_json::Value = serde_json::from_str(&text(&plan.stdout)).expect("JSON");
         assert_eq!(object["schema"], "wal-tool.plan/1", "{kind}");
@@ -185,8 +189,8 @@ fn drills_happen_only_in_a_laboratory() {
     assert!(alarmed >= 5, "{alarmed}");
 }
 
-/// More than one new segment has room for, and nothing but a hole: what counts is what it holds.
-/// Windows makes holes only where it is asked to.
+/// The segment is longer than a repair can write, but mostly sparse, and only its contents count
+/// towards the limit. Unix only, because Windows files are not sparse by default.
 #[cfg(unix)]
 #[test]
 fn a_segment_that_somebody_made_very_long_is_repaired_like_any_other() {
@@ -195,7 +199,7 @@ fn a_segment_that_somebody_made_very_long_is_repaired_like_any_other() {
     let newest = home.path().join("n1/00000000000000000005.wal");
     let file = fs::OpenOptions::new().write(true).open(&newest).expect("opens");
     if file.set_len(LONG).is_err() {
-        eprintln!("SKIPPED: this file system takes no sparse file of {LONG} bytes");
+        eprintln!("SKIPPED: this file system does not support a sparse file of {LONG} bytes");
         return;
     }
     let plan = tool(home.path(), "repair n1");
@@ -204,7 +208,7 @@ fn a_segment_that_somebody_made_very_long_is_repaired_like_any_other() {
     let done = tool(home.path(), &format!("{} --backup kept", told(&says)));
     assert_eq!(code(&done), 0, "{done:?}");
     assert_eq!(code(&tool(home.path(), "verify n1")), 0);
-    // The hole is one in the backup and in quarantine too.
+    // The copies in the backup and in quarantine are sparse too.
     for copy in ["kept", "n1/quarantine"] {
         let found = fs::metadata(home.path().join(copy).join("00000000000000000005.wal"));
         let found = found.expect("copied");
@@ -233,7 +237,8 @@ fn the_backup_of_a_repair_never_lies_in_the_log() {
     assert!(beside.iter().any(|name| name.starts_with("n1.backup-")), "{beside:?}");
 }
 
-/// Groups 7, 8 and 9. In the newest file a batch of group 7 has rotted, and no marker stands behind it.
+/// Groups 7, 8 and 9. A batch of group 7 in the newest segment is damaged, and no marker follows
+/// it.
 fn shelf() -> SimFs {
     let disk = SimFs::new(3);
     let groups = Groups::create_on(Arc::new(disk.clone()), made::options()).expect("creates");
@@ -268,14 +273,14 @@ fn a_directory_of_groups_is_repaired_and_each_group_is_told_of() {
     let plan = tool(home.path(), "repair n1");
     let says = text(&plan.stdout);
     assert_eq!(code(&plan), 3, "{says}");
-    assert!(says.contains("CORRUPT  1 group, with the keys 7: "), "{says}");
+    assert!(says.contains("CORRUPT  1 group (7): "), "{says}");
     let command = told(&says);
     let done = tool(home.path(), &command);
     assert_eq!(code(&done), 0, "{done:?}");
     let (groups, report) = Groups::open(&dir, Options::default()).expect("opens");
     assert!(matches!(groups.get(7), Err(Error::Corrupt(_))), "{report}");
     for key in [8, 9] {
-        let log = groups.get(key).expect("sound");
+        let log = groups.get(key).expect("an intact group");
         assert_eq!((log.next_log_index(), log.hard_state().vote), (24, Some(1)), "{report}");
     }
     groups.remove(7).expect("removes");

@@ -1,4 +1,4 @@
-//! Rubbish over the files of a log: an exit code of the list, never a panic, never for ever.
+//! Inspecting randomly damaged files yields a documented exit code, without a panic or a hang.
 
 use hardlog::{
     fs::{Dir, sim::SimFs},
@@ -8,7 +8,7 @@ use hardlog::{
 
 use crate::directories::{healthy, segments};
 
-/// Numbers that look random and are the same each time (splitmix64).
+/// A deterministic pseudo-random number generator (splitmix64).
 struct Numbers(u64);
 
 impl Numbers {

@@ -1,12 +1,13 @@
-//! Samples of the output, kept as files under `samples/`, and the ones in README.md and REPAIR.md.
+//! Compares output with the golden files in `samples/`, and checks that the single-command examples
+//! in the documentation match those files.
 //!
-//! `UPDATE_SAMPLES=1 cargo test -p wal-tool samples` writes them anew; read the difference then.
+//! `UPDATE_SAMPLES=1 cargo test -p wal-tool samples` regenerates the files; review the diff.
 
 use std::{env, fs, path::Path};
 
 use crate::{code, directories as made, text, tool};
 
-/// File name, directory, arguments.
+/// The name of each golden file, and the arguments that produce it.
 const SAMPLES: &[(&str, &str)] = &[
     ("status-healthy", "status healthy"),
     ("status-rotten", "rotten"),
@@ -47,9 +48,9 @@ const SAMPLES: &[(&str, &str)] = &[
     ("stats-json", "stats headless --json"),
 ];
 
-/// What differs from run to run: durations, and the free space of the machine.
+/// Replaces the values that vary between runs: durations and free disk space.
 pub(crate) fn settled(output: &str) -> String {
-    // The pages show paths as on Unix.
+    // The golden files use Unix path separators.
     let output = match cfg!(windows) {
         true => output.replace(r"\\", "/").replace('\\', "/"),
         false => output.to_owned(),
@@ -85,7 +86,7 @@ pub(crate) fn settled(output: &str) -> String {
     out
 }
 
-/// Long commands stand in one line on Windows, and in several here.
+/// Unix only, because long suggested commands are not wrapped on Windows.
 #[cfg(unix)]
 #[test]
 fn the_output_is_as_the_samples_say() {
@@ -110,7 +111,7 @@ fn the_output_is_as_the_samples_say() {
             settled(&text(&output.stdout)),
             code(&output)
         );
-        // A person's terminal has 80 columns; what was asked for as JSON is for programs.
+        // Text output must fit 80 columns. JSON output need not.
         let human = !arguments.contains("json");
         for line in run.lines().filter(|_| human) {
             assert!(line.chars().count() <= 80, "{name}: {line}");
@@ -121,22 +122,22 @@ fn the_output_is_as_the_samples_say() {
         }
         let kept = fs::read_to_string(&path).unwrap_or_default();
         if kept != run {
-            wrong.push(format!("--- {name}: kept\n{kept}+++ now\n{run}"));
+            wrong.push(format!("--- {name}: expected\n{kept}+++ actual\n{run}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The pages show nothing that the tool does not print.
+/// Every single-command example in the documentation must equal a golden file.
 #[test]
 fn the_sessions_of_the_pages_are_samples() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let _alone = crate::PAGES.lock();
+    let _guard = crate::PAGES.lock();
     let page = |name| fs::read_to_string(root.join(name)).expect("a page");
-    let readme = page("README.md") + &page("REPAIR.md");
+    let readme = crate::PAGE_PATHS.map(page).concat();
     let sessions: Vec<&str> =
         readme.split("```").filter(|block| block.contains("$ wal-tool ")).collect();
-    // Those of several commands are typed by `sessions`.
+    // The `sessions` module replays `console` and `terminal` blocks.
     let alone = |block: &&str| !block.starts_with("console") && !block.starts_with("terminal");
     let sessions: Vec<&str> = sessions.into_iter().filter(alone).collect();
     assert!(sessions.len() >= 3, "{} sessions", sessions.len());
@@ -148,6 +149,6 @@ fn the_sessions_of_the_pages_are_samples() {
     for session in sessions {
         let session = session.trim_start_matches("text").trim_start();
         let known = samples.iter().any(|sample| sample == session);
-        assert!(known, "no sample is\n{session}");
+        assert!(known, "no golden file matches\n{session}");
     }
 }

@@ -1,5 +1,5 @@
-//! What is printed for programs is what `wal-tool schema` says: every object that any test makes the
-//! tool print is held against it, and the check itself against another implementation.
+//! Validates all JSON output of all tests against `wal-tool schema`, and cross-checks the validator
+//! against an independent implementation.
 
 use std::{
     env, fs,
@@ -13,7 +13,7 @@ use serde_json::{Deserializer, Value, json};
 
 use crate::{TOOL, code, directories as made, run, text};
 
-/// The schema, printed once.
+/// Returns the tool's schema, which is loaded once.
 fn schema() -> &'static Value {
     static SCHEMA: OnceLock<Value> = OnceLock::new();
     SCHEMA.get_or_init(|| {
@@ -22,7 +22,7 @@ fn schema() -> &'static Value {
     })
 }
 
-/// Panics where `stdout` of a run that prints for programs is not what the schema says.
+/// If `arguments` request JSON output, panics unless `stdout` conforms to the schema.
 pub(crate) fn hold(arguments: &str, stdout: &[u8]) {
     let words: Vec<&str> = arguments.split_whitespace().collect();
     let format = words.windows(2).find(|two| two[0] == "--format").map(|two| two[1]);
@@ -36,14 +36,15 @@ pub(crate) fn hold(arguments: &str, stdout: &[u8]) {
     for object in Deserializer::from_slice(stdout).into_iter::<Value>() {
         let object = object.unwrap_or_else(|e| panic!("{arguments}: {e}"));
         if let Err(why) = check(&object) {
-            panic!("{arguments}: not what the schema says: {why}\n{object:#}");
+            panic!("{arguments}: schema violation: {why}\n{object:#}");
         }
         count += 1;
     }
     assert!(stream || count <= 1, "{arguments}: {count} objects");
 }
 
-/// Holds an object against the definition that its `schema` or `row` names.
+/// Validates an object against the definition that its `schema` field names or, without that field,
+/// against the row definitions.
 fn check(object: &Value) -> Result<(), String> {
     let defs = schema()["$defs"].as_object().expect("definitions");
     let named = |definition: &Value| match &object["schema"] {
@@ -55,7 +56,7 @@ fn check(object: &Value) -> Result<(), String> {
         let name = part["$ref"].as_str().and_then(|at| at.strip_prefix("#/$defs/"));
         &defs[name.expect("a definition")]
     });
-    let mut why = "no definition is of its kind".to_owned();
+    let mut why = "no definition matches".to_owned();
     for definition in alone.filter(|definition| named(definition)) {
         match fits(object, definition, "") {
             Ok(()) => return Ok(()),
@@ -65,8 +66,8 @@ fn check(object: &Value) -> Result<(), String> {
     Err(why)
 }
 
-/// The part of JSON Schema that ours uses; another keyword is a panic, not a pass. An object that
-/// names properties is closed here.
+/// Implements the subset of JSON Schema that wal-tool uses, and panics on any other keyword. Unlike
+/// standard JSON Schema, it rejects undeclared properties.
 fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
     let wrong = |what: &str| Err(format!("{at}: {what}"));
     for (keyword, wants) in schema.as_object().expect("a schema") {
@@ -122,7 +123,7 @@ fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
                 }
             }
             "const" | "enum" | "minimum" | "minItems" | "maxItems" => {}
-            other => panic!("the schema says {other}, and this test does not know it"),
+            other => panic!("unsupported schema keyword {other}"),
         }
     }
     Ok(())
@@ -143,7 +144,7 @@ fn is_of(value: &Value, kind: &str, at: &str) -> Result<(), String> {
         "number" => value.is_number(),
         other => panic!("no type {other}"),
     };
-    if is { Ok(()) } else { Err(format!("{at}: {value} is no {kind}")) }
+    if is { Ok(()) } else { Err(format!("{at}: {value} is not of type {kind}")) }
 }
 
 fn pattern(value: &Value, pattern: &str, at: &str) -> Result<(), String> {
@@ -161,12 +162,12 @@ fn pattern(value: &Value, pattern: &str, at: &str) -> Result<(), String> {
             text.len() - bare.len() <= 2 && of(bare, "+/")
         }
         "^W[1-6][0-9][0-9]$" => hardlog::inspect::Code::parse(text).is_some(),
-        other => panic!("the schema says {other}, and this test does not know it"),
+        other => panic!("unsupported schema pattern {other}"),
     };
     if good { Ok(()) } else { Err(format!("{at}: {text:?} is not {pattern}")) }
 }
 
-/// Objects of many kinds: those of the kept samples and codes.
+/// Returns all JSON objects in the golden files.
 fn kept() -> Vec<Value> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let mut all = Vec::new();
@@ -187,7 +188,7 @@ fn kept() -> Vec<Value> {
     all
 }
 
-/// The same object with one thing wrong, for each thing.
+/// Returns variants of `object`, each with one field removed, replaced or added.
 fn spoilt(object: &Value) -> Vec<Value> {
     let mut all = Vec::new();
     let fields = object.as_object().expect("an object");
@@ -214,7 +215,7 @@ fn an_object_that_says_anything_else_is_noticed() {
         let mut more = object.clone();
         more["surplus"] = json!(1);
         assert!(check(&more).is_err(), "{object:#}");
-        // Without what names it, or one of its numbers, it is another.
+        // Most variants must be rejected, although optional and nullable fields let some pass.
         let spoilt = spoilt(&object);
         let passed = spoilt.iter().filter(|object| check(object).is_ok()).count();
         assert!(passed * 3 < spoilt.len(), "{passed} of {}: {object:#}", spoilt.len());
@@ -230,7 +231,7 @@ fn another_implementation_of_json_schema_says_the_same() {
         eprintln!("skipped: there is no python3-jsonschema");
         return;
     }
-    // Of each kind of object a few, whole and spoilt.
+    // Use two objects of each kind, and all of their variants.
     let mut seen = std::collections::BTreeMap::new();
     let mut objects = Vec::new();
     for object in kept() {
@@ -261,7 +262,7 @@ fn another_implementation_of_json_schema_says_the_same() {
     }
 }
 
-/// Closes the objects, as the test does, and says of each whether it fits.
+/// Forbids undeclared properties, as [`fits`] does, and prints whether each object is valid.
 const SECOND_OPINION: &str = r##"
 import json, sys
 from jsonschema import Draft202012Validator
@@ -278,7 +279,7 @@ validator = Draft202012Validator(given["schema"])
 json.dump([validator.is_valid(one) for one in given["objects"]], sys.stdout)
 "##;
 
-/// What no other test prints.
+/// Covers the objects that no other test prints.
 #[test]
 fn failures_and_the_rest_are_objects_of_the_schema_too() {
     let home = tempfile::tempdir().expect("a directory");
@@ -347,7 +348,10 @@ fn a_part_of_the_schema_stands_on_its_own() {
         let part: Value = serde_json::from_slice(&output.stdout).expect("JSON");
         assert_eq!(part["$ref"], "#/$defs/verify");
         assert_eq!(part["$defs"]["log"], schema()["$defs"]["log"]);
-        assert!(part["$defs"]["plan"].is_null(), "it holds what it does not need");
+        assert!(
+            part["it includes an unrelated definition"]["plan"].is_null(),
+            "it holds what it does not need"
+        );
     }
     assert_eq!(code(&run(home, "schema nonsense")), 2);
 }

@@ -1,10 +1,10 @@
-//! The sessions of README.md and REPAIR.md with more than one command: each command is typed here
-//! again, in a shell or at a terminal, and must show the same.
+//! Replays the example sessions in docs/wal-tool.md and docs/recovery.md and compares the output.
 //!
-//! A block that begins with ```` ```console ```` is run line by line by bash, in a directory with the
-//! same logs as the samples, where `wal-tool` is the program under test. One that begins with
-//! ```` ```terminal ```` is run on a pseudo terminal of 80 columns, and questions are answered with yes.
-//! `UPDATE_SAMPLES=1` writes what they show now; read the difference then.
+//! Each command in a `console` block runs in bash, in a directory of test logs, with the binary
+//! under test as `wal-tool`. Commands in a `terminal` block run on an 80-column pseudo-terminal,
+//! and prompts are answered with yes.
+//!
+//! `UPDATE_SAMPLES=1` writes the actual output to the pages; review the diff.
 
 use std::{env, fs, path::Path, process::Command};
 
@@ -15,13 +15,13 @@ use crate::{
     text,
 };
 
-/// One command of a session, and what it shows.
+/// One command of a session and its documented output.
 struct Step<'a> {
     command: &'a str,
     shows: String,
 }
 
-/// The steps of a block; lines in front of the first command are no part of it.
+/// Splits a block into steps, ignoring any lines before the first command.
 fn steps(block: &str) -> Vec<Step<'_>> {
     let mut all: Vec<Step<'_>> = Vec::new();
     for line in block.lines() {
@@ -37,7 +37,7 @@ fn steps(block: &str) -> Vec<Step<'_>> {
     all
 }
 
-/// The logs that the sessions look at.
+/// Creates the logs that the sessions use, and a `wal-tool` symlink for `PATH`.
 fn laid(home: &Path) {
     for name in ["healthy", "n2"] {
         made::lay(&made::healthy(), &home.join(name));
@@ -49,7 +49,7 @@ fn laid(home: &Path) {
     std::os::unix::fs::symlink(TOOL, programs.join("wal-tool")).expect("links");
 }
 
-/// What a shell shows, standard error behind standard output where both speak.
+/// Runs `command` in bash and returns its combined standard output and standard error.
 fn typed(home: &Path, command: &str) -> String {
     let path = format!("{}:{}", home.join("programs").display(), env::var("PATH").expect("set"));
     let output = Command::new("bash")
@@ -65,7 +65,9 @@ fn typed(home: &Path, command: &str) -> String {
 }
 
 fn at_a_terminal(home: &Path, command: &str) -> String {
-    let words = command.strip_prefix("wal-tool ").expect("the tool alone runs at a terminal");
+    let words = command
+        .strip_prefix("a terminal block runs only wal-tool")
+        .expect("the tool alone runs at a terminal");
     let mut terminal = Terminal::with(home, words, |command| {
         command.env("NO_COLOR", "1");
     });
@@ -81,14 +83,14 @@ fn the_sessions_of_the_pages_show_what_is_shown() {
     let jq = Command::new("jq").arg("--version").output().is_ok_and(|out| out.status.success());
     if !jq {
         assert!(env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "there is no jq");
-        eprintln!("skipped: what needs jq in the sessions of the pages");
+        eprintln!("skipped: the documented commands that need jq");
     }
-    let _alone = crate::PAGES.lock();
-    let commands: usize = ["README.md", "REPAIR.md"].map(|page| show_again(page, jq)).iter().sum();
+    let _guard = crate::PAGES.lock();
+    let commands: usize = crate::PAGE_PATHS.map(|page| show_again(page, jq)).iter().sum();
     assert!(commands >= 12, "only {commands} commands");
 }
 
-/// Types every session of a page; returns how many commands that were.
+/// Replays all sessions of a page and returns the number of commands.
 fn show_again(page: &str, jq: bool) -> usize {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
     let old = fs::read_to_string(&path).expect("a page");
@@ -119,7 +121,7 @@ fn show_again(page: &str, jq: bool) -> usize {
     if env::var_os("UPDATE_SAMPLES").is_some() {
         fs::write(&path, &now).expect("writes");
     } else {
-        assert!(now == old, "{page} shows something else; now it is\n{now}");
+        assert!(now == old, "{page} is out of date; expected:\n{now}");
     }
     commands
 }

@@ -1,9 +1,9 @@
-//! Hostile directories at random: each round lays a log, does a few things to it that no log does to
-//! itself, and looks at it with everything there is, in this process and with the program.
+//! A randomised test of malformed directories. Each round creates a log, applies a few random
+//! mutations, and inspects it through both the library and the binary.
 //!
-//! Nothing may panic, hang, or take memory that a file asks for; the program ends with a code of its
-//! list. `HARDLOG_ROUNDS=N` makes it longer, `HARDLOG_SEED=S` another one; a round that fails says its
-//! seed, and `HARDLOG_ROUNDS=1 HARDLOG_SEED=S` is that round alone.
+//! Nothing may panic, hang or allocate unbounded memory, and the binary must exit with a documented
+//! code. `HARDLOG_ROUNDS=N` sets the number of rounds and `HARDLOG_SEED=S` the first seed. A
+//! failing round prints its seed; reproduce it with `HARDLOG_ROUNDS=1 HARDLOG_SEED=S`.
 
 use std::{
     env, fs,
@@ -31,10 +31,10 @@ use crate::{
     text,
 };
 
-/// Longer than that a look at a directory of this size must not take.
+/// The time after which a round is considered to hang.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Every command that looks; `n1` is the hostile directory and `n2` a healthy one.
+/// Read-only commands. `n1` is the mutated directory and `n2` a healthy one.
 const COMMANDS: [&str; 20] = [
     "n1",
     "status n1 --json",
@@ -89,7 +89,7 @@ fn whatever_stands_in_a_directory_it_is_looked_at_and_left() {
         let what = format!("HARDLOG_ROUNDS=1 HARDLOG_SEED={seed}: {done:?}");
         let looked = catch_unwind(AssertUnwindSafe(|| look(home.path())));
         assert!(looked.is_ok(), "{what}: panicked");
-        // A few of the commands each time: the others had their turn, or will.
+        // Run a random subset of the commands in each round.
         for _ in 0..7 {
             let command = COMMANDS[rng.below(COMMANDS.len())];
             let code =
@@ -103,7 +103,7 @@ fn whatever_stands_in_a_directory_it_is_looked_at_and_left() {
     assert!(rounds < 20 || (codes[3] > 10 && codes[0] > 0 && codes[4] > 0), "{codes:?}");
 }
 
-/// Everything that the library can look with.
+/// Calls every inspection function of the library.
 fn look(home: &Path) {
     let (fs, other) = (DiskFs::new(home.join("n1")), DiskFs::new(home.join("n2")));
     let _ = inspect::look(&fs);
@@ -128,9 +128,9 @@ fn look(home: &Path) {
             let (first, last) = match row {
                 Live::Entry(entry) => (entry.id.index, entry.id.index),
                 Live::Missing(span, _) => span,
-                _ => panic!("another row"),
+                _ => panic!("unexpected row kind"),
             };
-            assert!(first == next && last >= first, "{first}..{last} where {next} was due");
+            assert!(first == next && last >= first, "got {first}..{last}, expected {next}");
             next = last.saturating_add(1);
             ControlFlow::Continue(())
         });
@@ -150,7 +150,7 @@ fn look(home: &Path) {
     }
 }
 
-/// The exit code of a command, with little memory and not for ever.
+/// Runs a command with memory and time limits, and returns its exit code.
 fn run(home: &Path, command: &str) -> Result<usize, String> {
     let limits = format!("ulimit -v 2000000; exec timeout 60 \"$0\" {command}");
     let output = Command::new("sh")
@@ -168,7 +168,7 @@ fn run(home: &Path, command: &str) -> Result<usize, String> {
     }
 }
 
-/// What a reader has no right to read is said, and everything else is still looked at.
+/// A permission error is reported with the file's name, and no command panics.
 #[test]
 fn what_may_not_be_read_is_named() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -183,7 +183,7 @@ fn what_may_not_be_read_is_named() {
     let root = fs::metadata(&dir).expect("there").uid() == 0;
     let able = Command::new("setpriv").args(["--reuid", "65534", "true"]).output();
     if root && !able.is_ok_and(|output| output.status.success()) {
-        eprintln!("SKIPPED: root may read everything, and there is no setpriv");
+        eprintln!("SKIPPED: running as root, and setpriv is not available");
         return;
     }
     for secret in [segment_name(2), segment_name(5), "snapshots".to_owned()] {

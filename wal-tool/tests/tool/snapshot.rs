@@ -1,5 +1,4 @@
-//! `snapshot`: files are listed, shown and verified, and go from one log to another only where both
-//! are of one history.
+//! The `snapshot` commands. A log accepts an imported snapshot only if they share a history.
 
 use std::{fs, path::Path};
 
@@ -7,7 +6,7 @@ use hardlog::{EntryId, Log, Options};
 
 use crate::{code, directories as made, text, tool};
 
-/// Payloads of all lengths that matter: none, less than a piece, several pieces.
+/// Writes and marks a snapshot at `index` in the log in `dir`.
 fn taken(dir: &Path, index: u64, payload: &[u8]) {
     use std::io::Write;
     let (mut log, _) = Log::open(dir, made::options()).expect("opens");
@@ -28,10 +27,10 @@ fn the_files_are_listed_shown_and_verified() {
     made::lay(&made::stateless(), &home.join("gone"));
     assert_eq!(tool(home, "snapshot ls n1").stdout, tool(home, "ls n1 --snapshots").stdout);
     let shown = text(&tool(home, "snapshot show n1").stdout);
-    for word in ["up to 100 (term 5)", "9.7 KiB", "counts on it", "\"****"] {
+    for word in ["up to 100 (term 5)", "9.7 KiB", "required by the log", "\"****"] {
         assert!(shown.contains(word), "{word}: {shown}");
     }
-    // What a quick look at the whole log does not see, this does.
+    // Unlike a quick check of the log, `snapshot verify` reads the whole payload.
     let cases = [
         ("snapshot verify n1", 0, "CLEAN"),
         ("snapshot verify n1 100", 0, "1 snapshot"),
@@ -54,7 +53,7 @@ fn the_files_are_listed_shown_and_verified() {
     let said = text(&tool(home, "snapshot show n1 100").stderr);
     assert!(said.contains("n1 has no snapshots"), "{said}");
     let said = text(&tool(home, "snapshot show bad 7").stderr);
-    assert!(said.contains("of entry 7; there are those of 100"), "{said}");
+    assert!(said.contains("at index 7; available: 100"), "{said}");
 }
 
 #[test]
@@ -72,7 +71,7 @@ fn a_snapshot_that_went_through_lines_of_json_is_the_same() {
         assert_eq!(code(&tool(home, &format!("snapshot export {from} -o {from}.ndjson"))), 0);
         let file = fs::read(home.join(format!("{from}.ndjson"))).expect("written");
         assert!(file == lines.stdout, "{len} bytes");
-        // Into a new log, and from there again.
+        // Import into a new log and export from there.
         let output = tool(home, &format!("snapshot import new-{from} {from}.ndjson"));
         assert_eq!(code(&output), 0, "{output:?}");
         assert_eq!(code(&tool(home, &format!("verify new-{from}"))), 0);
@@ -105,17 +104,17 @@ fn a_log_takes_a_snapshot_of_its_own_history_and_no_other() {
         .replace("\"index\":400,\"tag\":0,\"term\":6", "\"index\":400,\"tag\":0,\"term\":5");
     fs::write(home.join("wrong.ndjson"), wrong).expect("writes");
     let cases = [
-        // The one that a log counts on comes back, whether it is missing or bad.
+        // The marked snapshot is restored if it is missing or damaged.
         ("gone", "n1", 0, "replaced"),
         ("bad", "n1", 0, "replaced"),
         ("bad", "n1", 0, "was there"),
-        // A newer one, of an entry that is held and committed.
+        // A newer snapshot is accepted if its last entry is in the log and committed.
         ("n1", "n2", 0, "marked"),
         ("n1", "n2", 0, "was there"),
-        // An older one, one beyond the commit, one of another term, and no export at all.
-        ("n2", "n1", 6, "already counts on a snapshot of entry 400"),
-        ("n1", "ahead", 6, "not committed by what this log knows"),
-        ("bad", "wrong", 6, "not the same history"),
+        // Rejected: an older snapshot, one past the commit index, and one with a different term.
+        ("n2", "n1", 6, "already has a snapshot at index 400"),
+        ("n1", "ahead", 6, "not committed in this log"),
+        ("bad", "wrong", 6, "their histories differ"),
     ];
     for (dir, from, exit, word) in cases {
         let output = tool(home, &format!("snapshot import {dir} {from}.ndjson"));
@@ -126,11 +125,11 @@ fn a_log_takes_a_snapshot_of_its_own_history_and_no_other() {
     }
     let mark = text(&tool(home, "snapshot show n1 --json").stdout);
     assert!(mark.contains("\"index\": 400") && mark.contains("\"marked\": true"), "{mark}");
-    // A log that somebody has open is left alone.
+    // A log that is open is not modified.
     let (log, _) = Log::open(home.join("n2"), Options::new().background(false)).expect("opens");
     assert_eq!(code(&tool(home, "snapshot import n2 n1.ndjson")), 5);
     drop(log);
-    // One that was cut off or changed comes nowhere.
+    // A truncated or modified export is rejected by both existing and new logs.
     let whole = fs::read(home.join("n1.ndjson")).expect("read");
     let mut changed = whole.clone();
     let at = text(&whole).find("KioqKioq").expect("base64 of stars");
@@ -144,7 +143,7 @@ fn a_log_takes_a_snapshot_of_its_own_history_and_no_other() {
         assert!(!home.join("new").exists() && !home.join("new.partial").exists(), "{what}");
         assert_eq!(code(&tool(home, "snapshot verify gone")), 3, "{what}");
     }
-    for (input, word) in [("n1.ndjson", "no export"), ("in", "ends too early")] {
+    for (input, word) in [("n1.ndjson", "not a snapshot export"), ("in", "is truncated")] {
         let export = tool(home, "export n1").stdout;
         let export = if input == "in" { Vec::new() } else { export };
         fs::write(home.join("in"), export).expect("writes");

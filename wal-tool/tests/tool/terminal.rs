@@ -1,8 +1,7 @@
-//! On a terminal: the question before a plan is applied, Ctrl-C, the line of progress, colour, and
-//! what fits into 80 columns.
+//! Interactive behaviour: confirmation prompts, Ctrl-C, progress bars, colour and line width.
 //!
-//! The terminal is a pseudo one, and `setsid --ctty` makes it the tool's own, so that a Ctrl-C that is
-//! typed arrives as a signal, as it does for a person.
+//! The tests use a pseudo-terminal. `setsid --ctty` makes it the tool's controlling terminal, so
+//! that a typed Ctrl-C is delivered as SIGINT.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -21,11 +20,11 @@ use rustix::{
 
 use crate::{TOOL, directories as made, text, tool};
 
-/// Longer than that nothing here takes, on whatever machine.
+/// The time after which the tool is considered to hang.
 const LONG: Duration = Duration::from_secs(60);
 const CTRL_C: &str = "\x03";
 
-/// The tool on a terminal of its own.
+/// The tool, running on its own pseudo-terminal.
 pub(crate) struct Terminal {
     child: Child,
     master: File,
@@ -49,7 +48,7 @@ impl Terminal {
         let slave =
             || Stdio::from(OpenOptions::new().read(true).write(true).open(&name).expect("opens"));
         let mut command = Command::new("setsid");
-        // By its name, as one that is installed.
+        // Invoke the tool by name, as if it were installed.
         let programs = Path::new(TOOL).parent().expect("a directory").display();
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{programs}:{path}"));
@@ -59,7 +58,7 @@ impl Terminal {
         command.stdin(slave()).stdout(slave()).stderr(slave());
         change(&mut command);
         let child = command.spawn().expect("there is setsid");
-        // It holds the terminal open in this process too.
+        // Close this process's descriptors for the slave side, which `command` holds.
         drop(command);
         let master = File::from(master);
         let shown = Arc::new(Mutex::new(Vec::new()));
@@ -67,7 +66,7 @@ impl Terminal {
             let (mut from, shown) = (master.try_clone().expect("cloned"), Arc::clone(&shown));
             move || {
                 let mut buffer = [0; 4096];
-                // Linux says EIO where the last one who had it open is gone.
+                // On Linux, the read fails with EIO once the slave side is closed.
                 while let Ok(n @ 1..) = from.read(&mut buffer) {
                     shown.lock().expect("held").extend_from_slice(&buffer[..n]);
                 }
@@ -93,7 +92,7 @@ impl Terminal {
         self.master.write_all(keys.as_bytes()).expect("typed");
     }
 
-    /// The exit code, and everything that was shown.
+    /// Waits for the tool to exit, and returns its exit code and all output.
     pub(crate) fn end(mut self) -> (i32, String) {
         let begun = Instant::now();
         let status = loop {
@@ -102,7 +101,7 @@ impl Terminal {
             }
             if begun.elapsed() > LONG {
                 self.child.kill().expect("killed");
-                panic!("it does not end: {}", self.screen());
+                panic!("the tool did not exit: {}", self.screen());
             }
             thread::sleep(Duration::from_millis(5));
         };
@@ -112,7 +111,7 @@ impl Terminal {
     }
 }
 
-/// What stands on the screen in the end: a line of progress takes itself away again.
+/// Returns the final screen contents, without the progress bars that were erased.
 pub(crate) fn screen_of(shown: &str) -> String {
     let line = |line: &str| {
         let line = line.trim_end_matches('\r');
@@ -121,7 +120,8 @@ pub(crate) fn screen_of(shown: &str) -> String {
     shown.lines().map(line).collect()
 }
 
-/// Every file with its bytes, but for the lock, which a repair takes before it asks.
+/// Returns the path and contents of every file except `LOCK`, which even a refused repair may
+/// write.
 fn shape(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "tmp", "quarantine"] {
@@ -155,7 +155,7 @@ fn a_plan_is_asked_about_and_done_only_for_a_yes() {
     terminal.type_in("yes\n");
     let (code, screen) = terminal.end();
     assert_eq!(code, 0, "{screen}");
-    assert!(screen.contains("after verifying everything"), "{screen}");
+    assert!(screen.contains("after full verification"), "{screen}");
     assert_eq!(crate::code(&tool(home.path(), "verify n1")), 0);
 }
 
@@ -163,7 +163,7 @@ fn a_plan_is_asked_about_and_done_only_for_a_yes() {
 fn without_a_terminal_nobody_is_asked() {
     let home = tempfile::tempdir().expect("a directory");
     made::lay(&made::torn(), &home.path().join("n1"));
-    // Neither where only the answer would come from one.
+    // A terminal on standard input is not enough, because the prompt goes to standard error.
     let quiet = |command: &mut Command| {
         command.stderr(Stdio::null());
     };
@@ -171,7 +171,7 @@ fn without_a_terminal_nobody_is_asked() {
     assert_eq!((code, screen.contains("Type yes")), (6, false), "{screen}");
     assert_eq!(crate::code(&tool(home.path(), "repair n1 --apply")), 6);
     assert_eq!(crate::code(&tool(home.path(), "repair n1 --apply --yes")), 6);
-    // Nor where a program reads the answer, and there a yes in advance is none either.
+    // JSON output also requires a digest, even with `--yes`.
     for arguments in ["repair n1 --apply --json", "repair n1 --apply --json --yes"] {
         let (code, screen) = Terminal::new(home.path(), arguments).end();
         assert_eq!((code, screen.contains("Type yes")), (6, false), "{screen}");
@@ -204,10 +204,14 @@ fn ctrl_c_at_the_question_changes_nothing() {
     let (code, screen) = terminal.end();
     assert_eq!(code, 130, "{screen}");
     assert_eq!(shape(&home.path().join("n1")), before);
-    assert_eq!(fs::read_dir(home.path()).expect("listed").count(), 1, "a backup was begun");
+    assert_eq!(
+        fs::read_dir(home.path()).expect("a backup was started").count(),
+        1,
+        "a backup was begun"
+    );
 }
 
-/// Who does not want to wait even then types it again, and later the command again.
+/// A second Ctrl-C aborts the repair, and running it again completes it.
 #[test]
 fn a_second_ctrl_c_stops_at_once_and_the_same_command_goes_on() {
     let command = "repair n1 --apply --accept-loss 200..600 --yes";
@@ -221,7 +225,8 @@ fn a_second_ctrl_c_stops_at_once_and_the_same_command_goes_on() {
         terminal.type_in(CTRL_C);
         let (code, screen) = terminal.end();
         assert!([130, 0, 1].contains(&code), "{at}: {code}: {screen}");
-        // Cut off before its new segment has a name it has everything to do, then the rest or nothing.
+        // If the repair was aborted before it renamed the new segment, the rerun repeats all of it.
+        // Otherwise at most the cleanup remains.
         let (code, screen) = Terminal::new(home.path(), command).end();
         let rest = Terminal::new(home.path(), "repair n1 --apply --yes");
         let (rest, more) = rest.end();
@@ -230,7 +235,7 @@ fn a_second_ctrl_c_stops_at_once_and_the_same_command_goes_on() {
     }
 }
 
-/// Whenever it comes: the plan was applied whole, or nothing was changed.
+/// Whenever Ctrl-C arrives, the plan is applied completely or not at all.
 #[test]
 fn ctrl_c_while_a_plan_is_applied_leaves_nothing_half_done() {
     let (mut cut, mut done) = (0, 0);
@@ -250,7 +255,7 @@ fn ctrl_c_while_a_plan_is_applied_leaves_nothing_half_done() {
             assert_eq!((code, verified), (130, 3), "{at}: {screen}");
             cut += 1;
         } else {
-            // 1: the log says from where on entries may be lost.
+            // Exit code 1 is allowed, because the log records that entries may be lost.
             assert!(verified <= 1 && [0, 1, 130].contains(&code), "{at}: {code}: {screen}");
             assert!(dir.join("quarantine").read_dir().expect("listed").count() > 4, "{at}");
             let left = fs::read_dir(dir.join("tmp")).expect("listed").flatten();
@@ -259,7 +264,7 @@ fn ctrl_c_while_a_plan_is_applied_leaves_nothing_half_done() {
             done += 1;
         }
     }
-    assert!(done > 0, "{cut} were cut off and {done} done");
+    assert!(done > 0, "{cut} repairs were cancelled and {done} completed");
 }
 
 #[test]
@@ -267,10 +272,10 @@ fn ctrl_c_removes_what_was_being_made() {
     let home = tempfile::tempdir().expect("a directory");
     made::lay(&made::healthy(), &home.path().join("n1"));
     let lines = tool(home.path(), "export n1").stdout;
-    // An import that waits for more.
+    // Start an import that blocks waiting for more input.
     let mut terminal = Terminal::new(home.path(), "import new");
     for line in text(&lines).lines().take(3) {
-        // A terminal takes 4 095 bytes a line.
+        // A terminal line holds at most 4095 bytes.
         if line.len() < 4000 {
             terminal.type_in(&format!("{line}\n"));
         }
@@ -284,7 +289,7 @@ fn ctrl_c_removes_what_was_being_made() {
     let (code, screen) = terminal.end();
     assert_eq!(code, 130, "{screen}");
     assert!(!home.path().join("new.partial").exists() && !home.path().join("new").exists());
-    // And one that only looks just ends.
+    // A read-only command exits immediately.
     let mut terminal = Terminal::new(home.path(), "dump n1 --follow");
     terminal.await_words("key-600");
     terminal.type_in(CTRL_C);
@@ -316,8 +321,11 @@ fn progress_is_shown_on_a_terminal_and_nowhere_else() {
         let (code, screen) = Terminal::with(home.path(), command, nowhere).end();
         assert_eq!(code, 0, "{command}: {screen}");
         assert!(screen.contains(" % ") || screen.contains("wal-tool: "), "{command}: {screen:?}");
-        assert!(!screen.contains("\x1b[1A"), "{command}: it takes more than a line: {screen:?}");
-        // It takes itself away again.
+        assert!(
+            !screen.contains("\x1b[1A"),
+            "{command}: progress uses more than one line: {screen:?}"
+        );
+        // The progress bar is erased at the end.
         assert!(screen.trim_end().ends_with("\x1b[2K"), "{command}: {screen:?}");
     }
     for command in ["verify n1 --json", "stats n1"] {
