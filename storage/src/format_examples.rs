@@ -1,7 +1,7 @@
-//! The worked examples of FORMAT.md, made by the codec and compared with the document.
+//! Encodes the examples in `docs/format.md` and compares them with the hex dumps on that page.
 //!
-//! An example stands between `<!-- example: name -->` and `<!-- end -->`. A change of the format
-//! fails here and prints the block as it must be.
+//! Each dump is between `<!-- example: name -->` and `<!-- end -->`. If the format changes, the
+//! test fails and prints the expected dump.
 
 use bytes::Bytes;
 
@@ -75,14 +75,14 @@ fn a_marker_is_as_documented() {
     let offset = marker_offset(BATCHES_OFFSET + 224);
     assert_eq!(offset, 3 * PAGE);
     seal(&mut bytes, HeaderParams { salt: SALT, offset, seq: 7, durable: 7, marker: true });
-    // The document's born_end and its next batch stand right behind this marker.
+    // The page uses the end of this marker as the initial synced length and the next batch offset.
     assert_eq!(offset + bytes.len() as u64, 12_376);
     check("marker", &bytes);
 }
 
 #[test]
 fn an_end_mark_is_as_documented() {
-    // Behind the batch that begins at 12376 and has 112 bytes, and its zero head.
+    // The mark follows the 112-byte batch at offset 12376 and the 40-byte zero header.
     check("end mark", &EndMark { seq: 8, tail_checksum: 0 }.encode(SALT, 12_376 + 112 + 40));
 }
 

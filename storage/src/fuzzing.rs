@@ -1,11 +1,12 @@
-//! Entry points for fuzzing what is read from a disk. Not part of the API: it may change at any time.
+//! Fuzzing entry points for the code that parses files. Not part of the stable API.
 //!
-//! Each takes any bytes, must come back without a panic and without memory beyond the limits, and
-//! asserts what must hold of whatever it understood. Checksums would keep a fuzzer out, so where the
-//! last byte is odd they are made right first: then lengths, orders and meanings are what is tried.
+//! Each function accepts arbitrary bytes, must not panic or exceed the format's memory limits, and
+//! asserts invariants of any input that it decodes. A fuzzer rarely produces a valid checksum, so
+//! if the last input byte is odd, the checksums are recomputed first. The input then reaches the
+//! checks of lengths, ordering and semantics.
 //!
-//! Above: the targets under `tests/fuzz/` and the test that runs them for a moment. Below: the codecs,
-//! recovery, and the log itself on a simulated disk.
+//! The targets in `tests/fuzz/` and a short smoke test call these functions, which run the codecs,
+//! recovery and the log on a simulated disk.
 
 use std::{
     ops::ControlFlow,
@@ -47,12 +48,12 @@ use crate::{
     snapshot::SnapshotStore,
 };
 
-/// Where a fuzzed batch stands: salt and offset.
+/// The segment salt and file offset that a fuzzed batch is decoded with.
 const PLACE: (u64, u64) = (0x5EED, 8416);
-/// At most this many entries of a log are read.
+/// The maximum number of entries read from one log.
 const READ_MAX: usize = 256;
 
-/// The bytes of a batch.
+/// Decodes `data` as a batch.
 pub fn batch(data: &[u8]) {
     let (salt, offset) = PLACE;
     let mut bytes = data.to_vec();
@@ -67,9 +68,9 @@ pub fn batch(data: &[u8]) {
     let whole = verify_bodies(&head, &bytes).is_ok();
     let changes = changes_of_batch(&head, &bytes);
     let state = decode_state(&head, &bytes);
-    assert!(!whole || (changes.is_ok() && state.is_ok()), "a valid batch without a meaning");
-    assert!(!whole || head.len() <= bytes.len(), "a valid batch that is not there");
-    // The same bytes where sections say whose they are.
+    assert!(!whole || (changes.is_ok() && state.is_ok()), "a verified batch failed to decode");
+    assert!(!whole || head.len() <= bytes.len(), "a verified batch exceeds the input");
+    // Decode the same bytes in the multi-group format.
     let _ = (check_many(&head, &bytes), bad_of_many(&head, &bytes));
     let _ = (decode_changes(&head, &bytes), rows::decode(&head, &bytes));
     for index in [0, 1, u64::MAX - 1] {
@@ -79,7 +80,7 @@ pub fn batch(data: &[u8]) {
     }
 }
 
-/// The bytes of a segment, opened as the only one of a log.
+/// Opens a log whose only segment file contains `data`.
 pub fn segment(data: &[u8]) {
     let mut bytes = data.to_vec();
     if mends(data) {
@@ -101,34 +102,35 @@ pub fn segment(data: &[u8]) {
         drop(log);
         let again = Log::open_on(Arc::clone(&fs), options.clone());
         let again = again.ok().map(|(log, _)| read(&log));
-        assert_eq!(again, Some(window), "the second open differs");
+        assert_eq!(again, Some(window), "reopening changed the index range");
         if header.groups {
-            let (groups, _) = Groups::open_on(fs, options).expect("the third open is refused");
+            let (groups, _) =
+                Groups::open_on(fs, options).expect("a log that opened also opens as groups");
             for info in groups.list().into_iter().take(READ_MAX) {
-                // Two may say that they have one key.
+                // Two groups in fuzzed input may have the same key, so the lookup may fail.
                 let _ = groups.get(info.key).map(|log| read(&log));
             }
         }
     }
 }
 
-/// Reads what a log has: its window.
+/// Reads entries of `log` by index and by iterator. Returns its index range, `(first, next)`.
 fn read(log: &Log) -> (u64, u64) {
     let (first, next) = (log.first_log_index(), log.next_log_index());
     for index in (first..next).take(READ_MAX) {
         match log.at(index) {
             Ok(entry) => assert_eq!(Some(entry.id), log.id_at(index).ok(), "at {index}"),
-            Err(Error::Faulty { id }) => assert_eq!(id.index, index, "faulty"),
+            Err(Error::Faulty { id }) => assert_eq!(id.index, index, "wrong faulty entry"),
             Err(e) => panic!("entry {index} of a log that was opened: {e}"),
         }
     }
     for entry in log.entries(first..next, 1 << 20).take(READ_MAX) {
-        let _ = entry.map(|entry| assert!((first..next).contains(&entry.index()), "outside"));
+        let _ = entry.map(|entry| assert!((first..next).contains(&entry.index()), "out of range"));
     }
     (first, next)
 }
 
-/// The bytes of an index file.
+/// Decodes `data` as an index file.
 pub fn index(data: &[u8]) {
     let mut bytes = data.to_vec();
     if let Some(content) = bytes.len().checked_sub(4).filter(|_| mends(data)) {
@@ -141,11 +143,11 @@ pub fn index(data: &[u8]) {
     let decode = |bytes: &[u8]| check(bytes).map(|checked| checked.segment_index());
     let Some((identity, summary)) = decode(&bytes) else { return };
     let said = encode(&identity, &summary);
-    assert_eq!(decode(&said), Some((identity, summary.clone())), "it says something else");
+    assert_eq!(decode(&said), Some((identity, summary.clone())), "the index did not round-trip");
     place(summary, bytes.len());
 }
 
-/// The same of a segment in which many groups wrote.
+/// Decodes a multi-group index file whose prefix ends at `end`.
 fn front_of_many(bytes: &mut [u8], end: usize, mends: bool) {
     if let Some(crc) = end.checked_sub(4).filter(|_| mends) {
         let sum = crc32fast::hash(&bytes[..crc]);
@@ -161,7 +163,7 @@ fn front_of_many(bytes: &mut [u8], end: usize, mends: bool) {
     }
 }
 
-/// Hangs a map on what an index file of `len` bytes says.
+/// Builds an entry index from a decoded index file of `len` bytes and checks lookups in it.
 fn place(summary: SegmentIndex, len: usize) {
     let Some(segments) = segments() else { return };
     let next = summary.next;
@@ -178,10 +180,10 @@ fn place(summary: SegmentIndex, len: usize) {
         let _ = (map.id(index), map.refill_location(index));
     }
     let stretches = map.row_locations(first, next).map_or(0, |stretches| stretches.len());
-    assert!(stretches <= len / 16, "more stretches than rows");
+    assert!(stretches <= len / 16, "more locations than rows");
 }
 
-/// Two segments that hold nothing, to hang a map on.
+/// Creates two empty segments for an entry index to refer to.
 fn segments() -> Option<[Arc<Segment>; 2]> {
     let sim = SimFs::new(1);
     sim.make_dirs().ok()?;
@@ -204,7 +206,7 @@ fn segments() -> Option<[Arc<Segment>; 2]> {
     Some([segment(1), segment(2)])
 }
 
-/// The bytes of a snapshot file.
+/// Verifies and reads `data` as a snapshot file.
 pub fn snapshot(data: &[u8]) {
     let mut bytes = data.to_vec();
     let log_id = LogId(*b"0123456789abcdef");
@@ -227,17 +229,17 @@ pub fn snapshot(data: &[u8]) {
     let read = store.open(id).and_then(|mut reader| {
         let mut payload = Vec::new();
         let read = std::io::Read::read_to_end(&mut reader, &mut payload);
-        assert!(payload.len() <= bytes.len(), "more came out than is there");
+        assert!(payload.len() <= bytes.len(), "the payload is longer than the file");
         read.map_err(|e| Error::io("read", "snapshot", e))
     });
-    assert!(!verified || read.is_ok(), "verified, and cannot be read: {read:?}");
+    assert!(!verified || read.is_ok(), "a verified snapshot is unreadable: {read:?}");
     let _ = store.list();
 }
 
-/// What is done to the files of a log's directory, eight bytes for each thing; then everything that
-/// looks, looks. What an open takes for a log has the same window for all of them.
+/// Corrupts a valid log directory, one fault per eight bytes of `data`, then runs verify, dump,
+/// diff and repair planning on it. If the log still opens, verify must report the same index range.
 pub fn directory(data: &[u8]) {
-    /// Things that are done at most.
+    /// The maximum number of faults.
     const STEPS: usize = 24;
     let Some(whole) = whole_log() else { return };
     let disk = whole.kill_image();
@@ -251,7 +253,7 @@ pub fn directory(data: &[u8]) {
     let mut rows = 0_u64;
     let _ = dump(&disk, &DumpOptions::default(), &mut |_| {
         rows += 1;
-        assert!(rows < 1 << 16, "more rows than bytes can hold");
+        assert!(rows < 1 << 16, "too many rows for the input size");
         ControlFlow::Continue(())
     });
     if let Ok(window) = Window::look(&disk) {
@@ -261,7 +263,7 @@ pub fn directory(data: &[u8]) {
                 Live::Entry(entry) => (entry.id.index, entry.id.index),
                 Live::Missing(span, _) => span,
             };
-            assert!(first == next && last >= first, "{first}..={last} where {next} was due");
+            assert!(first == next && last >= first, "expected {next}, got {first}..={last}");
             next = last.saturating_add(1);
             ControlFlow::Continue(())
         });
@@ -274,13 +276,13 @@ pub fn directory(data: &[u8]) {
     if let Ok((log, opened)) = Log::open_on(Arc::new(disk.kill_image()), options) {
         for report in reports {
             let window = report.map(|report| report.summary.window);
-            assert_eq!(window.ok().flatten(), Some(opened.window), "an open disagrees: {opened}");
+            assert_eq!(window.ok().flatten(), Some(opened.window), "verify disagrees: {opened}");
         }
         drop(log);
     }
 }
 
-/// A closed log of three segments with entries, votes, a truncation, a trim and a snapshot.
+/// Returns a closed log of three segments with entries, votes, a truncation, a trim and a snapshot.
 fn whole_log() -> Option<&'static SimFs> {
     static WHOLE: OnceLock<Option<SimFs>> = OnceLock::new();
     let make = || -> crate::Result<SimFs> {
@@ -291,11 +293,11 @@ fn whole_log() -> Option<&'static SimFs> {
             let term = 1 + index / 20;
             log.save_hard_state(crate::HardState { term, vote: Some(1), commit: index / 2 })?;
             log.append(&[crate::Entry::new(index, term, vec![7; 900])])?;
-            // DURABILITY: nothing rests on it here; it lets later batches state that this one was synced.
+            // DURABILITY: only needed so that later batch headers record this batch as durable.
             log.sync()?;
         }
         let mut snapshot = log.snapshots().begin(EntryId::new(9, 1), b"about")?;
-        // A writer that failed says so at commit.
+        // `commit` reports a failed write.
         let _ = std::io::Write::write_all(&mut snapshot, &[5; 3000]);
         let mark = snapshot.commit()?;
         log.mark_snapshot(mark)?;
@@ -308,7 +310,7 @@ fn whole_log() -> Option<&'static SimFs> {
     WHOLE.get_or_init(|| make().ok()).as_ref()
 }
 
-/// One thing that happens to a directory: what, to which file, where, and how much of it.
+/// Injects one fault. `step` selects its kind, the file, the offset and the length.
 fn befall(disk: &SimFs, step: [u8; 8]) {
     const VALUES: [u64; 8] = [0, 1, 2, 1 << 16, 1 << 31, 1 << 40, u64::MAX - 1, u64::MAX];
     let mut files = Vec::new();
@@ -319,7 +321,7 @@ fn befall(disk: &SimFs, step: [u8; 8]) {
     let (Some((dir, name)), Some(other)) = (file(step[1]), file(step[2])) else { return };
     let mut bytes = disk.read_file(*dir, name).unwrap_or_default();
     let len = bytes.len() as u64;
-    // Half of the places are where the meaning is: just behind the headers.
+    // Half of the offsets fall among the first batches, where most of the structure is.
     let far = u64::from(LE::read_u16(&step[3..5]));
     let at = if far & 1 == 0 { far * 4 } else { BATCHES_OFFSET + far / 2 };
     let at = at.min(len.saturating_sub(1));
@@ -335,7 +337,7 @@ fn befall(disk: &SimFs, step: [u8; 8]) {
         5 => disk.swap_files((*dir, name), (other.0, &other.1)),
         6 => disk.write_file(other.0, &other.1, &bytes),
         7 => disk.write_file(Dir::Root, &segment_name(u64::from(step[7])), &bytes),
-        // A number in its place, and every checksum made right again.
+        // Overwrite a field with a boundary value and recompute the header checksums.
         8 | 9 => {
             let at = usize::try_from(at & !7).unwrap_or(0);
             let at = if step[0] % 10 == 8 { (at % HEADER_LEN) & !7 } else { at };
@@ -355,7 +357,7 @@ fn mends(data: &[u8]) -> bool {
     data.last().is_some_and(|last| last & 1 == 1)
 }
 
-/// Makes magic and checksum of a head right, with lengths that stay inside.
+/// Limits the sections length to the input, then recomputes the header's magic and CRC.
 fn mend_batch(bytes: &mut [u8], salt: u64, offset: u64) {
     let room = u32::try_from(bytes.len() - BATCH_HEADER_LEN).unwrap_or(u32::MAX);
     let said = LE::read_u32(&bytes[8..12]);
@@ -365,7 +367,7 @@ fn mend_batch(bytes: &mut [u8], salt: u64, offset: u64) {
     seal(bytes, HeaderParams { salt, offset, seq, durable, marker });
 }
 
-/// Makes right the checksums of the header and of every head whose magic stands in its place.
+/// Recomputes the CRCs of the segment header and of every batch header with a valid magic.
 fn mend_segment(bytes: &mut [u8]) {
     for at in [0, usize::try_from(PAGE).unwrap_or(0)] {
         if let Some(copy) = bytes.get_mut(at..at + HEADER_LEN) {

@@ -1,7 +1,7 @@
-//! What a batch changes, without its payloads: the same from the caller's ops and from a file.
+//! The changes that a batch makes to a log, without the payloads.
 //!
-//! Above: `group::rules`, which says whether a change fits, and whoever reads a segment. Below: the
-//! codec. Pure.
+//! A caller's ops and a batch read from a file convert to the same [`Change`] values, so writes and
+//! recovery share the validation in `group::rules`. This module does no I/O.
 
 use std::{ops::Deref, slice};
 
@@ -12,12 +12,12 @@ use crate::{
     hard_state::HardState,
 };
 
-/// A run of entries that a batch appended.
+/// Consecutive entries with the same term and tag that one batch appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AppendedRun {
     pub(crate) first: EntryId,
     pub(crate) count: u64,
-    /// Payload bytes.
+    /// The total length of the payloads.
     pub(crate) bytes: u64,
 }
 
@@ -41,7 +41,7 @@ pub(crate) enum Change {
     AcknowledgeLoss,
 }
 
-/// What a batch changes, in order. Nearly all hold one run of entries, which needs no list.
+/// The changes of one batch, in order. `One` avoids an allocation for the common plain append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Changes {
     One(Change),
@@ -75,7 +75,7 @@ impl Deref for Changes {
     }
 }
 
-/// The changes of a caller's ops.
+/// Converts a caller's ops to changes.
 pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
     let mut changes = Changes::default();
     for op in ops {
@@ -109,10 +109,10 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
     changes
 }
 
-/// The changes of a batch in a file; `bytes` is the whole batch, checked. State yields none.
+/// Decodes the changes of a complete, verified batch. A State section yields no change.
 ///
 /// # Errors
-/// `DecodeError::Malformed` where the sections say what no writer writes.
+/// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn changes_of_batch(head: &BatchHeader, bytes: &[u8]) -> Result<Changes, DecodeError> {
     let mut changes = Changes::default();
     for section in Sections::of(head, bytes) {
@@ -123,7 +123,7 @@ pub(crate) fn changes_of_batch(head: &BatchHeader, bytes: &[u8]) -> Result<Chang
     Ok(changes)
 }
 
-/// What one section of the batch `bytes` changes.
+/// Converts one section of the batch `bytes` to a change. State and unknown sections have none.
 pub(super) fn change_of(
     section: &Section<'_>,
     bytes: &[u8],

@@ -1,9 +1,7 @@
-//! CRC-32 of short pieces.
+//! CRC-32 with low overhead for short inputs.
 //!
-//! To make a hasher, `crc32fast` asks each time what the processor can do. For a short payload that is a good
-//! part of the work, so it is done once, and the hasher copied.
-//!
-//! Above: the codec, and readers. Below: `crc32fast`.
+//! `crc32fast` detects CPU features each time a hasher is created, which is a large part of the
+//! cost for a short payload. This module creates one hasher and clones it.
 
 use std::sync::LazyLock;
 
@@ -11,13 +9,13 @@ use crc32fast::Hasher;
 
 static FRESH: LazyLock<Hasher> = LazyLock::new(Hasher::new);
 
-/// A hasher that has seen nothing.
+/// Returns a hasher in its initial state.
 #[inline]
 pub(crate) fn new_hasher() -> Hasher {
     FRESH.clone()
 }
 
-/// The CRC of these bytes.
+/// Returns the CRC-32 of `bytes`.
 #[inline]
 pub(crate) fn hash(bytes: &[u8]) -> u32 {
     let mut sum = new_hasher();

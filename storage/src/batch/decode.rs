@@ -1,5 +1,7 @@
-//! Bytes → batch, safe on hostile bytes: nothing is believed before its checksum, every length is
-//! bounded by the limit and by the bytes at hand, and nothing is allocated on the word of a length.
+//! Decodes batches from untrusted bytes.
+//!
+//! No field is trusted before its checksum is verified. Every length is checked against its limit
+//! and the available bytes, and no unchecked length determines an allocation.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
@@ -14,16 +16,16 @@ use crate::{
     hard_state::HardState,
 };
 
-/// Why bytes are no valid batch.
+/// The reason that a batch with a valid header is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DecodeError {
-    /// The head is valid and a body's CRC differs.
+    /// A body fails its CRC, or the padding is not zero.
     BodyChecksum,
-    /// The head is valid and its sections say what no writer of this format writes.
+    /// The sections violate the format.
     Malformed,
 }
 
-/// The fixed fields of a head.
+/// The fixed fields of a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub(crate) sections_len: u32,
@@ -34,14 +36,16 @@ pub(crate) struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Reads the fixed fields at the start of `bytes` if the magic fits this place. Nothing else
-    /// is checked yet, so nothing but the lengths may be used, and those only within bounds.
+    /// Parses the header at the start of `bytes` if its magic is correct for `salt` and `offset`.
+    ///
+    /// The CRC is not checked. Until it is, use only the lengths, and only after a bounds check.
     pub(crate) fn peek(bytes: &[u8], salt: u64, offset: u64) -> Option<Self> {
         let magic = LE::read_u32(bytes.get(..4)?);
         if magic == magic_at(salt, offset) { Self::peek_any(bytes) } else { None }
     }
 
-    /// The fixed fields of a batch that this process wrote or checked itself.
+    /// Parses a header without checking its magic, as for a batch that this process wrote or
+    /// already verified.
     pub(crate) fn peek_any(bytes: &[u8]) -> Option<Self> {
         let fixed = bytes.get(..BATCH_HEADER_LEN)?;
         Some(Self {
@@ -53,17 +57,17 @@ impl BatchHeader {
         })
     }
 
-    /// Bytes of head and sections.
+    /// Returns the length of the header and the sections.
     pub(crate) const fn metadata_len(&self) -> usize {
         in_memory(BATCH_HEADER_LEN as u64 + self.sections_len as u64)
     }
 
-    /// Bytes of head, sections and bodies.
+    /// Returns the length of the header, the sections and the bodies.
     pub(crate) const fn content_len(&self) -> usize {
         in_memory(BATCH_HEADER_LEN as u64 + self.sections_len as u64 + self.body_len as u64)
     }
 
-    /// Bytes of the whole batch, padding included.
+    /// Returns the length of the batch, including padding.
     pub(crate) const fn len(&self) -> usize {
         pad8(self.content_len())
     }
@@ -72,18 +76,19 @@ impl BatchHeader {
         self.flags & MARKER != 0
     }
 
-    /// Whether the CRC fits; `bytes` begins with the head and holds all sections.
+    /// Checks the header CRC. `bytes` must start with the header and include all sections.
     pub(crate) fn is_crc_valid(&self, bytes: &[u8], salt: u64, offset: u64) -> bool {
         self.checksums(bytes, salt, offset).is_some_and(|(stored, computed)| stored == computed)
     }
 
-    /// The CRC that stands in `bytes`, and the one that should; None where sections are cut off.
+    /// Returns the stored and the computed header CRC, or `None` if the sections are truncated.
     pub(crate) fn checksums(&self, bytes: &[u8], salt: u64, offset: u64) -> Option<(u32, u32)> {
         let rest = bytes.get(8..self.metadata_len())?;
         Some((LE::read_u32(&bytes[4..8]), encode::header_crc(salt, offset, rest)))
     }
 
-    /// Whether the numbers obey the rule for `durable`, as far as that follows from the head.
+    /// Checks that no unknown flag is set and that `durable` is less than `seq`. They may be equal
+    /// in a marker or State, which reuse the sequence number of the previous batch.
     pub(crate) fn is_plausible(&self, sections: &[u8]) -> bool {
         let stands_still = self.is_marker() || is_state(sections);
         self.flags & !MARKER == 0
@@ -91,40 +96,40 @@ impl BatchHeader {
     }
 }
 
-/// A length that damaged bytes may state. What 32 bits cannot count becomes the largest length that
-/// [`pad8`] can take, which no batch has.
-#[expect(clippy::cast_possible_truncation, reason = "compared before")]
+/// Converts an untrusted length to `usize`. On a 32-bit target it saturates at the largest value
+/// that [`pad8`] accepts, which exceeds the length of any valid batch.
+#[expect(clippy::cast_possible_truncation, reason = "the range is checked first")]
 const fn in_memory(len: u64) -> usize {
     const MAX: usize = usize::MAX & !7;
     if len > MAX as u64 { MAX } else { len as usize }
 }
 
-/// Whether the first section of a batch is State.
+/// Returns whether the first section of a batch is State.
 pub(crate) fn is_state(sections: &[u8]) -> bool {
     sections.get(..2).is_some_and(|k| LE::read_u16(k) == kind::STATE)
 }
 
-/// Whether the first section of a batch holds rewritten entries.
+/// Returns whether the first section of a batch holds rewritten entries.
 pub(crate) fn is_rewrite(sections: &[u8]) -> bool {
     sections.get(..2).is_some_and(|k| matches!(LE::read_u16(k), kind::REWRITE | kind::REWRITE_LOST))
 }
 
-/// Whether all bytes are zero.
+/// Returns whether all bytes are zero.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    // A cache line at once, without an early way out inside: this becomes vector code.
+    // There is no early exit within a 64-byte chunk, so the compiler can vectorize the check.
     let (lines, rest) = bytes.as_chunks::<64>();
     lines.iter().all(|line| line.iter().fold(0, |any, byte| any | byte) == 0)
         && rest.iter().all(|&b| b == 0)
 }
 
-/// A run of entries of one term and tag inside a batch.
+/// Consecutive entries with the same term and tag, stored in one section.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EntryRun<'a> {
     pub(crate) first: EntryId,
     pub(crate) count: u32,
-    /// Per entry: end offset in this section's part of the bodies, CRC of the payload; 4 bytes each.
+    /// Eight bytes per entry: the payload's end offset relative to `body`, then its CRC.
     pub(crate) table: &'a [u8],
-    /// Where this section's part begins, counted from the start of the batch.
+    /// The offset of the first payload from the start of the batch.
     pub(crate) body: usize,
 }
 
@@ -137,20 +142,20 @@ impl EntryRun<'_> {
         EntryId { index, ..self.first }
     }
 
-    /// Where the payload of the `i`th entry lies in the batch, and its CRC.
+    /// Returns the byte range of the `i`th payload within the batch, and its stored CRC.
     pub(crate) fn payload(&self, i: u32) -> (std::ops::Range<usize>, u32) {
         let (end, crc) = self.table_entry(i);
         let start = if i == 0 { 0 } else { self.table_entry(i - 1).0 };
         (self.body + start as usize..self.body + end as usize, crc)
     }
 
-    /// End offset in the run's part of the bodies, and CRC, of the `i`th entry.
+    /// Returns the end offset of the `i`th payload relative to `body`, and its stored CRC.
     pub(crate) fn table_entry(&self, i: u32) -> (u32, u32) {
         let at = i as usize * 8;
         (LE::read_u32(&self.table[at..at + 4]), LE::read_u32(&self.table[at + 4..at + 8]))
     }
 
-    /// Whether all its payloads check; `bytes` is the whole batch.
+    /// Returns whether every payload matches its CRC. `bytes` is the complete batch.
     pub(super) fn are_payloads_valid(&self, bytes: &[u8]) -> bool {
         (0..self.count).all(|i| {
             let (body, crc) = self.payload(i);
@@ -158,25 +163,25 @@ impl EntryRun<'_> {
         })
     }
 
-    /// What it adds to the log.
+    /// Returns the first id, the entry count and the total payload length.
     pub(crate) fn appended(&self) -> AppendedRun {
-        // The ends were found to rise.
+        // `bodies_len` checked that the end offsets never decrease, so the last one is the total.
         let bytes = self.table_entry(self.count - 1).0.into();
         AppendedRun { first: self.first, count: self.count.into(), bytes }
     }
 
-    /// Whether the ends never go back and stay within the bodies; their sum.
+    /// Returns the total payload length, or `None` if the end offsets ever decrease.
     fn bodies_len(&self) -> Option<u32> {
         let rows = self.table.as_chunks::<8>().0;
         let end = |row: &[u8; 8]| LE::read_u32(&row[..4]);
-        // Each read of an entry comes by here: without an early way out this is vector code.
+        // Every entry read runs this. Without an early exit, the compiler can vectorize it.
         let pairs = rows.iter().zip(rows.iter().skip(1));
         let ordered = pairs.fold(true, |ordered, (a, b)| ordered & (end(a) <= end(b)));
         ordered.then(|| rows.last().map_or(0, end))
     }
 }
 
-/// A metadata slot's place in a batch.
+/// The description of a metadata slot and the byte range of its value within a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SlotLocation {
     pub(crate) key: u64,
@@ -186,7 +191,7 @@ pub(crate) struct SlotLocation {
 }
 
 impl SlotLocation {
-    /// The slot, out of the whole batch.
+    /// Copies the slot out of the complete batch `bytes`, without checking its CRC.
     pub(crate) fn value(&self, bytes: &[u8]) -> Result<Slot, DecodeError> {
         let value = bytes.get(self.body.clone()).ok_or(DecodeError::Malformed)?;
         Ok(Slot { class: self.class, value: Bytes::copy_from_slice(value) })
@@ -208,15 +213,15 @@ pub(crate) enum Section<'a> {
         crc: u32,
         body: std::ops::Range<usize>,
     },
-    /// The state without its slots, and where those lie.
+    /// The log state without its metadata slots, and the locations of those slots.
     State(Box<(LogState, Vec<SlotLocation>)>),
     AcknowledgeLoss,
-    /// Of a kind that this version may skip.
+    /// A section of an unknown kind that is marked as skippable.
     Unknown,
 }
 
 impl Section<'_> {
-    /// Bytes of this section's part of the bodies.
+    /// Returns the total length of this section's bodies, or `None` if its table is invalid.
     pub(super) fn body_len(&self) -> Option<usize> {
         Some(match self {
             Self::Entries(run) => run.bodies_len()? as usize,
@@ -228,31 +233,31 @@ impl Section<'_> {
     }
 }
 
-/// The sections of a batch whose head CRC was checked, in order.
+/// An iterator over the sections of a single-log batch whose header CRC has been verified.
 ///
-/// Yields `Err(DecodeError::Malformed)` once and ends where they say what no writer writes.
+/// If a section violates the format, it yields `Err(DecodeError::Malformed)` once and ends.
 #[derive(Clone, Debug)]
 pub(crate) struct Sections<'a> {
     sections: &'a [u8],
-    /// Where the next body begins, counted from the start of the batch.
+    /// The offset of the next body from the start of the batch.
     body: usize,
-    /// End of the bodies.
+    /// The offset at which the bodies end.
     end: usize,
 }
 
 impl<'a> Sections<'a> {
-    /// Of the batch whose head and sections are at the start of `bytes`.
+    /// Creates the iterator. `bytes` must start with the header and include all sections.
     pub(crate) fn of(head: &BatchHeader, bytes: &'a [u8]) -> Self {
         let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len()).unwrap_or_default();
         Self { sections, body: head.metadata_len(), end: head.content_len() }
     }
 
-    /// Whether all sections were yielded, and their bodies are all there are.
+    /// Returns whether all sections have been yielded and account for all body bytes.
     const fn is_done(&self) -> bool {
         self.sections.is_empty() && self.body == self.end
     }
 
-    /// Bytes of the sections that have not been yielded yet.
+    /// Returns the length of the sections that have not been yielded.
     pub(crate) const fn remaining_len(&self) -> usize {
         self.sections.len()
     }
@@ -286,7 +291,8 @@ impl<'a> Iterator for Sections<'a> {
     }
 }
 
-/// The first section: its kind, the last eight bytes of its head, its content; and what follows it.
+/// Splits off the first section. Returns its kind, the group and link fields of its header as one
+/// `u64`, its content, and the remaining sections.
 pub(super) fn split(sections: &[u8]) -> Option<(u16, u64, &[u8], &[u8])> {
     let (head, rest) = sections.split_at_checked(SECTION_HEADER_LEN)?;
     let (kind, flags) = (LE::read_u16(&head[0..2]), LE::read_u16(&head[2..4]));
@@ -294,7 +300,7 @@ pub(super) fn split(sections: &[u8]) -> Option<(u16, u64, &[u8], &[u8])> {
     (flags == 0).then_some((kind, LE::read_u64(&head[8..16]), content, rest))
 }
 
-/// A section whose bodies begin at `body`.
+/// Parses the content of a section whose bodies start at offset `body` in the batch.
 pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_>> {
     let mut at = FieldReader::of(content);
     let section = match kind {
@@ -317,7 +323,7 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
     at.is_done().then_some(section)
 }
 
-/// Takes fields off the front of a section.
+/// Reads the fields of a section in order. Methods return `None` on short or invalid input.
 pub(super) struct FieldReader<'a> {
     content: &'a [u8],
 }
@@ -371,7 +377,7 @@ impl<'a> FieldReader<'a> {
     }
 
     fn start(&mut self) -> Option<(Index, Option<EntryId>)> {
-        // One past the last index is a legal place for a window to begin, so u64::MAX is.
+        // `first` may be `u64::MAX`, because an empty log can start one past the largest index.
         let (first, has_prev) = (self.u64()?, self.flag()?);
         let (term, tag) = (self.u64()?, self.u64()?);
         Some((first, before(first, has_prev, term, tag)?))
@@ -432,8 +438,9 @@ impl<'a> FieldReader<'a> {
     }
 }
 
-/// The id just before `first`. The outer None means that there cannot be one.
-#[expect(clippy::option_option, reason = "absent, and absent for a wrong reason, differ")]
+/// Returns the id of the entry before `first`, if `present`. The outer `None` means invalid input:
+/// an id is present although `first` is 0.
+#[expect(clippy::option_option, reason = "distinguishes an absent id from invalid input")]
 fn before(first: Index, present: bool, term: Term, tag: u64) -> Option<Option<EntryId>> {
     if !present {
         return Some(None);
@@ -441,21 +448,21 @@ fn before(first: Index, present: bool, term: Term, tag: u64) -> Option<Option<En
     Some(Some(EntryId { index: first.checked_sub(1)?, term, tag }))
 }
 
-/// A payload that does not have the checksum that its batch states.
+/// A payload that does not match the CRC recorded in its section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BadPayload {
-    /// Of the group whose entry it is.
+    /// The group that the entry belongs to.
     pub(crate) number: GroupNumber,
     pub(crate) id: EntryId,
     pub(crate) stored: u32,
     pub(crate) computed: u32,
 }
 
-/// The bad payloads of a batch, and whether all its other bodies check. `bytes` is the whole batch, its
-/// head CRC checked.
+/// Returns the payloads that fail their CRC, and whether all metadata slot values pass theirs.
+/// `bytes` is the complete batch, and its header CRC must have been verified.
 ///
 /// # Errors
-/// `DecodeError::Malformed` where the sections say what no writer writes.
+/// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn bad_payloads(
     head: &BatchHeader,
     bytes: &[u8],
@@ -467,7 +474,7 @@ pub(crate) fn bad_payloads(
     Ok((bad, others))
 }
 
-/// Says which payloads of a section are bad, and whether all its other bodies check.
+/// Calls `bad` for each corrupt payload of a section. Returns whether its slot values are valid.
 pub(super) fn check_bodies(
     section: &Section<'_>,
     bytes: &[u8],
@@ -498,8 +505,10 @@ pub(super) fn check_bodies(
     true
 }
 
-/// Whether all bodies of a batch check, as for [`bad_payloads`]. Where it is nothing but one run of
-/// entries, as nearly all are, it says which: nobody need parse it again.
+/// Verifies all bodies and the padding of a batch, with the preconditions of [`bad_payloads`].
+///
+/// If the batch consists of a single run of entries, as most do, that run is returned so that the
+/// caller does not have to parse the batch again.
 pub(crate) fn verify_bodies(
     head: &BatchHeader,
     bytes: &[u8],
@@ -516,7 +525,7 @@ pub(crate) fn verify_bodies(
         let (bad, others) = bad_payloads(head, bytes)?;
         bad.is_empty() && others
     };
-    // The padding is part of the batch: it was written as zeros with it.
+    // The padding was written as zeros together with the batch, so it is verified too.
     let padding = bytes.get(head.content_len()..head.len()).is_some_and(is_zero);
     if sound && padding {
         Ok(only.map(|run| run.appended()))

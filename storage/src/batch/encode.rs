@@ -1,4 +1,4 @@
-//! Batch → bytes. The limit at write is the limit at read: both come from the caller.
+//! Encodes batches. The caller passes the same size limit that readers enforce.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
@@ -17,26 +17,28 @@ use crate::{
     hard_state::HardState,
 };
 
-/// A batch of this length or more is written from where it is, a shorter one from a copy. Neither are
-/// payloads of this length copied.
+/// A batch of at least this length bypasses the write buffer, and a payload of at least this length
+/// is referenced instead of copied.
 pub(crate) const LARGE_BATCH_LEN: usize = 16 << 10;
-/// Bytes of a section of entries without its table.
+/// The length of an Entries section without its table.
 const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
-/// Head and padding of a batch.
+/// An upper bound for the length of a batch's header and padding.
 const FIXED: u64 = BATCH_HEADER_LEN as u64 + 8;
-/// What a batch of entries of one term and tag takes besides them, at most.
+/// The maximum overhead of a batch that holds one run of entries, in addition to [`entry_len`].
 pub(crate) const RUN_OVERHEAD_MAX: u64 = FIXED + RUN_LEN;
 
-/// Encodes `ops` with an empty head, which [`seal`] fills in once the place is known.
+/// Encodes `ops` as a batch. [`seal`] completes the header once the file offset is known.
 ///
 /// # Errors
-/// `TooLarge` when the batch would be longer than `max` bytes.
+/// `TooLarge` if the batch would be longer than `max` bytes.
 pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>> {
     encode_vectored(ops, max).map(EncodedBatch::into_vec)
 }
 
-/// As [`encode`], and leaves long payloads where they are. There is room for what is written behind the
-/// batch: a zero head, an end mark, and where it is [`LARGE_BATCH_LEN`] the rest of a page.
+/// Like [`encode`], but references large payloads instead of copying them.
+///
+/// The buffer has spare capacity for the bytes written after the batch: a zero header, an end mark
+/// and, if the batch is at least [`LARGE_BATCH_LEN`] long, the rest of a page.
 ///
 /// # Errors
 /// As [`encode`].
@@ -45,7 +47,7 @@ pub(crate) fn encode_vectored(ops: &[Op<'_>], max: u64) -> Result<EncodedBatch> 
     encode_with((len, max), ops.iter().flat_map(bodies), |out| ops.iter().for_each(|op| out.op(op)))
 }
 
-/// A batch of the sections that `write` gives, `len` bytes with their `bodies`.
+/// Builds a batch from the sections that `write` emits and from `bodies`, `len` bytes in total.
 ///
 /// # Errors
 /// As [`encode`].
@@ -66,7 +68,7 @@ pub(super) fn encode_with<'a>(
     Ok(out.finish(bodies))
 }
 
-/// What stands behind the sections for an op.
+/// Returns the bodies of an op: its entry payloads or its slot value.
 pub(super) fn bodies<'a>(op: &'a Op<'_>) -> impl Iterator<Item = &'a Bytes> + Clone {
     let (entries, one) = match op {
         Op::Entries(entries) => (&**entries, None),
@@ -82,14 +84,14 @@ pub(super) fn bodies<'a>(op: &'a Op<'_>) -> impl Iterator<Item = &'a Bytes> + Cl
     entries.iter().map(|entry| &entry.payload).chain(one)
 }
 
-/// Encodes a State section with an empty head.
+/// Encodes a State batch for a single log. [`seal`] completes the header.
 pub(crate) fn encode_state(state: &LogState) -> Vec<u8> {
     let mut out = Encoder::with_capacity(512);
     out.state(state, [0; 4]);
     out.finish(state.slots.values().map(|slot| &slot.value)).into_vec()
 }
 
-/// The ops of a marker: hard state and all promise slots.
+/// Returns the ops that make up a marker: the hard state and all promise slots.
 pub(crate) fn hard_state_ops(state: &LogState) -> Vec<Op<'static>> {
     let slot = |(key, Slot { class, value }): (u64, &Slot)| Op::Meta {
         key,
@@ -101,7 +103,7 @@ pub(crate) fn hard_state_ops(state: &LogState) -> Vec<Op<'static>> {
         .collect()
 }
 
-/// Makes a marker that is to stand at `at` end at [`padded_end`], by a section that readers skip.
+/// Adds a Filler section so that a marker written at offset `at` ends at [`padded_end`].
 pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
     let len = marker.len() as u64;
     let more = usize::try_from(padded_end(at, len, block) - at - len).expect("less than a block");
@@ -112,14 +114,15 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
     let mut filler = vec![0; more];
     LE::write_u16(&mut filler[..2], kind::FILLER);
     LE::write_u32(&mut filler[4..8], u32_of(more - SECTION_HEADER_LEN));
-    // Behind the other sections, before the bodies.
+    // The Filler goes after the other sections and before the bodies.
     let sections = LE::read_u32(&marker[8..12]);
     let place = BATCH_HEADER_LEN + sections as usize;
     marker.splice(place..place, filler);
     LE::write_u32(&mut marker[8..12], sections + u32_of(more));
 }
 
-/// Fills in the head of an encoded batch for its place. Can be repeated for another place.
+/// Completes the header of an encoded batch for one file offset. Calling it again prepares the
+/// batch for a different offset or file.
 pub(crate) fn seal(buf: &mut [u8], seal: HeaderParams) {
     let HeaderParams { salt, offset, seq, durable, marker } = seal;
     LE::write_u32(&mut buf[0..4], magic_at(salt, offset));
@@ -131,14 +134,15 @@ pub(crate) fn seal(buf: &mut [u8], seal: HeaderParams) {
     LE::write_u32(&mut buf[4..8], crc);
 }
 
-/// CRC of a head: salt and offset, then `rest`, the bytes from 8 to the end of the sections.
+/// Computes the CRC of `salt`, `offset` and `rest`. For a batch, `rest` runs from byte 8 to the end
+/// of the sections.
 pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
     const SEED: usize = 16;
     let mut buf = [0; 256];
     LE::write_u64(&mut buf[..8], salt);
     LE::write_u64(&mut buf[8..SEED], offset);
-    // In one piece where that is short, as nearly all are: sixteen bytes alone take as long as a
-    // hundred.
+    // Most headers are short, so hash them in one call. A separate call for the 16-byte seed costs
+    // as much as hashing 100 bytes.
     if let Some(tail) = buf.get_mut(SEED..SEED + rest.len()) {
         tail.copy_from_slice(rest);
         return crc::hash(&buf[..SEED + rest.len()]);
@@ -149,7 +153,7 @@ pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Bytes that an op adds to a batch.
+/// Returns the number of bytes that an op adds to a batch.
 pub(super) fn op_len(op: &Op<'_>) -> u64 {
     let content = match op {
         Op::Entries(entries) => return entry_lens(entries).sum(),
@@ -163,7 +167,8 @@ pub(super) fn op_len(op: &Op<'_>) -> u64 {
     SECTION_HEADER_LEN as u64 + content
 }
 
-/// Bytes that each entry adds to a batch. Entries of one term and tag share a section.
+/// Returns the bytes that each entry adds to a batch, including a new section if its term or tag
+/// differs from the previous entry's.
 pub(super) fn entry_lens(entries: &[Entry]) -> impl Iterator<Item = u64> {
     let mut run = None;
     entries.iter().map(move |entry| {
@@ -174,15 +179,15 @@ pub(super) fn entry_lens(entries: &[Entry]) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Bytes of an entry in the section of its run.
+/// Returns the length of an entry's table row and payload.
 pub(crate) fn entry_len(entry: &Entry) -> u64 {
     8 + entry.payload.len() as u64
 }
 
-/// The entries in as many parts as it takes for each to fit a batch of `max` bytes.
+/// Splits `entries` into slices that each fit in a batch of `max` bytes.
 ///
 /// # Errors
-/// `TooLarge` where one entry fits none.
+/// `TooLarge` if a single entry does not fit.
 pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<Item = &[Entry]>> {
     let mut alone = entries.iter().map(|entry| RUN_OVERHEAD_MAX + entry_len(entry));
     if let Some(len) = alone.find(|&len| len > max) {
@@ -201,10 +206,10 @@ pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<
     }))
 }
 
-/// Writes sections behind an empty head.
+/// Appends sections to a buffer that starts with a zeroed batch header.
 pub(super) struct Encoder {
     buf: Vec<u8>,
-    /// Whose the next sections are; 0 in the log of a single group.
+    /// The group number for the following sections. It is always 0 in a single log.
     pub(super) group: u32,
 }
 
@@ -216,7 +221,7 @@ impl Encoder {
         Self { buf, group: 0 }
     }
 
-    /// The batch, with `bodies` behind the sections and its lengths in the head.
+    /// Appends `bodies` and the padding, and stores the lengths in the header.
     pub(super) fn finish<'a>(self, bodies: impl Iterator<Item = &'a Bytes>) -> EncodedBatch {
         let mut out = EncodedBatch::from(self.buf);
         let end = out.len();
@@ -244,7 +249,7 @@ impl Encoder {
         self.u64s([self.group.into()]); // and reserved
     }
 
-    // Each append comes here.
+    // Inlined because it is on the path of every append.
     #[inline(always)]
     pub(super) fn op(&mut self, op: &Op<'_>) {
         match op {
@@ -276,7 +281,7 @@ impl Encoder {
         }
     }
 
-    /// The sections of [`hard_state_ops`].
+    /// Writes the same sections as [`hard_state_ops`] would produce.
     pub(super) fn hard_state_sections(&mut self, state: &LogState) {
         self.hard_state(&state.hard_state);
         for (key, slot) in state.promise_slots() {
@@ -285,7 +290,7 @@ impl Encoder {
         }
     }
 
-    /// A run of entries of one term and tag.
+    /// Writes a section for consecutive entries with the same term and tag.
     #[inline(always)]
     pub(super) fn entries(&mut self, kind: u16, run: &[Entry]) {
         let first = run[0].id;
@@ -333,7 +338,7 @@ impl Encoder {
         self.u32(0);
     }
 
-    /// The section of a state; `more` stands where a single log has nothing to say.
+    /// Writes a State section. `more` fills the 32 bytes that only the multi-group format uses.
     pub(super) fn state(&mut self, state: &LogState, more: [u64; 4]) {
         self.section(kind::STATE, 168 + 24 * state.slots.len());
         let present = u64::from(state.prev.is_some())

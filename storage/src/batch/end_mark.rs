@@ -1,35 +1,35 @@
-//! What stands behind the last batch of a file that was used before: which batch it was, and what the rest
-//! of the file looks like.
+//! The end mark, which follows the last batch in a recycled segment file.
 //!
 //! ```text
-//!   … last batch │ zero head (40) │ end mark (24) │ zeros to the end of the page │ old pages …
+//!   … last batch │ zero header (40) │ end mark (24) │ zeros to the end of the page │ stale pages …
 //! ```
 //!
-//! In a new file zeros to the end prove that nothing was written behind the last batch. Here the mark does.
-//! (FORMAT.md, "End mark".)
+//! In a new file, zeros up to the end prove that nothing was written after the last batch. A
+//! recycled file has stale data there, so the mark records the last sequence number and a checksum
+//! of the remaining pages instead. See "End mark" in `docs/format.md`.
 //!
-//! Above: `stream` and `segment::build`, which write it; `segment::evidence`, which judges by it. Pure.
+//! `stream` and `segment::build` write the mark, and `segment::evidence` checks it.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{BATCH_HEADER_LEN, PAGE, encode::header_crc, magic_at};
 
-/// Bytes of an end mark.
+/// The encoded length of an end mark.
 pub(crate) const END_MARK_LEN: usize = 24;
-/// The zero head and the mark: what a batch in a used file needs behind it.
+/// The space needed after a batch in a recycled file: the zero header and the end mark.
 pub(crate) const END_TRAILER_LEN: usize = BATCH_HEADER_LEN + END_MARK_LEN;
 
-/// What a mark says.
+/// The contents of an end mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EndMark {
-    /// Sequence of the last batch.
+    /// The sequence number of the last batch.
     pub(crate) seq: u64,
-    /// The sum of the pages behind the one in which the mark ends; 0 where the writer did not know it.
+    /// The checksum of all pages after the one in which the mark ends, or 0 if it is unknown.
     pub(crate) tail_checksum: u32,
 }
 
 impl EndMark {
-    /// The mark as it stands at `offset` of the segment with `salt`.
+    /// Encodes the mark for `offset` in the segment with `salt`.
     pub(crate) fn encode(self, salt: u64, offset: u64) -> [u8; END_MARK_LEN] {
         let mut out = [0; END_MARK_LEN];
         LE::write_u32(&mut out[..4], !magic_at(salt, offset));
@@ -40,7 +40,7 @@ impl EndMark {
         out
     }
 
-    /// The valid mark in the first of `bytes`, which stand at `offset`.
+    /// Decodes the mark at the start of `bytes`, which were read from `offset`, if it is valid.
     pub(crate) fn decode(bytes: &[u8], salt: u64, offset: u64) -> Option<Self> {
         let bytes = bytes.get(..END_MARK_LEN)?;
         if LE::read_u32(&bytes[..4]) != !magic_at(salt, offset) {
@@ -53,7 +53,7 @@ impl EndMark {
     }
 }
 
-/// Where the first page begins that a write does not touch whose last batch ends at `end`.
+/// Returns the offset of the first page after the end mark of a batch that ends at `end`.
 pub(crate) const fn untouched_from(end: u64) -> u64 {
     (end + END_TRAILER_LEN as u64).next_multiple_of(PAGE)
 }

@@ -1,16 +1,15 @@
-//! Batches in a directory that holds the logs of many groups: each section says whose it is.
+//! The multi-group batch format, in which each section names the group that it belongs to.
 //!
 //! ```text
 //!   section   kind │ flags │ length │ group │ link │ content
-//!                                             ╰─ how many sequences ago this group wrote last
+//!                                             ╰─ distance in batches to the group's previous write
 //! ```
 //!
-//! What a section of one group's log means is said in `batch`, and here are only the kinds that a single
-//! log does not have: a group is created and destroyed, entries are carried from an old segment to the
-//! newest, and a marker sums up who wrote.
+//! This module builds on the single-log codec in `batch` and adds the sections that only groups
+//! need: creating and destroying a group, rewriting entries from an old segment into the active
+//! one, and the marker summary of which groups wrote. It does no I/O.
 //!
-//! Above: whoever writes and reads such a directory. Below: the codec of a single log. Pure.
-//! INVARIANT: a part for group 0 alone has the bytes that a single log writes, but for its link.
+//! INVARIANT: a batch that changes only group 0 is encoded as in a single log, except for its link.
 
 pub(crate) mod attribution;
 pub(crate) mod changes;
@@ -27,34 +26,36 @@ use crate::{
     layout::SegmentId,
 };
 
-/// Number of a group, given once and never again. 0 is the log that every directory has.
+/// A group's internal number, which is never reused. Group 0 exists in every directory.
 pub(crate) type GroupNumber = u32;
 
-/// A group that wrote nothing for so many sequences gets a marker behind its next batch at once. So where that
-/// batch is lost without a trace, groups that were silent for longer have lost nothing.
+/// If a group has been idle for this many sequence numbers, a marker directly follows its next
+/// batch. After a torn tail, recovery can therefore assume that a group that had been idle for
+/// longer lost nothing, unless such a marker names it.
 pub(crate) const IDLE_SEQS: u32 = 100_000;
 
-/// How a group begins.
+/// The parameters that a group is created with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NewGroup {
-    /// By which programs know it.
+    /// The key by which the application identifies the group.
     pub(crate) key: u64,
-    /// First index of its log.
+    /// The first index of the group's log.
     pub(crate) first: Index,
 }
 
-/// What is said once for all groups.
+/// The state that belongs to the directory instead of to one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SharedState {
-    /// The number that the next group gets.
+    /// The number to assign to the next new group.
     pub(crate) next_group: GroupNumber,
-    /// The first segment that holds an entry which counts.
+    /// The oldest segment that recovery needs. Older ones hold no live entries.
     pub(crate) oldest_segment: SegmentId,
 }
 
-/// Bytes that a group takes in State and in the marker behind it, its share of their heads included.
+/// Returns the bytes that a group occupies in State and the marker after it, including its share of
+/// their batch headers.
 pub(crate) fn state_bytes_of(state: &LogState) -> u64 {
-    /// State section; number, Create and hard state in the marker.
+    /// The State section; the marker's list item, Create and HardState; and the share of headers.
     const FIXED: u64 = 184 + 8 + 32 + 48 + 8;
     let slot = |slot: &Slot| {
         let again = if slot.class == Class::Promise { 40 + slot.value.len() } else { 0 };
@@ -63,8 +64,8 @@ pub(crate) fn state_bytes_of(state: &LogState) -> u64 {
     FIXED + state.slots.values().map(slot).sum::<u64>()
 }
 
-/// How many sequences ago something was written, as links and markers say it: the largest number stands for
-/// itself and all beyond. The link of a group's first batch is 0.
+/// Returns the distance between two sequence numbers as links and markers store it, saturating at
+/// `u32::MAX`. The link of a group's first batch is 0 instead.
 pub(crate) fn seq_distance(now: u64, wrote: u64) -> u32 {
     u32::try_from(now - wrote).unwrap_or(u32::MAX)
 }

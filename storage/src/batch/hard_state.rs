@@ -1,10 +1,11 @@
-//! The promises among what batches say: term and vote, and the slots of class 1. A marker repeats them.
+//! The state that recovery must never roll back: the term, the vote and the promise slots (metadata
+//! slots of [`Class::Promise`]). Markers store a second copy of it.
 
 use std::collections::BTreeMap;
 
 use crate::batch::{Class, Slot, change::Change, state::LogState};
 
-/// The newest promises found: term and vote, and the slots of class 1.
+/// The newest term, vote and promise slots found for one group. It excludes the commit index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupHardState {
     pub(crate) term_and_vote: Option<(u64, Option<u64>)>,
@@ -12,7 +13,7 @@ pub(crate) struct GroupHardState {
 }
 
 impl GroupHardState {
-    /// Those of a state.
+    /// Extracts the hard state from a log state.
     pub(crate) fn of(state: &LogState) -> Self {
         let mut promises = Self::default();
         promises.apply_state(state);
@@ -31,8 +32,8 @@ impl GroupHardState {
         }
     }
 
-    /// Takes what a batch says of promises. True where its marker is due: it changed one, and is no
-    /// marker itself.
+    /// Applies the changes of a batch. Returns whether a marker must follow, which is the case if
+    /// the batch changed the hard state and is not itself a marker.
     pub(crate) fn observe(&mut self, changes: &[Change], marker: bool) -> bool {
         if !changes.iter().any(|s| matches!(s, Change::HardState(_) | Change::Meta(..))) {
             return false;
@@ -46,7 +47,7 @@ impl GroupHardState {
         before != *self
     }
 
-    /// Takes those that somebody else heard later.
+    /// Overwrites this hard state with the values that are present in `newer`.
     pub(crate) fn merge(&mut self, newer: &Self) {
         self.term_and_vote = newer.term_and_vote.or(self.term_and_vote);
         self.slots.extend(newer.slots.iter().map(|(&key, slot)| (key, slot.clone())));
@@ -57,7 +58,7 @@ impl GroupHardState {
         self.slots.extend(state.promise_slots().map(|(key, slot)| (key, slot.clone())));
     }
 
-    /// Replaces the promises of `state`.
+    /// Overwrites the term, vote and promise slots of `state` with the values present here.
     pub(crate) fn copy_to(&self, state: &mut LogState) {
         if let Some((term, vote)) = self.term_and_vote {
             (state.hard_state.term, state.hard_state.vote) = (term, vote);

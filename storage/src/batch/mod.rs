@@ -1,21 +1,24 @@
-//! Batch ↔ bytes: the unit of write, valid as a whole or not at all.
+//! The batch codec. A batch is the atomic unit of writing: recovery keeps all of it or none.
 //!
 //! ```text
 //!  offset  0        40            40+S          40+S+B     end (multiple of 8)
 //!          ┌────────┬─────────────┬─────────────┬─────────┐
-//!          │ head   │ sections    │ bodies      │ padding │ zero head …
+//!          │ header │ sections    │ bodies      │ padding │ zero header …
 //!          └────────┴─────────────┴─────────────┴─────────┘
-//!          magic, head CRC, S, B, sequence, durable, flags
+//!          magic, header CRC, S, B, sequence, durable, flags
 //! ```
 //!
-//! Above: `scan` and `segment`, which say where a batch lies; `log`, which says what it means.
-//! Below: nothing. This module is pure: no I/O, no clock, no allocation on the word of a length.
+//! Each section describes one operation. The bodies are the entry payloads and metadata values. The
+//! zero header is 40 zero bytes that the next batch overwrites. `segment` locates batches in files,
+//! and `log` applies them. This module does no I/O, reads no clock, and never allocates from an
+//! unchecked length. See "Batch" in `docs/format.md`.
 //!
-//! INVARIANT: the head CRC covers everything but the bodies and is seeded with the segment's salt
-//! and the batch's offset, so a batch is valid in exactly one place of one file. Each body carries a
-//! CRC of its own in the head, so a rotten payload still says which entry it was.
-//! The magic is mixed with salt and offset too: a payload that a client filled with forged heads
-//! costs the search for heads nothing, since nobody outside knows the salt. (FORMAT.md, "Batch".)
+//! INVARIANT: the header CRC covers the header and the sections, and is seeded with the segment's
+//! salt and the batch's offset, so a batch is valid at exactly one offset of one file. Each body
+//! has its own CRC in its section, so the entry that a corrupt payload belongs to is still known.
+//!
+//! The magic also depends on the salt and the offset. Clients do not know the salt, so they cannot
+//! slow down recovery's search for headers by filling payloads with forged ones.
 
 pub(crate) mod change;
 pub(crate) mod crc;
@@ -46,22 +49,22 @@ use crate::{
     hard_state::HardState,
 };
 
-/// Bytes of a batch's fixed head.
+/// The length of a batch header.
 pub(crate) const BATCH_HEADER_LEN: usize = 40;
-/// Bytes of a section's fixed head.
+/// The length of a section header.
 pub(crate) const SECTION_HEADER_LEN: usize = 16;
-/// Markers begin at its multiples; and a failed writeback may harm this many bytes at once, or the
-/// block of the file system, where that is larger (`Fs::block`).
+/// The alignment of markers. A failed writeback can corrupt a full page, or a full file system
+/// block (`Fs::block`) if that is larger.
 pub(crate) const PAGE: u64 = 4096;
-/// The largest block that a file system has.
+/// The largest supported file system block size.
 pub(crate) const BLOCK_MAX: u64 = 64 << 10;
-/// First word of every head, before salt and offset are mixed in.
+/// The constant from which [`magic_at`] derives the first word of a batch header.
 pub(crate) const MAGIC: u32 = 0x4C47_4F48;
-/// Flag of a marker.
+/// The header flag that identifies a marker.
 pub(crate) const MARKER: u64 = 1;
-/// Metadata slots of a log.
+/// The maximum number of metadata slots in a log.
 pub const META_SLOTS_MAX: usize = 16;
-/// Bytes of one metadata slot.
+/// The maximum length of a metadata slot's value, in bytes.
 pub const META_LEN_MAX: usize = 4096;
 
 /// Section kinds on disk. Bit 15 set means that an older reader may skip the section.
@@ -76,26 +79,28 @@ pub(crate) mod kind {
     pub(crate) const REFILL: u16 = 8;
     pub(crate) const STATE: u16 = 9;
     pub(crate) const ACKNOWLEDGE_LOSS: u16 = 10;
-    // In directories with groups alone: see `groups`.
+    // Only in the multi-group format; see `groups`.
     pub(crate) const CREATE: u16 = 11;
     pub(crate) const DESTROY: u16 = 12;
     pub(crate) const REWRITE: u16 = 13;
     pub(crate) const REWRITE_LOST: u16 = 14;
     pub(crate) const SUMMARY: u16 = 15;
     pub(crate) const SKIPPABLE: u16 = 1 << 15;
-    /// Zeros, so that a marker ends where a block ends.
+    /// Zeros that extend a marker to a block boundary.
     pub(crate) const FILLER: u16 = SKIPPABLE | 1;
 }
 
-/// Whether a metadata slot is a promise.
+/// Selects how a metadata slot is recovered after a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Class {
-    /// Ordered like entries: after a crash it is as of the last batch that survived (openraft's
-    /// committed id).
+    /// The slot is recovered like entries: it has the value as of the last batch that survived.
+    /// The openraft adapter stores the committed log id this way.
     #[default]
     Ordered,
-    /// A promise: never forgotten in favour of an older value (openraft's vote).
+    /// The slot is hard state, like the term and vote. It is stored twice, and recovery uses the
+    /// newest readable value even if earlier batches were torn. The openraft adapter stores its
+    /// vote this way.
     Promise,
 }
 
@@ -106,19 +111,19 @@ pub(crate) struct Slot {
     pub(crate) value: Bytes,
 }
 
-/// A snapshot that the log counts on: which, how large, and the CRC of its file.
+/// The log's record of a durable snapshot, which identifies the snapshot and its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SnapshotMark {
-    /// Last entry that the snapshot covers.
+    /// The last entry that the snapshot covers.
     pub id: EntryId,
-    /// Bytes of the snapshot file.
+    /// The length of the snapshot file, in bytes.
     pub size: u64,
-    /// CRC of the snapshot file, as its trailer states it.
+    /// The CRC of the snapshot file, as recorded in its trailer.
     pub crc: u32,
 }
 
-/// One step of a batch, in the order in which it takes effect.
+/// One operation in a batch. Operations apply in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Op<'a> {
     Entries(Cow<'a, [Entry]>),
@@ -132,7 +137,7 @@ pub(crate) enum Op<'a> {
     AcknowledgeLoss,
 }
 
-/// Several changes of the log that happen together or not at all, in the order given.
+/// A sequence of changes that the log applies atomically and in order.
 ///
 /// ```
 /// use hardlog::{Batch, Entry, HardState};
@@ -150,19 +155,20 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// A batch that changes nothing.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the batch contains no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Appends entries; the first must follow the last one of the log at this point of the batch.
+    /// Appends entries. The first must directly follow the log's last entry, after the earlier
+    /// changes in this batch have been applied.
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> &mut Self {
         let entries: Vec<Entry> = entries.into_iter().collect();
         if !entries.is_empty() {
@@ -171,68 +177,71 @@ impl Batch {
         self
     }
 
-    /// Drops all entries from `from` on. Nothing committed may be dropped.
+    /// Removes the entries at index `from` and later. They must not be committed.
     pub fn truncate_from(&mut self, from: Index) -> &mut Self {
         self.push(Op::TruncateFrom(from))
     }
 
-    /// Drops all entries before `first`. Beyond the end it empties the window, which then begins
-    /// at `first`.
+    /// Removes the entries before index `first`. If `first` is past the last entry, the log becomes
+    /// empty and continues at `first`.
     pub fn trim_before(&mut self, first: Index) -> &mut Self {
         self.push(Op::TrimBefore { first, prev: None })
     }
 
-    /// Drops all entries up to and with `id`, which is the id before the window from then on, also
-    /// where the log never held it: the window is empty then and begins right after it.
+    /// Removes the entries up to and including `id`, and records `id` as the entry before the first
+    /// index. If the log ends before `id`, it becomes empty and continues directly after `id`.
     ///
-    /// The batch does not fit a log that knows the entry at this index under another id.
+    /// Writing the batch fails if the log has a different id at that index.
     pub fn trim_through(&mut self, id: EntryId) -> &mut Self {
-        // Saturated, it fits no log: an entry's index lies below.
+        // If the addition saturates, the index is out of range and validation rejects the batch.
         self.push(Op::TrimBefore { first: id.index.saturating_add(1), prev: Some(id) })
     }
 
-    /// Drops all entries; the log goes on at `first`. `prev` is the id just before, if there is one:
-    /// that of an installed snapshot. Commit becomes at least its index.
+    /// Removes all entries and continues the log at index `first`.
+    ///
+    /// `prev` is the id of the entry before `first`, typically that of an installed snapshot. If it
+    /// is given, the commit index is raised to at least its index.
     pub fn reset(&mut self, first: Index, prev: Option<EntryId>) -> &mut Self {
         self.push(Op::Reset { first, prev })
     }
 
-    /// Replaces term, vote and commit. [`HardState::with_vote`] changes a part of the present one.
+    /// Replaces the term, vote and commit index. To change only part of the current hard state, see
+    /// [`HardState::with_vote`].
     pub fn save_hard_state(&mut self, hard_state: HardState) -> &mut Self {
         self.push(Op::HardState(hard_state))
     }
 
-    /// Sets a metadata slot: at most 16, of at most 4096 bytes each.
+    /// Sets a metadata slot. A log has at most 16 slots of at most 4096 bytes each.
     pub fn save_meta(&mut self, key: u64, class: Class, value: impl Into<Bytes>) -> &mut Self {
         self.push(Op::Meta { key, class, value: value.into() })
     }
 
-    /// Records that the snapshot is complete and durable under its name.
+    /// Records a snapshot as the current one. Its file must already be committed.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> &mut Self {
         self.push(Op::SnapshotMark(mark))
     }
 
-    /// Another name of [`Batch::save_hard_state`].
+    /// An alias for [`Batch::save_hard_state`].
     pub fn hard_state(&mut self, hard_state: HardState) -> &mut Self {
         self.save_hard_state(hard_state)
     }
 
-    /// Another name of [`Batch::save_meta`].
+    /// An alias for [`Batch::save_meta`].
     pub fn meta(&mut self, key: u64, class: Class, value: impl Into<Bytes>) -> &mut Self {
         self.save_meta(key, class, value)
     }
 
-    /// Another name of [`Batch::mark_snapshot`].
+    /// An alias for [`Batch::mark_snapshot`].
     pub fn snapshot_mark(&mut self, mark: SnapshotMark) -> &mut Self {
         self.mark_snapshot(mark)
     }
 
-    /// Supplies the bytes of a faulty entry, fetched from a peer.
+    /// Replaces the corrupt payload of a faulty entry with a copy fetched from a peer.
     pub fn refill(&mut self, entry: Entry) -> &mut Self {
         self.push(Op::Refill(entry))
     }
 
-    /// Takes note of what `maybe_lost` says: it is none from here on.
+    /// Clears `maybe_lost`, after the application has handled the possible loss of entries.
     pub fn acknowledge_loss(&mut self) -> &mut Self {
         self.push(Op::AcknowledgeLoss)
     }
@@ -243,7 +252,7 @@ impl Batch {
     }
 }
 
-/// What a head says besides its lengths, and where it stands.
+/// The values that [`seal`] needs to complete a batch header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeaderParams {
     pub(crate) salt: u64,
@@ -258,8 +267,10 @@ pub(crate) const fn pad8(len: usize) -> usize {
     len.next_multiple_of(8)
 }
 
-/// Where a marker begins after a batch that ends at `end`: never in a page that the batch touches,
-/// and never over its zero head. Writer and reader both ask here.
+/// Returns the offset of the marker that follows a batch ending at `end`.
+///
+/// A marker never shares a page with that batch. It also leaves the batch's zero header intact,
+/// unless the batch ends on a page boundary. Writers and readers both use this function.
 pub(crate) const fn marker_offset(end: u64) -> u64 {
     if end.is_multiple_of(PAGE) {
         end
@@ -268,21 +279,22 @@ pub(crate) const fn marker_offset(end: u64) -> u64 {
     }
 }
 
-/// Where a marker of `len` bytes at `at` ends: where a block of the file system does, if blocks are
-/// larger than a page. What is written behind it then touches no block that holds a promise. Who writes
-/// a marker that must outlive the next write asks here, and calls [`pad_to_block`].
+/// Returns the end offset of a marker of `len` bytes at offset `at`, after [`pad_to_block`].
+///
+/// If blocks are larger than a page, the marker is padded to a block boundary, so that a failed
+/// later write cannot corrupt a block that holds hard state.
 pub(crate) const fn padded_end(at: u64, len: u64, block: u64) -> u64 {
     let end = at + len;
     if block <= PAGE { end } else { (end + SECTION_HEADER_LEN as u64).next_multiple_of(block) }
 }
 
-/// Where the block begins that `offset` lies in. A failed writeback of a byte may harm all of its
-/// block: whoever looks for what is still sure to be durable asks here.
+/// Returns the start of the block that contains `offset`. A failed writeback can corrupt a full
+/// block, so only the data before this point is known to be intact after a failure at `offset`.
 pub(crate) const fn block_start(offset: u64, block: u64) -> u64 {
     offset / block * block
 }
 
-/// The first word of a valid head at `offset` of the segment with `salt`.
+/// Returns the first word of a valid batch header at `offset` in the segment with `salt`.
 pub(crate) const fn magic_at(salt: u64, offset: u64) -> u32 {
     let mixed = (salt ^ offset).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let high = (mixed >> 32) as u32;

@@ -1,7 +1,7 @@
-//! Everything a log means that is not entries, and how each section of a batch changes it.
+//! The state of a log apart from its entries, and the effect of each change on it.
 //!
-//! One function, [`LogState::apply`], serves the live log and recovery alike: what a batch means is
-//! said once. It is pure; where entries lie is `index`'s business.
+//! Writes and recovery both use [`LogState::apply`], so they cannot interpret a batch differently.
+//! Entry locations are tracked separately, in `group::index`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,16 +14,16 @@ use crate::{
     hard_state::HardState,
 };
 
-/// What a State section holds (FORMAT.md, "State").
+/// The contents of a State section. See "State" in `docs/format.md`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogState {
-    /// First index of the window.
+    /// The first index of the log.
     pub(crate) first: Index,
-    /// One past the last index; equal to `first` while the window is empty.
+    /// One past the last index. It equals `first` if the log is empty.
     pub(crate) next: Index,
-    /// Id of the entry just before the window, if known.
+    /// The id of the entry before `first`, if known.
     pub(crate) prev: Option<EntryId>,
-    /// Id of the last entry, while the window is not empty.
+    /// The id of the last entry, if known. Always `None` if the log is empty.
     pub(crate) last: Option<EntryId>,
     pub(crate) hard_state: HardState,
     pub(crate) slots: Arc<BTreeMap<u64, Slot>>,
@@ -32,46 +32,49 @@ pub(crate) struct LogState {
 }
 
 impl LogState {
-    /// The state of a new log that begins at `first`.
+    /// Returns the state of a new log that starts at index `first`.
     pub(crate) fn new(first: Index) -> Self {
         Self { first, next: first, ..Self::default() }
     }
 
-    /// Whether the window holds no entry.
+    /// Returns whether the log has no entries.
     pub(crate) fn is_empty(&self) -> bool {
         self.first == self.next
     }
 
-    /// One past the last entry; 0 while there is none.
+    /// Returns one past the last index, or 0 if the log is empty.
     pub(crate) fn end(&self) -> Index {
         if self.is_empty() { 0 } else { self.next }
     }
 
-    /// Id of the last entry, or of the one before an empty window.
+    /// Returns the id of the last entry or, if the log is empty, of the entry before `first`.
     pub(crate) fn last_id(&self) -> Option<EntryId> {
         if self.is_empty() { self.prev } else { self.last }
     }
 
-    /// Term of [`Self::last_id`]; 0 where there is none.
+    /// Returns the term of [`Self::last_id`], or 0 if there is none.
     pub(crate) fn last_term(&self) -> Term {
         self.last_id().map_or(0, |id| id.term)
     }
 
-    /// The lowest index that a lost batch can have touched: a committed entry is never replaced.
+    /// Returns the lowest index that a lost batch could have changed. Committed entries are never
+    /// replaced.
     pub(crate) fn first_uncommitted(&self) -> Index {
-        // Commit 0 says that nothing is committed, so entry 0 may be lost as well.
+        // Commit index 0 means that nothing is committed, so entry 0 may be lost too.
         let commit = self.hard_state.commit;
         if commit == 0 { 0 } else { commit.saturating_add(1) }.max(self.first)
     }
 
-    /// Says that bytes at the end of the log are lost, and nothing proves that they were not durable.
+    /// Records in `maybe_lost` that recovery discarded a tail that may have been durable.
     pub(crate) fn mark_tail_lost(&mut self) {
         let low = self.first_uncommitted();
         self.maybe_lost = Some(self.maybe_lost.map_or(low, |older| older.min(low)));
     }
 
-    /// Applies one change. The caller has checked that it fits. `before` is the id of the entry in
-    /// front of the place where a truncation or a trim cuts, if it is known; no other change needs it.
+    /// Applies a change that the caller has validated.
+    ///
+    /// For a truncation or trim, `before` is the id of the entry before the given index, if known.
+    /// Other changes ignore it.
     pub(crate) fn apply(&mut self, change: &Change, before: Option<EntryId>) {
         match change {
             Change::Entries(run) => {
@@ -97,7 +100,7 @@ impl LogState {
             Change::Meta(key, slot) => self.set_slot(*key, slot.clone()),
             Change::Mark(mark) => self.mark = Some(*mark),
             Change::AcknowledgeLoss => self.maybe_lost = None,
-            // It brings back the bytes of an entry that is there.
+            // A refill only replaces the payload of an existing entry.
             Change::Refill(_) => {}
         }
         if self.is_empty() {
@@ -112,13 +115,13 @@ impl LogState {
         Arc::make_mut(&mut self.slots).insert(key, slot);
     }
 
-    /// The slots that are promises.
+    /// Returns the slots of [`Class::Promise`].
     pub(crate) fn promise_slots(&self) -> impl Iterator<Item = (u64, &Slot)> {
         let slots = self.slots.iter().map(|(&key, slot)| (key, slot));
         slots.filter(|(_, slot)| slot.class == Class::Promise)
     }
 
-    /// Whether the promises of the two are the same.
+    /// Returns whether both states have the same term, vote and promise slots.
     #[inline(always)]
     pub(crate) fn has_same_hard_state(&self, other: &Self) -> bool {
         self.hard_state.same_promise(&other.hard_state)
@@ -127,7 +130,7 @@ impl LogState {
     }
 }
 
-/// The state that a State batch holds whose head checks, without the slots whose values do not.
+/// Decodes a State batch with a valid header, omitting slots whose values fail their CRC.
 pub(crate) fn decode_state_lossy(head: &BatchHeader, bytes: &[u8]) -> Option<LogState> {
     let Section::State(said) = Sections::of(head, bytes).next()?.ok()? else { return None };
     let (mut state, slots) = *said;
@@ -140,10 +143,10 @@ pub(crate) fn decode_state_lossy(head: &BatchHeader, bytes: &[u8]) -> Option<Log
     Some(state)
 }
 
-/// The state that a State batch holds; None if its first section is none.
+/// Decodes a single-log State batch. Returns `None` if the first section is not State.
 ///
 /// # Errors
-/// `DecodeError::Malformed` where a slot has no value.
+/// `DecodeError::Malformed` if the section violates the format or a slot value is out of bounds.
 pub(crate) fn decode_state(
     head: &BatchHeader,
     bytes: &[u8],

@@ -1,4 +1,4 @@
-//! The codec on good, bent and hostile bytes.
+//! Tests the batch codec with valid, corrupted and arbitrary input.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,7 +26,7 @@ fn sealed(ops: &[Op<'_>]) -> Vec<u8> {
     bytes
 }
 
-/// What a reader makes of `bytes` at the place of [`PLACE`]: the head, if all of it is valid.
+/// Returns the header of `bytes` if a reader would accept it at the offset in [`PLACE`].
 fn read(bytes: &[u8]) -> Option<BatchHeader> {
     let head = BatchHeader::peek(bytes, PLACE.salt, PLACE.offset)?;
     let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len())?;
@@ -101,7 +101,7 @@ fn round_trip(ops: &[Op<'_>]) {
     assert_eq!((head.len(), bytes.len() % 8), (bytes.len(), 0));
     assert_eq!((head.seq, head.durable, head.is_marker()), (9, 8, false));
     assert!(verify_bodies(&head, &bytes).is_ok());
-    assert_eq!(*changes_of_batch(&head, &bytes).expect("known"), *changes_of_ops(ops));
+    assert_eq!(*changes_of_batch(&head, &bytes).expect("decodes"), *changes_of_ops(ops));
     assert_eq!(payloads(&head, &bytes), payloads_of_ops(ops));
 }
 
@@ -136,7 +136,7 @@ fn a_state_comes_back_at_its_extremes() {
         let head = read(&bytes).expect("valid: durable may equal the sequence in State");
         assert!(is_state(&bytes[BATCH_HEADER_LEN..]));
         assert!(verify_bodies(&head, &bytes).is_ok());
-        assert_eq!(decode_state(&head, &bytes).expect("known"), Some(state));
+        assert_eq!(decode_state(&head, &bytes).expect("decodes"), Some(state));
     }
 }
 
@@ -153,9 +153,9 @@ fn each_flipped_bit_of_a_batch_is_noticed() {
         let mut bent = bytes.clone();
         bent[bit / 8] ^= 1 << (bit % 8);
         match read(&bent) {
-            None => assert!(bit / 8 < head.metadata_len(), "bit {bit}: the head is whole"),
+            None => assert!(bit / 8 < head.metadata_len(), "bit {bit}: the header is intact"),
             Some(bent_head) => {
-                assert!(bit / 8 >= head.metadata_len(), "bit {bit} of the head passed");
+                assert!(bit / 8 >= head.metadata_len(), "bit {bit} of the header was not checked");
                 assert_eq!(
                     verify_bodies(&bent_head, &bent),
                     Err(DecodeError::BodyChecksum),
@@ -174,7 +174,7 @@ fn each_truncation_of_a_batch_is_noticed() {
     }
 }
 
-/// On 32 bits these lengths add up to more than a `usize` counts.
+/// On a 32-bit target, the sum of these lengths overflows `usize`.
 #[test]
 fn lengths_that_no_memory_holds_are_no_batch() {
     let mut bytes = sealed(&one_of_each());
@@ -182,13 +182,13 @@ fn lengths_that_no_memory_holds_are_no_batch() {
     for (sections, bodies) in [(u32::MAX, u32::MAX), (u32::MAX - 46, 6), (sections, u32::MAX)] {
         LE::write_u32(&mut bytes[8..12], sections);
         LE::write_u32(&mut bytes[12..16], bodies);
-        let head = BatchHeader::peek_any(&bytes).expect("a whole head");
-        assert!(head.len() as u64 >= u64::from(u32::MAX - 7), "shorter than it says");
+        let head = BatchHeader::peek_any(&bytes).expect("a complete header");
+        assert!(head.len() as u64 >= u64::from(u32::MAX - 7), "the length wrapped around");
         assert!(head.metadata_len() <= head.content_len() && head.content_len() <= head.len());
         assert!(verify_bodies(&head, &bytes).is_err());
     }
     LE::write_u32(&mut bytes[12..16], bodies);
-    assert!(read(&bytes).is_some(), "with its own lengths it is a batch");
+    assert!(read(&bytes).is_some(), "valid with the original lengths");
 }
 
 #[test]
@@ -201,8 +201,8 @@ fn a_batch_is_valid_in_one_place_of_one_file() {
     assert!(valid(77, 8416));
     for shift in 0..64 {
         assert!(!valid(77 ^ (1 << shift), 8416), "another salt");
-        assert!(!valid(77, 8416 ^ (1 << shift)), "another place");
-        // Salt and offset that agree when mixed share a magic, never a CRC.
+        assert!(!valid(77, 8416 ^ (1 << shift)), "another offset");
+        // Flipping the same bit in the salt and the offset keeps the magic but changes the CRC.
         assert!(!valid(77 ^ (1 << shift), 8416 ^ (1 << shift)), "both");
     }
 }
@@ -227,7 +227,7 @@ fn durable_is_below_the_sequence_but_in_markers_and_state() {
     assert!(!valid(9, false) && !valid(10, true));
 }
 
-/// Bends one field of a section, with a checksum that fits: only the meaning is wrong then.
+/// Modifies the batch at offset `at`, recomputes the header CRC, and returns the decode error.
 fn bent(ops: &[Op<'_>], at: usize, bend: impl FnOnce(&mut [u8])) -> Option<DecodeError> {
     let mut bytes = sealed(ops);
     bend(&mut bytes[at..]);
@@ -245,17 +245,17 @@ fn lengths_that_lie_under_a_good_checksum_are_no_meaning() {
     let u32_at = |value: u32| move |bytes: &mut [u8]| LE::write_u32(bytes, value);
     let all: Vec<(&str, Option<DecodeError>)> = vec![
         ("a section longer than the rest", bent(&entries, section + 4, u32_at(u32::MAX))),
-        ("a section of no length", bent(&entries, section + 4, u32_at(0))),
+        ("an empty section", bent(&entries, section + 4, u32_at(0))),
         ("flags", bent(&entries, section, u32_at(1 | 1 << 16))),
         ("an unknown kind", bent(&entries, section, u32_at(0x7fff))),
         ("a group", bent(&entries, section + 8, u32_at(1))),
-        ("the most entries", bent(&entries, content + 24, u32_at(u32::MAX))),
+        ("the maximum count", bent(&entries, content + 24, u32_at(u32::MAX))),
         ("no entries", bent(&entries, content + 24, u32_at(0))),
         ("another codec", bent(&entries, content + 28, u32_at(1))),
         ("a payload that ends before it begins", bent(&entries, content + 40, u32_at(2))),
         ("a payload beyond the bodies", bent(&entries, content + 40, u32_at(u32::MAX))),
-        ("less than the bodies", bent(&entries, content + 40, u32_at(3))),
-        ("an index that is none", bent(&entries, content, |b| b[..8].fill(0xff))),
+        ("unused body bytes", bent(&entries, content + 40, u32_at(3))),
+        ("an index above the maximum", bent(&entries, content, |b| b[..8].fill(0xff))),
         (
             "a run past the last index",
             bent(&entries, content, |b| {
@@ -295,12 +295,12 @@ fn markers_stand_in_a_page_of_their_own() {
     for end in 8192..8192 + 3 * PAGE {
         let at = marker_offset(end);
         assert!(at.is_multiple_of(PAGE) && at >= end, "{end}");
-        assert!(at == end || at >= end + 40, "{end}: over the zero head");
-        assert!(at < end + PAGE + 40, "{end}: further away than it must be");
+        assert!(at == end || at >= end + 40, "{end}: overlaps the zero header");
+        assert!(at < end + PAGE + 40, "{end}: unnecessarily far");
     }
 }
 
-/// Where blocks are larger than a page, what is written behind a marker must not touch its block.
+/// If blocks are larger than a page, writes after a marker must not touch the marker's block.
 #[test]
 fn a_marker_that_fills_its_block_says_the_same() {
     let mut state = LogState::new(1);
@@ -316,21 +316,21 @@ fn a_marker_that_fills_its_block_says_the_same() {
             pad_to_block(&mut bytes, at, block);
             let end = at + bytes.len() as u64;
             assert_eq!(end, padded_end(at, plain.len() as u64, block));
-            assert_eq!(bytes == plain, block == PAGE, "{at}: a page needs no filling");
+            assert_eq!(bytes == plain, block == PAGE, "{at}: only large blocks are padded");
             assert!(block == PAGE || end.is_multiple_of(block), "{at}: ends at {end}");
             let len = plain.len() as u64 + SECTION_HEADER_LEN as u64 + block;
             assert!(bytes.len() as u64 <= len, "{at}: more than one block longer");
             seal(&mut bytes, HeaderParams { marker: true, ..PLACE });
             let head = read(&bytes).expect("valid");
             assert!(verify_bodies(&head, &bytes).is_ok());
-            let changes = changes_of_batch(&head, &bytes).expect("known");
+            let changes = changes_of_batch(&head, &bytes).expect("decodes");
             assert_eq!(*changes, *changes_of_ops(&hard_state_ops(&state)));
         }
     }
 }
 
-/// Makes a batch of any bytes: heads of sections at some places, as `(at, kind, len)`, and the lengths of all
-/// sections and of the bodies.
+/// Turns arbitrary bytes into a batch. Writes a section header for each `(at, kind, len)`, and
+/// stores `lens` as the lengths of the sections and the bodies.
 pub(super) fn with_sections(
     mut bytes: Vec<u8>,
     kinds: &[(usize, u16, u32)],

@@ -1,7 +1,7 @@
 //! Runs the reader's section parser on a batch before it is written.
 //!
 //! A batch with a valid checksum that the reader rejects makes the whole directory unreadable, so
-//! the writer must refuse it first. Pure.
+//! the writer must refuse it first.
 
 use super::{BatchHeader, Sections, groups::read::GroupSections};
 

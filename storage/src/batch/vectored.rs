@@ -1,7 +1,7 @@
-//! An encoded batch in pieces: a long payload is not copied, it stays where its owner has it.
+//! An encoded batch that references large payloads instead of copying them.
 //!
-//! Above: `stream`, which writes the pieces with one call; `read::recent`, which keeps them for readers.
-//! Below: memory.
+//! `stream` writes the slices with one vectored write, and `read::batch_cache` keeps them for
+//! readers.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,20 +9,21 @@ use bytes::Bytes;
 
 use super::LARGE_BATCH_LEN;
 
-/// Most pieces of one batch: systems take 1024 with one call.
+/// The maximum number of referenced payloads per batch. Each adds two slices, and a vectored write
+/// accepts at most 1024.
 const LONG_MAX: usize = 256;
 
-/// Whether a payload is written from where it is.
+/// Returns whether a payload is large enough to be referenced instead of copied.
 pub(crate) fn is_large_payload(payload: &Bytes) -> bool {
     payload.len() >= LARGE_BATCH_LEN
 }
 
-/// A batch that is to be written, and what stands behind it.
+/// A batch that is ready to be written, plus any trailing bytes for the same write.
 #[derive(Debug, Default)]
 pub(crate) struct EncodedBatch {
-    /// Everything but the long payloads.
+    /// All bytes except the referenced payloads.
     rest: Vec<u8>,
-    /// The long payloads, in order, each with the length of `rest` before it.
+    /// The referenced payloads in order, each with the offset in `rest` at which it belongs.
     long: Vec<(usize, Bytes)>,
     len: usize,
 }
@@ -34,23 +35,24 @@ impl From<Vec<u8>> for EncodedBatch {
 }
 
 impl EncodedBatch {
-    /// Bytes of all pieces.
+    /// Returns the total length, including referenced payloads.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// Everything before the first long payload: the head and the sections at least.
+    /// Returns the copied bytes, which start with the header and all sections. Offsets match those
+    /// in the batch only up to the first referenced payload.
     pub(crate) fn prefix_mut(&mut self) -> &mut [u8] {
         &mut self.rest
     }
 
-    /// Adds a copy of `bytes`.
+    /// Appends a copy of `bytes`.
     pub(crate) fn extend(&mut self, bytes: &[u8]) {
         self.rest.extend_from_slice(bytes);
         self.len += bytes.len();
     }
 
-    /// Adds a payload, and copies it only where it is short.
+    /// Appends a payload, by reference if it is large and the slice limit allows it.
     pub(crate) fn payload(&mut self, payload: &Bytes) {
         if !is_large_payload(payload) || self.long.len() == LONG_MAX {
             return self.extend(payload);
@@ -59,26 +61,26 @@ impl EncodedBatch {
         self.len += payload.len();
     }
 
-    /// Adds zeros up to `len` bytes.
+    /// Pads the batch with zeros to `len` bytes.
     ///
     /// # Panics
-    /// Where there are more already.
+    /// If it is already longer than `len`.
     pub(crate) fn fill_to(&mut self, len: usize) {
-        let more = len.checked_sub(self.len).expect("a batch only grows");
+        let more = len.checked_sub(self.len).expect("padding cannot shorten a batch");
         self.rest.resize(self.rest.len() + more, 0);
         self.len = len;
     }
 
-    /// All of a batch that is shorter than [`LARGE_BATCH_LEN`].
+    /// Returns the bytes of a batch that is shorter than [`LARGE_BATCH_LEN`].
     ///
     /// # Panics
-    /// Where it has a long payload.
+    /// If the batch references a payload.
     pub(crate) fn as_contiguous(&self) -> &[u8] {
-        assert!(self.long.is_empty(), "{} bytes are not short", self.len);
+        assert!(self.long.is_empty(), "a batch of {} bytes is not contiguous", self.len);
         &self.rest
     }
 
-    /// Everything in one piece.
+    /// Converts the batch to one buffer, copying any referenced payloads.
     pub(crate) fn into_vec(self) -> Vec<u8> {
         if self.long.is_empty() {
             return self.rest;
@@ -90,7 +92,7 @@ impl EncodedBatch {
         all
     }
 
-    /// Hands `before` and then the pieces to `write`, in order.
+    /// Calls `write` with `before` followed by the slices of the batch.
     pub(crate) fn with_slices<T>(&self, before: &[u8], write: impl FnOnce(&[&[u8]]) -> T) -> T {
         if before.is_empty() && self.long.is_empty() {
             return write(&[&self.rest]);
@@ -106,7 +108,7 @@ impl EncodedBatch {
         write(&pieces)
     }
 
-    /// The first `len` bytes, to be kept.
+    /// Converts the first `len` bytes to the form that the batch cache stores.
     #[inline(always)]
     pub(crate) fn into_cached(mut self, len: usize) -> CachedBytes {
         if self.long.is_empty() {
@@ -126,11 +128,11 @@ impl EncodedBatch {
     }
 }
 
-/// A batch that was written, in memory.
+/// The in-memory copy of a written batch.
 #[derive(Clone, Debug)]
 pub(crate) enum CachedBytes {
     Contiguous(Bytes),
-    /// Its length, and its pieces. Who reads it first puts them together.
+    /// The total length and the slices. [`Self::contiguous`] concatenates them on first use.
     Vectored(usize, Arc<Mutex<Vec<Bytes>>>),
 }
 
@@ -142,7 +144,7 @@ impl CachedBytes {
         }
     }
 
-    /// The head with its sections, and what follows them up to the first long payload.
+    /// Returns the first slice, which includes at least the header and the sections.
     pub(crate) fn prefix(&self) -> Bytes {
         match self {
             Self::Contiguous(bytes) => bytes.clone(),
@@ -152,7 +154,7 @@ impl CachedBytes {
         }
     }
 
-    /// A payload of the batch, which has `len` bytes at `from`. None where no piece has all of them.
+    /// Returns the `len` bytes at offset `from`, or `None` if no single slice contains them.
     pub(crate) fn payload(&self, mut from: usize, len: usize) -> Option<Bytes> {
         let of = |piece: &Bytes, from| {
             let to = usize::checked_add(from, len).filter(|to| *to <= piece.len())?;
@@ -171,7 +173,7 @@ impl CachedBytes {
         }
     }
 
-    /// The whole batch, padding included.
+    /// Returns the complete batch, including padding, as one buffer.
     pub(crate) fn contiguous(&self) -> Bytes {
         match self {
             Self::Contiguous(bytes) => bytes.clone(),
@@ -227,7 +229,7 @@ mod tests {
         );
         let whole = held.clone().contiguous();
         assert_eq!(whole, copy[..copy.len() - 3]);
-        assert_eq!(whole.as_ptr(), held.contiguous().as_ptr(), "put together once");
+        assert_eq!(whole.as_ptr(), held.contiguous().as_ptr(), "concatenated only once");
     }
 
     #[test]

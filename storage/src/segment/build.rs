@@ -1,13 +1,12 @@
-//! Builds segment files: every one begins with the same parts, whoever makes it.
+//! Writes the initial contents of a segment file, for `write::successor` and `repair::build`.
 //!
 //! ```text
-//!   header ×2 │ State as of P │ batches after P │ marker │ zeros
+//!   header ×2 │ State │ copied batches │ marker │ zeros
 //! ```
 //!
-//! The file stands in `tmp/`. It counts once its bytes are synced and it has its name: both are up to the
-//! caller, who knows what rests on them.
-//!
-//! Above: `write::successor`, `repair::build`. Below: `batch`, `header`, `fs`.
+//! State describes the log at the predecessor's sealed length, and the batches after that point are
+//! copied. The file is built in `tmp/`. It becomes part of the log only after the caller syncs and
+//! renames it.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -27,21 +26,22 @@ use crate::{
     },
 };
 
-/// A file in `tmp/` that is to become a segment.
+/// A file in `tmp/` that will become a segment.
 #[derive(Debug)]
 pub(crate) struct BlankFile {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn File>,
-    /// How far its blocks were written before.
+    /// The length of the file's preallocated space.
     pub(crate) len: u64,
-    /// It was a segment before: anything may stand where zeros would be. See `stream::spares`.
+    /// Whether the file held an earlier segment, and so has stale data instead of zeros. See
+    /// `stream::file_pool`.
     pub(crate) recycled: bool,
-    /// What stands there, once somebody has read it.
+    /// The checksums of the stale data, once it has been read.
     pub(crate) page_checksums: Option<Arc<PageChecksums>>,
 }
 
 impl BlankFile {
-    /// An empty file, in the place of one that was left behind.
+    /// Creates an empty file, replacing any leftover file with the same name.
     ///
     /// # Errors
     /// `Io`, `Full`.
@@ -49,7 +49,7 @@ impl BlankFile {
         let path = || fs.root().join(Dir::Tmp.name()).join(&name);
         let created = match fs.create(Dir::Tmp, &name) {
             Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
-                // DURABILITY: none needed: nobody relies on a name in tmp/.
+                // DURABILITY: no sync, because recovery does not depend on any name in tmp/.
                 fs.unlink(Dir::Tmp, &name).map_err(|e| Error::io("remove", path(), e))?;
                 fs.create(Dir::Tmp, &name)
             }
@@ -59,11 +59,11 @@ impl BlankFile {
         Ok(Self { name, file, len: 0, recycled: false, page_checksums: None })
     }
 
-    /// Reads what stands in a file that was used before, for the end marks of the next segment in it. None
-    /// is known where `go_on` ends that.
+    /// Computes the checksums of a recycled file's stale data, for the new segment's end marks.
+    /// They remain unknown if the callback returns `false` to cancel the read.
     ///
     /// # Errors
-    /// `Io`: the file is of no use.
+    /// `Io`. The file must not be used afterwards.
     pub(crate) fn read_page_checksums(
         &mut self,
         fs: &dyn Fs,
@@ -79,40 +79,40 @@ impl BlankFile {
     }
 }
 
-/// A segment file in the making.
+/// A segment file that is being built.
 pub(crate) struct NewSegment<'a> {
     fs: &'a dyn Fs,
     file: Arc<dyn File>,
-    /// What messages call it.
+    /// The path to use in error messages.
     path: PathBuf,
-    /// How far its blocks were written before.
+    /// The length of the file's preallocated space.
     len: u64,
     page_checksums: Option<Arc<PageChecksums>>,
     header: SegmentHeader,
-    /// Sequence of the last batch before P: all that is known to be durable.
+    /// The last sequence number known to be durable: that of the predecessor's last sealed batch.
     durable: u64,
-    /// Sequence and end of the last batch.
+    /// The sequence number of the last batch. `end` is that batch's end offset.
     seq: u64,
     end: u64,
     /// The offset of the first batch that the reader would reject.
     undecodable: Option<u64>,
 }
 
-/// A segment file that is complete, but not synced yet.
+/// A segment file that is complete but not yet synced.
 pub(crate) struct BuiltSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
-    /// How far its blocks were written.
+    /// The length of the file's preallocated space.
     pub(crate) preallocated_len: u64,
 }
 
 impl<'a> NewSegment<'a> {
-    /// Begins with State. Of `header`, `finish` fills in what is not known yet. `seq` is that of the last
-    /// batch before P.
+    /// Starts the segment by writing the encoded `state`. `seq` is the sequence number of the
+    /// predecessor's last sealed batch. [`Self::finish`] sets the remaining fields of `header`.
     ///
     /// # Errors
-    /// `Io`, `Full`; so all that follow.
+    /// `Io` or `Full`, as for every method that writes.
     pub(crate) fn begin(
         fs: &'a dyn Fs,
         (blank, path): (&BlankFile, PathBuf),
@@ -138,17 +138,17 @@ impl<'a> NewSegment<'a> {
         Ok(new)
     }
 
-    /// End of the last batch.
+    /// Returns the end offset of the last batch.
     pub(crate) const fn end(&self) -> u64 {
         self.end
     }
 
-    /// Sequence of the last batch.
+    /// Returns the sequence number of the last batch.
     pub(crate) const fn seq(&self) -> u64 {
         self.seq
     }
 
-    /// Gives a batch its place behind the last one. It is written afterwards, alone or with others.
+    /// Seals a batch for the next free offset. The caller writes it later, possibly with others.
     pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
         self.seal(batch, seq, false);
     }
@@ -164,19 +164,20 @@ impl<'a> NewSegment<'a> {
         self.header.batch_max = self.header.batch_max.max(len);
     }
 
-    /// Writes batches that have their place from `offset` on.
+    /// Writes consecutive batches whose assigned offsets start at `offset`.
     pub(crate) fn write(&self, batches: &[u8], offset: u64) -> Result<()> {
         write_full(&*self.file, batches, offset).map_err(|e| self.io(e))
     }
 
-    /// The marker, zeros up to where `room` says for its end, and the headers.
+    /// Writes the marker, the zero fill and both header copies. The callback maps the marker's end
+    /// offset to the length to preallocate.
     pub(crate) fn finish(
         mut self,
         mut marker: Vec<u8>,
         room: impl FnOnce(u64) -> u64,
     ) -> Result<BuiltSegment> {
         let (before, at) = (self.end, marker_offset(self.end));
-        // So that no batch is written to a block with State, or with a header.
+        // Padding keeps later batches out of the blocks that hold State and the segment header.
         pad_to_block(&mut marker, at, self.fs.block());
         self.end = at;
         self.seal(&mut marker, self.seq, true);
@@ -190,7 +191,8 @@ impl<'a> NewSegment<'a> {
         let zeros = |from, to| fill(&*self.file, from, to).map_err(|e| self.io(e));
         let mut written = end;
         if self.header.recycled {
-            // The zero heads before and behind the marker, the end mark, and the rest of both pages.
+            // Overwrite the stale data before the marker, and after it up to the end of the page
+            // that holds the end mark. Readers expect zero headers in both places.
             zeros(before, at)?;
             written = untouched_from(end);
             zeros(end, written)?;

@@ -1,6 +1,5 @@
-//! What the bytes of a batch say, whether its segment is of one log or of many groups.
-//!
-//! Above: `scan`, `walk`, `evidence`, which need not know which of the two it is. Below: the two codecs. Pure.
+//! Selects the single-log or the multi-group codec for a segment's batches, so that `scan`, `walk`
+//! and `evidence` can handle both formats with the same code.
 
 use crate::{
     batch::{
@@ -17,34 +16,35 @@ use crate::{
     segment::scan::ReadContext,
 };
 
-/// What a batch of State says.
+/// The contents of one State batch.
 #[derive(Clone, Debug)]
 pub(crate) struct DecodedState {
-    /// Of some groups; in a log of its own, of that alone.
+    /// The rows in this batch. A single log has one, for group 0.
     pub(crate) rows: Vec<StateRow<LogState>>,
-    /// What is said once, in the last batch of State.
+    /// The shared state, which is present only in the last batch of State.
     pub(crate) shared: Option<SharedState>,
 }
 
 impl DecodedState {
-    /// What it says of group 0.
+    /// Returns the state of group 0, or the default if this batch has no row for it.
     pub(crate) fn group0(self) -> LogState {
         let own = self.rows.into_iter().find(|row| row.number == 0);
         own.map(|row| row.state).unwrap_or_default()
     }
 }
 
-/// What is wrong with the bodies of a batch whose head checks.
+/// The corrupt bodies of a batch whose header is valid.
 #[derive(Clone, Debug)]
 pub(crate) struct BadBodies {
     pub(crate) payloads: Vec<BadPayload>,
-    /// Groups with a slot whose value does not check.
+    /// The groups with a slot value that fails its CRC.
     pub(crate) slots: Vec<GroupNumber>,
 }
 
-/// In each, `bytes` is the whole batch, its head CRC checked.
+/// In these methods, `bytes` is a complete batch whose header CRC has been verified. They return
+/// `DecodeError::Malformed` if a section violates the format.
 impl ReadContext {
-    /// Whether all bodies of a batch check. Where it brings one run of entries and nothing else, it says which.
+    /// Verifies all bodies of a batch. If it is a [`PlainAppend`], returns it in decoded form.
     pub(super) fn verify_bodies(
         &self,
         head: &BatchHeader,
@@ -57,8 +57,7 @@ impl ReadContext {
         Ok(run.map(|run| PlainAppend { number: 0, link: 0, run }))
     }
 
-    /// # Errors
-    /// `DecodeError::Malformed` where it is no State; so all that follow, where no writer writes what it says.
+    /// Decodes a State batch. Any other batch is `DecodeError::Malformed`.
     pub(super) fn state(
         &self,
         head: &BatchHeader,

@@ -1,6 +1,7 @@
-//! What proves, or does not prove, that the bytes missing at X were durable.
+//! Collects evidence of whether the bytes at the end of a segment's valid data were once durable.
 //!
-//! Above: `walk`. Below: `scan`, `verdict`. Reads only.
+//! `walk` calls this module when a scan stops. It reads the rest of the file and passes its
+//! findings to the decision table in `verdict`. It never writes.
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
@@ -21,21 +22,21 @@ use crate::{
     },
 };
 
-/// A place where no valid batch of the expected sequence stands, or one with bad bodies.
+/// A position at which the expected batch is missing, invalid or has corrupt bodies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SuspectPoint {
     pub(crate) valid_end: u64,
-    /// A zero head stands at X.
+    /// Whether the bytes at `valid_end` are a zero header.
     pub(crate) zero_header: bool,
-    /// The sequence that was expected.
+    /// The expected sequence number.
     pub(crate) seq: u64,
-    /// State was read before.
+    /// Whether all of State has been read.
     pub(crate) state_read: bool,
-    /// The last batch changed a promise, and its marker has not come yet.
+    /// Whether a marker must follow, because the last batch was State or changed the hard state.
     pub(crate) marker_due: bool,
 }
 
-/// The verdict on X and what was seen beyond.
+/// The verdict on a [`SuspectPoint`], and the data found after it.
 #[derive(Debug)]
 pub(crate) struct Classification {
     pub(crate) row: Row,
@@ -45,18 +46,19 @@ pub(crate) struct Classification {
 }
 
 impl SegmentFile {
-    /// The verdict on a suspect place, where the file is read as for [`Self::read_context`].
+    /// Classifies a suspect point. `sealed` is as for [`Self::read_context`].
     pub(crate) fn classify(&self, sealed: Option<u64>, at: SuspectPoint) -> Result<Classification> {
         let frame = self.read_context(sealed);
         let end = frame.end;
         let born_end = self.header.initial_synced_len;
         let before_born_end = at.valid_end < born_end || !at.state_read;
         let before_sealed_end = sealed.is_some() && at.valid_end < end;
-        // What was stated durable needs no more proof: the first head behind X is enough then.
+        // If the position is already known to be durable, the search can stop at the first later
+        // header.
         let stated = before_born_end || before_sealed_end;
         let rest = if stated { TailContent::Other(end) } else { self.rest(&frame, at)? };
         let known = match rest {
-            // Where old bytes may stand, nobody knows which of them are a loss.
+            // In a recycled file, nonzero bytes may be stale data, so they do not count as dropped.
             TailContent::Other(content) if !self.header.recycled => content,
             _ => at.valid_end,
         };
@@ -73,7 +75,7 @@ impl SegmentFile {
         }
         beyond.resume_at = self.after_markers(sealed, at, &beyond)?;
         let untouched = match rest {
-            // A writer gives a file a whole number of pages; at any other length it was cut.
+            // A writer only creates files of whole pages, so any other length means truncation.
             TailContent::Zeros => self.len.is_multiple_of(PAGE),
             TailContent::AsMarked => true,
             TailContent::Unsummed => beyond.newest.is_none_or(|seq| seq < at.seq),
@@ -120,8 +122,9 @@ impl SegmentFile {
         }
     }
 
-    /// Returns whether only padding and one marker appear to lie between X and the initial synced
-    /// length. No later batch confirms this, so the walk goes on to report an unproven tail.
+    /// Returns whether only padding and one marker appear to lie between the end of valid data and
+    /// the initial synced length. No later batch confirms this, so the walk then reports an
+    /// unproven tail.
     fn is_initial_marker_next(&self, at: SuspectPoint) -> Result<bool> {
         let (marker, end) = (marker_offset(at.valid_end), self.header.initial_synced_len);
         let io = |e| self.io(e);
@@ -140,7 +143,7 @@ impl SegmentFile {
         Ok(is_recognizable || end - marker <= PAGE)
     }
 
-    /// What stands from X to the end of the file.
+    /// Examines the bytes from the end of valid data to the end of the file.
     fn rest(&self, frame: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
         let io = |e| self.io(e);
         if at.zero_header
@@ -159,8 +162,8 @@ impl SegmentFile {
         Ok(if empty { TailContent::Zeros } else { TailContent::Other(content) })
     }
 
-    /// The end mark behind the zero head at X, if it is that of the last batch. One that states a sum has
-    /// nothing but zeros behind it in its page.
+    /// Returns the end mark after the zero header, if it belongs to the last valid batch. A mark
+    /// with a checksum is accepted only if the rest of its page is zero.
     fn end_mark(&self, frame: &ReadContext, at: SuspectPoint) -> std::io::Result<Option<EndMark>> {
         let (from, to) =
             (at.valid_end + BATCH_HEADER_LEN as u64, untouched_from(at.valid_end).min(frame.end));
@@ -172,38 +175,38 @@ impl SegmentFile {
     }
 }
 
-/// What stands from X to the end of the file.
+/// The contents of a file after the end of valid data.
 enum TailContent {
-    /// Nothing but zeros.
+    /// Only zeros.
     Zeros,
-    /// The end mark of the last batch, and behind it what that says.
+    /// The last batch's end mark, followed by pages that match its checksum.
     AsMarked,
-    /// The end mark of the last batch, which does not say what stands behind it.
+    /// The last batch's end mark, which has no checksum of the following pages.
     Unsummed,
-    /// Anything else, up to this offset.
+    /// Anything else. The offset is the end of the data that is known to be present.
     Other(u64),
 }
 
-/// What the search from X on found.
+/// The results of searching a file from the end of valid data onward.
 #[derive(Debug, Default)]
 pub(crate) struct TailScan {
-    /// Valid heads.
+    /// The number of valid batch headers.
     pub(crate) header_count: u64,
-    /// The highest sequence of a valid head or end mark.
+    /// The highest sequence number in a valid header or end mark.
     newest: Option<u64>,
-    /// End of the last byte other than zero, or of the last valid batch.
+    /// The end offset of the last nonzero byte or of the last batch with a valid header.
     pub(crate) end: u64,
-    /// The head that states the highest sequence durable: its offset, and that sequence.
+    /// The offset of the header with the highest `durable` field, and that field's value.
     pub(crate) durable: Option<(u64, u64)>,
     /// The offset at which reading continues if only markers are missing.
     pub(crate) resume_at: Option<u64>,
-    /// The valid head at X itself, whose sequence is another one or whose bodies are bad.
+    /// A batch exactly at the end of valid data, with a wrong sequence number or corrupt bodies.
     pub(crate) at_valid_end: Option<FoundBatch>,
-    /// The first valid head strictly after X.
+    /// The first batch with a valid header strictly after the end of valid data.
     pub(crate) first: Option<FoundBatch>,
-    /// What the heads say of promises, in their order.
+    /// The hard state changes and the group creations and removals found, in file order.
     pub(crate) hard_state_changes: Vec<GroupChanges>,
-    /// Groups that wrote there, or of which a marker there says that they wrote.
+    /// The groups that wrote the batches found, or that a marker found lists as having written.
     pub(crate) groups: BTreeSet<GroupNumber>,
 }
 

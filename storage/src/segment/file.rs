@@ -1,7 +1,6 @@
-//! One segment file as it is found: its header, its length, and up to where it is read.
+//! Opens an existing segment file read-only and validates its header.
 //!
-//! Above: `walk`, which reads its batches, and whoever opens a segment that it did not make. Below:
-//! `header`, the `Fs`. Reads only.
+//! `walk` reads the batches of the resulting [`SegmentFile`].
 
 use std::{
     path::{Path, PathBuf},
@@ -23,7 +22,7 @@ use crate::{
     },
 };
 
-/// Nothing of a segment lies at or beyond this offset (FORMAT.md, "Limits").
+/// Readers ignore all bytes from this offset on. See "Limits" in `docs/format.md`.
 const SEGMENT_LEN_MAX: u64 = 4 << 30;
 
 /// An open segment file with its header.
@@ -33,14 +32,14 @@ pub(crate) struct SegmentFile {
     pub(crate) path: PathBuf,
     pub(crate) header: SegmentHeader,
     pub(crate) len: u64,
-    /// Which of the two copies of the header check: one is enough.
+    /// Whether each of the two header copies is valid. One valid copy is enough.
     pub(crate) copies: [bool; 2],
     /// The sequence of the last batch as the successor records it, if known.
     pub(crate) last_seq: Option<u64>,
 }
 
 impl SegmentFile {
-    /// Opens segment `id` of a log that has no groups, and reads its header.
+    /// Opens segment `id` and reads its header. Rejects the multi-group format as `NewerFormat`.
     ///
     /// # Errors
     /// `NewerFormat`, `Corrupt`, `Io`.
@@ -52,7 +51,7 @@ impl SegmentFile {
         Ok(found)
     }
 
-    /// Opens segment `id` and reads its header.
+    /// Opens segment `id` in either format and reads its header.
     ///
     /// # Errors
     /// `NewerFormat`, `Corrupt`, `Io`.
@@ -90,19 +89,19 @@ impl SegmentFile {
         Self { last_seq: record.map(|record| record.last_seq), ..self }
     }
 
-    /// What reading its batches needs to know; up to `sealed`, the P of its successor, where that is
-    /// known.
+    /// Returns the parameters for reading this segment's batches. `sealed` is the sealed length
+    /// from the successor's header, if known; reading stops there.
     pub(crate) fn read_context(&self, sealed: Option<u64>) -> ReadContext {
-        // A segment is shorter than that: what lies beyond is no writer's, and a file that somebody
-        // made large with a hole would take hours to read.
+        // No writer produces a segment longer than the limit, and a huge sparse file would take
+        // hours to read.
         let end = sealed.unwrap_or(self.len).min(self.len).min(SEGMENT_LEN_MAX);
         ReadContext::of(&self.header, end)
     }
 
-    /// The State batch alone; `sealed` as for [`Self::read_context`].
+    /// Reads only the State batch. `sealed` is as for [`Self::read_context`].
     ///
     /// # Errors
-    /// `Corrupt` where it is not there or bad; `Io`.
+    /// `Corrupt` if State is missing or invalid; `Io`.
     pub(crate) fn state(&self, sealed: Option<u64>) -> Result<LogState> {
         let born = Evidence::BornEnd(self.header.initial_synced_len);
         let bad = || Error::corrupt(&self.path, BATCHES_OFFSET, Reason::State, born);
@@ -115,7 +114,7 @@ impl SegmentFile {
         decode_state(&at.header, bytes).ok().flatten().ok_or_else(bad)
     }
 
-    /// Sequence that State carries, one below that of the first batch.
+    /// Returns the sequence number of State, which is one less than that of the next batch.
     pub(crate) fn first_seq(&self) -> u64 {
         self.header.predecessor.map_or(0, |p| p.last_seq)
     }
@@ -125,7 +124,7 @@ impl SegmentFile {
     }
 }
 
-/// Refuses a segment that has features which this reader does not know.
+/// Returns the error for a segment whose version or features this reader does not support.
 fn newer(path: &Path, (major, minor): (u16, u16), features: u64) -> Error {
     Error::NewerFormat {
         path: path.to_path_buf(),

@@ -1,40 +1,40 @@
-//! The header of a segment ↔ bytes. Pure.
+//! Encodes and decodes the segment header.
 //!
-//! It stands twice, at offset 0 and at 4096, each copy within one sector; either valid copy serves,
-//! two valid ones must be equal, both bad is corruption. Batches begin at [`BATCHES_OFFSET`].
-//! (FORMAT.md, "Segment header".)
+//! The header is stored at offsets 0 and 4096, and each copy fits in one sector. One valid copy is
+//! enough. The segment is corrupt if neither is valid or if two valid copies differ. Batches start
+//! at [`BATCHES_OFFSET`]. See "Segment header" in `docs/format.md`.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{batch::PAGE, entry::LogId, layout::SegmentId};
 
-/// Offset of the first batch.
+/// The offset of the first batch.
 pub(crate) const BATCHES_OFFSET: u64 = 8192;
-/// Bytes of one copy, CRC included.
+/// The length of one header copy, including its CRC.
 pub(crate) const HEADER_LEN: usize = 136;
-/// First bytes of a segment.
+/// The first bytes of every segment.
 pub(crate) const SEGMENT_MAGIC: [u8; 8] = *b"hardlog\n";
-/// Format written by this version.
+/// The major format version that this release writes.
 pub(crate) const FORMAT_MAJOR: u16 = 1;
-/// Minor format written by this version; a reader of the same major reads every minor.
+/// The minor format version that this release writes. Readers accept any minor version.
 pub(crate) const FORMAT_MINOR: u16 = 0;
-/// No batch is longer: half of the largest segment that can be configured.
+/// The upper bound for `batch_max`: half of the largest configurable segment size.
 const BATCH_LEN_MAX: u64 = 512 << 20;
 /// CRC-32/IEEE.
 const CHECKSUM_CRC32: u16 = 1;
-/// Bit of the compatible features: see [`SegmentHeader::recycled`].
+/// The compatible feature bit for [`SegmentHeader::recycled`].
 const REUSED: u64 = 1;
-/// Bit of the incompatible features: see [`SegmentHeader::groups`].
+/// The incompatible feature bit for [`SegmentHeader::groups`].
 pub(crate) const GROUPS: u64 = 1;
 
-/// What a segment says of the one before it.
+/// A segment's record of the previous segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Predecessor {
     pub(crate) id: SegmentId,
     pub(crate) salt: u64,
-    /// P: all before this offset was durable there; nothing beyond it counts any more.
+    /// The bytes before this offset were durable. Later bytes are not part of the log.
     pub(crate) sealed_len: u64,
-    /// Sequence of the last batch before P.
+    /// The sequence number of the last batch before `sealed_len`.
     pub(crate) last_seq: u64,
 }
 
@@ -43,18 +43,18 @@ pub(crate) struct Predecessor {
 pub(crate) struct SegmentHeader {
     pub(crate) log_id: LogId,
     pub(crate) id: SegmentId,
-    /// Seeds every head CRC of the segment. Never printed, never sent.
+    /// A random seed for the segment's batch header CRCs. It is never printed or sent to peers.
     pub(crate) salt: u64,
-    /// Nanoseconds since 1970; for people only.
+    /// The creation time in nanoseconds since 1970. Informational only.
     pub(crate) created: u64,
-    /// Largest batch that may stand in this segment, in bytes.
+    /// The maximum length of a batch in this segment, in bytes.
     pub(crate) batch_max: u64,
     pub(crate) predecessor: Option<Predecessor>,
-    /// All before this offset was synced before the file got its name.
+    /// The bytes before this offset were synced before the file was renamed into the log.
     pub(crate) initial_synced_len: u64,
-    /// The file held an older segment before: bytes of that may stand behind the last batch.
+    /// Whether the file held an earlier segment, whose stale data may follow the last batch.
     pub(crate) recycled: bool,
-    /// Each section says which group it is of: see `batch::groups`.
+    /// Whether batches use the multi-group format; see `batch::groups`.
     pub(crate) groups: bool,
 }
 
@@ -66,14 +66,14 @@ pub(crate) const fn rewrite_len_max(batch_max: u64, groups: bool) -> u64 {
     if groups { BATCH_LEN_MAX + (1 << 20) } else { batch_max }
 }
 
-/// Why two copies make no header.
+/// The reason that a segment header cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderError {
-    /// Neither copy checks.
+    /// Neither copy is valid.
     Both,
-    /// Both check and differ.
+    /// Both copies are valid, but they differ.
     Differ,
-    /// Written by a newer version: major, minor, or a feature this version does not know.
+    /// The header has an unknown major version, checksum type or required feature.
     Newer { major: u16, minor: u16, incompat: u64 },
 }
 
@@ -83,14 +83,14 @@ impl SegmentHeader {
         rewrite_len_max(self.batch_max, self.groups)
     }
 
-    /// One copy.
+    /// Encodes one copy of the header.
     pub(crate) fn encode(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];
         out[..8].copy_from_slice(&SEGMENT_MAGIC);
         LE::write_u16(&mut out[8..10], FORMAT_MAJOR);
         LE::write_u16(&mut out[10..12], FORMAT_MINOR);
         LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
-        // 32..40: features, read-only compatible: none yet.
+        // Bytes 32..40 are the read-only compatible features. None are defined.
         LE::write_u64(&mut out[16..24], if self.recycled { REUSED } else { 0 });
         LE::write_u64(&mut out[24..32], if self.groups { GROUPS } else { 0 });
         out[40..56].copy_from_slice(&self.log_id.0);
@@ -113,14 +113,14 @@ impl SegmentHeader {
         out
     }
 
-    /// Which of the two copies in the front of a file check.
+    /// Returns whether each header copy in `front`, the start of a file, is valid.
     pub(crate) fn valid_copies(front: &[u8]) -> [bool; 2] {
         let second = front.get(usize::try_from(PAGE).expect("4096")..).unwrap_or_default();
         [decode_copy(front).is_ok(), decode_copy(second).is_ok()]
     }
 
-    /// The header whose copies stand in the first [`BATCHES_OFFSET`] bytes of a file (or fewer, where
-    /// the file is shorter).
+    /// Decodes the header from the first [`BATCHES_OFFSET`] bytes of a file, or from all of a
+    /// shorter file.
     pub(crate) fn decode(front: &[u8]) -> Result<Self, HeaderError> {
         let second = front.get(usize::try_from(PAGE).expect("4096")..).unwrap_or_default();
         match (decode_copy(front), decode_copy(second)) {
@@ -140,7 +140,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         return Err(HeaderError::Both);
     }
     let (major, minor) = (LE::read_u16(&copy[8..10]), LE::read_u16(&copy[10..12]));
-    // This version writes whatever it opens, so a feature that allows reading only refuses as well.
+    // Opening a log writes to it, so unknown read-only compatible features are rejected too.
     let features = LE::read_u64(&copy[24..32]);
     let incompat = features & !GROUPS | LE::read_u64(&copy[32..40]);
     if major != FORMAT_MAJOR || incompat != 0 || LE::read_u16(&copy[12..14]) != CHECKSUM_CRC32 {
@@ -159,7 +159,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
     });
     let reused = LE::read_u64(&copy[16..24]) & REUSED != 0;
     let groups = features & GROUPS != 0;
-    // So much may be allocated for a batch that is read: a damaged or forged limit is none.
+    // `batch_max` bounds the reader's allocations, so a forged value must not lift the limit.
     let batch_max = batch_max.min(BATCH_LEN_MAX);
     Ok(SegmentHeader {
         log_id,
@@ -210,7 +210,7 @@ mod tests {
             assert_eq!(
                 SegmentHeader::decode(&one),
                 Ok(header()),
-                "bit {bit}: the other copy serves"
+                "bit {bit}: the other copy is used"
             );
             one[4096 + bit / 8] ^= 1 << (bit % 8);
             assert_eq!(SegmentHeader::decode(&one), Err(HeaderError::Both), "bit {bit} in both");
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn a_limit_that_no_writer_states_allows_no_longer_batch() {
         let forged = SegmentHeader { batch_max: u64::MAX, ..header() };
-        let read = SegmentHeader::decode(&front(&forged, &forged)).expect("its checksum holds");
+        let read = SegmentHeader::decode(&front(&forged, &forged)).expect("valid checksum");
         assert_eq!(read, SegmentHeader { batch_max: BATCH_LEN_MAX, ..header() });
     }
 
@@ -230,7 +230,7 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&front(&header(), &other)), Err(HeaderError::Differ));
     }
 
-    /// The first release reads no header with any of these 16 bytes set, and names them.
+    /// The first release rejects a header with any bit set in bytes 24..40, and reports the bits.
     #[test]
     fn a_log_of_many_groups_says_so_where_older_releases_refuse_it() {
         let many = SegmentHeader { groups: true, ..header() };

@@ -20,7 +20,7 @@ use crate::{
     segment::{evidence::SuspectPoint, file::SegmentFile, scan::FoundBatch},
 };
 
-/// What the length of the newest segment says about lost data.
+/// The evidence of data loss that the length of the newest segment provides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LengthVerdict {
     /// Nothing suggests that the file was truncated.

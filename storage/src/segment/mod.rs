@@ -1,16 +1,19 @@
-//! One segment file: its header, its bytes, its end, how far its space is prepared.
+//! A segment file in an open log: writing, preallocation, sealing and memory mapping.
 //!
 //! ```text
-//!   0        4096     8192                    off            fence          len
-//!   │header  │header  │State│marker│batch│…   │ zeros written │ allocated?   │
+//!   0        4096     8192                    write offset   preallocated length   file length
+//!   │header  │header  │State│marker│batch│…   │ zero-filled  │ possibly allocated  │
 //! ```
 //!
-//! Above: `write`, the chain of segments. Below: `fs`. A segment knows positions, not Raft.
-//! INVARIANT: no batch is written beyond the fence: up to there the file has its space, and mostly zeros
-//! that were written before, so that a sync need not allocate blocks. The fence moves only after the call
-//! that prepares the space has returned.
-//! A sealed segment rests: its file may be closed between reads, so descriptors do not grow with a log.
-//! INVARIANT: a segment is mapped only after it was sealed and read whole in this process.
+//! `write` manages the chain of segments. A segment deals in byte offsets and knows nothing about
+//! Raft. A sealed segment's file may be closed between reads, so the number of open file
+//! descriptors does not grow with the log.
+//!
+//! INVARIANT: no batch is written past the preallocated length. That space is allocated and usually
+//! zero-filled, so a sync does not have to allocate blocks. The preallocated length grows only
+//! after the call that prepares the space has returned.
+//!
+//! INVARIANT: a segment is mapped only after it is sealed and this process has read all of it.
 
 pub(crate) mod build;
 pub(crate) mod codec;
@@ -41,39 +44,39 @@ use crate::{
     segment::{header::SegmentHeader, page_checksums::PageChecksums, scan::ReadContext},
 };
 
-/// Zeros given to the disk at once while batches are written as well.
+/// The size of one zero-fill write, small enough to interleave with batch writes.
 pub(crate) const FILL_STEP: u64 = 64 << 10;
-/// Most zeros prepared at once.
+/// The maximum number of bytes zero-filled in one step.
 const FILL_MAX: u64 = 1 << 20;
 
-/// A segment file that has its name.
+/// A segment file that has been renamed into the log directory.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
-    /// One past the last entry that stands in older segments, as State says; 0 where none does.
+    /// One past the last index stored in older segments according to State, or 0 if there is none.
     pub(crate) older_end: u64,
-    /// P, once there is a successor: nothing beyond counts.
+    /// The sealed length and the last sequence number before it. Set once a successor exists.
     sealed_end: OnceLock<(u64, u64)>,
     preallocated_len: AtomicU64,
     /// The length that this process has allocated; 0 before the first allocation.
     allocated: AtomicU64,
-    /// Held while space is prepared.
+    /// Serializes changes to the preallocated space.
     filling: Mutex<()>,
     map: OnceLock<Bytes>,
-    /// What stands behind the batches in a file that was used before, once somebody has read it.
+    /// The checksums of a recycled file's stale data, once it has been read.
     pub(crate) page_checksums: OnceLock<Arc<PageChecksums>>,
-    /// Made by this process: then it is known that everything before the fence was written once.
+    /// Whether this process created the segment, and so prepared all of its preallocated space.
     pub(crate) created_by_process: bool,
-    /// Trimmed, and without its name: nobody need begin to read it.
+    /// Whether the segment was trimmed and its name is being removed. The scrubber skips it.
     gone: AtomicBool,
-    /// A write, a sync or a read of it failed.
+    /// Whether a write, sync or read of the file has failed.
     suspect: AtomicBool,
 }
 
 impl Segment {
-    /// A segment whose space is prepared up to `fence`.
+    /// Creates a segment with the given `older_end` and preallocated length.
     pub(crate) fn new(
         header: SegmentHeader,
         (file, path): (Arc<dyn File>, PathBuf),
@@ -97,32 +100,32 @@ impl Segment {
         }
     }
 
-    /// Says that a write, a sync or a read of the file failed: some of its sectors may be bad.
+    /// Records that a write, sync or read failed, so the file may have bad sectors.
     pub(crate) fn mark_suspect(&self) {
         self.suspect.store(true, Ordering::Release);
     }
 
-    /// Whether something of it failed.
+    /// Returns whether [`Self::mark_suspect`] has been called.
     pub(crate) fn is_suspect(&self) -> bool {
         self.suspect.load(Ordering::Acquire)
     }
 
-    /// Says that the file is about to lose its name: those who read it ahead of need stop, all others
-    /// read on.
+    /// Prepares for the removal of the file's name. The scrubber stops, and the file is held
+    /// open so that other readers can continue.
     ///
     /// # Errors
-    /// `Io` where they could not: the name must stay.
+    /// `Io` if the file cannot be held open. The caller must then not remove it.
     pub(crate) fn mark_unlinked(&self) -> Result<()> {
         self.gone.store(true, Ordering::Release);
         self.file.hold().map_err(|e| Error::io("hold", &self.path, e))
     }
 
-    /// Whether the file has lost its name.
+    /// Returns whether [`Self::mark_unlinked`] has been called.
     pub(crate) fn is_unlinked(&self) -> bool {
         self.gone.load(Ordering::Acquire)
     }
 
-    /// The file, for another use. What is known of it is forgotten, its map let go.
+    /// Returns the file for recycling, and drops the segment's metadata and memory map.
     pub(crate) fn into_file(self) -> Arc<dyn File> {
         self.file
     }
@@ -131,33 +134,33 @@ impl Segment {
         self.header.id
     }
 
-    /// What reading its batches up to `end` needs to know.
+    /// Returns the parameters for reading this segment's batches up to offset `end`.
     pub(crate) fn read_context(&self, end: u64) -> ReadContext {
         ReadContext::of(&self.header, end)
     }
 
-    /// States that nothing beyond `end` counts any more, and the last sequence before it.
+    /// Records the sealed length `end` and the sequence number of the last batch before it.
     pub(crate) fn seal(&self, end: u64, last_seq: u64) {
         let _ = self.sealed_end.set((end, last_seq));
         self.only_read();
     }
 
-    /// The file is only read from now on.
+    /// Marks the file as read-only, which allows the file system layer to close it between reads.
     fn only_read(&self) {
         self.file.rest(Dir::Root, &segment_name(self.id()));
     }
 
-    /// P and the last sequence before it, once the segment is sealed.
+    /// Returns the sealed length and the last sequence number, if the segment is sealed.
     pub(crate) fn sealed(&self) -> Option<(u64, u64)> {
         self.sealed_end.get().copied()
     }
 
-    /// The mapped file, if it is mapped.
+    /// Returns the memory map, if there is one.
     pub(crate) fn mapped(&self) -> Option<&Bytes> {
         self.map.get()
     }
 
-    /// Maps the file. The caller has read it whole, and it is sealed.
+    /// Maps the file into memory. The segment must be sealed, and the caller must have read it all.
     pub(crate) fn map(&self) -> Result<()> {
         assert!(self.sealed().is_some(), "segment {} may still change", self.id());
         match self.file.map() {
@@ -170,18 +173,18 @@ impl Segment {
         }
     }
 
-    /// Writes the pieces behind each other, with one call; a short write is a failed one, never gone on with
-    /// in this file.
+    /// Writes `pieces` contiguously at `offset` with one call. A short write is treated as a
+    /// failure and is never resumed in this file.
     ///
     /// # Errors
-    /// `Io`, `Full`: what the file holds there is unknown.
+    /// `Io` or `Full`. The contents of the range are then unknown.
     ///
     /// # Panics
-    /// Beyond the fence.
+    /// If the write ends past the preallocated length.
     pub(crate) fn write(&self, pieces: &[&[u8]], offset: u64) -> Result<()> {
         let len = pieces.iter().map(|piece| piece.len()).sum::<usize>();
         let (end, fence) = (offset + len as u64, self.preallocated_len());
-        assert!(end <= fence, "write up to {end} beyond the fence {fence}");
+        assert!(end <= fence, "write end {end} exceeds the preallocated length {fence}");
         let written = match pieces {
             [all] => self.file.write_at(all, offset),
             _ => {
@@ -199,12 +202,12 @@ impl Segment {
         }
     }
 
-    /// What an end mark says of the pages from `offset` on, behind the last batch; 0 where that is not known.
+    /// Returns the end mark checksum of the stale pages from `offset` on, or 0 if it is unknown.
     pub(crate) fn tail_checksum(&self, offset: u64) -> u32 {
         self.page_checksums.get().map_or(0, |sums| sums.at(offset))
     }
 
-    /// How far the space is prepared.
+    /// Returns the offset up to which batches may be written.
     pub(crate) fn preallocated_len(&self) -> u64 {
         self.preallocated_len.load(Ordering::Acquire)
     }
@@ -230,22 +233,22 @@ impl Segment {
         Ok(unused)
     }
 
-    /// Prepares space by `step` bytes, 1 MiB at most, towards `len`. Called by the
-    /// writer and by the keeper.
+    /// Zero-fills up to `step` more bytes, at most 1 MiB, toward a total length of `len`. The
+    /// writer and the background worker both call this.
     ///
     /// # Errors
-    /// `Full` and its kin; the fence stays where it was.
+    /// `Full` or `Io`. The preallocated length is then unchanged.
     pub(crate) fn fill_step(&self, len: u64, step: u64) -> Result<()> {
         self.prepare(len, |from| {
             let to = len.min(from + step.min(FILL_MAX));
-            // DURABILITY: no sync: nothing relies on these zeros; a later fdatasync of batches covers them.
+            // DURABILITY: no sync. Nothing depends on the zeros; a later batch sync covers them.
             fill(&*self.file, from, to)?;
             Ok(to)
         })
     }
 
-    /// Prepares space up to `to` in a file of `len` bytes, and writes no zeros: the file reads as zeros there
-    /// all the same. The first sync of what is written there costs more.
+    /// Allocates `len` bytes and raises the preallocated length to `to` without zero-filling. The
+    /// space still reads as zeros, but the first sync of data written there is slower.
     ///
     /// # Errors
     /// As [`Self::fill_step`].
@@ -253,7 +256,7 @@ impl Segment {
         self.prepare(len, |from| Ok(to.max(from)))
     }
 
-    /// Gives the file `len` bytes of space, and moves the fence to where `fill` says.
+    /// Allocates `len` bytes, then sets the preallocated length to the offset that `fill` returns.
     fn prepare(&self, len: u64, fill: impl FnOnce(u64) -> std::io::Result<u64>) -> Result<()> {
         let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let from = self.preallocated_len();
@@ -273,14 +276,16 @@ impl Segment {
     }
 }
 
-/// `len` zeros, at most [`FILL_STEP`].
+/// Returns `len` zero bytes, but at most [`FILL_STEP`].
 pub(crate) fn zeros(len: usize) -> &'static [u8] {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     &ZEROS[..len.min(ZEROS.len())]
 }
 
-/// Writes zeros over `from..to`, in pieces that end at multiples of [`FILL_STEP`]: so the system caches the file.
-/// With smaller pieces, each later sync of 64 KiB takes a third longer; with larger ones, small syncs do.
+/// Zero-fills `from..to` with writes that end at multiples of [`FILL_STEP`].
+///
+/// The write size determines the units in which the kernel caches the file. Smaller writes make
+/// later 64 KiB syncs about a third slower, and larger writes slow down small syncs.
 pub(crate) fn fill(file: &dyn File, mut from: u64, to: u64) -> std::io::Result<()> {
     while from < to {
         let step = (FILL_STEP - from % FILL_STEP).min(to - from);
@@ -290,7 +295,7 @@ pub(crate) fn fill(file: &dyn File, mut from: u64, to: u64) -> std::io::Result<(
     Ok(())
 }
 
-/// Path of a segment, for messages.
+/// Returns the path of a segment, for error messages.
 pub(crate) fn segment_path(fs: &dyn Fs, id: SegmentId) -> PathBuf {
     fs.root().join(Dir::Root.name()).join(segment_name(id))
 }

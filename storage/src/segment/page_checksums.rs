@@ -1,15 +1,15 @@
-//! What the old pages of a used file look like: for each page, a sum of it and of all behind it.
+//! Checksums of a recycled file's stale data. Each covers one page and all later pages.
 //!
 //! ```text
-//!   page:  … 7    8    9    10 (zeros)  11 (zeros)
-//!   sum:     a ◀─ b ◀─ c ◀─ 1 ◀──────── 1
+//!   page:      … 7    8    9    10 (zeros)  11 (zeros)
+//!   checksum:    a ◀─ b ◀─ c ◀─ 1 ◀──────── 1
 //! ```
 //!
-//! Each sum is made of the page's CRC and the sum behind it, so one number stands for the rest of the file.
-//! Zeros at the end count as nothing: space that is prepared behind the last batch changes no sum.
-//! (FORMAT.md, "End mark".)
+//! Each checksum combines the page's CRC with the next page's checksum. Trailing zero pages are
+//! ignored, so preallocating more space changes no checksum. See "End mark" in `docs/format.md`.
 //!
-//! Above: `evidence`, which compares; the keeper, which reads. Below: `scan`. Reads only.
+//! The background worker computes the checksums for the writer, and `evidence` recomputes them
+//! during recovery.
 
 use std::io;
 
@@ -21,12 +21,12 @@ use crate::{
     segment::scan::BufferedReader,
 };
 
-/// The sum where only zeros are left.
+/// The checksum of a range that contains only zeros.
 const ZEROS: u32 = 1;
-/// Bytes read at once.
+/// The number of bytes per read.
 const CHUNK: usize = 256 << 10;
 
-/// The sums of the pages of a file, from one of them on.
+/// The checksums of a file's pages, starting at offset `from`.
 #[derive(Debug)]
 pub(crate) struct PageChecksums {
     from: u64,
@@ -34,11 +34,11 @@ pub(crate) struct PageChecksums {
 }
 
 impl PageChecksums {
-    /// Reads the pages of `file` between `from`, where one begins, and `end`. None where `go_on` says so
-    /// between two reads.
+    /// Computes the checksums of `from..end`, where `from` is page-aligned. The callback receives
+    /// the offset after each read; if it returns `false`, the result is `None`.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// Any error from reading the file.
     pub(crate) fn read(
         file: &dyn File,
         from: u64,
@@ -70,7 +70,7 @@ impl PageChecksums {
         Ok(Some(Self { from, sums }))
     }
 
-    /// The sum of the page that begins at `offset` and of all behind it.
+    /// Returns the checksum of the page at `offset` and all later pages.
     pub(crate) fn at(&self, offset: u64) -> u32 {
         let page = offset.checked_sub(self.from).map(|at| at / PAGE);
         let page = page.and_then(|page| usize::try_from(page).ok()).unwrap_or(usize::MAX);
@@ -78,7 +78,8 @@ impl PageChecksums {
     }
 }
 
-/// The sum of a page with this CRC and of what lies behind it. Neither "not known" nor "only zeros".
+/// Combines a page's CRC with the checksum of the later pages. Never returns the reserved values
+/// 0 (unknown) and 1 (only zeros).
 fn with_page(crc: u32, rest: u32) -> u32 {
     let mut both = [0; 8];
     LE::write_u32(&mut both[..4], crc);

@@ -1,14 +1,15 @@
-//! THE loop over the batches of a segment, and the search for heads beyond its end.
+//! Iterates over the batches of a segment, and searches for batch headers past the valid data.
 //!
 //! ```text
-//!   8192                                    X
+//!   8192                                     end of valid data
 //!   │State│marker│batch│batch│0…│marker│batch│▒▒▒▒▒▒▒│batch│00000000
-//!    ╰──────────── Scan yields these ───────╯         ╰ search finds this head: evidence
+//!    ╰──────────── Scan yields these ───────╯         ╰ search finds this header
 //! ```
 //!
-//! Above: recovery, inspection and the scrubber; nobody else walks a file. Below: `batch`.
-//! INVARIANT: memory is one buffer, as large as the largest batch the header allows.
-//! It does not judge: why a batch at X is bad is `verdict`'s business. (FORMAT.md, "Reading".)
+//! Recovery, inspection and the scrubber all read segments through this module. It only reports
+//! where the valid data ends; `verdict` decides why. See "Reading" in `docs/format.md`.
+//!
+//! INVARIANT: memory use is one buffer, sized for a read-ahead chunk or the largest allowed batch.
 
 use std::{io, ops::ControlFlow};
 
@@ -25,16 +26,16 @@ use crate::{
     segment::header::{SegmentHeader, rewrite_len_max},
 };
 
-/// Bytes read at once.
+/// The number of bytes to read ahead.
 const CHUNK: usize = 256 << 10;
 
-/// Forward reads of one file through a buffer.
+/// A read-ahead buffer for sequential reads of one file.
 pub(crate) struct BufferedReader<'a> {
     file: &'a dyn File,
     /// Nothing at or beyond this offset is read.
     limit: u64,
     buf: Vec<u8>,
-    /// Offset of `buf[0]`.
+    /// The file offset of `buf[0]`.
     start: u64,
 }
 
@@ -43,14 +44,14 @@ impl<'a> BufferedReader<'a> {
         Self { file, limit, buf: Vec::new(), start: 0 }
     }
 
-    /// `len` bytes at `offset`, or fewer before the limit.
+    /// Returns `len` bytes at `offset`, or fewer at the limit or the end of the file.
     pub(crate) fn get(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let want =
             usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX).min(len);
         if offset < self.start || offset + want as u64 > self.start + self.buf.len() as u64 {
             let ahead = want.max(CHUNK);
             match self.load(offset, ahead) {
-                // The disk may have failed in what was only read ahead.
+                // The error may be in the read-ahead range, so retry with only the requested bytes.
                 Err(_) if want < ahead => self.load(offset, want)?,
                 loaded => loaded?,
             }
@@ -64,7 +65,7 @@ impl<'a> BufferedReader<'a> {
         let left = usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX);
         let len = len.min(left);
         if self.buf.len() < len {
-            // Memory that comes as zeros, where `resize` would write them.
+            // A new allocation can use pre-zeroed pages; `resize` would write the zeros.
             self.buf = vec![0; len];
         }
         self.buf.truncate(len);
@@ -80,13 +81,13 @@ impl<'a> BufferedReader<'a> {
     }
 }
 
-/// A batch whose head is valid.
+/// A batch whose header is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FoundBatch {
     pub(crate) offset: u64,
     pub(crate) header: BatchHeader,
     pub(crate) state: bool,
-    /// Whether its bodies check too; and the entries, where it brings a run of those alone.
+    /// The result of verifying the bodies, with the decoded batch if it is a [`PlainAppend`].
     pub(crate) bodies: Result<Option<PlainAppend>, DecodeError>,
 }
 
@@ -96,15 +97,15 @@ impl FoundBatch {
     }
 }
 
-/// Which file, as far as reading its batches needs to know.
+/// The parameters needed to read and validate the batches of one segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadContext {
     pub(crate) salt: u64,
-    /// Largest batch that may stand there.
+    /// The maximum length of a batch.
     pub(crate) batch_max: u64,
-    /// End of what is read: the file's length, or P of the successor.
+    /// The offset at which reading stops: the file length or the sealed length.
     pub(crate) end: u64,
-    /// Each section says which group it is of.
+    /// Whether batches use the multi-group format.
     pub(crate) groups: bool,
 }
 
@@ -120,44 +121,45 @@ impl ReadContext {
     }
 }
 
-/// What stands where the next batch should begin.
+/// The result of reading at the offset where the next batch should start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScanStep {
-    /// A valid batch or marker of the expected sequence.
+    /// A valid batch or marker with the expected sequence number.
     Batch(FoundBatch),
-    /// A batch of the expected sequence whose head is valid and whose bodies are not.
+    /// The expected batch, with a valid header but invalid sections or bodies.
     BadBody(FoundBatch),
-    /// No valid batch here: this is X.
+    /// The expected batch is not there, so the valid data ends here.
     Stop(ScanEnd),
 }
 
-/// X, and what is seen there at first sight.
+/// The end of valid data, and the bytes found there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScanEnd {
     pub(crate) offset: u64,
-    /// The file or the frame ends here.
+    /// Whether the offset has reached [`ReadContext::end`].
     pub(crate) at_end: bool,
-    /// A zero head stands here.
+    /// Whether the next 40 bytes, or as many as remain, are zero.
     pub(crate) zero_header: bool,
 }
 
-/// Walks the batches of one segment.
+/// A cursor over the batches of one segment.
 pub(crate) struct Scan<'a> {
     source: BufferedReader<'a>,
     frame: ReadContext,
-    /// Where the next batch should begin.
+    /// The offset at which the next batch should start.
     pub(crate) offset: u64,
-    /// Sequence of the last batch.
+    /// The sequence number of the last batch.
     pub(crate) seq: u64,
 }
 
 impl<'a> Scan<'a> {
-    /// From `offset` on, after the batch of sequence `seq`.
+    /// Starts a scan at `offset`, after the batch with sequence number `seq`.
     pub(crate) fn new(file: &'a dyn File, frame: ReadContext, offset: u64, seq: u64) -> Self {
         Self { source: BufferedReader::new(file, frame.end), frame, offset, seq }
     }
 
-    /// The next batch with its bytes, or X. Does not move beyond a bad body: see [`Self::skip_to`].
+    /// Returns the next step and the batch's bytes. The cursor does not advance past a batch with
+    /// invalid bodies; use [`Self::skip_to`] for that.
     pub(crate) fn next(&mut self) -> io::Result<(ScanStep, &[u8])> {
         let here = self.offset;
         if let Some(at) = self.expected(here, false)? {
@@ -175,8 +177,7 @@ impl<'a> Scan<'a> {
         Ok((ScanStep::Stop(ScanEnd { offset: here, at_end, zero_header: zero_head }), &[]))
     }
 
-    /// Goes on behind a batch that [`Self::next`] yielded, or at a later place after missing
-    /// markers.
+    /// Moves the cursor to `offset`, after the batch with sequence number `seq`.
     pub(crate) fn skip_to(&mut self, offset: u64, seq: u64) {
         (self.offset, self.seq) = (offset, seq);
     }
@@ -198,7 +199,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// The valid head at `offset`, if one is there, with its bodies checked.
+/// Reads the batch at `offset` and verifies its bodies. Returns `None` if the header is invalid.
 pub(crate) fn batch_at(
     source: &mut BufferedReader<'_>,
     frame: &ReadContext,
@@ -214,7 +215,7 @@ pub(crate) fn batch_at(
     if is_too_long || offset + len > frame.end {
         return Ok(None);
     }
-    // The head alone first: a forged length makes nobody read a body.
+    // Verify the header CRC first, so that a forged length cannot cause a large read of bodies.
     let sections = source.get(offset, head.metadata_len())?;
     let plausible = sections.get(BATCH_HEADER_LEN..).is_some_and(|s| head.is_plausible(s));
     if !plausible || !head.is_crc_valid(sections, frame.salt, offset) {
@@ -226,17 +227,17 @@ pub(crate) fn batch_at(
     Ok(Some(FoundBatch { offset, header: head, state, bodies }))
 }
 
-/// What a search finds.
+/// A record that [`search`] found.
 pub(crate) enum SearchHit<'a> {
-    /// A valid head, and the bytes of its batch.
+    /// A batch with a valid header, and its bytes.
     Batch(FoundBatch, &'a [u8]),
     EndMark(EndMark),
 }
 
-/// Everything valid from X to the end of the file: the evidence.
+/// Calls `each` for every valid batch header and end mark from offset `from` on, until it breaks.
 ///
-/// The bodies of valid heads are stepped over. A sequence that the rest of the file could not hold is no
-/// head. Ends when `each` says so.
+/// The search skips the bodies of valid batches. It ignores a header whose sequence number exceeds
+/// `seq` by more than the number of batches that the rest of the file could hold.
 pub(crate) fn search(
     file: &dyn File,
     frame: ReadContext,
@@ -279,7 +280,7 @@ pub(crate) fn search(
     Ok(())
 }
 
-/// The first multiple of 8 in `window` at which the first word of a head or of an end mark stands.
+/// Returns the first multiple of 8 in `window` that holds the magic of a header or an end mark.
 fn candidate(window: &[u8], salt: u64, offset: u64) -> Option<usize> {
     let last = window.len() - END_MARK_LEN;
     (0..=last).step_by(8).find(|&at| {
@@ -288,7 +289,7 @@ fn candidate(window: &[u8], salt: u64, offset: u64) -> Option<usize> {
     })
 }
 
-/// End of the last byte other than zero between `from` and `end`; `from` where there is none.
+/// Returns the offset after the last nonzero byte in `from..end`, or `from` if all bytes are zero.
 pub(crate) fn content_end(file: &dyn File, from: u64, end: u64) -> io::Result<u64> {
     let mut source = BufferedReader::new(file, end);
     let (mut offset, mut content) = (from, from);

@@ -1,61 +1,63 @@
-//! Torn, corrupt or unproven: what the first bad batch of a segment means.
+//! The decision table that classifies the end of a segment's valid data as clean, possibly torn or
+//! corrupt.
 //!
-//! A pure, total decision table over what was observed. Each row carries the reason it exists; the
-//! test at the end proves that every combination of evidence matches exactly one row.
-//! (The table stands in FORMAT.md, "Verdict".)
+//! A test checks that every combination of evidence matches exactly one row. See "Verdict" in
+//! `docs/format.md` for the table and its rationale.
 
-/// What was observed about X, the place of the first bad batch, whose expected sequence is s.
+/// The evidence about the position at which a reader did not find the expected batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Observed {
-    /// X lies before the segment's own `born_end`.
+    /// The position is before the segment's initial synced length.
     pub(crate) before_initial_synced_len: bool,
-    /// X lies before the end P that the successor's header states, or the index file of the highest
-    /// segment says that it was sealed and there is no successor.
+    /// The position is before the sealed length in the successor's header, or the newest segment
+    /// has an index file, which shows that it was sealed and its successor is missing.
     pub(crate) before_sealed_end: bool,
-    /// A later valid head, a marker included, states a durable sequence ≥ s.
+    /// A valid batch or marker header at or after the position records the batch as durable.
     pub(crate) recorded_durable: bool,
-    /// The corruption at X hit nothing but markers and their padding.
+    /// The corruption affects only markers and their padding.
     pub(crate) only_markers_missing: bool,
-    /// A zero head stands at X, and nothing behind it was written since the file is this segment: zeros
-    /// follow to the end of the file, or what the end mark of the last batch says.
+    /// The position holds a zero header and nothing was written after it: the rest of the file is
+    /// zero or matches the last batch's end mark.
     pub(crate) untouched: bool,
-    /// X is directly after State or a batch that changes a promise, whose marker was in the same
-    /// write: zeros there mean that something is missing.
+    /// The position directly follows State or a batch that changed the hard state. A marker was
+    /// part of the same write, so zeros here mean that data is missing.
     pub(crate) marker_was_due: bool,
 }
 
-/// What X means.
+/// The reason that a segment's valid data ends where it does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub enum Verdict {
-    /// The segment was read to its stated end, or nothing was ever written at X.
+    /// The reader reached the sealed length, or nothing was ever written after the last batch.
     CleanEnd,
-    /// Bytes that may or may not have been durable are missing: what an ordinary power cut leaves.
+    /// Data is missing, and nothing shows whether it was durable. A power loss can cause this.
     Unproven,
-    /// Only markers are missing; the batches go on behind them.
+    /// Only markers are damaged, and no batch is lost. A marker is a record that repeats the term
+    /// and vote and shows which batches are durable.
     MarkersMissing,
-    /// Bytes that were durable are damaged.
+    /// Data that was durable is damaged.
     Corrupt,
 }
 
-/// A row of the table, in the order in which they are tried.
+/// The row of the verdict table in `docs/format.md` that matched. Rows are tried in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub enum Row {
-    /// X lies before `born_end`: all of that was synced before the file got its name.
+    /// The valid data ends before the initial synced length (`born_end`), the part of the segment
+    /// that was synced before the file was renamed into the log.
     BornEnd = 1,
-    /// X lies before the end that the successor states.
+    /// The valid data ends before the sealed length that the next segment records.
     SealedEnd = 2,
-    /// A later head states the batch durable.
+    /// A later batch header records the missing batch as durable.
     StatedDurable = 3,
-    /// Nothing was written at X or behind it, and no marker was due: zeros stand there, or, in a file that
-    /// was used before, what the end mark of the last batch says.
+    /// No marker was due, and nothing was written after the last batch: the rest of the file is
+    /// zero or, in a recycled file, matches the end mark.
     Zeros = 4,
-    /// Anything else.
+    /// No other row matches.
     Otherwise = 5,
 }
 
-/// The verdict, with the row it came from.
+/// Returns the matching row and its verdict.
 ///
 /// Markers only repeat what State and batches record, so their loss is tolerated in every row.
 pub(crate) const fn classify(seen: &Observed) -> (Row, Verdict) {
@@ -87,7 +89,7 @@ mod tests {
         })
     }
 
-    /// The rows as the document states them, each with what excludes the rows above it.
+    /// Returns each row's documented condition, combined with the negation of the earlier rows.
     fn rows(o: &Observed) -> [(Row, bool); 5] {
         let damage = o.before_initial_synced_len || o.before_sealed_end || o.recorded_durable;
         let clean = o.untouched && !o.marker_was_due;

@@ -1,13 +1,15 @@
-//! THE reader of a segment's batches: to the end, past any damage, and it says what it meets.
+//! Reads all batches of a segment, continues past damage, and reports each finding as an event.
 //!
 //! ```text
 //!   │State│marker│batch│batch│▒▒▒▒▒│batch│bad body│batch│▒▒▒▒ 0000
-//!    State Batch  Batch Batch  Gap  Batch  BadBody Batch  (ending)
+//!    State Batch  Batch Batch  Gap  Batch  BadBody Batch  (WalkEnd)
 //! ```
 //!
-//! Above: `open`, which stops at the first gap; `inspect` and `repair`, which go on behind it. So a tool
-//! and an open cannot disagree about a batch. Below: `scan` (the loop), `evidence` (the verdict).
-//! INVARIANT: memory is two buffers, each as large as the largest batch at most.
+//! `open`, `inspect` and `repair` all use this reader, so the tools and recovery cannot disagree
+//! about a batch. Each caller decides whether to continue after a gap. `scan` decodes the batches,
+//! and `evidence` classifies the positions at which the scan stops.
+//!
+//! INVARIANT: memory use is two scan buffers, each bounded by the largest allowed batch.
 
 use std::ops::ControlFlow::{self, Continue};
 
@@ -40,25 +42,26 @@ use crate::{
     },
 };
 
-/// What is met, in the order of the file.
+/// A finding of the walk. Events are reported in file order.
 pub(crate) enum WalkEvent<'a> {
-    /// The first batch of the segment; with many groups, each of the first ones.
+    /// A State batch. A multi-group segment may start with several.
     State(&'a FoundBatch, DecodedState),
     /// A valid batch or marker.
     Batch(&'a FoundBatch, &'a [u8], GroupChanges),
-    /// A batch that was durable, with a valid head and bad bodies.
+    /// A durable batch with a valid header and corrupt bodies.
     BadBody(BadBody<'a>),
-    /// Bytes that were durable and hold no valid batch.
+    /// A range that was durable but holds no valid batch.
     Gap(Gap),
     /// Only markers are missing between these offsets.
     MarkersMissing { from: u64, to: u64, evidence: Evidence },
-    /// Other bytes stand between these offsets, where zeros are written and nothing else: behind a
-    /// header, or between a batch and its marker. Nobody reads them.
+    /// The padding after a segment header copy or before a marker has nonzero bytes in this range.
+    /// Recovery does not use these bytes.
     NotZero { from: u64, to: u64 },
 }
 
 impl WalkEvent<'_> {
-    /// Tells who asks whose the lost batches were. A segment [begins](GapAttribution::begin_segment) before its State.
+    /// Passes this event to a gap attribution. Call [`GapAttribution::begin_segment`] before the
+    /// first event of each segment.
     pub(crate) fn report_to(&self, segment: SegmentId, whose: &mut GapAttribution) {
         match self {
             WalkEvent::State(_, stated) => {
@@ -89,88 +92,89 @@ impl Gap {
     }
 }
 
-/// A batch whose head checks and whose bodies do not.
+/// A batch with a valid header and corrupt bodies.
 pub(crate) struct BadBody<'a> {
     pub(crate) at: &'a FoundBatch,
     pub(crate) bytes: &'a [u8],
-    /// What it does; with a wrong value for a slot that is bad.
+    /// The changes of the batch. A corrupt slot appears here with its corrupt value.
     pub(crate) changes: GroupChanges,
     pub(crate) payloads: Vec<BadPayload>,
-    /// Nothing but payloads is bad, so that all it does is known.
+    /// Whether only entry payloads are corrupt, in which case `changes` is reliable.
     pub(crate) only_payloads_bad: bool,
-    /// Groups of which a slot has a bad value: what it does to the others is known.
+    /// The groups with a corrupt slot value. The changes to all other groups are reliable.
     pub(crate) slots: Vec<GroupNumber>,
     pub(crate) evidence: Evidence,
 }
 
-/// A span that was durable and is unreadable.
+/// A byte range that was durable and is now unreadable.
 pub(crate) struct Gap {
     pub(crate) cause: GapCause,
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// Sequence that was expected at its beginning.
+    /// The sequence number expected at the start of the gap.
     pub(crate) seq: u64,
-    /// Sequence of the batch at its end, if there is one.
+    /// The sequence number of the batch after the gap, if there is one.
     pub(crate) next_seq: Option<u64>,
-    /// How many batches are lost, if that is known; State and markers do not count.
+    /// The number of lost batches, if known, excluding State and markers.
     pub(crate) lost: Option<u64>,
-    /// State had not ended before it.
+    /// Whether the gap starts before the end of State.
     pub(crate) in_state: bool,
     pub(crate) evidence: Evidence,
 }
 
-/// What is wrong where a gap begins.
+/// The defect at the start of a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GapCause {
-    /// A valid batch says what no version writes.
+    /// The header is valid, but the sections violate the format.
     Malformed,
-    /// The first batch of the segment is no State.
+    /// The segment does not start with State.
     NoState,
-    /// A valid batch has this sequence, and another one was expected.
+    /// The header is valid but has this unexpected sequence number.
     Sequence(u64),
     Zeros,
-    /// No head has its magic here.
+    /// The magic is wrong.
     NoHeader,
-    /// The head states a length that does not fit.
+    /// The header has this length, which exceeds the batch limit or the readable range.
     Length(u64),
-    /// The checksum of the head, as it stands there and as it should be.
+    /// The stored and the computed header CRC, which differ.
     Checksum(u32, u32),
-    /// The checksum fits, and the numbers are none that a writer writes.
+    /// The CRC matches, but the flags or sequence numbers are invalid.
     Numbers,
 }
 
-/// How a walk ended.
+/// The position at which a walk ended, and the reason.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WalkEnd {
-    /// Where the batches end.
+    /// The end of valid data.
     pub(crate) valid_end: u64,
-    /// The row of the verdict table; None where the end was stated.
+    /// The row of the verdict table, or `None` if the walk ended without needing a verdict.
     pub(crate) row: Option<Row>,
     pub(crate) verdict: Verdict,
     pub(crate) evidence: Evidence,
-    /// Bytes from X to the end of what stands behind it: what an open goes on without.
+    /// The number of bytes after `valid_end` that recovery discards.
     pub(crate) dropped: u64,
-    /// Highest sequence that a valid head from X on states durable.
+    /// The highest `durable` field in a valid header at or after `valid_end`.
     pub(crate) durable: u64,
-    /// Valid heads from X on.
+    /// The number of valid headers at or after `valid_end`.
     pub(crate) header_count: u64,
-    /// Valid heads behind X.
+    /// The number of valid headers strictly after `valid_end`.
     pub(crate) later_header_count: u64,
     /// Whether the file appears to have been truncated.
     pub(crate) length: LengthVerdict,
-    /// Sequence of the last batch.
+    /// The sequence number of the last valid batch.
     pub(crate) seq: u64,
 }
 
 impl SegmentFile {
-    /// Walks the batches up to `sealed`, the P of the successor, where that is known; `each` may end it
-    /// early. Also returns who lives and the promises, the newest found anywhere.
+    /// Reports the segment's contents to `each`, up to the sealed length if `sealed` gives one, or
+    /// until `each` breaks. Also returns the live groups and the newest hard states found.
     ///
-    /// With `looks`, bytes that must be zeros are looked at too, and a bad place is read a second time,
-    /// since somebody may be writing. An open holds the lock, and does without.
+    /// With `inspecting`, the walk also checks that padding is zero, and reads a corrupt position a
+    /// second time in case another process was writing it. Recovery holds the directory lock and
+    /// needs neither.
     ///
     /// # Errors
-    /// `Io` alone: damage is told, not returned.
+    /// Only `Io`. Corruption is reported through events.
     pub(crate) fn walk(
         &self,
         sealed: Option<u64>,
@@ -200,9 +204,9 @@ struct Walk<'a, F> {
     sealed: Option<u64>,
     frame: ReadContext,
     looks: bool,
-    /// All of State was read.
+    /// Whether all of State has been read.
     begun: bool,
-    /// The last batch changed a promise and its marker has not come yet.
+    /// Whether a marker must follow, because the last batch was State or changed the hard state.
     vow: bool,
     length: LengthCheck,
     /// The hard state and promise slots of group 0 in State.
@@ -211,7 +215,7 @@ struct Walk<'a, F> {
     each: F,
 }
 
-/// Where to go on: the offset, and the sequence before the batch there.
+/// The offset at which to resume, and the sequence number of the batch before that offset.
 type ResumeAt = (u64, u64);
 
 impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
@@ -223,7 +227,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 return Ok(stated(BATCHES_OFFSET, scan.seq));
             }
         }
-        // The last place that was read a second time.
+        // The last offset that was read a second time.
         let mut reread = None;
         loop {
             let (here, before) = (scan.offset, scan.seq);
@@ -241,7 +245,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 {
                     return Ok(stated(here, before));
                 }
-                // A torn write leaves no valid head: a newer version's, or a bug's.
+                // A torn write leaves no valid header, so a newer version or a bug wrote this.
                 ScanStep::BadBody(at) if at.bodies == Err(DecodeError::Malformed) => {
                     self.begun = true;
                     if self.meaningless(&at, GapCause::Malformed).is_break() {
@@ -261,13 +265,13 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             let (flow, go_on) = match (judged.verdict, bad) {
                 (Verdict::CleanEnd | Verdict::Unproven, _) => return self.finish(suspect, &judged),
                 (Verdict::Corrupt, _) if self.looks && reread != Some(here) => {
-                    // What states these bytes durable was written after them, so they are whole by now,
-                    // or damaged.
+                    // The evidence of durability was written after these bytes, so a concurrent
+                    // write to them has finished. If they are still invalid, they are corrupt.
                     reread = Some(here);
                     scan = Scan::new(&*segment.file, self.frame, here, before);
                     continue;
                 }
-                // A marker of many groups still records which of them wrote, so it is not skipped.
+                // A multi-group marker still records which groups wrote, so it is not skipped.
                 (_, Some((at, _))) if at.header.is_marker() && self.begun && !self.frame.groups => {
                     let flow = self.skip_markers(here, at.end(), evidence);
                     self.vow = false;
@@ -315,10 +319,10 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         Ok(ending)
     }
 
-    /// Tells where bytes that must be zeros are not. In a file that was used before old bytes may
-    /// stand there.
+    /// Reports nonzero bytes in the padding `from..to`. Recycled files are not checked, because
+    /// their padding may hold stale data.
     fn zeros(&mut self, from: u64, to: u64) -> Result<ControlFlow<()>> {
-        /// A marker stands at most so far behind its batch.
+        /// The maximum distance between a batch and its marker.
         const LEN: usize = 4096 + BATCH_HEADER_LEN;
         if !self.looks || from >= to || self.segment.header.recycled {
             return Ok(Continue(()));
@@ -335,7 +339,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         }))
     }
 
-    /// Tells of a batch that checks and cannot stand here.
+    /// Reports a gap for a batch that has a valid header but is malformed or out of place.
     fn meaningless(&mut self, at: &FoundBatch, why: GapCause) -> ControlFlow<()> {
         (self.each)(WalkEvent::Gap(Gap {
             cause: why,
@@ -362,7 +366,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             return (self.each)(WalkEvent::State(at, stated));
         }
         if let Ok(Some(PlainAppend { number, link, run })) = at.bodies {
-            // Entries promise nothing.
+            // A plain append does not change the hard state.
             self.vow = false;
             let changes = Changes::One(Change::Entries(run));
             let deeds =
@@ -380,7 +384,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         }
     }
 
-    /// Hears what a batch says of promises, and who lives. True where its marker is due.
+    /// Updates the live groups and hard states from a batch. Returns whether a marker must follow.
     fn hear(&mut self, at: &FoundBatch, deeds: &GroupChanges) -> bool {
         let is_again = self.frame.groups && at.end() <= self.segment.header.initial_synced_len;
         if is_again && !at.header.is_marker() {
@@ -390,7 +394,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         self.heard.observe(deeds, at.header.is_marker())
     }
 
-    /// Tells of rows of State. Groups with a bad value are corrupt; all others are as their rows say.
+    /// Reports the rows of a State batch, marking the groups in `slots` as corrupt.
     fn bad_state(
         &mut self,
         at: &FoundBatch,
@@ -412,7 +416,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
         self.begun |= !at.state || !self.frame.groups;
-        // State changes nothing.
+        // State contains no changes.
         let deeds = if at.state {
             Ok(GroupChanges::Many(Vec::new()))
         } else {
@@ -423,7 +427,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             return self.meaningless(at, GapCause::Malformed);
         };
         let is_known = slots.is_empty() && !at.state;
-        // What a marker repeats stands elsewhere too.
+        // A marker's slot values are copies, so corrupt ones can be ignored.
         let is_half = self.frame.groups && at.header.is_marker() && !is_known;
         let heard =
             if is_half { deeds.clone().hard_state_changes(false) } else { Some(deeds.clone()) };
@@ -448,7 +452,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         flow
     }
 
-    /// Tells of the bytes from X to the next valid head, and goes on there.
+    /// Reports the gap from the end of valid data to the next valid header, where the walk resumes.
     fn gap(
         &mut self,
         at: SuspectPoint,
@@ -461,7 +465,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             None => self.why_no_head(at.valid_end)?,
         };
         let to = next.map_or(self.frame.end, |next| next.offset).max(at.valid_end);
-        // State and markers carry the sequence of the batch before them.
+        // State and markers reuse the sequence number of the previous batch.
         let go_on = next.map(|next| {
             let still = next.state || next.header.is_marker();
             (next.offset, next.header.seq.wrapping_sub(u64::from(!still)))
@@ -482,7 +486,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         Ok(((self.each)(WalkEvent::Gap(gap)), go_on))
     }
 
-    /// What is wrong with the head at X.
+    /// Determines why there is no valid batch header at the given offset.
     fn why_no_head(&self, x: u64) -> Result<GapCause> {
         let ReadContext { salt, batch_max, end, .. } = self.frame;
         let read = |len| -> Result<Vec<u8>> {
@@ -507,7 +511,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     }
 }
 
-/// The ending at a place that a successor states, or where somebody had enough.
+/// Returns the result of a walk that reached the sealed length or that the callback stopped.
 const fn stated(x: u64, seq: u64) -> WalkEnd {
     WalkEnd {
         valid_end: x,

@@ -1,82 +1,84 @@
-//! A snapshot file ↔ bytes. Pure: no I/O, no allocation on the word of a length.
+//! Encodes and decodes snapshot files. It does no I/O and never allocates from an unchecked length.
 //!
 //! ```text
 //!  0        104      104+M                                                    file length - 36
 //!  ┌────────┬────────┬──────────────┬──────────────┬─────┬─────────────────────┬─────────┐
-//!  │ head   │ meta-  │ chunk 0      │ chunk 1      │ …   │ last chunk, may be  │ trailer │
+//!  │ header │ meta-  │ chunk 0      │ chunk 1      │ …   │ last chunk, may be  │ trailer │
 //!  │        │ data   │ len CRC bytes│ len CRC bytes│     │ shorter             │         │
 //!  └────────┴────────┴──────────────┴──────────────┴─────┴─────────────────────┴─────────┘
 //! ```
 //!
-//! Above: `writer`, `reader`. Below: nothing. (FORMAT.md, "Snapshot file".)
+//! See "Snapshot file" in `docs/format.md`.
 //!
-//! INVARIANT: each checksum after the head is seeded with the head's, which covers a salt drawn for
-//! this very file; a chunk's also covers its number. So a chunk is valid in one place of one file.
-//! INVARIANT: the lengths of all chunks follow from the head and the trailer, so the place of every
-//! byte is known without reading what lies before it, and a length field is compared, never obeyed.
+//! INVARIANT: the chunk and trailer CRCs are seeded with the header CRC, which covers a random salt
+//! for this file. A chunk's CRC also covers its number, so a chunk is valid at only one offset of
+//! one file.
+//!
+//! INVARIANT: the header and trailer determine the offset and length of every chunk. A reader can
+//! seek directly to any byte, and only compares a chunk's length field with the expected value.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use crc32fast::Hasher;
 
 use crate::entry::{EntryId, INDEX_MAX, LogId};
 
-/// Bytes of the fixed head.
+/// The length of the file header.
 pub(crate) const HEADER_LEN: usize = 104;
-/// Bytes in front of each chunk: its length and its CRC.
+/// The length of a chunk header, which holds the chunk's length and CRC.
 pub(crate) const CHUNK_HEADER_LEN: usize = 8;
-/// Bytes of the trailer.
+/// The length of the trailer.
 pub(crate) const TRAILER_LEN: usize = 36;
-/// Largest metadata of a snapshot, in bytes.
+/// The maximum length of a snapshot's metadata, in bytes.
 pub const SNAPSHOT_META_MAX: usize = 64 * 1024;
-/// Smallest chunk, in bytes.
+/// The minimum chunk size, in bytes.
 pub(crate) const CHUNK_MIN: u32 = 4096;
-/// Largest chunk, in bytes.
+/// The maximum chunk size, in bytes.
 pub(crate) const CHUNK_MAX: u32 = 16 << 20;
-/// First bytes of a snapshot file.
+/// The first bytes of a snapshot file.
 pub(crate) const MAGIC: [u8; 8] = *b"HLSNAP\n\0";
-/// First bytes of the trailer. No chunk begins like this: none has length 0.
+/// The first bytes of the trailer. They cannot start a chunk, because no chunk has length 0.
 pub(crate) const TRAILER_MAGIC: [u8; 8] = *b"\0\0\0\0HLSE";
-/// Format written by this version.
+/// The major format version that this release writes.
 pub(crate) const MAJOR: u16 = 1;
-/// Minor format written by this version; a reader of the same major reads every minor.
+/// The minor format version that this release writes. Readers accept any minor version.
 pub(crate) const MINOR: u16 = 0;
 /// CRC-32/IEEE.
 const CHECKSUM_CRC32: u16 = 1;
 
-/// The fixed head.
+/// The header of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotHeader {
     pub(crate) log_id: LogId,
-    /// Last entry that the snapshot covers.
+    /// The last entry that the snapshot covers.
     pub(crate) id: EntryId,
-    /// Drawn anew for each file. Never printed, never sent.
+    /// A random value for each file. It is never printed or sent to peers.
     pub(crate) salt: u64,
-    /// Payload bytes of every chunk but the last.
+    /// The payload length of every chunk except the last.
     pub(crate) chunk_size: u32,
     pub(crate) meta_len: u32,
     pub(crate) meta_crc: u32,
 }
 
-/// Why bytes are no head.
+/// The reason that a snapshot header cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotHeaderError {
-    /// Too short, another magic, or the CRC does not check.
+    /// The header is truncated, or its magic or CRC is wrong.
     Damaged,
-    /// It checks, and says what no version writes.
+    /// The CRC is valid, but a field is out of range.
     Malformed,
     /// Written by a newer version.
     Newer { major: u16, minor: u16, incompat: u64 },
 }
 
 impl SnapshotHeader {
-    /// The head and its CRC, which seeds all others of the file.
+    /// Returns the encoded header and its CRC, which seeds the chunk and trailer CRCs.
     pub(crate) fn encode(&self) -> ([u8; HEADER_LEN], u32) {
         let mut out = [0; HEADER_LEN];
         out[..8].copy_from_slice(&MAGIC);
         LE::write_u16(&mut out[8..10], MAJOR);
         LE::write_u16(&mut out[10..12], MINOR);
         LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
-        // 14..16 zero; 16..40 features compat, incompat, ro-compat: none yet.
+        // Bytes 14..16 are zero. Bytes 16..40 are feature flags, of which none are defined.
         out[40..56].copy_from_slice(&self.log_id.0);
         let words = [self.id.index, self.id.term, self.id.tag, self.salt];
         LE::write_u64_into(&words, &mut out[56..88]);
@@ -86,7 +88,7 @@ impl SnapshotHeader {
         (out, crc)
     }
 
-    /// The head at the front of a file, and its CRC.
+    /// Decodes the header at the start of a file, and returns it with its CRC.
     pub(crate) fn decode(front: &[u8]) -> Result<(Self, u32), SnapshotHeaderError> {
         let raw = front.get(..HEADER_LEN).ok_or(SnapshotHeaderError::Damaged)?;
         let crc = LE::read_u32(&raw[100..]);
@@ -117,15 +119,15 @@ impl SnapshotHeader {
     }
 }
 
-/// The end of the file: without it there is no snapshot.
+/// The last bytes of a snapshot file. A file without a valid trailer is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailer {
     pub(crate) chunk_count: u64,
-    /// Payload bytes, all chunks together.
+    /// The total payload length of all chunks.
     pub(crate) byte_count: u64,
-    /// CRC of the payload bytes alone.
+    /// The CRC of the payload.
     pub(crate) payload_crc: u32,
-    /// CRC of every byte of the file before the trailer.
+    /// The CRC of all bytes before the trailer.
     pub(crate) file_crc: u32,
 }
 
@@ -140,7 +142,7 @@ impl Trailer {
         out
     }
 
-    /// The trailer, if `raw` is the valid trailer of the file with this head.
+    /// Decodes the trailer, if it is valid for the file with this header CRC.
     pub(crate) fn decode(raw: &[u8], head_crc: u32) -> Option<Self> {
         let raw = raw.get(..TRAILER_LEN)?;
         let crc = seeded(head_crc, &raw[..32]).finalize();
@@ -156,7 +158,7 @@ impl Trailer {
     }
 }
 
-/// A hasher that has seen the head's CRC and `bytes`.
+/// Returns a hasher that has processed the header CRC and then `bytes`.
 fn seeded(head_crc: u32, bytes: &[u8]) -> Hasher {
     let mut seed = [0; 4];
     LE::write_u32(&mut seed, head_crc);
@@ -166,9 +168,9 @@ fn seeded(head_crc: u32, bytes: &[u8]) -> Hasher {
     hasher
 }
 
-/// What stands in front of chunk `number`, whose `len` bytes `body` has seen and nothing else.
+/// Encodes the header of chunk `number`. `body` must have hashed exactly the chunk's `len` bytes.
 ///
-/// The hasher is combined, not fed: a payload byte is hashed once for all three checksums over it.
+/// Combining hashers lets the chunk, payload and file CRCs share one pass over the payload.
 pub(crate) fn chunk_header(
     head_crc: u32,
     number: u64,
@@ -185,20 +187,20 @@ pub(crate) fn chunk_header(
     out
 }
 
-/// Where everything lies in a file with this many payload bytes.
+/// The layout of a snapshot file, computed from its header and payload length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Geometry {
-    /// Offset of chunk 0.
+    /// The offset of chunk 0.
     base: u64,
     chunk_size: u64,
-    /// Payload bytes.
+    /// The payload length.
     pub(crate) byte_count: u64,
     pub(crate) chunk_count: u64,
     pub(crate) file_len: u64,
 }
 
 impl Geometry {
-    /// `None` where such a file would be longer than a file can be.
+    /// Returns `None` if the file length would exceed `i64::MAX`.
     pub(crate) fn new(head: &SnapshotHeader, byte_count: u64) -> Option<Self> {
         let base = HEADER_LEN as u64 + u64::from(head.meta_len);
         let chunk_size = u64::from(head.chunk_size);
@@ -211,7 +213,7 @@ impl Geometry {
         fits.then_some(Self { base, chunk_size, byte_count, chunk_count, file_len })
     }
 
-    /// Offset of chunk `number`'s length field; of the trailer for the number after the last.
+    /// Returns the offset of chunk `number`, or of the trailer if `number` is past the last chunk.
     pub(crate) fn chunk_offset(&self, number: u64) -> u64 {
         if number >= self.chunk_count {
             return self.file_len - TRAILER_LEN as u64;
@@ -219,13 +221,13 @@ impl Geometry {
         self.base + number * (self.chunk_size + CHUNK_HEADER_LEN as u64)
     }
 
-    /// Payload bytes of chunk `number`.
+    /// Returns the payload length of chunk `number`.
     pub(crate) fn chunk_len(&self, number: u64) -> u32 {
         let rest = self.byte_count.saturating_sub(number.saturating_mul(self.chunk_size));
         u32::try_from(rest.min(self.chunk_size)).expect("a chunk is at most 16 MiB")
     }
 
-    /// The chunk in which the payload byte at `position` lies, and where in it.
+    /// Returns the chunk that holds payload byte `position`, and the byte's offset in that chunk.
     pub(crate) fn locate(&self, position: u64) -> (u64, usize) {
         let within = position % self.chunk_size;
         (position / self.chunk_size, usize::try_from(within).expect("a chunk is at most 16 MiB"))

@@ -1,22 +1,23 @@
-//! The SnapshotStore: whole states of the application, each in one file beside the log.
+//! Stores snapshots of the application's state, one per file, in the log's `snapshots/` directory.
 //!
 //! ```text
 //!  begin ─▶ SnapshotWriter ──▶ ….snap.0.part ── commit: trailer, sync, rename, sync dir ──▶ ….snap
-//!  receive ─▶ SnapshotReceiver ──┘                          then: the mark, in a batch of the log
-//!  open ─▶ SnapshotReader (Read + Seek), each chunk verified first
+//!  receive ─▶ SnapshotReceiver ──┘                          then: write the mark to the log
+//!  open ─▶ SnapshotReader (Read + Seek), which verifies each chunk before returning it
 //! ```
 //!
-//! An unfinished file lies in `snapshots/` too, since that may be another disk than the log's. Its
-//! name is none of a snapshot, and the next open of the log removes it.
+//! Unfinished files are also in `snapshots/`, because it may be on a different disk from the log.
+//! Their names cannot be mistaken for snapshots, and opening the log removes them.
 //!
-//! Above: `log`, which decides what counts: only the newest snapshot that it has *marked*, and which
-//! calls [`SnapshotStore::remove_older`] once the mark can no longer be lost; and the embedder, who
-//! streams bytes in and out. Below: the `Fs`.
+//! The current snapshot is the newest one that is *marked*, that is, recorded in the log with a
+//! [`SnapshotMark`]. The log deletes older ones once a crash can no longer lose that mark. The
+//! store treats payloads as opaque, caches no list of files and takes no directory lock.
 //!
-//! INVARIANT: a file under its final name is complete and was synced before; it is never changed.
-//! INVARIANT: names are made from group, index and term, never from anything that a peer or a file says.
-//! It does not know what a snapshot means, keeps no list in memory, and takes no lock: every call
-//! looks at the directory.
+//! INVARIANT: a file with its final name is complete, was synced before the rename, and is never
+//! modified.
+//!
+//! INVARIANT: file names are formatted from the group, index and term. They never include a string
+//! from a peer or a file.
 
 pub(crate) mod format;
 mod reader;
@@ -53,10 +54,10 @@ use crate::{
     options::Options,
 };
 
-/// Names that are tried for an unfinished file before its creation fails.
+/// The number of temporary names to try before creating a file fails.
 const NAME_TRIES: u32 = 1000;
 
-/// The snapshots of one log. Cheap to clone; any thread may use it.
+/// The snapshots of one log. The store is cheap to clone and can be used from any thread.
 ///
 /// After the log is closed or dropped, its store can still read snapshots but cannot modify them.
 #[derive(Clone, Debug)]
@@ -71,34 +72,35 @@ pub(crate) struct StoreInner {
     group: GroupNumber,
     chunk_size: u32,
     omit_sync: Option<SyncPoint>,
-    /// Numbers the unfinished files.
+    /// The number to use in the name of the next unfinished file.
     begun: AtomicU64,
     permit: WritePermit,
 }
 
-/// Group, index and term that the name of a snapshot says, and the length of its file.
+/// The group, index and term from a snapshot's file name, and the file's length.
 type SnapshotName = (GroupNumber, Index, Term, u64);
 
-/// What is known of one snapshot file.
+/// A description of one snapshot file.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SnapshotInfo {
-    /// Last entry that the snapshot covers; with tag 0 where only the file name is to be believed.
+    /// The last entry that the snapshot covers. If the file is damaged, the index and term come
+    /// from its name and the tag is 0.
     pub id: EntryId,
-    /// What stands beside the payload.
+    /// The application's metadata, as passed to [`SnapshotStore::begin`].
     pub meta: Bytes,
-    /// Payload bytes; 0 where the file is damaged.
+    /// The payload length in bytes, or 0 if the file is damaged.
     pub len: u64,
-    /// Bytes of the file.
+    /// The file length in bytes.
     pub file_len: u64,
-    /// The mark that `commit` returned for this file; `None` where the file is damaged.
+    /// The mark that `commit` returned for this file, or `None` if the file is damaged.
     pub mark: Option<SnapshotMark>,
-    /// Why the file cannot be used, if so.
+    /// The error that makes the file unusable, if any.
     pub damage: Option<Arc<Error>>,
 }
 
 impl SnapshotStore {
-    /// The snapshots of the log `log_id` in `fs`, whose directories exist.
+    /// Creates a store for the log `log_id` in `fs`. The log's directories must already exist.
     #[must_use]
     pub fn new(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
         let (chunk_size, omit_sync) = (options.snapshot_chunk, options.omit_sync);
@@ -113,8 +115,8 @@ impl SnapshotStore {
         &self.inner.permit
     }
 
-    /// The snapshots of the group with this number, in a directory of many. This store is that of the log which
-    /// every directory has.
+    /// Returns the store for the group with internal number `group`. Call this on the store of
+    /// group 0, the log that every directory has.
     #[must_use]
     pub fn of_group(&self, group: u32) -> Self {
         if group == 0 {
@@ -134,25 +136,26 @@ impl SnapshotStore {
         }
     }
 
-    /// Begins a snapshot of everything up to the entry `id`, with `meta` (at most
-    /// [`SNAPSHOT_META_MAX`] bytes) beside it.
+    /// Starts writing a snapshot that covers all entries up to and including `id`. `meta` is stored
+    /// with the payload and may be up to [`SNAPSHOT_META_MAX`] bytes long.
     ///
     /// # Errors
-    /// `TooLarge` for the metadata; `Invalid` for an index beyond `INDEX_MAX`; `Io` and `Full`.
+    /// `TooLarge` if `meta` is too long, `Invalid` if the index exceeds `INDEX_MAX`, and `Io` or
+    /// `Full` if the file cannot be written.
     pub fn begin(&self, id: EntryId, meta: &[u8]) -> Result<SnapshotWriter> {
         SnapshotWriter::begin(self.inner.clone(), id, meta)
     }
 
-    /// Begins to receive a snapshot from a peer. The file that results is this log's own.
+    /// Starts receiving a snapshot from a peer. The resulting file has this log's id.
     ///
     /// # Errors
-    /// As [`SnapshotStore::begin`], and `Full` where the announced bytes exceed the free space:
-    /// nothing was written then.
+    /// As for [`SnapshotStore::begin`]. Also returns `Full`, without writing anything, if the
+    /// offered length exceeds the free disk space.
     pub fn receive(&self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
         let fs = &self.inner.fs;
         let path = || fs.root().join(Dir::Snapshots.name());
         let free = match fs.free_space_in(Dir::Snapshots) {
-            // Removed by somebody: it is made again with the first file.
+            // The directory was deleted externally. Creating the first file recreates it.
             Err(e) if e.kind() == io::ErrorKind::NotFound => fs.free_space(),
             other => other,
         };
@@ -165,42 +168,43 @@ impl SnapshotStore {
         Ok(SnapshotReceiver::new(writer, offer))
     }
 
-    /// Opens the snapshot `id`. Head, metadata and trailer are verified now, each chunk when it is
-    /// read.
+    /// Opens the snapshot `id` and verifies its header, metadata and trailer. Each chunk is
+    /// verified when it is read.
     ///
     /// # Errors
-    /// `Io` of kind `NotFound` where there is none; `Corrupt` where it is damaged, cut short, or of
-    /// another log; `NewerFormat`.
+    /// `Io` of kind `NotFound` if the snapshot does not exist; `Corrupt` if it is damaged, is
+    /// truncated or belongs to another log; `NewerFormat` if a newer version wrote it.
     pub fn open(&self, id: EntryId) -> Result<SnapshotReader> {
         let reader = self.open_named(id.index, id.term)?;
         if reader.id() == id {
             return Ok(reader);
         }
-        // Same index and term, another tag: not the snapshot that was asked for.
+        // The index and term match but the tag does not, so this is a different snapshot.
         let path = self.inner.path(&self.inner.name(id.index, id.term));
         Err(Error::Io { op: "open", path, source: io::ErrorKind::NotFound.into() })
     }
 
-    /// Reads the snapshot `id` whole and verifies every checksum.
+    /// Reads the entire snapshot `id` and verifies every checksum. The result is not cached.
     ///
     /// # Errors
-    /// As [`SnapshotStore::open`]; nothing is kept about it.
+    /// As for [`SnapshotStore::open`].
     pub fn verify(&self, id: EntryId) -> Result<SnapshotInfo> {
         let mut reader = self.open(id)?;
         reader.verify()?;
         Ok(reader.info())
     }
 
-    /// All snapshot files, oldest first: marked, unmarked and damaged ones. Heads and trailers are
-    /// verified, chunks are not.
+    /// Lists all snapshot files, oldest first, including unmarked and damaged ones. Verifies their
+    /// headers, metadata and trailers, but not their chunks.
     ///
     /// # Errors
-    /// `Io` where the directory cannot be listed. What is wrong with one file stands in its row.
+    /// `Io` if the directory cannot be listed. An error in one file is reported in
+    /// [`SnapshotInfo::damage`].
     pub fn list(&self) -> Result<Vec<SnapshotInfo>> {
         let rows = self.names()?.into_iter().filter_map(|(index, term, file_len)| {
             match self.open_named(index, term) {
                 Ok(reader) => Some(reader.info()),
-                // Removed since the directory was listed.
+                // The file was deleted after the directory was listed.
                 Err(e) if e.is_not_found() => None,
                 Err(e) => Some(SnapshotInfo {
                     id: EntryId::new(index, term),
@@ -215,16 +219,18 @@ impl SnapshotStore {
         Ok(rows.collect())
     }
 
-    /// The snapshot to restore from: the marked one if it verifies, else the newest older one that
-    /// does *and* that the log reaches back to (`log_first` ≤ its index + 1). An unmarked newer
-    /// file never counts.
+    /// Selects and verifies the snapshot to restore from.
     ///
-    /// The file is not compared with the mark's size and checksum: a snapshot of the same entry may
-    /// have been taken again, and its new mark been lost.
+    /// This is the `marked` snapshot if it is intact. Otherwise it is the newest intact older
+    /// snapshot from which the log can continue without a gap (`log_first` ≤ its index + 1). A
+    /// snapshot newer than the marked one is never selected.
+    ///
+    /// The file is not compared with the mark's size and checksum, because a snapshot of the same
+    /// entry may have replaced it just before a crash lost the new mark.
     ///
     /// # Errors
-    /// What is wrong with the marked one, where no other serves: `Corrupt` (also where it is
-    /// missing), `NewerFormat`, `Io`.
+    /// If no snapshot is usable, returns the error for the marked one: `Corrupt` (also if the file
+    /// is missing), `NewerFormat` or `Io`.
     pub fn usable(&self, marked: EntryId, log_first: Index) -> Result<SnapshotInfo> {
         let wrong = match self.verify(marked) {
             Ok(info) => return Ok(info),
@@ -248,14 +254,16 @@ impl SnapshotStore {
         Err(wrong)
     }
 
-    /// Removes the files older than the newest marked snapshot, oldest first, but keeps as many as
-    /// make `kept` together with it (1 keeps none). Newer files stay: they may be an install under
-    /// way. Returns how many went.
+    /// Deletes snapshots older than `newest_marked`, oldest first, and returns how many it deleted.
     ///
-    /// Only for the log, once a synced marker states the batch with the mark durable.
+    /// `kept` is the number of snapshots to keep, including the marked one, so 1 deletes all older
+    /// files. Newer files are never deleted, because they may be part of an install in progress.
+    ///
+    /// This is meant for the log itself. It is safe only after a synced marker records the batch
+    /// that holds the mark as durable.
     ///
     /// # Errors
-    /// `Io`; some may be gone then.
+    /// `Io`. Some files may already have been deleted.
     pub fn remove_older(&self, newest_marked: EntryId, kept: usize) -> Result<usize> {
         self.remove_obsolete(&[(self.inner.group, Some(newest_marked))].into(), kept)
     }
@@ -290,14 +298,15 @@ impl SnapshotStore {
         removed
     }
 
-    /// Removes what writers left that were cut off, and returns what went. What cannot be removed stays,
-    /// with a warning.
+    /// Deletes the files of interrupted writers and returns their paths relative to the log
+    /// directory. Logs a warning for each file that cannot be deleted.
     ///
-    /// Only for the log, while it is being opened: it would remove what another writer is at.
+    /// This is meant for the log itself, while it opens. At any other time it could delete the file
+    /// of an active writer.
     #[must_use]
     pub fn remove_unfinished(&self) -> Vec<String> {
         let found = directory::list(&*self.inner.fs, Dir::Snapshots).unwrap_or_else(|e| {
-            tracing::warn!(error = %e, "unfinished snapshots are not looked for");
+            tracing::warn!(error = %e, "cannot list snapshots; skipping cleanup of partial files");
             Vec::new()
         });
         let mut removed = Vec::new();
@@ -309,21 +318,21 @@ impl SnapshotStore {
             match self.inner.remove(&name) {
                 Ok(()) => removed.push(format!("{}/{name}", Dir::Snapshots.name())),
                 Err(e) => {
-                    tracing::warn!(name, error = %e, "an unfinished snapshot could not be removed");
+                    tracing::warn!(name, error = %e, "cannot delete a partial snapshot; skipping it");
                 }
             }
         }
         removed
     }
 
-    /// Index, term and file length of all snapshot files, oldest first.
+    /// Returns the index, term and file length of this group's snapshots, oldest first.
     fn names(&self) -> Result<Vec<(Index, Term, u64)>> {
         let names =
             self.inner.names()?.into_iter().filter(|(group, ..)| *group == self.inner.group);
         Ok(names.map(|(_, index, term, len)| (index, term, len)).collect())
     }
 
-    /// Opens by name; a head that names another entry than the file does is damage.
+    /// Opens a snapshot by name. It is corrupt if its header has a different index or term.
     fn open_named(&self, index: Index, term: Term) -> Result<SnapshotReader> {
         let name = self.inner.name(index, term);
         let reader = SnapshotReader::open(&*self.inner.fs, self.inner.log_id, &name)?;
@@ -340,7 +349,7 @@ impl StoreInner {
         layout::group_snapshot_name(self.group, index, term)
     }
 
-    /// The snapshot files of all groups, in order.
+    /// Lists the snapshot files of all groups, sorted by group, index and term.
     fn names(&self) -> Result<Vec<SnapshotName>> {
         let files = directory::list(&*self.fs, Dir::Snapshots)?.into_iter();
         let files = files.filter(|found| found.kind != Kind::Directory);
@@ -352,10 +361,10 @@ impl StoreInner {
         Ok(names)
     }
 
-    /// Removes a snapshot that counts for nothing.
+    /// Deletes an obsolete or unfinished snapshot file. A missing file is not an error.
     fn remove(&self, name: &str) -> Result<()> {
-        // DURABILITY: no directory sync. Where the name comes back after a power cut, it still counts for
-        // nothing, and goes with the next removal.
+        // DURABILITY: no directory sync. If the file reappears after a power loss, it is still
+        // obsolete and the next cleanup deletes it.
         match self.permit.run(|| self.fs.unlink(Dir::Snapshots, name)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => {
                 Err(Error::io("unlink", self.path(name), e))
@@ -364,13 +373,13 @@ impl StoreInner {
         }
     }
 
-    /// Where a snapshot file is, for messages.
+    /// Returns the path of a snapshot file, for error messages.
     fn path(&self, name: &str) -> PathBuf {
         self.fs.root().join(Dir::Snapshots.name()).join(name)
     }
 
-    /// A new file beside the snapshots, on the disk where it will stay, under a name that nobody has
-    /// and that is none of a snapshot.
+    /// Creates a file with an unused temporary name. It is in `snapshots/` so that the final rename
+    /// does not cross file systems.
     fn create(&self, id: EntryId) -> Result<(Arc<dyn File>, String)> {
         let snapshot = self.name(id.index, id.term);
         let mut tries = 0;
@@ -380,7 +389,7 @@ impl StoreInner {
             tries += 1;
             match self.permit.run(|| self.fs.create(Dir::Snapshots, &name)) {
                 Ok(file) => return Ok((file, name)),
-                // A leftover whose unlink failed, or another store's: the next number is free.
+                // The name belongs to a leftover file or another store's writer. Try the next one.
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists && tries < NAME_TRIES => {}
                 Err(e) => return Err(Error::io("create", self.path(&name), e)),
             }

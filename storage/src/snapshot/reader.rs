@@ -1,12 +1,10 @@
-//! Reading a snapshot: by position, each chunk verified before a byte of it is handed out.
+//! Reads a snapshot at any position, verifying each chunk before returning any of its bytes.
 //!
-//! Above: whoever restores from a snapshot or sends it, and the store's own `verify` and `list`.
-//! Below: `format`, the `Fs`.
+//! The file is never memory-mapped: a snapshot is usually read once and sequentially, and a bad
+//! sector must produce an error instead of a signal. Errors are not cached, so the next read
+//! retries the disk.
 //!
-//! INVARIANT: memory is one chunk and the metadata, both within the format's limits and within what
-//! the file holds. An error is not remembered: the next read asks the disk again.
-//! It never maps the file: a snapshot is read once, front to back, and a damaged sector must be a
-//! typed error.
+//! INVARIANT: memory use is one chunk plus the metadata, both bounded by the format's limits.
 
 use std::{
     io::{self, Read, Seek, SeekFrom},
@@ -31,11 +29,11 @@ use crate::{
     fs::{Access, Dir, File, Fs, read_full},
 };
 
-/// The payload of one snapshot; see [`SnapshotStore::open`](super::SnapshotStore::open).
+/// Reads the payload of a snapshot; see [`SnapshotStore::open`](super::SnapshotStore::open).
 ///
-/// [`Read`] and [`Seek`] over the payload bytes. An error of `read` carries the engine's
-/// [`Error`] as its source; [`SnapshotReader::read_at`] gives it as it is.
-/// The file may be replaced or removed meanwhile: this reader goes on with the one it opened.
+/// [`Read`] and [`Seek`] operate on the payload bytes. An `io::Error` from `read` wraps an
+/// [`Error`], which [`SnapshotReader::read_at`] returns directly. If the snapshot is replaced or
+/// deleted, the reader continues with the file that it opened.
 #[derive(Debug)]
 pub struct SnapshotReader {
     file: Arc<dyn File>,
@@ -45,14 +43,14 @@ pub struct SnapshotReader {
     meta: Bytes,
     trailer: Trailer,
     geometry: Geometry,
-    /// Head and bytes of the chunk `loaded`, verified.
+    /// The verified header and payload of chunk number `loaded`.
     buf: Vec<u8>,
     loaded: Option<u64>,
     position: u64,
 }
 
 impl SnapshotReader {
-    /// Opens `name` and verifies everything but the chunks.
+    /// Opens the file `name` and verifies everything except the chunks.
     pub(crate) fn open(fs: &dyn Fs, log_id: LogId, name: &str) -> Result<Self> {
         let path = fs.root().join(Dir::Snapshots.name()).join(name);
         let io = |op| {
@@ -78,7 +76,7 @@ impl SnapshotReader {
             return Err(damage(40, Reason::ForeignLog));
         }
 
-        // At most 64 KiB: the limit was checked with the head.
+        // Decoding the header checked that this is at most 64 KiB.
         let mut meta = vec![0; head.meta_len as usize];
         let got = read_full(&*file, &mut meta, HEADER_LEN as u64).map_err(io("read"))?;
         if got < meta.len() || crc32fast::hash(&meta) != head.meta_crc {
@@ -101,49 +99,49 @@ impl SnapshotReader {
         Ok(Self { file, path, head, head_crc, meta, trailer, geometry, buf, loaded, position })
     }
 
-    /// Last entry that the snapshot covers.
+    /// Returns the id of the last entry that the snapshot covers.
     #[must_use]
     pub fn id(&self) -> EntryId {
         self.head.id
     }
 
-    /// What was given to `begin` beside the payload.
+    /// Returns the metadata that was passed to `begin`.
     #[must_use]
     pub fn meta(&self) -> &Bytes {
         &self.meta
     }
 
-    /// Payload bytes.
+    /// Returns the payload length in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.geometry.byte_count
     }
 
-    /// Whether the payload is empty.
+    /// Returns whether the payload is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The mark that `commit` returned for this file.
+    /// Returns the mark that `commit` returned for this file.
     #[must_use]
     pub fn mark(&self) -> SnapshotMark {
         let (size, crc) = (self.geometry.file_len, self.trailer.file_crc);
         SnapshotMark { id: self.head.id, size, crc }
     }
 
-    /// What a receiver must know before the first byte.
+    /// Returns the description that a peer needs to start receiving this snapshot.
     #[must_use]
     pub fn offer(&self) -> SnapshotOffer {
         let (len, crc) = (self.len(), self.trailer.payload_crc);
         SnapshotOffer { id: self.head.id, meta: self.meta.clone(), len, crc: Some(crc) }
     }
 
-    /// Reads payload bytes from `position` on, up to the end of their chunk; 0 only at the end of
-    /// the payload or into an empty `buf`.
+    /// Reads payload bytes starting at `position`, at most to the end of that chunk. Returns the
+    /// number of bytes read, which is 0 only at the end of the payload or if `buf` is empty.
     ///
     /// # Errors
-    /// `Corrupt` with the offset of the chunk that does not check; `Io`.
+    /// `Corrupt`, with the chunk's file offset, if the chunk fails its checksum; `Io`.
     pub fn read_at(&mut self, buf: &mut [u8], position: u64) -> Result<usize> {
         if position >= self.len() || buf.is_empty() {
             return Ok(0);
@@ -156,7 +154,7 @@ impl SnapshotReader {
         Ok(n)
     }
 
-    /// Reads and verifies all of it, the checksums over the whole file too.
+    /// Verifies every chunk, the payload CRC and the file CRC.
     pub(crate) fn verify(&mut self) -> Result<()> {
         let (front, _) = self.head.encode();
         let (mut payload, mut whole) = (Hasher::new(), Hasher::new());
@@ -188,14 +186,15 @@ impl SnapshotReader {
         }
     }
 
-    /// Brings chunk `number` into `buf`, verified; returns the hash of its bytes if it was read.
+    /// Reads chunk `number` into `buf` and verifies it. Returns the hasher of its payload, or
+    /// `None` if the chunk was already loaded.
     fn load(&mut self, number: u64) -> Result<Option<Hasher>> {
         if self.loaded == Some(number) {
             return Ok(None);
         }
         self.loaded = None;
         let (len, offset) = (self.geometry.chunk_len(number), self.geometry.chunk_offset(number));
-        // At most one chunk, and the file is that long: both were checked when it was opened.
+        // `open` checked the chunk size against its limit and the layout against the file length.
         self.buf.resize(CHUNK_HEADER_LEN + len as usize, 0);
         let got = read_full(&*self.file, &mut self.buf, offset)
             .map_err(|e| Error::io("read", &self.path, e))?;

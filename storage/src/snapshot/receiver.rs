@@ -1,11 +1,12 @@
-//! Receiving a snapshot from a peer, in pieces that may come twice, late, or again after a break.
+//! Receives a snapshot from a peer in pieces, which may be duplicated, delayed or resent.
 //!
-//! Above: the driver of a Raft node that is being sent a snapshot. Below: `writer`.
+//! The Raft driver keeps the receiver across reconnections, and the sender resumes at
+//! [`SnapshotReceiver::accepted`]. A transfer does not survive a restart, because opening the log
+//! deletes unfinished files.
 //!
-//! INVARIANT: how much will come is known before the first byte, and no byte beyond it is taken.
-//! INVARIANT: nothing of the peer becomes a name, and the file carries this log's own id.
-//! The caller keeps the receiver while connections come and go: a sender goes on at
-//! [`SnapshotReceiver::accepted`]. It does not outlive the process: open removes what is unfinished.
+//! INVARIANT: the total length is known in advance, and no byte past it is accepted.
+//!
+//! INVARIANT: no string from the peer is used in a file name, and the file has this log's id.
 
 use std::io::Write;
 
@@ -18,22 +19,23 @@ use crate::{
     error::{Error, Misfit, Result},
 };
 
-/// What a sender says of a snapshot before it sends it.
+/// The description of a snapshot that a sender provides before the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SnapshotOffer {
-    /// Last entry that the snapshot covers.
+    /// The last entry that the snapshot covers.
     pub id: EntryId,
-    /// What stands beside the payload; at most 64 KiB.
+    /// The application's metadata, at most 64 KiB.
     pub meta: Bytes,
-    /// Payload bytes.
+    /// The payload length in bytes.
     pub len: u64,
-    /// CRC-32 of the payload bytes, compared before the file gets its name, if given.
+    /// The CRC-32 of the payload. If present, [`SnapshotReceiver::commit`] verifies it.
     pub crc: Option<u32>,
 }
 
-/// A snapshot that is being received; see [`SnapshotStore::receive`](super::SnapshotStore::receive).
-/// Dropped without `commit` it leaves no trace.
+/// An incoming snapshot; see [`SnapshotStore::receive`](super::SnapshotStore::receive).
+///
+/// Dropping the receiver without calling `commit` deletes the partial file.
 #[derive(Debug)]
 pub struct SnapshotReceiver {
     writer: SnapshotWriter,
@@ -45,30 +47,33 @@ impl SnapshotReceiver {
         Self { writer, offer }
     }
 
-    /// What was offered.
+    /// Returns the offer that started this transfer.
     #[must_use]
     pub fn offer(&self) -> &SnapshotOffer {
         &self.offer
     }
 
-    /// Payload bytes taken so far: where the sender goes on.
+    /// Returns the number of payload bytes accepted, which is the offset at which to resume.
     #[must_use]
     pub fn accepted(&self) -> u64 {
         self.writer.len()
     }
 
-    /// Whether all bytes are there.
+    /// Returns whether the entire payload has been received.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.accepted() == self.offer.len
     }
 
-    /// Takes the payload bytes from `offset` on, and returns [`SnapshotReceiver::accepted`].
-    /// Bytes that were taken before are skipped unread, so a piece may come twice or overlap.
+    /// Writes payload bytes that start at `offset`, and returns [`SnapshotReceiver::accepted`].
+    ///
+    /// Bytes that were already accepted are skipped without comparison, so pieces may repeat or
+    /// overlap.
     ///
     /// # Errors
-    /// `Invalid` where bytes are missing before `offset` or lie beyond the announced end: nothing
-    /// was taken, and the receiver goes on. `Full` and `Io` end it: drop it and begin again.
+    /// `Invalid` if the piece would leave a gap or extend past the offered length. Nothing is
+    /// written, and the receiver remains usable. After `Full` or `Io`, drop the receiver and start
+    /// again.
     pub fn write_chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64> {
         let (accepted, total) = (self.accepted(), self.offer.len);
         if offset > accepted {
@@ -79,7 +84,7 @@ impl SnapshotReceiver {
             let len = offset.saturating_add(bytes.len() as u64);
             return Err(Error::Invalid(Misfit::SnapshotLen { len, total }));
         }
-        // What does not fit a usize lies beyond the bytes, which do.
+        // A count that overflows `usize` is larger than `bytes`, so the entire piece is skipped.
         let known = usize::try_from(accepted - offset).unwrap_or(usize::MAX);
         let fresh = bytes.get(known..).unwrap_or_default();
         if let Some(why) = self.writer.failure() {
@@ -90,11 +95,11 @@ impl SnapshotReceiver {
         Ok(self.accepted())
     }
 
-    /// As [`SnapshotWriter::commit`], once everything is there and is what was announced.
+    /// Checks the payload against the offer, then commits it like [`SnapshotWriter::commit`].
     ///
     /// # Errors
-    /// `Invalid` when bytes are missing or their checksum is not the announced one; and those of
-    /// [`SnapshotWriter::commit`]. What was received is gone then.
+    /// `Invalid` if the payload is incomplete or its CRC differs from the offer; the received data
+    /// is then deleted. Otherwise as for [`SnapshotWriter::commit`].
     pub fn commit(self) -> Result<SnapshotMark> {
         let (len, total) = (self.accepted(), self.offer.len);
         if len != total {

@@ -1,4 +1,4 @@
-//! Snapshots written, read, damaged, cut off, received in pieces, and chosen among.
+//! Tests writing and reading snapshots, and provides fixtures for the submodules.
 
 mod choice;
 mod crash;
@@ -16,7 +16,7 @@ use super::*;
 use crate::error::Misfit;
 
 pub(super) const LOG: LogId = LogId(*b"0123456789abcdef");
-/// Payload bytes of a chunk in these tests.
+/// The chunk size in these tests.
 pub(super) const CHUNK: usize = 4096;
 
 pub(super) fn store(fs: &Arc<MemFs>) -> SnapshotStore {
@@ -24,7 +24,7 @@ pub(super) fn store(fs: &Arc<MemFs>) -> SnapshotStore {
     SnapshotStore::new(fs.clone(), LOG, &options)
 }
 
-/// Bytes in which no chunk is like another.
+/// Returns a payload whose chunks all differ.
 pub(super) fn payload(len: usize) -> Vec<u8> {
     (0..len).map(|i| u8::try_from((i * 7 + i / 251) % 256).unwrap()).collect()
 }
@@ -69,11 +69,11 @@ fn what_was_written_is_read_at_every_size_around_a_chunk() {
         let before_trailer = &file[..file.len() - format::TRAILER_LEN];
         assert_eq!((mark.size, mark.crc), (info.file_len, crc32fast::hash(before_trailer)));
         assert_eq!(reader.offer().crc, Some(crc32fast::hash(&payload(len))));
-        assert_eq!(fs.names(Dir::Snapshots), [name(id)], "nothing is left beside it");
+        assert_eq!(fs.names(Dir::Snapshots), [name(id)], "no temporary file remains");
     }
 }
 
-/// The file byte by byte, as FORMAT.md writes it down.
+/// Compares every byte of the file with the hex dump in `docs/format.md`.
 #[test]
 fn the_bytes_are_those_of_the_format_document() {
     let fs = MemFs::new();
@@ -107,7 +107,7 @@ fn metadata_has_a_limit_and_may_be_empty() {
     assert!(matches!(refused, Error::TooLarge { len: 65_537, max: 65_536 }), "{refused}");
     let refused = store.begin(EntryId::new(u64::MAX, 1), b"").unwrap_err();
     assert!(matches!(refused, Error::Invalid(Misfit::IndexSpace)), "{refused}");
-    assert_eq!(fs.calls(), before, "nothing was touched");
+    assert_eq!(fs.calls(), before, "no file system call was made");
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn names_of_other_unfinished_files_are_passed_over() {
     assert_eq!(fs.names(Dir::Snapshots), [name(id)]);
 }
 
-/// What a kill leaves of a writer is no snapshot to anybody, and goes at the next open of the log.
+/// The file of a killed writer is not listed as a snapshot, and `remove_unfinished` deletes it.
 #[test]
 fn an_unfinished_file_is_no_snapshot_and_is_removed_by_name() {
     let fs = MemFs::new();
@@ -234,7 +234,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// A reader is a `Cursor` over the bytes that were written, whatever sizes they came in.
+    /// A reader behaves like a `Cursor` over the payload, regardless of the write sizes.
     #[test]
     fn reading_and_seeking_is_as_in_memory(
         len in 0usize..25_000,

@@ -1,11 +1,11 @@
-//! Writing a snapshot: a stream of bytes into a file that is given its name only when it is durable.
+//! Streams a snapshot into a temporary file, and renames the file once it is durable.
 //!
-//! Above: whoever takes a snapshot, and `receiver`. Below: `format`, the `Fs`.
+//! After a failed write the file's contents are unknown, so all later writes and the commit fail.
 //!
-//! INVARIANT: memory is one chunk, however large the snapshot is.
-//! INVARIANT: a snapshot was complete and synced before it had its name. A writer that is
-//! dropped, or that fails, leaves nothing but what the next open of the log removes.
-//! After a failed write the writer only fails: nothing is known about the bytes in the file.
+//! INVARIANT: memory use is one chunk, regardless of the size of the snapshot.
+//!
+//! INVARIANT: a snapshot is complete and synced before it gets its final name. A writer that fails
+//! or is dropped before that leaves at most a temporary file, which the next open deletes.
 
 use std::{
     io::{self, Write},
@@ -26,10 +26,11 @@ use crate::{
     fs::{Dir, File, SyncPoint, write_full},
 };
 
-/// Takes the bytes of one snapshot; see [`SnapshotStore::begin`](super::SnapshotStore::begin).
+/// Writes the payload of a snapshot; see [`SnapshotStore::begin`](super::SnapshotStore::begin).
 ///
-/// Its [`Write`] takes everything it is given, or fails for good. `flush` does nothing: only
-/// [`SnapshotWriter::commit`] makes anything durable. Dropped without `commit` it leaves no trace.
+/// Use [`Write`] to supply the payload. After one write error, all later writes fail. `flush` does
+/// nothing; only [`SnapshotWriter::commit`] makes the data durable. Dropping the writer without
+/// calling `commit` deletes the partial file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     store: Arc<StoreInner>,
@@ -38,17 +39,17 @@ pub struct SnapshotWriter {
     id: EntryId,
     head_crc: u32,
     chunk_size: usize,
-    /// Room for the head of a chunk, then its bytes so far.
+    /// Space for a chunk header, followed by the payload of the current chunk.
     buf: Vec<u8>,
-    /// Where in the file the chunk in `buf` will stand.
+    /// The file offset at which the chunk in `buf` will be written.
     offset: u64,
     chunk_count: u64,
     byte_count: u64,
     payload: Hasher,
     whole: Hasher,
-    /// The first failure.
+    /// The message of the first write error.
     failed: Option<String>,
-    /// Whether the file has the name of a snapshot.
+    /// Whether the file has been renamed to its final name.
     placed: bool,
 }
 
@@ -97,40 +98,39 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Last entry that the snapshot covers.
+    /// Returns the id of the last entry that the snapshot covers.
     #[must_use]
     pub fn id(&self) -> EntryId {
         self.id
     }
 
-    /// Payload bytes taken so far.
+    /// Returns the number of payload bytes written so far.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.byte_count
     }
 
-    /// Whether nothing was written yet.
+    /// Returns whether no payload has been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.byte_count == 0
     }
 
-    /// CRC-32 of the payload bytes taken so far.
+    /// Returns the CRC-32 of the payload written so far.
     pub(super) fn payload_crc(&self) -> u32 {
         let mut crc = self.payload.clone();
         crc.update(self.buf.get(CHUNK_HEADER_LEN..).unwrap_or_default());
         crc.finalize()
     }
 
-    /// Completes the file, makes it durable, and gives it its name. A snapshot of the same index
-    /// and term that was there is replaced atomically.
+    /// Completes and syncs the file, then renames it to its final name. This atomically replaces
+    /// any existing snapshot with the same index and term.
     ///
-    /// The mark belongs into the log next: only a marked snapshot counts.
+    /// Write the returned mark to the log next. The log ignores a snapshot until it is marked.
     ///
     /// # Errors
-    /// `Io` and `Full`. The store is as it was then, or (when the rename or the directory sync
-    /// failed) holds the new, complete file, which counts for nothing until it is marked.
-    /// `Poisoned` when an earlier write had failed.
+    /// `Io` or `Full`. The store is then unchanged, except that after a failed rename or directory
+    /// sync it may hold the complete new file. `Poisoned` if an earlier write failed.
     pub fn commit(mut self) -> Result<SnapshotMark> {
         let path = self.path();
         if let Some(why) = &self.failed {
@@ -147,8 +147,8 @@ impl SnapshotWriter {
         };
         let raw = trailer.encode(self.head_crc);
         self.put(&raw).map_err(|e| Error::io("write", &path, e))?;
-        // DURABILITY: the bytes before the name. A name that survives a power cut without its bytes
-        // would be a snapshot that the log counts on and nobody has.
+        // DURABILITY: sync the contents before the rename. Otherwise a power loss could leave an
+        // incomplete file under the name of a snapshot that the log depends on.
         if self.store.omit_sync != Some(SyncPoint::Snapshot) {
             self.store.permit.run(|| self.file.sync()).map_err(|e| Error::io("sync", &path, e))?;
         }
@@ -159,7 +159,7 @@ impl SnapshotWriter {
             .run(|| fs.rename((Dir::Snapshots, &self.unfinished), (Dir::Snapshots, &name)))
             .map_err(|e| Error::io("rename", &named, e))?;
         self.placed = true;
-        // DURABILITY: the name before the mark.
+        // DURABILITY: the rename must be durable before the caller writes the mark to the log.
         if self.store.omit_sync != Some(SyncPoint::SnapshotName) {
             permit
                 .run(|| fs.sync_dir(Dir::Snapshots))
@@ -168,17 +168,17 @@ impl SnapshotWriter {
         Ok(SnapshotMark { id: self.id, size: self.offset, crc: trailer.file_crc })
     }
 
-    /// The first failure: the writer only fails since.
+    /// Returns the message of the first write error, if there was one.
     pub(super) fn failure(&self) -> Option<&str> {
         self.failed.as_deref()
     }
 
-    /// Where the unfinished file is, for messages.
+    /// Returns the path of the temporary file, for error messages.
     pub(super) fn path(&self) -> PathBuf {
         self.store.path(&self.unfinished)
     }
 
-    /// Writes the chunk in `buf`, which is not empty, and empties it.
+    /// Writes the chunk in `buf`, which must not be empty, and resets the buffer.
     fn put_chunk(&mut self) -> io::Result<()> {
         let mut body = Hasher::new();
         body.update(&self.buf[CHUNK_HEADER_LEN..]);
@@ -202,7 +202,7 @@ impl SnapshotWriter {
         self.buf.extend_from_slice(&[0; CHUNK_HEADER_LEN]);
     }
 
-    /// Writes at the end of the file; a failure is remembered.
+    /// Appends `bytes` to the file, and records any error in `failed`.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         let done = self.store.permit.run(|| write_full(&*self.file, bytes, self.offset));
         match &done {
@@ -237,8 +237,8 @@ impl Write for SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.placed {
-            // DURABILITY: no directory sync. Where the name comes back after a power cut, the next
-            // open of the log removes the file; the same holds where the unlink fails.
+            // DURABILITY: no directory sync. If the unlink fails or a power loss undoes it, the
+            // next open of the log deletes the file.
             let _ = self.store.remove(&self.unfinished);
         }
     }

@@ -1,68 +1,70 @@
-//! Whose the batches were that damaged files have lost.
+//! Determines which groups lost batches in a gap, an unreadable range of a segment.
 //!
 //! ```text
-//!   State  7 wrote at 20 │ batch 21 of 8 │▒▒ 22, 23 ▒▒│ batch 24 of 7: "I wrote 2 before"  ─▶ 22 was of 7
-//!                                                     │ marker: "8 wrote last at 23"       ─▶ 23 was of 8
+//!   State: group 7 last wrote 20 │ batch 21, group 8 │▒▒ 22, 23 ▒▒│ batch 24, group 7 │ marker
+//!
+//!   batch 24 has link 2                    ─▶ group 7 lost batch 22
+//!   the marker lists 23 for group 8        ─▶ group 8 lost batch 23
 //! ```
 //!
-//! Each batch says when its groups wrote before, each marker who wrote since the marker before it, and State when
-//! each group wrote last. So a gap is told once a marker or a State stands behind it that speaks of all of it.
+//! A batch links to each of its groups' previous write, a marker lists the groups that wrote since
+//! the previous marker, and State records every group's last write. A gap is *attributed* once a
+//! later marker or State covers all of it, because the set of affected groups is then complete.
 //!
-//! Above: `open`, `inspect` and `repair`, which tell what they read, in its order, also of one segment after
-//! the other. Below: `deeds`, `summary`. Pure.
+//! `open`, `inspect` and `repair` report what they read in file order, across consecutive segments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{GroupNumber, changes::GroupChanges, seq_distance, summary::MarkerSummary};
 use crate::{batch::hard_state::GroupHardState, layout::SegmentId};
 
-/// A stretch of a segment that was durable and is lost.
+/// A byte range of a segment that was durable and is now unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LostRange {
     pub(crate) segment: SegmentId,
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// Sequence of the last batch before it; None where a part of State is lost.
+    /// The sequence number of the last batch before the range, or `None` if part of State is lost.
     pub(crate) prev_seq: Option<u64>,
 }
 
-/// What is known of a group.
+/// The effect of the gaps on one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GapImpact {
-    /// It lost nothing.
+    /// The group lost nothing.
     Unaffected,
-    /// It lost a batch, or its row. This is the first place where it may have.
+    /// The group lost a batch or its State row. The range is the first one that could have held it.
     Affected(LostRange),
-    /// Nothing tells whether it wrote there.
+    /// There is no evidence of whether the group wrote in this range.
     Unknown(LostRange),
 }
 
-/// Hears what segments say, and knows whom each gap hit.
+/// Tracks each group's writes during a scan to find the groups that each gap affected.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GapAttribution {
-    /// Sequence at which each group that lives wrote last.
+    /// The sequence number of each live group's last write.
     wrote: BTreeMap<GroupNumber, u64>,
-    /// Groups that have a row in the State that was read last, or began behind it.
+    /// The groups that have a row in the latest State or were created after it.
     rows: BTreeSet<GroupNumber>,
     gaps: Vec<LostRange>,
-    /// So many of them are told.
+    /// The number of gaps at the start of `gaps` that are attributed.
     told: usize,
     affected: BTreeMap<GroupNumber, LostRange>,
-    /// Groups that wrote nothing in the gaps that are not told.
+    /// The groups known not to have written in any unattributed gap.
     sure: BTreeSet<GroupNumber>,
 }
 
 impl GapAttribution {
-    /// A segment begins.
+    /// Starts a new segment.
     pub(crate) fn begin_segment(&mut self) {
         self.rows.clear();
     }
 
-    /// A row of its State says when a group wrote last.
+    /// Records a State row, which holds the sequence number of the group's last write.
     pub(crate) fn observe_row(&mut self, number: GroupNumber, wrote: u64) {
         match self.wrote.get(&number) {
             Some(&known) if known != wrote => self.hit(number, known),
-            // It began in a gap, unless this is the first State that is read.
+            // An unknown group was created inside a gap, unless this is the first State read.
             None if self.gaps.iter().any(|gap| gap.prev_seq.is_some()) => self.hit(number, 0),
             _ => {}
         }
@@ -70,7 +72,7 @@ impl GapAttribution {
         self.rows.insert(number);
     }
 
-    /// State was read to its end.
+    /// Records the end of State. If none of it was lost, this attributes all earlier gaps.
     pub(crate) fn end_state(&mut self) {
         if self.lost_rows().is_none() {
             let rows = std::mem::take(&mut self.rows);
@@ -79,18 +81,18 @@ impl GapAttribution {
         }
     }
 
-    /// The gap in State that is not told.
+    /// Returns the first unattributed gap that covers part of a State.
     fn lost_rows(&self) -> Option<LostRange> {
         self.gaps[self.told..].iter().find(|gap| gap.prev_seq.is_none()).copied()
     }
 
-    /// Here something is missing.
+    /// Records a gap at the current position.
     pub(crate) fn add_gap(&mut self, gap: LostRange) {
         self.gaps.push(gap);
         self.sure.clear();
     }
 
-    /// A batch or marker of this sequence.
+    /// Records the batch or marker with sequence number `seq`.
     pub(crate) fn observe(&mut self, seq: u64, deeds: &GroupChanges) {
         if let GroupChanges::Marker(summary) = deeds {
             return self.marker(seq, summary);
@@ -98,16 +100,16 @@ impl GapAttribution {
         for done in deeds.per_group() {
             let (number, link) = (done.number, done.link);
             if done.created.is_some() {
-                // It needs no row.
+                // A group created after State needs no row.
                 self.rows.insert(number);
             }
             match self.wrote.get(&number).copied() {
-                // Its first batch, or one that was written while there was a single log.
+                // This is the group's first batch, or it was written in the single-log format.
                 Some(_) if link == 0 => {}
                 Some(known) if back(seq, known) == link => drop(self.sure.insert(number)),
                 Some(known) => self.hit(number, known),
                 None if done.created.is_some() => drop(self.sure.insert(number)),
-                // It is gone by now, or its beginning is lost: the next marker names it then.
+                // The group was destroyed, or its Create is lost and the next marker will name it.
                 None => continue,
             }
             self.wrote.insert(number, seq);
@@ -143,7 +145,7 @@ impl GapAttribution {
                 self.tell_all();
             }
             Some(since) => {
-                // It speaks of all behind the marker before it.
+                // This marker covers only the batches since the previous marker.
                 let is_told = |gap: &LostRange| gap.prev_seq.is_some_and(|before| *since <= before);
                 if self.gaps[self.told..].iter().all(is_told) {
                     self.tell_all();
@@ -157,7 +159,7 @@ impl GapAttribution {
         self.sure.clear();
     }
 
-    /// Only these groups live, and group 0.
+    /// Forgets all groups except group 0 and those that the predicate accepts.
     fn only(&mut self, lives: impl Fn(GroupNumber) -> bool) {
         let lives = |number: GroupNumber| number == 0 || lives(number);
         self.wrote.retain(|&number, _| lives(number));
@@ -169,7 +171,7 @@ impl GapAttribution {
         self.affected.remove(&number);
     }
 
-    /// A group has lost something behind the batch of sequence `known`.
+    /// Records that a group lost a write later than sequence number `known`.
     fn hit(&mut self, number: GroupNumber, known: u64) {
         let may_hold = |gap: &&LostRange| gap.prev_seq.is_none_or(|before| before >= known);
         if let Some(gap) = self.gaps[self.told..].iter().find(may_hold) {
@@ -177,22 +179,22 @@ impl GapAttribution {
         }
     }
 
-    /// The groups that were hit, and where.
+    /// Returns the groups known to have lost data, each with the first gap that could have held it.
     pub(crate) const fn affected_groups(&self) -> &BTreeMap<GroupNumber, LostRange> {
         &self.affected
     }
 
-    /// The first gap of which nothing tells whose batches stood there.
+    /// Returns the first gap for which the set of affected groups is unknown.
     pub(crate) fn first_unattributed(&self) -> Option<LostRange> {
         self.gaps.get(self.told).copied()
     }
 
-    /// What is known of each group that lives.
+    /// Returns the impact on each live group.
     pub(crate) fn impacts(&self) -> impl Iterator<Item = (GroupNumber, GapImpact)> {
         self.wrote.keys().map(|&number| (number, self.impact_on(number)))
     }
 
-    /// What is known of a group.
+    /// Returns the impact on one group.
     pub(crate) fn impact_on(&self, number: GroupNumber) -> GapImpact {
         match (self.affected.get(&number), self.first_unattributed()) {
             (Some(gap), _) => GapImpact::Affected(*gap),
@@ -202,7 +204,7 @@ impl GapAttribution {
     }
 }
 
-/// As [`seq_distance`], of numbers that come from files.
+/// Like [`seq_distance`], but tolerates untrusted input in which the write is later than `now`.
 fn back(now: u64, wrote: u64) -> u32 {
     seq_distance(now, wrote.min(now))
 }

@@ -1,9 +1,7 @@
-//! What a batch did to each group, without its payloads.
+//! The changes that a batch makes to each group, without the payloads.
 //!
-//! A log that has no groups is that of group 0 alone: the same is said of its batches, so that whoever walks a
-//! segment knows one kind.
-//!
-//! Above: `segment::codec` and whoever walks a segment. Below: `read`, `summary`. Pure.
+//! A single log is represented as group 0, so code that walks a segment handles both formats with
+//! one type. This module does no I/O.
 
 use std::slice;
 
@@ -21,35 +19,35 @@ use crate::{
     entry::EntryId,
 };
 
-/// What a batch did.
+/// The decoded effect of one batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GroupChanges {
-    /// It changed one group. Nearly all do that and need no list.
+    /// Changes to one group. This common case needs no list.
     One(GroupChange),
     Many(Vec<GroupChange>),
-    /// It carried entries, and did nothing else.
+    /// Entries rewritten from an old segment. Such a batch contains nothing else.
     Rewritten(Vec<RewriteRecord>),
-    /// It is the marker of a directory with groups. That of a log without them changes promises.
+    /// A multi-group marker. A single-log marker decodes as `One`, with its hard state as changes.
     Marker(Box<MarkerSummary<GroupHardState>>),
 }
 
-/// What a batch did to one group.
+/// The effect of a batch on one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupChange {
     pub(crate) number: GroupNumber,
-    /// How many sequences before the group wrote, as [`ago`](super::seq_distance) counts them.
+    /// The [distance](super::seq_distance) from this batch to the group's previous one.
     pub(crate) link: u32,
-    /// In a box, since hardly any batch creates a group.
+    /// Boxed because few batches create a group.
     pub(crate) created: Option<Box<NewGroup>>,
     pub(crate) changes: Changes,
     pub(crate) is_destroyed: bool,
 }
 
-/// What was carried, of one group.
+/// Rewritten entries of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RewriteRecord {
     Entries(GroupNumber, AppendedRun),
-    /// An entry without its bytes, and their checksum, if that is known.
+    /// An entry whose payload was unreadable, with the payload's CRC if known.
     Lost(GroupNumber, EntryId, Option<u32>),
 }
 
@@ -59,7 +57,7 @@ impl RewriteRecord {
         number
     }
 
-    /// The entries. Whoever reads a lost one where it stands now finds that its bytes are gone.
+    /// Returns the entries. A lost entry has no payload bytes, and reading it reports it as faulty.
     pub(crate) const fn run(&self) -> AppendedRun {
         match *self {
             Self::Entries(_, run) => run,
@@ -69,12 +67,12 @@ impl RewriteRecord {
 }
 
 impl GroupChanges {
-    /// What a batch did to group 0 alone.
+    /// Wraps changes that apply only to group 0.
     pub(crate) fn for_group0(changes: Changes) -> Self {
         Self::One(GroupChange { changes, ..GroupChange::default() })
     }
 
-    /// What it did to each group, in order.
+    /// Returns the changes to each group, in order. Rewrites and multi-group markers have none.
     pub(crate) fn per_group(&self) -> &[GroupChange] {
         match self {
             Self::One(done) => slice::from_ref(done),
@@ -83,7 +81,7 @@ impl GroupChanges {
         }
     }
 
-    /// The groups that it changed, or of which it says that they wrote.
+    /// Returns the groups that the batch changes or, for a marker, lists as having written.
     pub(crate) fn writers(&self) -> impl Iterator<Item = GroupNumber> {
         let listed = match self {
             Self::Marker(summary) => &summary.writers[..],
@@ -95,17 +93,17 @@ impl GroupChanges {
             .chain(listed.iter().map(|(number, _)| *number))
     }
 
-    /// What it changed in group 0.
+    /// Returns the changes to group 0.
     pub(crate) fn group0_changes(&self) -> &[Change] {
         let own = self.per_group().iter().find(|done| done.number == 0);
         own.map_or(&[], |done| &done.changes)
     }
 }
 
-/// What a batch did, in order; `bytes` is the whole batch, checked. It is no State.
+/// Decodes the changes of a complete, verified multi-group batch.
 ///
 /// # Errors
-/// `DecodeError::Malformed` where the sections say what no writer writes.
+/// `DecodeError::Malformed` if a section violates the format or the batch is State.
 pub(crate) fn decode_changes(
     head: &BatchHeader,
     bytes: &[u8],
@@ -129,7 +127,7 @@ pub(crate) fn decode_changes(
                 if done.last().is_none_or(|last| last.number != number) {
                     done.push(GroupChange { number, link, ..GroupChange::default() });
                 }
-                let last = done.last_mut().expect("there is one now");
+                let last = done.last_mut().expect("pushed above if it was missing");
                 last.add(link, &what, bytes)?;
             }
         }
@@ -138,7 +136,7 @@ pub(crate) fn decode_changes(
         (Some(one), true) if done.is_empty() => Ok(GroupChanges::One(one)),
         (Some(last), true) => {
             done.push(last);
-            // All that a batch does to a group stands together.
+            // The sections of one group must be contiguous.
             let mut numbers: Vec<GroupNumber> = done.iter().map(|done| done.number).collect();
             numbers.sort_unstable();
             let is_told_once = numbers.is_sorted_by(|a, b| a < b);

@@ -1,20 +1,21 @@
-//! Where damage stopped a group. State says so until the group is removed.
+//! The record of why a group is corrupt. Every State repeats it until the group is removed.
 
 use super::GroupNumber;
 use crate::{error::Reason, layout::SegmentId};
 
-/// The damage that made a group corrupt. From there on only its end counts, and what is carried of it.
+/// The damage that made a group corrupt. Replay ignores the group's later sections, except for
+/// Destroy and rewrites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupCorruption {
-    /// The damaged file; from 1 on.
+    /// The damaged segment. Never 0.
     pub(crate) segment: SegmentId,
-    /// Where in it; below 4 GiB, as all of a segment.
+    /// The offset of the damage. Segments are shorter than 4 GiB, so it is stored in 32 bits.
     pub(crate) offset: u64,
     pub(crate) reason: Reason,
 }
 
-/// Reasons by the number that stands for them, from 1 on. A missing snapshot has none: somebody may put the file
-/// back.
+/// The reasons in the order of their on-disk codes, starting at 1. A missing snapshot is not
+/// stored, because an operator can restore the file.
 const REASONS: [Reason; 8] = [
     Reason::BatchHead,
     Reason::State,
@@ -27,12 +28,14 @@ const REASONS: [Reason; 8] = [
 ];
 
 impl GroupCorruption {
-    /// Whether it stays until the group is removed. Then nothing counts that the group wrote later.
+    /// Returns whether the group stays corrupt until it is removed. If so, replay ignores its later
+    /// writes.
     pub(crate) fn is_permanent(&self) -> bool {
         self.reason != Reason::MissingSnapshot
     }
 
-    /// As the row of a group says it; zeros where it is sound, and where each open looks anew.
+    /// Encodes the two words of a State row. They are zero for a healthy group, and for a reason
+    /// that every open checks again.
     pub(super) fn encode(harm: Option<Self>) -> [u64; 2] {
         let code = |harm: &Self| {
             let reason = match harm.reason {
@@ -55,5 +58,5 @@ impl GroupCorruption {
     }
 }
 
-/// Groups that are corrupt, and why.
+/// The corrupt groups, with the cause for each.
 pub(crate) type CorruptGroups = std::collections::BTreeMap<GroupNumber, GroupCorruption>;

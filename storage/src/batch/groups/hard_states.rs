@@ -1,9 +1,7 @@
-//! Who lives, and what each group promised: the newest that the heads of a segment say, read in their order.
+//! Tracks the set of live groups and their hard state while `segment::walk` reads a segment.
 //!
-//! Both are never forgotten in favour of something older. So heads behind the end of the log count as well,
-//! while nothing else that they say does.
-//!
-//! Above: `segment::walk`. Below: `batch::promises`. Pure.
+//! Recovery must never revert either to an older value. They are therefore also taken from valid
+//! batch headers past the end of valid data, although the rest of those batches is discarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,19 +18,19 @@ use crate::batch::{
     state::LogState,
 };
 
-/// What was heard of all groups.
+/// The live groups and the newest hard state found for each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LatestHardStates {
-    /// The promises of group 0, which every directory has.
+    /// The hard state of group 0, which exists in every directory.
     pub(crate) group0: GroupHardState,
-    /// All other groups that live.
+    /// All other live groups.
     pub(crate) others: BTreeMap<GroupNumber, LiveGroup>,
     pub(crate) shared: SharedState,
-    /// Groups that wrote behind the end of the log, as far as anything there says so.
+    /// The groups that batches or markers past the end of valid data show to have written.
     pub(crate) wrote_after_end: BTreeSet<GroupNumber>,
 }
 
-/// A group that lives.
+/// A group that has been created and not destroyed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LiveGroup {
     pub(crate) created: NewGroup,
@@ -40,7 +38,7 @@ pub(crate) struct LiveGroup {
 }
 
 impl LatestHardStates {
-    /// Takes rows of State. A later row of a group replaces the one before.
+    /// Applies State rows. A later row for a group replaces an earlier one.
     pub(crate) fn apply_rows(&mut self, rows: &[StateRow<LogState>], shared: Option<SharedState>) {
         for StateRow { number, key, state, .. } in rows {
             let promises = GroupHardState::of(state);
@@ -54,8 +52,8 @@ impl LatestHardStates {
         self.share(shared.unwrap_or_default());
     }
 
-    /// Takes what a batch says. True where its marker is due: it is none, and changed who lives or what
-    /// somebody promised.
+    /// Applies a batch or marker. Returns whether a marker must follow, which is the case after a
+    /// batch that creates or destroys a group or changes a hard state.
     pub(crate) fn observe(&mut self, deeds: &GroupChanges, is_marker: bool) -> bool {
         if let GroupChanges::Marker(summary) = deeds {
             self.sum_up(summary);
@@ -67,8 +65,8 @@ impl LatestHardStates {
         is_due
     }
 
-    /// Takes what a batch says that was written again behind State. That has the newest promises, so those in
-    /// the batch count for nothing.
+    /// Applies a batch that was copied from the predecessor segment. Its hard state is ignored,
+    /// because this segment's State has the newest one.
     pub(crate) fn observe_copied(&mut self, deeds: &GroupChanges) {
         for GroupChange { number, created, is_destroyed, .. } in deeds.per_group() {
             if let Some(created) = created {
@@ -86,7 +84,7 @@ impl LatestHardStates {
             return self.group0.observe(changes, is_marker);
         }
         let is_new = created.as_ref().is_some_and(|created| self.create(*number, **created));
-        // What stands behind P is written again, also of a group that was destroyed since.
+        // Batches copied from the predecessor may belong to a group that was destroyed later.
         let Some(member) = self.others.get_mut(number) else { return false };
         let changed = member.hard_state.observe(changes, is_marker);
         if *is_destroyed {
@@ -95,11 +93,12 @@ impl LatestHardStates {
         is_new || changed || *is_destroyed
     }
 
-    /// False where it lives already: its row stands in State, and its beginning behind that.
+    /// Adds a group and returns whether it is new. A Create copied from the predecessor follows a
+    /// State that already has a row for the group.
     fn create(&mut self, number: GroupNumber, created: NewGroup) -> bool {
         self.share(SharedState { next_group: number.saturating_add(1), ..self.shared });
         let is_new = !self.others.contains_key(&number);
-        // An empty log is in term 0 and gave no vote: to say so again changes nothing.
+        // A new log has term 0 and no vote, so saving those values does not count as a change.
         let promises = GroupHardState::of(&LogState::default());
         let member = || LiveGroup { created, hard_state: promises };
         self.others.entry(number).or_insert_with(member);
@@ -129,7 +128,7 @@ impl LatestHardStates {
         }
     }
 
-    /// Neither number ever goes back.
+    /// Merges the shared state. Neither value ever decreases.
     fn share(&mut self, said: SharedState) {
         self.shared.next_group = self.shared.next_group.max(said.next_group);
         self.shared.oldest_segment = self.shared.oldest_segment.max(said.oldest_segment);
@@ -137,8 +136,9 @@ impl LatestHardStates {
 }
 
 impl GroupChanges {
-    /// What of it is to be [heard](LatestHardStates::observe) behind the end of a log, if anything is. The value of a slot
-    /// counts only where all bodies of the batch check.
+    /// Keeps only the changes that [`LatestHardStates::observe`] needs from a batch past the end of
+    /// valid data, or returns `None` if there are none. Slot values are kept only if all bodies of
+    /// the batch are valid.
     pub(crate) fn hard_state_changes(mut self, bodies_check: bool) -> Option<Self> {
         let is_vow = |change: &Change| match change {
             Change::HardState(_) => true,

@@ -1,4 +1,4 @@
-//! Bytes → the sections of a batch of many groups, safe on hostile bytes like the codec below.
+//! Decodes the sections of a multi-group batch from untrusted bytes.
 
 use super::{GroupNumber, NewGroup};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     entry::EntryId,
 };
 
-/// One section, and whose it is.
+/// A section and the group that it belongs to.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupSection<'a> {
     pub(crate) number: GroupNumber,
@@ -19,46 +19,46 @@ pub(crate) struct GroupSection<'a> {
     pub(crate) body: SectionBody<'a>,
 }
 
-/// What a section says.
+/// The decoded content of a section.
 #[derive(Clone, Debug)]
 pub(crate) enum SectionBody<'a> {
-    /// What a single log has too.
+    /// A kind that the single-log format also has.
     Log(Section<'a>),
-    /// State of a group: the section, and the bytes in it that a single log does not use.
+    /// A group's State section, and the 32 bytes in it that a single log leaves reserved.
     StateRow(Section<'a>, &'a [u8]),
     Create(NewGroup),
     Destroy,
     Rewrite(EntryRun<'a>),
     RewriteLost(EntryId, Option<u32>),
-    /// The content of a marker's first section.
+    /// The unparsed content of a Summary, which starts a marker and ends State.
     Summary(&'a [u8]),
 }
 
-/// The sections of a batch whose head CRC was checked, in order.
+/// An iterator over the sections of a multi-group batch whose header CRC has been verified.
 ///
-/// Yields `Err(DecodeError::Malformed)` once and ends where they say what no writer writes.
+/// If a section violates the format, it yields `Err(DecodeError::Malformed)` once and ends.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupSections<'a> {
     sections: &'a [u8],
-    /// Where the next body begins, counted from the start of the batch.
+    /// The offset of the next body from the start of the batch.
     body: usize,
-    /// End of the bodies.
+    /// The offset at which the bodies end.
     end: usize,
 }
 
 impl<'a> GroupSections<'a> {
-    /// Of the batch whose head and sections are at the start of `bytes`.
+    /// Creates the iterator. `bytes` must start with the header and include all sections.
     pub(crate) fn of(head: &BatchHeader, bytes: &'a [u8]) -> Self {
         let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len()).unwrap_or_default();
         Self { sections, body: head.metadata_len(), end: head.content_len() }
     }
 
-    /// Bytes of the sections that were not yielded yet.
+    /// Returns the length of the sections that have not been yielded.
     pub(crate) const fn remaining_len(&self) -> usize {
         self.sections.len()
     }
 
-    /// Whether all sections were yielded, and their bodies are all there are.
+    /// Returns whether all sections have been yielded and account for all body bytes.
     const fn is_done(&self) -> bool {
         self.sections.is_empty() && self.body == self.end
     }
@@ -73,7 +73,7 @@ impl<'a> GroupSections<'a> {
         };
         self.sections = rest;
         self.body = self.body.checked_add(len)?;
-        #[expect(clippy::cast_possible_truncation, reason = "the two halves")]
+        #[expect(clippy::cast_possible_truncation, reason = "splits a u64 into its two halves")]
         let (number, link) = (owner as u32, (owner >> 32) as u32);
         (self.body <= self.end).then_some(GroupSection { number, link, body: what })
     }
@@ -117,11 +117,11 @@ impl<'a> SectionBody<'a> {
     }
 }
 
-/// The bad payloads of a batch, and whose slots have a bad value. `bytes` is the whole batch, its head CRC
-/// checked.
+/// Returns the payloads that fail their CRC, and the groups with a slot value that fails its CRC.
+/// `bytes` is the complete batch, and its header CRC must have been verified.
 ///
 /// # Errors
-/// `DecodeError::Malformed` where the sections say what no writer writes.
+/// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn bad_payloads(
     head: &BatchHeader,
     bytes: &[u8],
@@ -144,7 +144,7 @@ pub(crate) fn bad_payloads(
     Ok((payloads, slots))
 }
 
-/// A batch that is nothing but one run of entries of one group, as nearly all are.
+/// A batch that only appends one run of entries to one group, as most batches do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PlainAppend {
     pub(crate) number: GroupNumber,
@@ -152,11 +152,11 @@ pub(crate) struct PlainAppend {
     pub(crate) run: AppendedRun,
 }
 
-/// Whether all bodies of a batch check. Where it appends one run to one group and does nothing else, it
-/// says so: nobody need parse it again.
+/// Verifies all bodies and the padding of a batch. A [`PlainAppend`] is returned in decoded form so
+/// that the caller does not have to parse it again.
 ///
 /// # Errors
-/// `DecodeError::BodyChecksum`, and `DecodeError::Malformed` as for [`bad_payloads`].
+/// `DecodeError::BodyChecksum` if verification fails; otherwise as for [`bad_payloads`].
 pub(crate) fn verify_bodies(
     head: &BatchHeader,
     bytes: &[u8],
@@ -175,7 +175,7 @@ pub(crate) fn verify_bodies(
         Some((_, run)) => run.are_payloads_valid(bytes),
         None => bad_payloads(head, bytes)? == (Vec::new(), Vec::new()),
     };
-    // The padding is part of the batch: it was written as zeros with it.
+    // The padding was written as zeros together with the batch, so it is verified too.
     let padding = bytes.get(head.content_len()..head.len()).is_some_and(is_zero);
     if sound && padding { Ok(only.map(|(only, _)| only)) } else { Err(DecodeError::BodyChecksum) }
 }

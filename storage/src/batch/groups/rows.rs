@@ -1,10 +1,11 @@
-//! State of many groups ↔ bytes: a row for each, in batches of about a page.
+//! Encodes and decodes multi-group State: one row per group, in batches of about one page.
 //!
-//! Each row is the State section of a single log. Its reserved bytes say the group's key, when it wrote last,
-//! and whether it is corrupt. Behind the last row a section says what is said once for all groups.
+//! A row is a single-log State section whose reserved bytes hold the group's key, the sequence
+//! number of its last write, and its corruption record. A Summary section with the shared state
+//! follows the last row.
 //!
-//! A later row of a group replaces an earlier one. So rows can be written before it is known where the
-//! segment before ends, and only those of groups that write meanwhile are written once more.
+//! A later row for a group replaces an earlier one. This allows a writer to encode rows before the
+//! previous segment is sealed, and then repeat only the rows of groups that wrote in the meantime.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
@@ -16,22 +17,22 @@ use super::{
 };
 use crate::batch::{BatchHeader, DecodeError, Section, encode::Encoder, state::LogState};
 
-/// A batch of rows ends once it has so many bytes: one page that is bad hits some forty groups at most.
+/// A State batch ends once it reaches this length, so one bad page affects at most about 40 groups.
 const BATCH_LEN: usize = 4 << 10;
 
-/// What State says of one group. `S` is its log's state, or a reference to that.
+/// The State of one group. `S` is a [`LogState`] or a reference to one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateRow<S> {
     pub(crate) number: GroupNumber,
     pub(crate) key: u64,
-    /// Sequence of the last batch that the group wrote.
+    /// The sequence number of the last batch that the group wrote.
     pub(crate) last_write_seq: u64,
-    /// Why it is corrupt, if it is.
+    /// The cause, if the group is corrupt.
     pub(crate) corruption: Option<GroupCorruption>,
     pub(crate) state: S,
 }
 
-/// The batches that hold `rows`, not sealed yet. `shared` stands behind the last.
+/// Encodes `rows`, followed by `shared`, as batches whose headers the caller must still seal.
 pub(crate) fn encode<'a>(
     rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
     shared: SharedState,
@@ -60,10 +61,10 @@ pub(crate) fn encode<'a>(
     batches
 }
 
-/// The rows of one batch, and behind the last what is said for all; `bytes` is the whole batch, checked.
+/// Decodes the rows of a complete, verified State batch. The last batch also has the shared state.
 ///
 /// # Errors
-/// `DecodeError::Malformed` where the sections say what no writer writes.
+/// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn decode(
     head: &BatchHeader,
     bytes: &[u8],

@@ -1,8 +1,10 @@
-//! Markers of a directory with groups ↔ bytes: who wrote, who came and went, and what was promised since the
-//! marker before. The one behind State says all that of every group.
+//! Encodes and decodes multi-group markers.
+//!
+//! A marker lists the groups that wrote, were created or destroyed, or changed their hard state
+//! since the previous marker. The first marker of a segment lists all groups.
 //!
 //! ```text
-//!   Summary │ Create, Destroy … │ HardState, Meta … of each group that changed a promise
+//!   Summary │ Create, Destroy … │ HardState, Meta … for each group whose hard state changed
 //! ```
 
 use byteorder::{ByteOrder, LittleEndian as LE};
@@ -16,25 +18,25 @@ use crate::batch::{
     hard_state::GroupHardState, kind, state::LogState,
 };
 
-/// What a marker says. `P` is the promises of a group, or the state that has them.
+/// The contents of a marker. `P` is a group's hard state, or a log state that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MarkerSummary<P> {
-    /// Sequence of the marker before; None where this one speaks of all groups.
+    /// The sequence number of the previous marker, or `None` if this marker lists all groups.
     pub(crate) since: Option<u64>,
     pub(crate) shared: SharedState,
-    /// Who wrote since then, and how many sequences ago, as [`ago`](super::seq_distance) counts: 0 is the batch just
-    /// before.
+    /// The groups that wrote since then, each with the [distance](super::seq_distance) to its last
+    /// write. Distance 0 is the batch directly before the marker.
     pub(crate) writers: Vec<(GroupNumber, u32)>,
     pub(crate) created: Vec<(GroupNumber, NewGroup)>,
     pub(crate) destroyed: Vec<GroupNumber>,
-    /// All promises of each group that changed one.
+    /// The term, vote and all promise slots of each group that changed any of them.
     pub(crate) hard_states: Vec<(GroupNumber, P)>,
 }
 
-/// Bytes of the first section before its list.
+/// The length of a Summary section's content before its list of writers.
 const FIXED: usize = 24;
 
-/// The marker, not sealed yet.
+/// Encodes a marker whose header the caller must still seal.
 pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
     let MarkerSummary { since, shared, writers: wrote, created, destroyed, hard_states: vows } =
         summary;
@@ -61,10 +63,10 @@ pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
     out.finish(slots.map(|(_, slot)| &slot.value)).into_vec()
 }
 
-/// What a marker says; `bytes` is the whole marker, checked.
+/// Decodes a complete, verified marker.
 ///
 /// # Errors
-/// `DecodeError::Malformed` where the sections say what no writer writes.
+/// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn decode(
     head: &BatchHeader,
     bytes: &[u8],
@@ -88,7 +90,8 @@ pub(crate) fn decode(
                 if summary.hard_states.last().is_none_or(|(last, _)| *last != number) {
                     summary.hard_states.push((number, GroupHardState::default()));
                 }
-                let (_, promises) = summary.hard_states.last_mut().expect("there is one now");
+                let (_, promises) =
+                    summary.hard_states.last_mut().expect("pushed above if it was missing");
                 promises.apply(change_of(&section, bytes)?.as_slice());
             }
             SectionBody::Log(Section::Unknown) => {}
@@ -98,13 +101,13 @@ pub(crate) fn decode(
     Ok(summary)
 }
 
-/// Ends State: a summary of all groups that lists none, since each has its row.
+/// Writes the Summary that ends State. It lists no writers, because the rows already record them.
 pub(super) fn encode_shared(out: &mut Encoder, shared: SharedState) {
     out.group = 0;
     fixed(out, None, shared, 0);
 }
 
-/// What such a summary says.
+/// Decodes the Summary that ends State.
 pub(super) fn decode_shared(content: &[u8]) -> Option<SharedState> {
     let said = parse(content)?;
     (said.since.is_none() && said.writers.is_empty()).then_some(said.shared)

@@ -1,4 +1,4 @@
-//! The codec of groups on good, bent and hostile bytes.
+//! Tests the multi-group codec with valid, corrupted and arbitrary input.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
@@ -36,10 +36,10 @@ const MAX: u64 = 1 << 20;
 const PLACE: HeaderParams =
     HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
-/// The head of a batch that is sealed and checks.
+/// Seals the batch, asserts that its header is valid, and returns the header.
 fn checked(bytes: &mut [u8]) -> BatchHeader {
     seal(bytes, PLACE);
-    let head = BatchHeader::peek(bytes, PLACE.salt, PLACE.offset).expect("its magic");
+    let head = BatchHeader::peek(bytes, PLACE.salt, PLACE.offset).expect("valid magic");
     assert!(head.is_crc_valid(bytes, PLACE.salt, PLACE.offset));
     assert_eq!((head.len(), bytes.len() % 8), (bytes.len(), 0));
     head
@@ -82,7 +82,7 @@ fn a_joint_batch_says_what_it_did_to_each_group() {
         GroupChange { is_destroyed: true, ..done(2, 20, &[]) },
     ];
     assert_eq!(decode_changes(&head, &bytes), Ok(GroupChanges::Many(wanted)));
-    // A release without groups refuses it.
+    // The single-log decoder rejects the batch.
     assert_eq!(batch::verify_bodies(&head, &bytes), Err(DecodeError::Malformed));
 }
 
@@ -111,7 +111,7 @@ fn a_batch_of_one_run_is_told_without_a_second_look() {
     );
     let body = head.metadata_len();
     bytes[body] ^= 1;
-    let (bad, slots) = bad_payloads(&head, &bytes).expect("known");
+    let (bad, slots) = bad_payloads(&head, &bytes).expect("decodes");
     assert!(matches!(bad[..], [bad] if (bad.number, bad.id.index) == (6, 3)), "{bad:?}");
     assert!(slots.is_empty());
     assert_eq!(verify_bodies(&head, &bytes), Err(DecodeError::BodyChecksum));
@@ -142,7 +142,7 @@ fn carried_entries_come_back_with_those_that_lost_their_bytes() {
     ];
     assert_eq!(decode_changes(&head, &bytes), Ok(GroupChanges::Rewritten(wanted)));
     let payloads =
-        GroupSections::of(&head, &bytes).filter_map(|told| match told.expect("known").body {
+        GroupSections::of(&head, &bytes).filter_map(|told| match told.expect("decodes").body {
             SectionBody::Rewrite(run) => Some(bytes[run.payload(run.count - 1).0].to_vec()),
             _ => None,
         });
@@ -178,17 +178,14 @@ fn rows_of_many_groups_come_back_from_batches_of_some_length() {
         .collect();
     let shared = SharedState { next_group: u32::MAX, oldest_segment: u64::MAX };
     let mut batches = rows::encode(all.iter().cloned(), shared);
-    assert!(
-        batches.iter().all(|batch| batch.len() < 192 << 10),
-        "none is longer than State may be"
-    );
+    assert!(batches.iter().all(|batch| batch.len() < 192 << 10), "a State batch is too long");
     assert!(batches.len() <= 100, "{} batches", batches.len());
     let (mut found, mut said) = (Vec::new(), Vec::new());
     for bytes in &mut batches {
         let head = checked(bytes);
         assert_eq!(verify_bodies(&head, bytes), Ok(None));
-        assert_eq!(decode_changes(&head, bytes), Err(DecodeError::Malformed), "State is no change");
-        let (rows, shared) = rows::decode(&head, bytes).expect("known");
+        assert_eq!(decode_changes(&head, bytes), Err(DecodeError::Malformed), "State is rejected");
+        let (rows, shared) = rows::decode(&head, bytes).expect("decodes");
         found.extend(rows);
         said.extend(shared);
     }
@@ -234,7 +231,7 @@ fn a_marker_says_who_wrote_and_what_was_promised() {
             destroyed: said.destroyed.clone(),
         };
         assert_eq!(summary::decode(&head, &bytes), Ok(wanted));
-        // Filled up to the end of a block it says the same.
+        // Padding the marker to a block boundary does not change its contents.
         let before = summary::decode(&head, &bytes);
         batch::pad_to_block(&mut bytes, 8192, 64 << 10);
         let head = checked(&mut bytes);
@@ -256,7 +253,7 @@ fn no_marker_creates_or_destroys_group_0() {
     assert_eq!(summary::decode(&head, &bytes), Err(DecodeError::Malformed));
 }
 
-/// What reading a batch gives after `bend` changed its bytes from `at` on, with a good checksum.
+/// Overwrites the `u32` at offset `at`, recomputes the header CRC, and decodes the batch.
 fn bent(bytes: &[u8], at: usize, value: u32) -> Result<GroupChanges, DecodeError> {
     let mut bytes = bytes.to_vec();
     LE::write_u32(&mut bytes[at..at + 4], value);
@@ -270,20 +267,20 @@ fn what_no_writer_writes_is_no_meaning() {
     let created = Some(NewGroup { key: 1, first: 1 });
     let parts = [GroupOps { created, ..part(4, &ops) }, part(5, &ops)];
     let bytes = encode_groups(&parts, MAX).expect("fits").into_vec();
-    // Where the sections of group 4 begin: Create, Entries, TruncateFrom; then those of group 5.
+    // The offsets of group 4's Create, Entries and TruncateFrom, then of group 5's first section.
     let create = BATCH_HEADER_LEN;
     let entries = create + SECTION_HEADER_LEN + 16;
     let truncate = entries + SECTION_HEADER_LEN + 40;
     let fifth = truncate + SECTION_HEADER_LEN + 8;
-    assert!(bent(&bytes, truncate + 8, 4).is_ok(), "as it was");
+    assert!(bent(&bytes, truncate + 8, 4).is_ok(), "the original value");
     let meaning = Err(DecodeError::Malformed);
     assert_eq!(bent(&bytes, entries + 8, 6), meaning, "group 4 in two places");
     assert_eq!(bent(&bytes, truncate + 12, 1), meaning, "two links of one group");
     assert_eq!(bent(&bytes, create + 8, 5), meaning, "group 5 in two places");
-    assert_eq!(bent(&bytes, entries, kind::REWRITE.into()), meaning, "a carry beside changes");
-    assert_eq!(bent(&bytes, fifth, kind::STATE.into()), meaning, "State that is none");
+    assert_eq!(bent(&bytes, entries, kind::REWRITE.into()), meaning, "rewrite mixed with changes");
+    assert_eq!(bent(&bytes, fifth, kind::STATE.into()), meaning, "a malformed State");
     assert_eq!(bent(&bytes, fifth, 0x7fff), meaning, "an unknown kind");
-    assert_eq!(bent(&bytes, create + 4, 15), meaning, "a content that is too short");
+    assert_eq!(bent(&bytes, create + 4, 15), meaning, "truncated content");
     let last = [GroupOps { is_destroyed: true, ..part(4, &[]) }, part(4, &ops)];
     let mut bytes = encode_groups(&last, MAX).expect("fits").into_vec();
     let head = checked(&mut bytes);
@@ -321,7 +318,7 @@ proptest! {
             changes: changes_of_ops(ops),
             is_destroyed: *is_destroyed,
         });
-        let told = decode_changes(&head, &bytes).expect("known");
+        let told = decode_changes(&head, &bytes).expect("decodes");
         prop_assert_eq!(told.per_group(), wanted.collect::<Vec<_>>());
         prop_assert_eq!(matches!(told, GroupChanges::One(_)), parts.len() == 1);
     }

@@ -1,4 +1,4 @@
-//! Batches of several groups → bytes.
+//! Encodes multi-group batches.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
@@ -14,7 +14,7 @@ use crate::{
     error::Result,
 };
 
-/// What a batch does to one group, in this order.
+/// The operations of a batch on one group, which apply in the order of the fields.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupOps<'a> {
     pub(crate) number: GroupNumber,
@@ -23,12 +23,12 @@ pub(crate) struct GroupOps<'a> {
     pub(crate) is_destroyed: bool,
 }
 
-/// What is carried from an old segment, of one group.
+/// Entries of one group to rewrite from an old segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RewriteOp<'a> {
     /// Consecutive entries.
     Entries(GroupNumber, &'a [Entry]),
-    /// An entry whose bytes cannot be read, and their checksum, if that is known.
+    /// An entry whose payload is unreadable, with the payload's CRC if known.
     Lost(GroupNumber, EntryId, Option<u32>),
 }
 
@@ -41,10 +41,10 @@ impl<'a> RewriteOp<'a> {
     }
 }
 
-/// A batch of several groups, which counts for all or for none. The links are missing: see [`relink`].
+/// Encodes a batch that applies atomically to several groups. [`relink`] fills in the links later.
 ///
 /// # Errors
-/// `TooLarge` when the batch would be longer than `max` bytes.
+/// `TooLarge` if the batch would be longer than `max` bytes.
 pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedBatch> {
     const EMPTY: u64 = SECTION_HEADER_LEN as u64;
     let len = |part: &GroupOps<'_>| {
@@ -68,7 +68,7 @@ pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedB
     })
 }
 
-/// A batch that carries entries. It changes nothing but where they stand.
+/// Encodes a batch of rewritten entries. It changes only where those entries are stored.
 ///
 /// # Errors
 /// As [`encode_groups`].
@@ -99,8 +99,10 @@ pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<Encode
     })
 }
 
-/// Writes into each section how many sequences ago its group wrote, as [`ago`](super::seq_distance) counts them.
-/// `batch` begins with head and sections of a [`encode_groups`], before it is sealed.
+/// Sets each section's link to the [distance](super::seq_distance) to its group's previous write.
+///
+/// `batch` must start with the header and sections from [`encode_groups`]. Call this before sealing
+/// the batch, because the header CRC covers the links.
 pub(crate) fn relink(batch: &mut [u8], mut back: impl FnMut(GroupNumber) -> u32) {
     let end = BATCH_HEADER_LEN + LE::read_u32(&batch[8..12]) as usize;
     let mut rest = &mut batch[BATCH_HEADER_LEN..end];

@@ -1,4 +1,4 @@
-//! What an end mark proves, and what takes the proof away.
+//! Tests when an end mark proves a clean end, and which changes invalidate that proof.
 
 use std::ops::ControlFlow;
 
@@ -8,7 +8,7 @@ use crate::{
     segment::scan::test_segment::{CountingFile, TestSegment, with_groups},
 };
 
-/// A file that was used before, with two batches in it.
+/// Returns a recycled segment with two batches.
 fn used(summed: bool) -> TestSegment {
     let mut tape = TestSegment::fresh();
     tape.fill_with_stale_bytes();
@@ -19,19 +19,19 @@ fn used(summed: bool) -> TestSegment {
     tape
 }
 
-/// Where the batches end, and the row that says why.
+/// Returns the end of valid data and the matching row of the verdict table.
 fn ended(tape: &TestSegment) -> (u64, Row) {
     let file = CountingFile::of(tape).file(tape.header);
     let (ending, _) = file.walk(None, false, |_| ControlFlow::Continue(())).expect("readable");
     assert_eq!(ending.verdict == Verdict::CleanEnd, ending.row == Some(Row::Zeros));
-    (ending.valid_end, ending.row.expect("judged"))
+    (ending.valid_end, ending.row.expect("has a verdict"))
 }
 
 #[test]
 fn the_end_of_a_used_file_is_clean_with_a_mark_alone() {
     for summed in [false, true] {
         let mut tape = used(summed);
-        assert_eq!(ended(&tape), (tape.at, Row::Zeros), "summed: {summed}");
+        assert_eq!(ended(&tape), (tape.at, Row::Zeros), "checksum: {summed}");
         tape.zero(tape.at + BATCH_HEADER_LEN as u64, tape.at + END_TRAILER_LEN as u64);
         assert_eq!(ended(&tape), (tape.at, Row::Otherwise), "no mark");
     }
@@ -55,12 +55,12 @@ fn one_old_byte_that_changed_is_noticed_where_the_sum_is_known() {
         for at in [END_TRAILER_LEN as u64, 5000, 20_000, 40_000] {
             let mut tape = used(summed);
             tape.flip(tape.at + at);
-            assert_eq!(ended(&tape), (tape.at, row), "summed: {summed}, {at} behind the end");
+            assert_eq!(ended(&tape), (tape.at, row), "checksum: {summed}, {at} past the end");
         }
     }
 }
 
-/// The first sector of an acknowledged batch was never written: the old zero head and mark are back.
+/// The first sector of an acknowledged batch still has the previous zero header and end mark.
 #[test]
 fn a_batch_whose_beginning_was_lost_shows_itself_by_what_is_behind_it() {
     for (summed, len) in [(false, 1500), (true, 1500), (true, 9000)] {
@@ -71,7 +71,7 @@ fn a_batch_whose_beginning_was_lost_shows_itself_by_what_is_behind_it() {
         let sector = usize::try_from(x).expect("small") / 512 * 512;
         let next = sector + 512;
         tape.bytes[sector..next].copy_from_slice(&before[sector..next]);
-        assert_eq!(ended(&tape), (x, Row::Otherwise), "summed: {summed}, {len} bytes");
+        assert_eq!(ended(&tape), (x, Row::Otherwise), "checksum: {summed}, {len} bytes");
     }
 }
 
@@ -80,11 +80,11 @@ fn space_that_is_prepared_behind_the_end_changes_nothing() {
     for summed in [false, true] {
         let mut tape = used(summed);
         tape.bytes.resize(tape.bytes.len() + 16_384, 0);
-        assert_eq!(ended(&tape), (tape.at, Row::Zeros), "summed: {summed}");
+        assert_eq!(ended(&tape), (tape.at, Row::Zeros), "checksum: {summed}");
     }
 }
 
-/// The mark may be the last thing that fits the file.
+/// The end mark may occupy the last bytes of the file.
 #[test]
 fn the_last_mark_of_a_full_file_is_found() {
     for summed in [false, true] {
@@ -96,11 +96,11 @@ fn the_last_mark_of_a_full_file_is_found() {
         tape.entry(3, usize::try_from(room).expect("small"));
         tape.end_mark(summed);
         assert_eq!(tape.at + END_TRAILER_LEN as u64, tape.bytes.len() as u64);
-        assert_eq!(ended(&tape), (tape.at, Row::Zeros), "summed: {summed}");
-        // Only its last sector reached the disk.
+        assert_eq!(ended(&tape), (tape.at, Row::Zeros), "checksum: {summed}");
+        // Only the batch's last sector reached the disk.
         let last = tape.bytes.len() - 512;
         tape.bytes[..last].copy_from_slice(&before[..last]);
-        assert_eq!(ended(&tape), (x, Row::Otherwise), "summed: {summed}");
+        assert_eq!(ended(&tape), (x, Row::Otherwise), "checksum: {summed}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Segments built in memory, byte by byte, for the tests of whoever reads segments.
+//! Builds segments in memory for tests of the code that reads them.
 
 use std::{
     cell::Cell,
@@ -40,34 +40,34 @@ thread_local! {
     static GROUPED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs tests once more, on segments of a directory with groups in which group 0 is alone: whatever holds of a
-/// log holds there.
+/// Runs `tests` again on multi-group segments that contain only group 0, which must behave like a
+/// single log.
 pub(crate) fn with_groups(tests: &[fn()]) {
     GROUPED.set(true);
     tests.iter().for_each(|test| test());
     GROUPED.set(false);
 }
 
-/// A segment as its writer would leave it, up to `at`; zeros behind.
+/// A segment that holds valid batches up to `at`, followed by zeros.
 pub(crate) struct TestSegment {
     pub(crate) bytes: Vec<u8>,
     pub(crate) header: SegmentHeader,
-    /// Where the next batch goes.
+    /// The offset of the next batch.
     pub(crate) at: u64,
     pub(crate) seq: u64,
-    /// What the next batch states durable.
+    /// The `durable` field for the next batch header.
     pub(crate) durable: u64,
-    /// Whose promises the next marker holds.
+    /// The state from which the next marker takes its hard state.
     pub(crate) state: LogState,
-    /// Where State ends, and where the marker behind it begins.
+    /// The end offset of State and the start offset of the first marker.
     pub(crate) initial_offsets: (u64, u64),
-    /// When each group wrote last, and the sequence of the last marker.
+    /// The sequence number of each group's last write. `since` is that of the last marker.
     pub(crate) last_write_seqs: BTreeMap<GroupNumber, u64>,
     since: Option<u64>,
 }
 
 impl TestSegment {
-    /// A segment of `len` bytes that begins with `state`, after sequence `seq`.
+    /// Creates a segment of `len` bytes with `state` and a marker, both with sequence number `seq`.
     pub(crate) fn new(len: usize, state: LogState, seq: u64) -> Self {
         let mut tape = Self::blank(len, state, seq);
         let state = if tape.header.groups {
@@ -116,7 +116,7 @@ impl TestSegment {
         }
     }
 
-    /// A segment of many groups that begins with `rows`, that of group 0 last. Its marker is still to come.
+    /// Creates a multi-group segment whose State has `rows`. The caller writes the first marker.
     pub(crate) fn of_groups(
         (len, id, predecessor): (usize, u64, Option<Predecessor>),
         rows: &[StateRow<&LogState>],
@@ -133,12 +133,12 @@ impl TestSegment {
         tape
     }
 
-    /// Writes a marker that says this; returns where it begins.
+    /// Writes a marker with the given contents and returns its offset.
     pub(crate) fn summary_marker(&mut self, summary: &MarkerSummary<&LogState>) -> u64 {
         self.put_marker(summary::encode(summary))
     }
 
-    /// All bytes of the file, with both copies of the header.
+    /// Returns the contents of the file, including both header copies.
     pub(crate) fn file(&self) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         for at in [0, 4096] {
@@ -147,7 +147,7 @@ impl TestSegment {
         bytes
     }
 
-    /// What State and markers say for all groups.
+    /// Returns the shared state for State and markers.
     fn shared(&self) -> SharedState {
         SharedState {
             next_group: 1,
@@ -155,17 +155,17 @@ impl TestSegment {
         }
     }
 
-    /// The usual one: an empty log, 64 KiB.
+    /// Creates a 64 KiB segment of an empty log.
     pub(crate) fn fresh() -> Self {
         Self::new(64 << 10, LogState::new(1), 0)
     }
 
-    /// Writes a batch; returns where it begins.
+    /// Writes a batch for group 0 and returns its offset.
     pub(crate) fn batch(&mut self, ops: &[Op<'_>]) -> u64 {
         self.group_batch(&[GroupOps { number: 0, created: None, ops, is_destroyed: false }])
     }
 
-    /// Writes a batch of several groups; returns where it begins.
+    /// Writes a batch for several groups and returns its offset.
     pub(crate) fn group_batch(&mut self, parts: &[GroupOps<'_>]) -> u64 {
         self.seq += 1;
         let (seq, here) = (self.seq, self.at);
@@ -181,12 +181,12 @@ impl TestSegment {
         here
     }
 
-    /// Writes one entry of `len` bytes; returns where its batch begins.
+    /// Writes a batch with one entry of `len` bytes and returns its offset.
     pub(crate) fn entry(&mut self, index: u64, len: usize) -> u64 {
         self.batch(&[Op::Entries(vec![Entry::new(index, 1, payload(index, len))].into())])
     }
 
-    /// Writes a marker, where a marker goes; returns where it begins.
+    /// Writes a marker at the next marker position and returns its offset.
     pub(crate) fn marker(&mut self) -> u64 {
         let marker = if self.header.groups {
             let (seq, since) = (self.seq, self.since);
@@ -224,7 +224,7 @@ impl TestSegment {
         self.at += bytes.len() as u64;
     }
 
-    /// Old bytes behind the last batch, as in a file that was a segment before.
+    /// Fills the space after the last batch with nonzero bytes, as in a recycled file.
     pub(crate) fn fill_with_stale_bytes(&mut self) {
         let end = usize::try_from(self.at).expect("small");
         for (at, byte) in self.bytes.iter_mut().enumerate().skip(end) {
@@ -233,7 +233,7 @@ impl TestSegment {
         self.header.recycled = true;
     }
 
-    /// What the writer puts behind the last batch of such a file; `summed`: and it knows the old bytes.
+    /// Writes the zero header and the end mark. The mark includes a checksum if `summed` is set.
     pub(crate) fn end_mark(&mut self, summed: bool) {
         let behind = untouched_from(self.at);
         let sums =
@@ -247,7 +247,7 @@ impl TestSegment {
         self.bytes[at..at + mark.len()].copy_from_slice(&mark);
     }
 
-    /// Zeros from `from` to `to`.
+    /// Zeroes the range `from..to`.
     pub(crate) fn zero(&mut self, from: u64, to: u64) {
         self.bytes[usize::try_from(from).expect("small")..usize::try_from(to).expect("small")]
             .fill(0);
@@ -258,7 +258,7 @@ impl TestSegment {
         self.bytes[usize::try_from(offset).expect("small")] ^= 0x10;
     }
 
-    /// The first byte of the last payload of a batch that `entry` wrote at `offset`.
+    /// Returns the payload offset of the batch that [`Self::entry`] wrote at `offset`.
     pub(crate) fn payload_at(offset: u64) -> u64 {
         offset + BATCH_HEADER_LEN as u64 + 16 + 32 + 8
     }
@@ -267,7 +267,7 @@ impl TestSegment {
         ReadContext::of(&self.header, self.bytes.len() as u64)
     }
 
-    /// To the first multiple of a page at or behind the end, so that the next batch has its own.
+    /// Writes a padding batch if needed, so that the next batch starts on a page boundary.
     pub(crate) fn next_page(&mut self) {
         let fill = self.at.next_multiple_of(PAGE) - self.at;
         if fill > 0 {
@@ -278,12 +278,12 @@ impl TestSegment {
     }
 }
 
-/// Bytes that tell which entry they belong to.
+/// Returns a nonzero payload whose bytes depend on `index`.
 pub(crate) fn payload(index: u64, len: usize) -> Bytes {
     Bytes::from(vec![u8::try_from(index % 251).expect("small") + 1; len])
 }
 
-/// A file in memory that counts what is read of it.
+/// A read-only file in memory that counts the bytes read.
 #[derive(Debug, Default)]
 pub(crate) struct CountingFile {
     pub(crate) bytes: Vec<u8>,
@@ -295,7 +295,7 @@ impl CountingFile {
         Self { bytes: tape.bytes.clone(), read: AtomicU64::new(0) }
     }
 
-    /// The same as a segment that was found.
+    /// Wraps the file in a [`SegmentFile`] with the given header.
     pub(crate) fn file(self, header: SegmentHeader) -> SegmentFile {
         let (len, path) = (self.bytes.len() as u64, "00000000000000000007.wal".into());
         SegmentFile { file: Arc::new(self), path, header, len, copies: [true; 2], last_seq: None }

@@ -1,4 +1,4 @@
-//! The loop and the search over segments built in memory.
+//! Tests the scan and the header search on segments built in memory.
 
 use std::{ops::ControlFlow, sync::atomic::Ordering};
 
@@ -13,7 +13,7 @@ use crate::{
     segment::header::BATCHES_OFFSET,
 };
 
-/// Offsets of all batches that the scan yields, and where it stops.
+/// Returns the offsets of the batches that the scan yields, and where it stops.
 fn walk(tape: &TestSegment) -> (Vec<u64>, ScanEnd) {
     let image = CountingFile::of(tape);
     let mut scan = Scan::new(&image, tape.read_context(), BATCHES_OFFSET, 0);
@@ -40,7 +40,7 @@ fn found(tape: &TestSegment, from: u64, seq: u64) -> Vec<u64> {
     offsets
 }
 
-/// Batches of many sizes, with markers between, to the end of the file.
+/// Fills a segment with batches of varying size and occasional markers. Also returns their offsets.
 fn full(len: usize) -> (TestSegment, Vec<u64>) {
     let mut tape = TestSegment::new(len, LogState::new(1), 0);
     let mut offsets = vec![BATCHES_OFFSET, tape.initial_offsets.1];
@@ -73,7 +73,7 @@ fn a_file_that_ends_with_its_last_batch_ends_there() {
     let (seen, stop) = walk(&tape);
     assert_eq!(seen, offsets);
     assert_eq!((stop.offset, stop.at_end), (tape.at, true));
-    // Some zeros, too few for a head, count as one.
+    // Fewer than 40 zeros at the end of the file count as a zero header.
     tape.bytes.resize(tape.bytes.len() + 16, 0);
     assert!(walk(&tape).1.zero_header);
 }
@@ -103,7 +103,7 @@ fn the_search_finds_every_head_wherever_it_begins() {
 fn the_search_goes_on_behind_a_bad_batch_and_steps_over_the_bodies_of_good_ones() {
     let mut tape = TestSegment::fresh();
     let first = tape.entry(1, 100);
-    // A payload that is itself a valid head of this place: its writer knew the salt.
+    // Use the real salt to forge a payload that is a valid batch at its own offset.
     let mut inner = TestSegment::new(64 << 10, LogState::new(1), 0);
     inner.at = TestSegment::payload_at(tape.at);
     inner.seq = 7;
@@ -113,9 +113,9 @@ fn the_search_goes_on_behind_a_bad_batch_and_steps_over_the_bodies_of_good_ones(
     let evil = Entry::new(2, 1, inner.bytes[at..at + len].to_vec());
     let outer = tape.batch(&[Op::Entries(vec![evil].into())]);
     let last = tape.entry(3, 100);
-    assert_eq!(found(&tape, first, 1), [first, outer, last], "bodies are stepped over");
+    assert_eq!(found(&tape, first, 1), [first, outer, last], "bodies are skipped");
     tape.flip(outer + 8);
-    assert_eq!(found(&tape, first, 1), [first, from, last], "only the salt kept it out");
+    assert_eq!(found(&tape, first, 1), [first, from, last], "the forged batch is found");
     tape.flip(first + 20);
     tape.flip(from + 20);
     assert_eq!(found(&tape, first, 1), [last]);
@@ -133,7 +133,7 @@ fn a_sequence_that_the_rest_of_the_file_could_not_hold_is_no_head() {
 
 #[test]
 fn a_payload_full_of_forged_heads_is_not_found_and_costs_one_read() {
-    // Whoever does not know the salt can copy a head, or write the constant of the format.
+    // Without the salt, a client can only copy a header or write the format's magic constant.
     let mut model = TestSegment::fresh();
     let at = model.entry(1, 0);
     let head = usize::try_from(at).expect("small");
@@ -145,7 +145,7 @@ fn a_payload_full_of_forged_heads_is_not_found_and_costs_one_read() {
         for entry in entries {
             tape.batch(&[Op::Entries(vec![entry].into())]);
         }
-        // Damage all real heads, so that the search must walk through the payloads.
+        // Corrupt all real headers, so that the search has to scan the payloads.
         let real = found(&tape, x, 1);
         assert_eq!(real.len(), 8);
         real.iter().for_each(|&at| tape.flip(at + 4));
@@ -161,7 +161,7 @@ fn a_forged_length_makes_nobody_read_a_body() {
     let mut tape = TestSegment::new(4 << 20, LogState::new(1), 0);
     let mut heads = 0;
     while tape.at < 1 << 20 {
-        // The magic is right and the checksum is not: 120 KiB of sections are claimed each time.
+        // Each header has a valid magic and an invalid CRC, and claims 120 KiB of bodies.
         let at = usize::try_from(tape.entry(1, 8)).expect("small");
         tape.bytes[at + 12..at + 16].copy_from_slice(&(120u32 << 10).to_le_bytes());
         heads += 1;
@@ -171,7 +171,7 @@ fn a_forged_length_makes_nobody_read_a_body() {
     search(&image, tape.read_context(), BATCHES_OFFSET, 1, |_| ControlFlow::Continue(()))
         .expect("readable");
     let read = image.read.load(Ordering::Relaxed);
-    assert!(read < 3 * image.bytes.len() as u64, "{read} bytes read for {heads} heads");
+    assert!(read < 3 * image.bytes.len() as u64, "{read} bytes read for {heads} headers");
 }
 
 #[test]
@@ -199,9 +199,9 @@ fn a_body_that_rotted_is_told_from_a_head_that_did() {
     for _ in 0..3 {
         assert!(matches!(scan.next().expect("readable").0, ScanStep::Batch(_)));
     }
-    let ScanStep::BadBody(bad) = scan.next().expect("readable").0 else { panic!("not noticed") };
+    let ScanStep::BadBody(bad) = scan.next().expect("readable").0 else { panic!("not detected") };
     assert_eq!((bad.offset, bad.header.seq, bad.bodies), (at, 2, Err(DecodeError::BodyChecksum)));
-    assert!(matches!(scan.next().expect("readable").0, ScanStep::BadBody(_)), "it does not move");
+    assert!(matches!(scan.next().expect("readable").0, ScanStep::BadBody(_)), "must not advance");
     scan.skip_to(bad.end(), bad.header.seq);
     assert!(matches!(scan.next().expect("readable").0, ScanStep::Stop(_)));
 }

@@ -1,4 +1,4 @@
-//! Which snapshot counts, and which files go.
+//! Tests which snapshot is selected for a restore, and which files are deleted.
 
 use super::*;
 
@@ -33,7 +33,7 @@ fn the_marked_one_is_used_though_newer_and_older_ones_exist() {
     assert_eq!(store.usable(id(40), 1).unwrap().id, id(40));
 }
 
-/// An older snapshot and a log that begins after it would be a state with a hole in it.
+/// Restoring a snapshot that ends before the log starts would skip the entries in between.
 #[test]
 fn an_older_one_is_used_only_if_the_log_reaches_back_to_it() {
     let (fs, store) = with(&[20, 30, 40, 50]);
@@ -78,7 +78,7 @@ fn older_files_go_oldest_first_beyond_the_count_and_newer_ones_stay() {
     assert_eq!(store.remove_older(id(40), 3).unwrap(), 0);
     assert_eq!(store.remove_older(id(40), 1).unwrap(), 2);
     assert_eq!(ids(&store), [40, 50]);
-    // The marked one stays whatever the count says.
+    // The marked snapshot is kept even if the count is 0.
     assert_eq!(store.remove_older(id(40), 0).unwrap(), 0);
     assert_eq!(ids(&store), [40, 50]);
     fs.put(Dir::Snapshots, "notes.txt", vec![1]);

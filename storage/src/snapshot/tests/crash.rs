@@ -1,4 +1,4 @@
-//! Each call failing, and a crash before each call: what was there stays, what was promised is there.
+//! Injects an error or a crash at each file system call while a snapshot is being replaced.
 
 use super::{mem::Crash, *};
 use crate::fs::sim::{Model, Rng, SimFs};
@@ -13,7 +13,7 @@ fn new() -> Vec<u8> {
     payload(2 * CHUNK + 7)
 }
 
-/// A directory with a durable old snapshot of `ID`.
+/// Returns a directory with a durable old snapshot of `ID`.
 fn before() -> Arc<MemFs> {
     let fs = MemFs::new();
     put(&store(&fs), ID, &old());
@@ -35,7 +35,7 @@ fn calls_of_a_replacement() -> usize {
     fs.calls() - start
 }
 
-/// The campaign: crashes before call n, for every n, in every way. Returns what was lost.
+/// Simulates every kind of crash before every call. Describes each case that lost the snapshot.
 fn losses(omit: Option<SyncPoint>) -> Vec<String> {
     let mut options = Options::new().snapshot_chunk(4096);
     if let Some(point) = omit {
@@ -66,7 +66,7 @@ fn a_crash_at_any_call_leaves_the_old_or_the_new_snapshot_and_the_new_once_promi
     assert_eq!(losses(None), [""; 0]);
 }
 
-/// Controls: each of the two syncs, left out, must lose something.
+/// A control for the test above: omitting either sync must lose data.
 #[test]
 fn without_either_sync_something_is_lost() {
     assert!(!losses(Some(SyncPoint::Snapshot)).is_empty());
@@ -86,7 +86,7 @@ fn each_failing_call_is_an_error_that_leaves_nothing_behind_and_can_be_tried_aga
             let expected = match &error {
                 Error::Full { .. } => kind != ErrorKind::TimedOut,
                 Error::Io { .. } => kind == ErrorKind::TimedOut,
-                // A failed write shows as such from `write`; `commit` repeats the first failure.
+                // After `write` fails, `commit` reports that first failure as `Poisoned`.
                 Error::Poisoned { why } => why.starts_with("write "),
                 _ => false,
             };
@@ -116,8 +116,8 @@ fn after_a_failed_write_the_writer_only_fails() {
     assert_eq!(get(&store, ID).unwrap(), old());
 }
 
-/// The same on the simulated disk, which knows every state: each sector there or not, each name
-/// there or not unless its directory was synced. Returns states judged and what was lost.
+/// Like [`losses`], but on the simulated disk, where each unsynced sector and directory entry may
+/// or may not survive. Returns the number of crash states checked and those that lost the snapshot.
 fn sim_losses(omit: Option<SyncPoint>, elsewhere: bool) -> (usize, Vec<String>) {
     let mut options = Options::new().snapshot_chunk(4096);
     if let Some(point) = omit {

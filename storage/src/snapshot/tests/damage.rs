@@ -1,11 +1,11 @@
-//! Damaged bytes: never handed out, never a panic, always named.
+//! Tests that corrupt snapshot data is reported, is never returned, and never causes a panic.
 
 use super::*;
 use crate::snapshot::format::{HEADER_LEN, TRAILER_LEN};
 
 const ID: EntryId = EntryId { index: 40, term: 5, tag: 1 };
 
-/// A store with a snapshot of two chunks, the second short, and the bytes of its file.
+/// Returns a store whose snapshot has one full and one short chunk, and the contents of its file.
 fn small() -> (Arc<MemFs>, SnapshotStore, Vec<u8>) {
     let fs = MemFs::new();
     let store = store(&fs);
@@ -66,7 +66,7 @@ fn a_reader_hands_out_no_byte_of_a_bad_chunk_and_all_of_a_good_one() {
     assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
     let inner = error.get_ref().unwrap().downcast_ref::<Error>().unwrap();
     assert_eq!(offset(inner), chunk_1 as u64);
-    // The good one again, after the bad one.
+    // The intact chunk is still readable after the error.
     assert_eq!(reader.read_at(&mut [0; 10], 5).unwrap(), 10);
     assert_eq!(reason(&reader.read_at(&mut [0; 10], CHUNK as u64).unwrap_err()), Reason::Snapshot);
 }
@@ -98,8 +98,8 @@ fn every_zeroed_sector_is_noticed() {
     }
 }
 
-/// Each chunk is valid where it stands and nowhere else: an old block that comes back, or one that
-/// was written elsewhere, is found by the reader and not only by `verify`.
+/// A chunk is valid only at its own offset in its own file, so an ordinary read detects a stale or
+/// misdirected block without a call to `verify`.
 #[test]
 fn chunks_that_moved_or_belong_to_another_file_are_noticed_when_read() {
     let fs = MemFs::new();
@@ -141,7 +141,7 @@ fn another_logs_snapshot_and_another_entrys_file_are_refused() {
     assert_eq!(store.list().unwrap().len(), 2);
 }
 
-/// A head with a right checksum over whatever `change` makes of it.
+/// Applies `change` to the file's header and recomputes the header CRC.
 fn forged(file: &[u8], change: impl Fn(&mut [u8])) -> Vec<u8> {
     let mut bad = file.to_vec();
     change(&mut bad[..100]);
@@ -157,10 +157,10 @@ fn hostile_heads_are_refused_before_anything_is_allocated() {
         with(&fs, &forged(&file, |head| head[at..at + 4].copy_from_slice(&value.to_le_bytes())));
         assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Meaning, "{at} {value}");
     }
-    // The largest index is free, so that one past the end exists.
+    // Index `u64::MAX` is reserved so that one past the last index is representable.
     with(&fs, &forged(&file, |head| head[56..64].fill(0xFF)));
     assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Meaning);
-    // Within the limit, but not in the file: found by its length.
+    // This metadata length is within the limit but extends past the end of the file.
     with(&fs, &forged(&file, |head| head[92..96].copy_from_slice(&65_536u32.to_le_bytes())));
     assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Snapshot);
     for (at, found) in [(8, "2.0"), (24, "1.0, features 0x2")] {
@@ -170,9 +170,9 @@ fn hostile_heads_are_refused_before_anything_is_allocated() {
             other => panic!("{other}"),
         }
     }
-    // A newer minor, and features that do not matter to a reader, are read.
+    // A newer minor version is accepted. Only the trailer fails, because the header CRC changed.
     with(&fs, &forged(&file, |head| head[10] = 3));
-    assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Snapshot, "the trailer is another's");
+    assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Snapshot, "only the trailer fails");
 }
 
 #[test]

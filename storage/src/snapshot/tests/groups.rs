@@ -1,4 +1,4 @@
-//! Snapshots of several groups in one directory.
+//! Tests snapshots of several groups in one directory.
 
 use super::*;
 use crate::{Groups, Log, fs::sim::SimFs};
@@ -37,7 +37,7 @@ fn a_file_under_the_name_of_another_group_is_not_taken_for_one_of_it() {
     assert!(own.of_group(1).open(ID).is_ok());
 }
 
-/// Takes a snapshot of a new log as of its entry `index`.
+/// Appends entries up to `index` if needed, then writes and marks a snapshot at that index.
 fn take(log: &mut Log, index: Index) {
     if log.last_log_index().is_none_or(|last| last < index) {
         let first = log.next_log_index();
@@ -65,7 +65,7 @@ fn older_ones_go_with_a_rotation_and_those_of_a_removed_group_too() {
         take(&mut left, index);
     }
     take(&mut right, 1);
-    // Not marked: an install under way.
+    // An unmarked snapshot simulates an install in progress.
     right.snapshots().begin(EntryId::new(9, 1), b"").unwrap().commit().unwrap();
     assert_eq!(indexes(&left), [1, 2, 3, 4]);
     left.rotate_now().unwrap();
@@ -75,7 +75,7 @@ fn older_ones_go_with_a_rotation_and_those_of_a_removed_group_too() {
     left.rotate_now().unwrap();
     assert_eq!(disk.names(Dir::Snapshots).len(), 2);
 
-    // The same key again is another group.
+    // Adding the same key again creates a different group.
     let again = groups.add(8).unwrap();
     assert_eq!(indexes(&again), []);
     assert!(again.log_id() != left.log_id());

@@ -1,4 +1,4 @@
-//! A directory in memory, just large enough for snapshots: live and durable apart, calls that fail.
+//! A minimal in-memory file system for snapshot tests. It tracks durable state and injects errors.
 
 use std::{
     any::Any,
@@ -13,19 +13,19 @@ use bytes::Bytes;
 
 use crate::fs::{Access, Dir, File, Found, Fs, Kind};
 
-/// Names, the sub-directory first.
+/// Files by directory and name.
 pub(crate) type Names = BTreeMap<(Dir, String), Arc<MemFile>>;
 
-/// What a crash leaves.
+/// The kinds of simulated crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
-    /// A kill: everything that was written.
+    /// The process is killed, and all writes survive.
     Kill,
-    /// A power cut that took all that was not synced.
+    /// A power loss discards everything that was not synced.
     Lost,
-    /// A power cut that took the bytes and left the names.
+    /// A power loss discards unsynced file contents but keeps directory changes.
     BytesLost,
-    /// A power cut that took the names and left the bytes.
+    /// A power loss discards unsynced directory changes but keeps file contents.
     NamesLost,
 }
 
@@ -68,7 +68,7 @@ impl MemFs {
         Arc::new(Self { state: Arc::default(), free: u64::MAX })
     }
 
-    /// Every call after the nth from now on fails.
+    /// Lets the next `n` calls succeed and makes all later ones fail.
     pub(crate) fn fail_after(&self, n: usize, kind: io::ErrorKind) {
         let mut state = self.state.lock().unwrap();
         state.fail = Some((state.calls + n, kind));
@@ -82,7 +82,7 @@ impl MemFs {
         self.state.lock().unwrap().calls
     }
 
-    /// The directory as a crash right now leaves it.
+    /// Returns the file system as it would be after `crash`.
     pub(crate) fn crashed(&self, crash: Crash) -> Arc<Self> {
         let state = self.state.lock().unwrap();
         let names = match crash {
@@ -101,7 +101,7 @@ impl MemFs {
         after
     }
 
-    /// Puts a durable file.
+    /// Creates a file that is already durable.
     pub(crate) fn put(&self, dir: Dir, name: &str, bytes: Vec<u8>) {
         let bytes = Mutex::new((bytes.clone(), bytes));
         let file = Arc::new(MemFile { bytes, fs: self.state.clone() });
@@ -159,7 +159,7 @@ impl Fs for MemFs {
         Ok(())
     }
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
-        // A removal always works here: what a full disk leaves behind is what is asked for.
+        // Unlinking never fails, so that tests can check the cleanup after other errors.
         let mut state = self.state.lock().unwrap();
         state.calls += 1;
         let gone = state.live.remove(&(dir, name.to_owned()));
@@ -203,7 +203,7 @@ impl File for MemFile {
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
         drop(call(&self.fs)?);
         let mut bytes = self.bytes.lock().unwrap();
-        // Always short when it can be, so that nobody relies on whole writes.
+        // Limit the length so that callers have to handle short writes.
         let n = buf.len().min(3000);
         let at = usize::try_from(offset).unwrap();
         let len = bytes.0.len().max(at + n);

@@ -1,4 +1,4 @@
-//! Receiving in pieces.
+//! Tests receiving a snapshot in pieces.
 
 use super::*;
 
@@ -55,7 +55,7 @@ fn pieces_may_repeat_and_overlap_but_not_leave_a_gap_nor_pass_the_end() {
         assert!(matches!(refused, Error::Invalid(Misfit::SnapshotLen { .. })), "{refused}");
     }
     assert!(receiver.write_chunk(u64::MAX, &bytes).is_err());
-    // None of which took a byte: a new connection goes on where the old one broke.
+    // The rejected pieces wrote nothing, so the transfer resumes at the same offset.
     let at = receiver.accepted();
     assert_eq!(at, 6000);
     receiver.write_chunk(at, &bytes[6000..]).unwrap();

@@ -1,4 +1,4 @@
-//! Lost stretches of random histories: whose they were is known, or nothing tells.
+//! Removes ranges from random write histories and checks which groups are reported as affected.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::{
     fs::sim::Rng,
 };
 
-/// What stands in a segment, in its order.
+/// One record of a segment.
 #[derive(Clone, Debug)]
 enum Item {
     Row(GroupNumber, u64),
@@ -16,15 +16,15 @@ enum Item {
     Marker(u64, GroupChanges),
 }
 
-/// A segment as its writer leaves it.
+/// A model of an undamaged segment and its writer.
 struct History {
     rng: Rng,
     items: Vec<Item>,
-    /// Groups that live, and when each wrote last.
+    /// The sequence number of each live group's last write.
     alive: BTreeMap<GroupNumber, u64>,
     seq: u64,
     next: GroupNumber,
-    /// The marker before, and what came since.
+    /// The sequence number of the previous marker. The next two fields list changes since then.
     since: u64,
     created: Vec<GroupNumber>,
     destroyed: Vec<GroupNumber>,
@@ -39,7 +39,7 @@ impl History {
         let items = alive.iter().map(|(&number, &wrote)| Item::Row(number, wrote)).collect();
         let (created, destroyed) = (Vec::new(), Vec::new());
         let mut new = Self { rng, items, alive, seq: 9, next, since: 0, created, destroyed };
-        // Batches that are written again, and the marker of all.
+        // Batches copied from the predecessor, then the initial marker, which lists all groups.
         for _ in 0..new.rng.below(3) {
             new.write(false);
         }
@@ -50,7 +50,7 @@ impl History {
         new
     }
 
-    /// A batch of some groups, one of which may begin with it or end.
+    /// Writes a batch for one or two groups. It may also destroy them or create another group.
     fn write(&mut self, is_marked: bool) {
         self.seq += 1;
         let seq = self.seq;
@@ -105,7 +105,7 @@ impl History {
     }
 }
 
-/// Feeds all but the items `from..to`, which are lost.
+/// Runs the attribution with the items `from..to` replaced by a gap.
 fn ask(items: &[Item], (from, to): (usize, usize)) -> GapAttribution {
     let mut whose = GapAttribution::default();
     whose.begin_segment();
@@ -156,7 +156,7 @@ fn whoever_lost_a_batch_is_named_and_nobody_else() {
         let is_marker = |item: &Item| matches!(item, Item::Marker(..));
         if whose.first_unattributed().is_some() {
             untold += 1;
-            // A marker shares no page with what stands before it: one bad page is always told.
+            // A marker starts a new page, so a later marker always attributes a one-page gap.
             let one_page = !lost[1..].iter().any(is_marker);
             let is_followed = items[to..].iter().any(is_marker);
             let is_nothing = lost.iter().all(is_marker);
@@ -172,5 +172,5 @@ fn whoever_lost_a_batch_is_named_and_nobody_else() {
         let hits: BTreeSet<GroupNumber> = whose.affected_groups().keys().copied().collect();
         assert_eq!(hits, truth, "seed {seed}: {from}..{to} of {items:#?}");
     }
-    assert!(told > 5_000, "{told} are told, {untold} not");
+    assert!(told > 5_000, "{told} gaps attributed, {untold} unattributed");
 }
