@@ -1,34 +1,30 @@
-//! A test rig, and no example of how to use the log: a program for crash tests that know nothing of
-//! the log's format.
+//! A black-box workload and checker for crash tests. It is not an example of normal use.
 //!
 //! ```text
 //! ack run DIR STEPS [--segment-size BYTES] [--seed S] [--threads N] [--groups N]
 //! ack check DIR --acks FILE
 //! ```
 //!
-//! `run` begins a log in DIR if there is none (DIR may be missing, be empty, or hold the leavings of
-//! a creation that was cut off), else opens it, and does STEPS further steps. What a step does
-//! follows from the seed and its number alone; the number of the last step stands in the log, written
-//! with that step. For each step one line goes to standard output, only after the step is durable:
+//! `run` opens the log in DIR, or creates it if there is none, and performs STEPS more steps. Each
+//! step depends only on the seed and its number, and writes that number to the log. Once a step is
+//! durable, one line is printed to standard output:
 //!
 //! ```text
 //! append 17 term 3      entries up to 17 were appended, the last of term 3
 //! vote 2 term 4         term 4 began, with a vote for 2
-//! trim-tail 12          entries from 12 on are gone, and a new term began
+//! trim-tail 12          entries from 12 on were truncated, and a new term began
 //! snapshot 40           a snapshot up to 40 was taken and marked
-//! trim-prefix 40        entries before 40 are gone
+//! trim-prefix 40        entries before 40 were trimmed
 //! ```
 //!
-//! `check` opens the log, reads every byte back and replays the lines of FILE (a last one that is cut
-//! off does not count). It compares all that the log holds with what the steps up to the log's own
-//! number must have made: exit 0 if nothing acknowledged is lost, changed or resurrected; 10 if the
-//! engine says that the store is corrupt; 1 for anything else. The seed of a log is that of its first
-//! step; a later `--seed` is ignored. Lines may have gaps: a step can be durable and killed before its
-//! line was written.
+//! `check` reads the whole log and compares it with the expected result of its steps and with the
+//! lines in FILE, ignoring an incomplete last line. It exits with 0 if nothing acknowledged was
+//! lost, changed or resurrected, with 10 if the engine reports corruption, and with 1 otherwise.
+//! A log keeps the seed of its first step. Lines may be missing, because the process can be killed
+//! between a sync and the output.
 //!
-//! With `--threads` the steps are commits of N threads at once: see `ack/threads.rs`.
-//! With `--groups` they go to N groups in one directory, from as many threads: see `ack/groups.rs`.
-//! A directory is of one of these kinds for good.
+//! With `--threads`, N threads commit concurrently; see `ack/threads.rs`. With `--groups`, the
+//! steps go to N groups in one directory; see `ack/groups.rs`. A directory cannot change its mode.
 
 #[path = "ack/groups.rs"]
 mod groups;
@@ -71,7 +67,7 @@ fn main() -> ExitCode {
         None => Err(Failure { code: 2, why: USAGE.to_owned() }),
     };
     let Err(Failure { code, why }) = done else { return ExitCode::SUCCESS };
-    // Where nobody listens there is nobody to tell; the exit code still does.
+    // If stderr is closed, the exit code still reports the failure.
     let _ = writeln!(std::io::stderr(), "{why}");
     ExitCode::from(code)
 }
@@ -113,7 +109,7 @@ impl Command {
     }
 }
 
-/// Why the program ends with this exit code.
+/// An exit code and its message.
 struct Failure {
     code: u8,
     why: String,
@@ -135,7 +131,7 @@ impl From<Error> for Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(e: std::io::Error) -> Self {
-        // A snapshot is read through `Read`, and says so there what is damaged.
+        // Snapshots are read through `Read`, so their corruption arrives as an `io::Error`.
         Error::from(e).into()
     }
 }
@@ -170,7 +166,7 @@ fn run(dir: &Path, steps: u64, seed: u64, options: Options) -> Result<(), Failur
 
 fn check(dir: &Path, acks: &Path) -> Result<(), Failure> {
     let text = String::from_utf8_lossy(&std::fs::read(acks)?).into_owned();
-    // A line without its end was cut off while it was written: the rig saw no acknowledgement.
+    // A line without a newline was interrupted, so it is not an acknowledgement.
     let mut lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n')).peekable();
     if lines.peek().is_some_and(|line| groups::split(line).is_some()) {
         return groups::check(dir, lines);

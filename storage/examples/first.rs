@@ -1,4 +1,4 @@
-//! The first steps with a log, as the README shows them. Run it again, and it goes on.
+//! The example from the README. Each run appends to the same log.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 

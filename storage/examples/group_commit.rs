@@ -1,4 +1,4 @@
-//! Group commit: many threads wait for their own entry, and share writes and syncs.
+//! Group commit: many threads each wait for their entry, and share writes and syncs.
 //!
 //! ```sh
 //! cargo run --release -p hardlog --example group_commit -- DIR
@@ -17,6 +17,7 @@ const WRITES: u32 = 200;
 
 fn main() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: group_commit DIR");
+    // For demos only. A real node calls `create` on its first start and `open` afterwards.
     let (log, _report) = Log::open(&dir, Options::new().create_if_missing(true))?;
     let appender = log.appender();
     for threads in [1, 4, 16, 64] {
@@ -30,7 +31,7 @@ fn main() -> Result<()> {
     log.close()
 }
 
-/// Lets each thread write and wait, again and again.
+/// Commits [`WRITES`] entries from each thread and returns the elapsed time.
 fn write_from(threads: u32, appender: &Appender) -> Result<Duration> {
     let started = Instant::now();
     thread::scope(|scope| {

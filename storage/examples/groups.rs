@@ -1,4 +1,4 @@
-//! Many Raft groups in one process: each has a log of its own, and all logs share one directory.
+//! Many Raft groups in one process, with one log each in a shared directory.
 //!
 //! ```sh
 //! cargo run -p hardlog --example groups -- DIR
@@ -6,34 +6,37 @@
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 
-use hardlog::{Batch, Entry, Groups, Options, Result};
+use hardlog::{Batch, Entry, Error, Groups, Options, Result, error::GroupError};
 
-/// Keys are yours: the number of a region, a shard, a tenant.
+/// The application chooses the keys, such as region, shard or tenant ids.
 const LEFT: u64 = 7;
 const RIGHT: u64 = 8;
 
 fn main() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: groups DIR");
 
-    // All groups write to the same file, so one sync serves all of them. With a directory for each group, a
-    // thousand groups would need a thousand syncs.
+    // All groups write to the same file, so one sync serves all of them. `create_if_missing` is for
+    // demos only. A real node calls `create` on its first start and `open` afterwards.
     let (groups, _report) = Groups::open(&dir, Options::new().create_if_missing(true))?;
 
-    // `get` finds the log of a group, with all that it promised. `add` makes one that knows of no vote: it is
-    // for a member that has never voted.
-    let log = |key| groups.get(key).or_else(|_| groups.add(key));
+    // This demo adds any group that is missing. A real node calls `add` only for a member that has
+    // never voted, and treats a missing group as an error.
+    let log = |key| match groups.get(key) {
+        Err(Error::Group { why: GroupError::Unknown, .. }) => groups.add(key),
+        log => log,
+    };
     let (mut left, mut right) = (log(LEFT)?, log(RIGHT)?);
 
-    // Each is an ordinary `Log`: it appends, votes, truncates and takes snapshots on its own.
+    // Each handle is an ordinary `Log`, with independent entries, votes and snapshots.
     left.append(&[Entry::new(left.next_log_index(), 1, "set a 1")])?;
 
-    // When a shard is split, two groups must change together. After a crash both batches are there, or neither.
+    // A shard split changes two groups. After a crash, both batches are present or neither is.
     let (mut shrink, mut grow) = (Batch::new(), Batch::new());
     shrink.append([Entry::new(left.next_log_index(), 1, "give m..z away")]);
     grow.append([Entry::new(right.next_log_index(), 1, "take m..z")]);
     let ticket = groups.write([(&mut left, &shrink), (&mut right, &grow)])?;
 
-    // Acknowledge nothing before this returns. It makes durable what any group has written so far.
+    // Acknowledge only after this returns. It also covers earlier writes of all other groups.
     right.syncer().wait(ticket)?;
 
     drop((left, right));
@@ -49,8 +52,7 @@ fn main() -> Result<()> {
         }
     }
 
-    // This node has no part in the group any more. While somebody has its log, this is refused. The key may be
-    // added again, and then stands for a new group that remembers nothing of this one.
+    // Removal fails while the group's handle exists. The key can be added again as an empty group.
     groups.remove(RIGHT)?;
     groups.close()
 }

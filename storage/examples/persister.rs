@@ -1,42 +1,44 @@
-//! The persister of a small Raft node: term, vote and log, durable before the node answers.
+//! The storage of a small Raft node: term, vote and entries are durable before the node replies.
 //!
 //! ```sh
 //! cargo run -p hardlog --example persister -- DIR
 //! ```
 //!
-//! Each run opens what the last one left, votes for itself in the next term, saves two commands as a
-//! leader, and then, as a follower, what the next leader sends instead of the second. Kill it anywhere; the next run finds all that it had printed.
+//! Each run reopens the log, votes for itself in the next term and saves two commands as a leader.
+//! Then, as a follower, it replaces the second one with the next leader's entry. If you kill it at
+//! any point, the next run finds every change that it had printed.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 
 use hardlog::{Entry, Log, Options, Result};
 
-/// What a Raft node must not forget.
+/// A Raft node's persistent state.
 struct Persister {
     log: Log,
 }
 
 impl Persister {
     fn open(dir: &str) -> Result<Self> {
+        // For demos only. A real node calls `create` on its first start and `open` afterwards.
         let (log, report) = Log::open(dir, Options::new().create_if_missing(true))?;
         println!("{report}");
         Ok(Self { log })
     }
 
-    /// Before a vote is given or asked for.
+    /// Call before granting or requesting a vote.
     fn save_vote(&mut self, term: u64, vote: u64) -> Result<()> {
         self.log.save_vote(term, vote)?;
         self.log.sync()
     }
 
-    /// Before a leader counts itself among those who have the commands.
+    /// Call before a leader counts itself toward the quorum for these commands.
     fn save_commands(&mut self, term: u64, commands: &[&'static str]) -> Result<()> {
         let ticket = self.log.append_commands(term, commands.iter().copied())?;
         self.log.syncer().wait(ticket)
     }
 
-    /// Before a follower answers AppendEntries: what conflicts goes, and the new entries take its
-    /// place. That is one batch, so a crash leaves the old end of the log or the new one.
+    /// Call before a follower replies to AppendEntries. Conflicting entries are replaced in one
+    /// atomic batch.
     fn save_entries(&mut self, from_leader: Vec<Entry>) -> Result<()> {
         let ticket = self.log.write(&self.log.reconcile(from_leader))?;
         self.log.syncer().wait(ticket)
@@ -58,9 +60,9 @@ fn main() -> Result<()> {
     let first = node.log.next_log_index();
     node.save_commands(term, &["set x 1", "set y 2"])?;
     println!("leader: saved entries {first} and {}", first + 1);
-    node.log.save_commit(first)?; // needs no sync: a leader tells it again
+    node.log.save_commit(first)?; // needs no sync, because a leader sends it again
 
-    // The next leader never had the second one.
+    // The next leader never received the second command.
     let term = term + 1;
     node.log.save_term(term)?;
     node.save_entries(vec![

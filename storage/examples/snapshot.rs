@@ -1,10 +1,10 @@
-//! A snapshot taken, the log trimmed behind it, and the state restored at the next start.
+//! Takes a snapshot, trims the log, and restores the state at the next start.
 //!
 //! ```sh
 //! cargo run -p hardlog --example snapshot -- DIR
 //! ```
 //!
-//! The state is a sum, and each entry adds to it. Run it again, and it goes on.
+//! The state is the sum of all payload lengths. Each run continues from the previous one.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 
@@ -20,7 +20,7 @@ struct Sum {
 }
 
 impl Sum {
-    /// From the newest snapshot, if there is one, and the entries behind it.
+    /// Loads the newest snapshot, if there is one, and applies the entries after it.
     fn restore(log: &Log) -> Result<Self> {
         let mut sum = Self::default();
         if let Some(mark) = log.snapshot_mark() {
@@ -34,7 +34,7 @@ impl Sum {
         Ok(sum)
     }
 
-    /// Applies what the log has beyond the last entry that was applied.
+    /// Applies the entries after the last applied one.
     fn apply(&mut self, log: &Log) -> Result<()> {
         for entry in log.entries(self.applied + 1..log.next_log_index(), u64::MAX) {
             let entry = entry?;
@@ -44,20 +44,21 @@ impl Sum {
         Ok(())
     }
 
-    /// Writes the state down, and lets the log forget what stands in it.
+    /// Writes a snapshot and trims the entries that it covers.
     fn save(&self, log: &mut Log) -> Result<()> {
         let mut snapshot = log.snapshots().begin(log.id_at(self.applied)?, b"")?;
         snapshot.write_all(&self.total.to_le_bytes())?;
-        let mark = snapshot.commit()?; // durable, and not relied upon yet
+        let mark = snapshot.commit()?; // durable, but the log does not refer to it yet
         let mut batch = Batch::new();
         batch.snapshot_mark(mark).trim_before(self.applied + 1);
-        let ticket = log.write(&batch)?; // together: no crash leaves the one without the other
+        let ticket = log.write(&batch)?; // the mark and the trim are atomic
         log.syncer().wait(ticket)
     }
 }
 
 fn main() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: snapshot DIR");
+    // For demos only. A real node calls `create` on its first start and `open` afterwards.
     let (mut log, _report) = Log::open(&dir, Options::new().create_if_missing(true))?;
     let mut sum = Sum::restore(&log)?;
     println!("restored: {sum:?}");

@@ -1,4 +1,4 @@
-//! The log under tokio: tasks await their writes, and no thread of the runtime waits for the disk.
+//! The log under tokio: tasks await durability without blocking a runtime thread on the sync.
 //!
 //! ```sh
 //! cargo run -p hardlog --example tokio -- DIR
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use hardlog::{Entry, Index, Log, Options, Result};
 
-/// What the tasks share.
+/// The log, shared by all tasks.
 #[derive(Clone)]
 struct Shared(Arc<Mutex<Log>>);
 
@@ -31,7 +31,8 @@ impl Shared {
 #[tokio::main]
 async fn main() -> Result<()> {
     let dir = std::env::args().nth(1).expect("usage: tokio DIR");
-    // Opening reads the disk, so it is done where blocking is allowed.
+    // Opening blocks on I/O, so it runs on the blocking pool. `create_if_missing` is for demos
+    // only. A real node calls `create` on its first start and `open` afterwards.
     let open = move || Log::open(&dir, Options::new().create_if_missing(true));
     let (log, report) = tokio::task::spawn_blocking(open).await.expect("opening did not panic")?;
     println!("{report}");

@@ -1,8 +1,7 @@
-//! A log's directory: the names in it, sorted out, and its lock.
+//! Lists and classifies the files in a log directory, and takes the directory lock.
 //!
-//! Above: `open`, `inspect`, `repair`. Below: `layout`, the `Fs`. Opens no file.
-//! On a live log the answer is of yesterday as soon as it is given: a name that is listed may be gone
-//! when it is opened, and whoever meets that looks again.
+//! Used by `open`, `inspect` and `repair`. Listing opens no file. While the log is in use, a
+//! listing can be stale at once: a caller that fails to open a listed file must list again.
 
 use std::{
     any::Any,
@@ -19,41 +18,41 @@ use crate::{
     layout::{Classified, SegmentId, classify, segment_name, snapshot_of},
 };
 
-/// Files in `tmp/` that keep space for the log on a full disk (`stream::ballast`). Whoever
-/// looks there takes them for space prepared for a segment, as it is.
+/// The files in `tmp/` that reserve space for a full disk (`stream::ballast`). Their names start
+/// with `spare-`, like those of preallocated segments.
 pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "spare-ballast-3"];
 
-/// What is in a log's directory. Lengths are in bytes.
+/// The contents of a log directory. Lengths are in bytes.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Inventory {
     /// The directory.
     pub path: PathBuf,
-    /// Who has it open.
+    /// Whether a process holds the directory lock.
     pub lock: LockState,
     /// Segments and their lengths.
     pub segments: BTreeMap<SegmentId, u64>,
     /// Index files and their lengths.
     pub indexes: BTreeMap<SegmentId, u64>,
-    /// Snapshot files of the log that every directory has, by index and term, and their lengths.
+    /// Snapshot files of the default log (group 0) and their lengths, by index and term.
     pub snapshots: BTreeMap<(Index, Term), u64>,
-    /// Those of groups that were added, which stand behind the number of their group.
+    /// Snapshot files of the other groups and their lengths, by group number, index and term.
     pub group_snapshots: BTreeMap<(u32, Index, Term), u64>,
-    /// Unfinished work, or its leavings: files in `tmp/`, and those in `snapshots/`, which have that in
-    /// front of their names.
+    /// Temporary files: those in `tmp/`, and unfinished snapshots, whose names are prefixed with
+    /// `snapshots/`.
     pub temporary: Vec<(String, u64)>,
-    /// Files that a repair set aside.
+    /// Files in `quarantine/`.
     pub quarantined: Vec<(String, u64)>,
-    /// Names that are none of a log's: left alone by everybody.
+    /// Names that do not belong to a log. The library never modifies these files.
     pub foreign: Vec<String>,
-    /// Names of segments that stand for something else than a regular file: an open refuses.
+    /// Segment names that are not regular files. They make an open fail.
     pub irregular: Vec<String>,
 }
 
 /// Lists the directory of `fs`.
 ///
 /// # Errors
-/// `NotALog` where there is no directory, or nothing of a log in it; `Io`.
+/// `NotALog` if the directory is missing or contains no log files; `Io`.
 pub fn look(fs: &dyn Fs) -> Result<Inventory> {
     let not_a_log = || Error::NotALog { path: fs.root().to_path_buf() };
     let lock = fs.lock_state();
@@ -67,7 +66,7 @@ pub fn look(fs: &dyn Fs) -> Result<Inventory> {
 }
 
 impl Inventory {
-    /// What is in `dirs`, which are all that anybody asks for.
+    /// Lists only the directories in `dirs`.
     pub(crate) fn of(fs: &dyn Fs, lock: LockState, dirs: &[Dir]) -> Result<Self> {
         let mut found = Self {
             lock,
@@ -89,7 +88,7 @@ impl Inventory {
         Ok(found)
     }
 
-    /// Bytes of all files of the log.
+    /// The total length of all segments, index files and snapshots.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let files = self.segments.values().chain(self.indexes.values());
@@ -108,7 +107,7 @@ impl Inventory {
                 };
             }
             (Classified::Segment(_), _) => self.irregular.push(name),
-            // A part of each log that is well.
+            // Every healthy log has ballast, so it is not reported as a leftover.
             (Classified::Temporary, Kind::File) if BALLAST.contains(&name.as_str()) => {}
             (Classified::Temporary, Kind::File | Kind::Other) => {
                 let elsewhere = dir != Dir::Tmp;
@@ -125,8 +124,8 @@ impl Inventory {
     }
 }
 
-/// Whether there is a log. Snapshots, index files or packed segments alone are the remains of one: open
-/// refuses then.
+/// Whether the directory contains a log or its remains. Snapshots, index files and renamed or
+/// compressed segments count as remains, so that an open fails instead of creating a new log.
 pub(crate) fn is_log(fs: &dyn Fs) -> Result<bool> {
     let root = match list(fs, Dir::Root) {
         Err(e) if e.is_not_found() => return Ok(false),
@@ -141,7 +140,7 @@ pub(crate) fn is_log(fs: &dyn Fs) -> Result<bool> {
     Ok(list(fs, Dir::Snapshots)?.iter().any(snapshot))
 }
 
-/// Takes the log for this process.
+/// Takes the exclusive directory lock.
 ///
 /// # Errors
 /// `Locked`, `Io`.
@@ -179,7 +178,7 @@ impl WritePermit {
     }
 }
 
-/// What makes a directory no place for a new log.
+/// The name of a file that prevents creating a log in the directory, if there is one.
 pub(crate) fn occupied(fs: &dyn Fs) -> Result<Option<String>> {
     for dir in [Dir::Root, Dir::Snapshots, Dir::Quarantine] {
         for Found { name, .. } in list(fs, dir)? {
@@ -201,14 +200,13 @@ pub(crate) fn occupied(fs: &dyn Fs) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Whether a foreign name is that of a segment with something behind it: somebody has packed or renamed
-/// the file.
+/// Whether `name` is a segment name with a suffix, as after compressing or renaming a segment.
 fn hides_segment(name: &str) -> bool {
     let front = name.get(..segment_name(0).len()).unwrap_or_default();
     front != name && matches!(classify(Dir::Root, front), Classified::Segment(_))
 }
 
-/// The names in one folder. Those that a log makes when it needs them may be missing.
+/// Lists one directory. A missing subdirectory counts as empty, because it is created on demand.
 pub(crate) fn list(fs: &dyn Fs, dir: Dir) -> Result<Vec<Found>> {
     match fs.list(dir) {
         Err(e) if e.kind() == ErrorKind::NotFound && dir != Dir::Root => Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! The words of Raft that the log needs: index, term, the id of an entry, the entry itself.
+//! The basic Raft types: index, term, entry id and entry.
 
 use bytes::Bytes;
 
@@ -11,9 +11,9 @@ pub type Term = u64;
 /// The largest index an entry may have; `u64::MAX` is left free so that "one past the end" exists.
 pub const INDEX_MAX: Index = u64::MAX - 1;
 
-/// Names one entry for ever: its place, the term of the leader that made it, and an embedder's tag.
+/// Uniquely identifies an entry by its index, its term and an application-defined tag.
 ///
-/// `tag` is 0 for Raft proper; openraft keeps the node of its leader id there.
+/// `tag` is 0 in standard Raft. The openraft adapter stores the leader's node id in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EntryId {
@@ -21,7 +21,7 @@ pub struct EntryId {
     pub index: Index,
     /// Term of the leader that created the entry.
     pub term: Term,
-    /// Free for the embedder; compared like the term, never interpreted.
+    /// Defined by the application. The log compares it like the term but never interprets it.
     pub tag: u64,
 }
 
@@ -39,14 +39,14 @@ impl EntryId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Entry {
-    /// Which entry this is.
+    /// The entry's id.
     pub id: EntryId,
-    /// Its bytes; may be empty. Stored in clear.
+    /// The entry's data, which may be empty. It is stored unencrypted.
     pub payload: Bytes,
 }
 
 impl Entry {
-    /// An entry with this id. The fields of [`EntryId`] have names, so index and term are not mixed up.
+    /// Creates an entry from an [`EntryId`], whose named fields avoid mixing up index and term.
     #[must_use]
     pub fn with_id(id: EntryId, payload: impl Into<Bytes>) -> Self {
         Self { id, payload: payload.into() }
@@ -70,36 +70,37 @@ impl Entry {
         self.id.term
     }
 
-    /// The same entry with a payload of its own.
+    /// Returns a copy of the entry that owns its payload.
     ///
-    /// A payload handed out by the log keeps the buffer or the mapped segment it came from alive;
-    /// an entry that is kept for long should be detached.
+    /// A payload returned by the log keeps its whole read buffer or mapped segment alive. Detach
+    /// entries that you keep for a long time.
     #[must_use]
     pub fn detach(&self) -> Self {
         Self { id: self.id, payload: Bytes::copy_from_slice(&self.payload) }
     }
 }
 
-/// An entry whose id the log knows and whose bytes are bad. A peer can send exactly this one, and
-/// [`Log::refill`](crate::Log::refill) takes it.
+/// A faulty entry: its id is known, but its payload is damaged.
+///
+/// Fetch the entry from a peer and pass it to [`Log::refill`](crate::Log::refill).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Lack {
-    /// Which entry.
+    /// The entry's id.
     pub id: EntryId,
-    /// CRC-32 of its payload, as the log states it; None where that is damaged too.
+    /// The stored CRC-32 of the payload, or `None` if that is damaged too.
     pub checksum: Option<u32>,
 }
 
 impl Lack {
-    /// An entry of which this is known.
+    /// Describes a faulty entry.
     #[must_use]
     pub const fn new(id: EntryId, checksum: Option<u32>) -> Self {
         Self { id, checksum }
     }
 
-    /// Whether `entry` is the one that is lacking: by id, and by checksum where that is known.
+    /// Whether `entry` has this id and, if the checksum is known, this checksum.
     #[must_use]
     pub fn fits(&self, entry: &Entry) -> bool {
         let is_same = |checksum| crc32fast::hash(&entry.payload) == checksum;
@@ -107,14 +108,14 @@ impl Lack {
     }
 }
 
-/// Names one log for ever: 16 random bytes drawn at its creation, the same in all its files.
+/// Uniquely identifies a log: 16 random bytes, chosen at creation and stored in all its files.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct LogId(pub [u8; 16]);
 
 impl LogId {
-    /// The id of a group in the directory that has this one: another one for each, also for one that was made
-    /// anew. That of group 0 is the same.
+    /// Derives a group's id from the directory's id. Group 0 has the directory's id. A group that
+    /// is removed and added again gets a new number, and therefore a new id.
     pub(crate) fn of_group(mut self, group: u32) -> Self {
         for (byte, number) in self.0.iter_mut().zip(group.to_le_bytes()) {
             *byte ^= number;

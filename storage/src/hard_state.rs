@@ -1,4 +1,4 @@
-//! What a Raft server must remember besides its entries (Figure 2 of the paper), and how it may change.
+//! Raft's persistent state apart from entries (Figure 2 of the paper), and its rules for changes.
 
 pub mod slots;
 
@@ -6,8 +6,8 @@ use crate::entry::{Index, Term};
 
 /// Term, vote and commit index.
 ///
-/// Term and vote are *promises*: they are never forgotten in favour of an older one, whatever the
-/// disk does. `commit` is only a hint that saves work after a restart and is ordered like entries.
+/// Recovery never silently reverts term and vote to older values. `commit` is only a hint that
+/// saves work after a restart; like entries, it is lost with the batch that wrote it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HardState {
@@ -15,7 +15,7 @@ pub struct HardState {
     pub term: Term,
     /// Candidate that received the vote in `term`, if any.
     pub vote: Option<u64>,
-    /// Highest index known to be committed; 0 where nothing is.
+    /// Highest index known to be committed, or 0 if there is none.
     pub commit: Index,
 }
 
@@ -23,31 +23,31 @@ pub struct HardState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HardStateError {
-    /// The term would go back.
+    /// The term would decrease.
     TermRegressed,
-    /// The vote of a term would change after it was given.
+    /// A vote that was already cast in this term would change.
     VoteChanged,
-    /// The commit index would go back.
+    /// The commit index would decrease.
     CommitRegressed,
-    /// The commit index would lie beyond the last entry.
+    /// The commit index would be after the last entry.
     CommitBeyondEnd,
 }
 
 impl HardState {
-    /// The same commit index, with the vote of `term` given to `candidate`.
+    /// Returns this state with a vote for `candidate` in `term`.
     #[must_use]
     pub const fn with_vote(self, term: Term, candidate: u64) -> Self {
         Self { term, vote: Some(candidate), ..self }
     }
 
-    /// The same commit index in `term`. A new term has no vote yet; that of the present one stays.
+    /// Returns this state in `term`. The vote is cleared if the term changes.
     #[must_use]
     pub const fn with_term(self, term: Term) -> Self {
         let vote = if term == self.term { self.vote } else { None };
         Self { term, vote, ..self }
     }
 
-    /// Whether `next` may follow `self`, `next_index` being one past the last entry.
+    /// Checks that `next` may replace `self`. `next_index` is one past the last entry.
     ///
     /// # Errors
     /// The first rule of Figure 2 that the change would break.
@@ -71,7 +71,7 @@ impl HardState {
         Ok(())
     }
 
-    /// Whether the promises (term and vote) of the two are the same.
+    /// Whether both have the same term and vote.
     #[must_use]
     pub fn same_promise(&self, other: &Self) -> bool {
         self.term == other.term && self.vote == other.vote

@@ -1,8 +1,8 @@
-//! File names ↔ numbers, both ways. No name is ever made from anything but numbers.
+//! Formats and parses the file names in a log directory. Names are built from numbers only.
 
 use crate::fs::Dir;
 
-/// Number of a segment; only grows over the life of a log.
+/// A segment's number. Numbers only increase over the life of a log.
 pub type SegmentId = u64;
 
 /// Width of a segment's number in its file name, so that names sort as numbers do.
@@ -10,7 +10,7 @@ const SEGMENT_DIGITS: usize = 20;
 /// Width of a snapshot's term in its file name; a larger term is simply longer.
 const TERM_DIGITS: usize = 10;
 
-/// Directory of what peers gave to a damaged log: a small log, until that is mended.
+/// The directory that stages entries from peers, as a small log, until a damaged log is repaired.
 pub(crate) const PEER_REPAIR_DIR: &str = "healing";
 
 /// `00000000000000000007.wal`
@@ -31,13 +31,13 @@ pub fn snapshot_name(index: u64, term: u64) -> String {
     format!("{index:0SEGMENT_DIGITS$}-{term:0TERM_DIGITS$}.snap")
 }
 
-/// `0000000007-00000000000000000040-0000000005.snap`, of group 7. The name of one of group 0 has no group.
+/// `0000000007-00000000000000000040-0000000005.snap` for group 7. Group 0 has no prefix.
 pub(crate) fn group_snapshot_name(group: u32, index: u64, term: u64) -> String {
     let name = snapshot_name(index, term);
     if group == 0 { name } else { format!("{group:0TERM_DIGITS$}-{name}") }
 }
 
-/// The group whose snapshot has this name, with its index and term.
+/// Parses a snapshot's file name into group number, index and term.
 pub(crate) fn snapshot_of(name: &str) -> Option<(u32, u64, u64)> {
     let mut numbers = name.strip_suffix(".snap")?.rsplit('-').map(number);
     let (term, index) = (numbers.next()??, numbers.next()??);
@@ -45,14 +45,14 @@ pub(crate) fn snapshot_of(name: &str) -> Option<(u32, u64, u64)> {
     (name == group_snapshot_name(group, index, term)).then_some((group, index, term))
 }
 
-/// `00000000000000000040-0000000005.snap.7.part`: a snapshot in the making, beside those that are done.
-/// `number` tells apart several of one name.
+/// `00000000000000000040-0000000005.snap.7.part`: a snapshot that is still being written.
+/// `number` distinguishes concurrent writers of the same snapshot.
 #[must_use]
 pub fn unfinished_name(snapshot: &str, number: u64) -> String {
     format!("{snapshot}.{number}.part")
 }
 
-/// What a file name of a log's directory stands for.
+/// The kind of file that a name in a log directory denotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Classified {
     /// `LOCK`
@@ -61,20 +61,20 @@ pub enum Classified {
     Segment(SegmentId),
     /// The index file of a segment.
     Index(SegmentId),
-    /// A snapshot of everything up to `index`, whose entry had `term`. Of whichever group of the directory.
+    /// A snapshot of any group.
     Snapshot {
         /// Last index the snapshot covers.
         index: u64,
         /// Term of the entry at that index.
         term: u64,
     },
-    /// Anything under `tmp/`, and a snapshot in the making.
+    /// Anything under `tmp/`, or an unfinished snapshot.
     Temporary,
     /// Anything under `quarantine/`.
     Quarantined,
     /// One of the directories `snapshots`, `tmp`, `quarantine`, `healing`.
     Directory,
-    /// Not ours: left alone and reported.
+    /// Not a file of the log. It is reported but never modified.
     Foreign,
 }
 

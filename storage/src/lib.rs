@@ -1,74 +1,75 @@
-//! hardlog: the durable log under Raft.
+//! A durable write-ahead log for Raft.
 //!
-//! A segmented, checksummed write-ahead log with the operations that a Raft server needs (append,
-//! truncate, trim, hard state, snapshots), atomic batches, group commit, zero-copy concurrent
-//! reads, and a recovery that tells a torn write from rot and says what it found.
+//! The log is segmented and checksummed. It provides appends, truncation, trimming, hard state and
+//! snapshots, with atomic batches, group commit and concurrent zero-copy reads. Recovery
+//! distinguishes a torn write from corruption and reports what it found.
 //!
 //! ```
 //! # let dir = tempfile::tempdir().unwrap();
 //! # let path = dir.path().join("n1");
 //! use hardlog::{Log, Options};
 //!
-//! let mut log = Log::create(&path, Options::new())?;
+//! let mut log = Log::create(&path, Options::new())?; // only on the node's first start
 //! log.save_vote(1, 1)?; // term 1, for node 1
-//! let ticket = log.append_commands(1, ["set x 1"])?; // visible to every reader, not durable yet
-//! log.syncer().wait(ticket)?; // durable, and all before it: any number of threads share one fdatasync
+//! let ticket = log.append_commands(1, ["set x 1"])?; // visible to readers, not yet durable
+//! log.syncer().wait(ticket)?; // durable, with all earlier writes
 //! assert_eq!(log.reader().at(1)?.payload, "set x 1");
 //! log.close()?;
 //!
-//! let (log, report) = Log::open(&path, Options::new())?;
+//! let (log, report) = Log::open(&path, Options::new())?; // on every later start
 //! println!("{report}");
 //! assert_eq!(log.last_log_index(), Some(1));
 //! # Ok::<(), hardlog::Error>(())
 //! ```
 //!
-//! # From Raft to the call
+//! # Raft operations
 //!
-//! | step of Raft | call |
+//! | operation | call |
 //! |---|---|
-//! | start, and restart after a crash | [`Log::open`] with [`Options::create_if_missing`] |
-//! | give a vote, enter a term | [`Log::save_vote`], [`Log::save_term`] |
+//! | first start of a node | [`Log::create`] |
+//! | every later start | [`Log::open`], which fails if the log is missing |
+//! | cast a vote, enter a term | [`Log::save_vote`], [`Log::save_term`] |
 //! | leader: append commands | [`Log::append_commands`]; from many threads, [`Appender::commit`] |
-//! | follower: take entries from the leader | [`Log::reconcile`], [`Log::write`] |
-//! | before any answer: make it durable | [`Log::sync`], [`Syncer::wait`], [`Syncer::wait_async`], [`Syncer::notify`] |
+//! | follower: append the leader's entries | [`Log::reconcile`], [`Log::write`] |
+//! | persist before replying | [`Log::sync`], [`Syncer::wait`], [`Syncer::notify`] |
 //! | compare `prevLogTerm` | [`Log::term_at`] |
-//! | send entries, apply entries | [`LogReader::entries`] |
-//! | note the commit index | [`Log::save_commit`] |
+//! | send or apply entries | [`LogReader::entries`] |
+//! | record the commit index | [`Log::save_commit`] |
 //! | take a snapshot | [`SnapshotStore`], [`Log::mark_snapshot`], [`Log::trim_before`] |
-//! | install one from the leader | [`SnapshotReceiver`], [`Batch::mark_snapshot`] with [`Batch::reset`] |
-//! | several changes, all or none | [`Batch`], [`Log::write`] |
-//! | many Raft groups in one process | [`Groups`]: a [`Log`] for each, one directory and one sync for all |
-//! | entries whose bytes rotted | [`OnDamage::Faulty`], [`Log::lacks`], [`Log::refill`] |
-//! | a log that damage keeps from opening | [`Log::examine`](repair::Patient) |
+//! | install a snapshot | [`SnapshotReceiver`], [`Batch::mark_snapshot`] with [`Batch::reset`] |
+//! | apply several changes atomically | [`Batch`], [`Log::write`] |
+//! | run many Raft groups | [`Groups`]: one [`Log`] each, with shared files and syncs |
+//! | repair damaged payloads | [`OnDamage::Faulty`], [`Log::lacks`], [`Log::refill`] |
+//! | repair a log that does not open | [`Log::examine`](repair::Patient) |
 //!
 //! # Durability
 //!
-//! An Ok from [`Log::sync`], [`Syncer::wait`] or a callback of [`Syncer::notify`] means that everything
-//! written before survives a crash of the process, the kernel or the power, if the disk honours its
-//! flush. An error from a write or a sync means *unknown*. A batch is there as a whole or not at all.
-//! Term, vote and promise slots never go back to older ones. What was durable and is damaged is an error
-//! with evidence, never a silently shorter log.
+//! Once [`Log::sync`], [`Syncer::wait`] or a callback of [`Syncer::notify`] reports success, the
+//! write and all earlier ones survive a process crash, a kernel crash or a power cut, provided that
+//! the disk honors flushes. After an I/O error, a write may or may not survive. Batches are atomic.
+//! Damage to durable data is reported as an error, or as [`Log::maybe_lost`] if it cannot be told
+//! from a torn write. `docs/durability.md` in the repository lists the guarantees and their limits.
 //!
 //! # Threads and async
 //!
-//! One thread at a time writes, through [`Log`]. Any number read through [`LogReader`], wait through
-//! [`Syncer`], and append entries of their own through [`Appender`]; all three are cheap to clone. No
-//! call needs a runtime, and [`Syncer::wait_async`] works under each of them.
+//! One thread at a time writes through [`Log`]. Any number of threads can read through
+//! [`LogReader`], wait through [`Syncer`] and append through [`Appender`]; all three are cheap to
+//! clone. No call needs an async runtime, and [`Syncer::wait_async`] works with any runtime.
 //!
 //! # Features
 //!
-//! | feature | brings | default |
+//! | feature | provides | default |
 //! |---|---|---|
-//! | `tools` | [`mod@repair`] and [`mod@backup`]: what mends and copies logs | yes |
-//! | `sim` | [`fs::sim`], a disk in memory that loses, tears and rots | yes |
-//! | `metrics` | figures through the crate `metrics` | no |
-//! | `serde` | `Serialize` and `Deserialize` for the types that people store | no |
+//! | `tools` | [`mod@repair`] and [`mod@backup`] | yes |
+//! | `sim` | [`fs::sim`], an in-memory disk that simulates crashes and corruption | yes |
+//! | `metrics` | counters, gauges and histograms through the `metrics` crate | no |
+//! | `serde` | `Serialize` and `Deserialize` for ids, entries and reports | no |
 //!
-//! FORMAT.md beside this crate describes every byte on disk.
+//! `docs/format.md` in the repository specifies the on-disk format.
 
 #![cfg_attr(
     not(feature = "tools"),
-    allow(dead_code, reason = "some of what reads and copies files serves only the tools")
+    allow(dead_code, reason = "only the tools use some of the code that reads and copies files")
 )]
 
 #[cfg(feature = "tools")]

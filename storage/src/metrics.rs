@@ -1,5 +1,5 @@
-//! Counters and histograms, named after etcd's where etcd has one. Without the feature `metrics`
-//! every function here is empty. Payloads never appear anywhere.
+//! Metrics, named after etcd's if etcd has an equivalent. Without the `metrics` feature, every
+//! function here does nothing. Metrics never contain payloads.
 //!
 //! | metric | unit |
 //! |---|---|
@@ -10,9 +10,9 @@
 //! | `raft_wal_scrubbed_bytes_total`, `raft_wal_damaged_batches_total` | counters |
 //! | `raft_wal_oldest_unverified_seconds` | gauge: age of the oldest byte not scrubbed yet |
 //! | `raft_wal_oldest_pending_io_seconds` | gauge: age of the oldest write or sync in progress |
-//! | `raft_wal_files_reused_total` | counter: files of trimmed segments that became segments again |
+//! | `raft_wal_files_reused_total` | counter: recycled segment files |
 //! | `raft_wal_recovery_duration_seconds` | histogram |
-//! | `raft_wal_recovery_dropped_bytes_total` | counter: bytes that open went on without |
+//! | `raft_wal_recovery_dropped_bytes_total` | counter: bytes that recovery discarded |
 
 use std::time::Duration;
 
@@ -23,14 +23,14 @@ pub const FSYNC_BUCKETS: [f64; 20] = [
     1.048_576, 2.097_152, 4.194_304, 8.388_608,
 ];
 
-/// Gives each metric its help text and unit, for recorders that show them. Once, before a log is opened.
+/// Registers each metric's help text and unit. Call it once, before opening a log.
 #[cfg(feature = "metrics")]
 pub fn describe() {
     use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
     let histograms = [
-        ("raft_wal_fsync_duration_seconds", "Time of each sync of the log's batches."),
-        ("raft_wal_rotate_duration_seconds", "Time to go on in a new segment file."),
+        ("raft_wal_fsync_duration_seconds", "Duration of each sync of the log's batches."),
+        ("raft_wal_rotate_duration_seconds", "Time to rotate to a new segment file."),
         ("raft_wal_recovery_duration_seconds", "Time to open the log."),
     ];
     for (name, text) in histograms {
@@ -42,11 +42,11 @@ pub fn describe() {
         ("raft_wal_sync_failures_total", Unit::Count, "Syncs of the log that failed."),
         ("raft_wal_scrubbed_bytes_total", Unit::Bytes, "Bytes that the scrubber has read."),
         ("raft_wal_damaged_batches_total", Unit::Count, "Damaged entries found."),
-        ("raft_wal_files_reused_total", Unit::Count, "Trimmed segment files that were used again."),
+        ("raft_wal_files_reused_total", Unit::Count, "Trimmed segment files that were recycled."),
         (
             "raft_wal_recovery_dropped_bytes_total",
             Unit::Bytes,
-            "Bytes behind the last valid batch that an open went on without.",
+            "Bytes after the last valid batch that recovery discarded.",
         ),
     ];
     for (name, unit, text) in counters {

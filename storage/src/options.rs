@@ -1,41 +1,42 @@
-//! Everything that can be chosen about a log, with its unit, range and default.
+//! The options of a log, with their units, ranges and defaults.
 
 use std::time::Duration;
 
 use crate::{error::Error, fs::SyncPoint};
 
-/// What open does with payloads that were durable and are damaged now.
+/// How an open handles damaged payloads of durable entries.
 ///
-/// A sector that the disk cannot read is asked for three times, with a second between. Then it is damage like
-/// any other for `Faulty`. `Refuse` fails with [`Error::Io`], which names the file and the offset.
+/// An unreadable sector is tried three times, one second apart. After that, `Faulty` treats it as
+/// damaged, and `Refuse` fails with [`Error::Io`], which names the file and the offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDamage {
     /// Open fails with [`Error::Corrupt`]; nothing is changed on disk.
     #[default]
     Refuse,
-    /// Where the damage is proven and the head that names the entries is intact, those entries are
-    /// marked faulty and everything else is served; `Log::refill` heals them from a peer.
+    /// If the batch header is intact, the damaged entries are marked faulty and all others stay
+    /// readable. `Log::refill` restores a faulty entry from a peer's copy.
     Faulty,
 }
 
 /// How sealed segments are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadMode {
-    /// By position until the scrubber has read the segment whole, and from a map of the file after
-    /// that, which spares a system call for each [`Log::at`](crate::Log::at) and a copy for each scan.
+    /// Memory-maps a segment once the scrubber has verified it, and uses positioned reads until
+    /// then. This saves a system call per [`Log::at`](crate::Log::at) and a copy per scan.
     ///
-    /// **This can kill the process.** Where the system has dropped a page of the map and cannot read it
-    /// again, since the sector went bad or the disk is gone, or where somebody cuts the file short, the
-    /// next read of an entry there raises SIGBUS, and no error can be returned.
+    /// **This can kill the process.** Reading an entry raises SIGBUS if the kernel cannot reload an
+    /// evicted page, because of a bad sector or a lost disk, or if another program has truncated
+    /// the file.
     ///
-    /// On 32 bits this is the same as `Positioned`: a log may be larger than the addresses of a process.
+    /// On 32-bit systems this is the same as `Positioned`, because a log can exceed the address
+    /// space.
     Mapped,
-    /// By position always: what cannot be read is an error of the call that needed it.
+    /// Always uses positioned reads (`pread`), so a read failure is returned as an error.
     #[default]
     Positioned,
 }
 
-/// Choices for [`Log::create`](crate::Log::create) and [`Log::open`](crate::Log::open).
+/// Options for [`Log::create`](crate::Log::create) and [`Log::open`](crate::Log::open).
 #[derive(Clone, Debug)]
 pub struct Options {
     pub(crate) segment_size: u64,
@@ -58,7 +59,7 @@ pub struct Options {
     pub(crate) gather_always: bool,
     pub(crate) sum_files: bool,
     pub(crate) carry: bool,
-    /// Whether an open refuses where the marked snapshot is missing.
+    /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
 }
 
@@ -109,58 +110,60 @@ impl Options {
     }
 
     setters! {
-        /// Bytes of a segment file, 32 KiB to 1 GiB, rounded up to 4 KiB; 64 MiB by default.
-        /// Half of it bounds a batch, so it also bounds an entry.
+        /// The size of a segment file: 32 KiB to 1 GiB, rounded up to 4 KiB; 64 MiB by default.
+        /// A batch, and therefore an entry, is limited to half of it.
         segment_size: u64,
         /// Largest batch in bytes, at most half a segment; 32 MiB by default.
         batch_max: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         write_window: u64,
-        /// Bytes of recent batches kept in memory for readers; 16 MiB by default. Half as much
-        /// again may be taken by the places of older entries that were read one by one.
+        /// The size of the cache of recent batches; 16 MiB by default. The cache of entry locations
+        /// for point reads may use up to half as much again.
         recent_max: u64,
-        /// Index at which a new log begins; 1 by default, 0 is legal. Only `create` looks at it.
+        /// The first index of a new log; 1 by default, and 0 is valid. Used only at creation.
         first_index: u64,
-        /// What open does with damage; refuses by default.
+        /// How an open handles damaged payloads; [`OnDamage::Refuse`] by default.
         on_damage: OnDamage,
-        /// How sealed segments are read; by position by default. [`ReadMode::Mapped`] is faster and can
-        /// kill the process.
+        /// How sealed segments are read; [`ReadMode::Positioned`] by default. [`ReadMode::Mapped`]
+        /// is faster but can kill the process.
         read_mode: ReadMode,
-        /// Whether threads of the log prepare segments, write index files and idle markers, scrub,
-        /// and remove trimmed files; true by default. Without them the same work is done by the
-        /// calls that need it, and everything is deterministic.
+        /// Whether background threads preallocate segments, write index files and idle markers,
+        /// scrub, and delete obsolete files; true by default. If false, each call does the work
+        /// that it needs, nothing is scrubbed, and the log behaves deterministically.
         background: bool,
-        /// Bytes per second the scrubber reads of sealed segments; 16 MiB by default, 0 for never.
+        /// Bytes per second at which the scrubber verifies sealed segments; 16 MiB by default.
+        /// 0 disables scrubbing.
         scrub_rate: u64,
-        /// Pause after which a marker is written, so that the last batch becomes provable; 200 ms.
+        /// The idle time after which the log writes a marker, a small record that proves the last
+        /// synced batch durable; 200 ms by default.
         idle_marker: Duration,
-        /// Snapshots kept, the newest marked one included, at least 1; 2 by default.
+        /// The number of snapshots to keep, including the marked one; at least 1, and 2 by default.
         snapshots_kept: usize,
-        /// Bytes of a chunk of a snapshot file, 4 KiB to 16 MiB; 1 MiB by default.
+        /// The size of a snapshot file's chunks: 4 KiB to 16 MiB; 1 MiB by default.
         snapshot_chunk: u32,
-        /// Whether `open` may create a log where none is: for demos and tests. A mount that is
-        /// missing then becomes a node that has forgotten its vote.
+        /// Whether `open` creates a log if there is none; false by default. Use it only in demos
+        /// and tests: if its disk is not mounted, a node would start empty and could vote twice.
         create_if_missing: bool,
-        /// How many files may wait in `tmp/` to become segments, the next one included, at most 64; 2 by
-        /// default. Files of trimmed segments are among them: new space is filled with zeros before
-        /// batches are written to it, so each byte is written twice, and a file that was a segment before
-        /// need not be. 2 are enough where about one segment at a time is trimmed. With 0 each trimmed
-        /// file is unlinked, and the next one is new.
+        /// The number of files that may wait in `tmp/` to become segments, including the next one;
+        /// at most 64, and 2 by default.
         ///
-        /// What it costs: the files that wait take space that a trim would give back, and trimmed
-        /// payloads stay in them, and behind the last batch of the next segment, until they are written
-        /// over. Who must erase what was trimmed sets this to 0.
+        /// A new file is zero-filled before use, so every byte is written twice. Recycling the file
+        /// of a trimmed segment avoids this. 2 files are enough if about one segment is trimmed at
+        /// a time.
+        ///
+        /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain
+        /// in recycled files until they are overwritten. Set this to 0 to delete each trimmed file.
         reuse_files: usize,
-        /// Whether the log may lie on a file system that cannot empty the cache of its drive; false by
-        /// default, and an open fails there with an error of the kind `Unsupported`. macOS has such file
-        /// systems, network drives above all; on other systems this changes nothing.
+        /// Whether to accept a file system that cannot flush the drive's cache; false by default,
+        /// so that an open fails there with an error of kind `Unsupported`. This affects only
+        /// macOS, mainly network drives.
         ///
-        /// What it gives up: after a power cut, entries, votes and snapshots that were acknowledged may
-        /// be gone, and what is left may be damaged. After a killed process all of it is there.
+        /// On such a file system, a power cut can lose acknowledged entries, votes and snapshots,
+        /// and can corrupt the log. A process crash loses nothing.
         weak_sync: bool,
     }
 
-    /// Leaves out one sync. For the campaigns, which must then find a loss.
+    /// Omits one sync, so that crash tests can show that they detect the resulting loss.
     #[doc(hidden)]
     #[must_use]
     pub fn omit_sync(mut self, point: SyncPoint) -> Self {
@@ -168,8 +171,8 @@ impl Options {
         self
     }
 
-    /// Writes batches only when they are to be synced, as if a sync were always under way. For the
-    /// campaigns, which write and sync in turns.
+    /// Buffers batches until the next sync, as if a sync were always running. This lets
+    /// single-threaded crash tests exercise the write buffer.
     #[doc(hidden)]
     #[must_use]
     pub fn gather_always(mut self, always: bool) -> Self {
@@ -177,8 +180,8 @@ impl Options {
         self
     }
 
-    /// Whether files that are used again are read before, so that end marks state a sum. The campaigns look at
-    /// both ways: the keeper may not have come to it.
+    /// Whether a recycled file is read before use, so that end marks include a checksum of its old
+    /// contents. Crash tests cover both cases, because the background worker may not get to it.
     #[doc(hidden)]
     #[must_use]
     pub fn sum_files(mut self, sum: bool) -> Self {
@@ -186,8 +189,8 @@ impl Options {
         self
     }
 
-    /// Whether an open replaces a last segment in which little stands. The campaigns, whose histories
-    /// are short, look at both ways.
+    /// Whether an open replaces a nearly empty newest segment. Crash tests cover both cases,
+    /// because their short histories would otherwise always replace it.
     #[doc(hidden)]
     #[must_use]
     pub fn carry(mut self, carry: bool) -> Self {
@@ -209,17 +212,17 @@ impl Options {
         self.background && !self.manual_worker
     }
 
-    /// Bytes at the end of a segment that batches with entries leave alone, so that votes,
-    /// truncations, trims and marks still fit on a full disk: an eighth, at most 1 MiB.
+    /// Bytes at the end of a segment that entries may not use, so that votes, truncations, trims
+    /// and snapshot marks still fit on a full disk: an eighth of the segment, at most 1 MiB.
     pub(crate) fn reserve(&self) -> u64 {
         (self.segment_size / 8).min(1 << 20)
     }
 
-    /// The options with ranges checked and sizes rounded.
+    /// Validates the options and rounds the sizes.
     pub(crate) fn checked(mut self) -> Result<Self, Error> {
         let bad = |what| Err(Error::Options { what });
         if !(SEGMENT_SIZE_MIN..=SEGMENT_SIZE_MAX).contains(&self.segment_size) {
-            return bad("segment_size must lie between 32 KiB and 1 GiB");
+            return bad("segment_size must be between 32 KiB and 1 GiB");
         }
         self.segment_size = self.segment_size.next_multiple_of(4096);
         self.batch_max = self.batch_max.min(self.segment_size / 2);
@@ -230,7 +233,7 @@ impl Options {
             return bad("snapshots_kept must be at least 1");
         }
         if !(4096..=16 << 20).contains(&self.snapshot_chunk) {
-            return bad("snapshot_chunk must lie between 4 KiB and 16 MiB");
+            return bad("snapshot_chunk must be between 4 KiB and 16 MiB");
         }
         if self.reuse_files > 64 {
             return bad("reuse_files must be at most 64");

@@ -1,5 +1,5 @@
-//! Sets `cfg(loom)` for this package alone, so that `cargo test` needs no flags and nothing else is
-//! built differently.
+//! Sets `cfg(loom)` for this package only, so that `cargo test` needs no flags and other packages
+//! are unaffected.
 
 fn main() {
     println!("cargo::rustc-cfg=loom");

@@ -1,15 +1,14 @@
-//! `ack` with many groups in one directory. Each has a log of its own, whose steps are those of a single log.
+//! `ack` with many groups in one directory. Each group performs the steps of a single log.
 //!
 //! ```text
-//!   g7 begin 12             group 7 was added, and its log has the number 12; told again at each start
-//!   g7 append 17 term 3     and all other lines of a single log
-//!   g7 end                  its log takes no further step
-//!   g7 remove               it is gone, and may begin again with a new log
+//!   g7 begin 12             group 7 was added with log number 12; repeated at each start
+//!   g7 append 17 term 3     or any other line of a single log
+//!   g7 end                  the group performs no more steps
+//!   g7 remove               the group was removed, and may be added again with a new log
 //! ```
 //!
-//! Each thread takes a group that nobody else has, does a step there, and waits until it is durable.
-//! The numbers of logs only grow, from `--seed` on. What a log holds follows from its number, so one that was
-//! removed never passes for the one after it.
+//! Each thread locks a group, performs a step and waits until it is durable. Log numbers increase
+//! from `--seed` on and determine a log's contents, so a removed log cannot pass for a later one.
 
 use std::{
     collections::BTreeMap,
@@ -29,19 +28,19 @@ use super::{
     wrong,
 };
 
-/// Slot of a log that takes no further step.
+/// The slot that marks a log as ended.
 const END: u64 = 3;
-/// So many groups are added at once.
+/// The number of groups that are added in one call.
 const AT_ONCE: usize = 100;
-/// Instead of one step in so many, its group is removed.
+/// One step in this many removes its group instead.
 const REMOVE: u64 = 400;
 
 /// A directory that many threads write to.
 struct Store {
     groups: Groups,
-    /// The log that every directory has. It holds the newest number of a log.
+    /// The default log, which stores the highest log number.
     own: Mutex<Log>,
-    /// Groups 1, 2 and so on; None for one that is to begin.
+    /// Groups 1, 2 and so on; `None` for a group that must be added.
     places: Vec<Mutex<Option<Steps>>>,
 }
 
@@ -82,7 +81,7 @@ pub(super) fn run(
 }
 
 impl Store {
-    /// Takes up the groups that are there, and adds those that are not.
+    /// Resumes the existing groups and adds the missing ones.
     fn resume(&self) -> Result<(), Failure> {
         let (mut unnumbered, mut missing) = (Vec::new(), Vec::new());
         for (key, place) in (1..).zip(&self.places) {
@@ -91,7 +90,7 @@ impl Store {
                 log => match log? {
                     log if log.meta(SLOT).is_none() => unnumbered.push((key, log)),
                     log => {
-                        // It may have been killed before it told.
+                        // The previous process may have been killed before printing this.
                         let begun = last_step(&log)?.map(|(_, number)| format!("begin {number}\n"));
                         tell(key, begun.as_slice())?;
                         let is_over = log.meta(END).is_some();
@@ -120,7 +119,7 @@ impl Store {
         &self.places[usize::try_from(key - 1).expect("it was counted")]
     }
 
-    /// Gives new logs their numbers, with one batch for all of them and for the log that holds the newest.
+    /// Numbers new logs and updates the highest number, in one atomic batch.
     fn begin(&self, mut logs: Vec<(u64, Log)>) -> Result<Vec<(u64, Steps)>, Failure> {
         let mut own = taken(&self.own);
         let numbers = (newest(&own)? + 1..).take(logs.len());
@@ -142,7 +141,7 @@ impl Store {
         begun.collect()
     }
 
-    /// Removes a group. Its log says so first: else one that is lost would look like one that was removed.
+    /// Marks a group as ended and removes it, so that a lost group cannot pass for a removed one.
     fn end(&self, key: u64, mut steps: Steps) -> Result<(), Failure> {
         let ticket = steps.log.save_meta(END, Class::Ordered, b"")?;
         steps.log.syncer().wait(ticket)?;
@@ -158,7 +157,7 @@ impl Store {
         let groups = self.places.len() as u64;
         for _ in 0..count {
             dice = mix(dice);
-            // Every other step goes to a few groups, and the rest lag behind: their entries are carried.
+            // Half of the steps go to a few groups, so that the others' entries get rewritten.
             let among = if dice >> 63 == 0 { groups } else { groups.div_ceil(50) };
             let key = 1 + dice % among;
             let mut place = taken(self.place(key));
@@ -185,7 +184,7 @@ fn taken<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The newest number that a log has.
+/// The highest log number.
 fn newest(own: &Log) -> Result<u64, Failure> {
     match own.meta(SLOT).as_deref().map(<[u8]>::as_chunks::<8>) {
         Some(([number], [])) => Ok(u64::from_le_bytes(*number)),
@@ -201,15 +200,15 @@ fn tell(key: u64, lines: &[String]) -> Result<(), Failure> {
 
 // ---- check
 
-/// Group and rest of a line.
+/// Splits a line into the group's key and the rest.
 pub(super) fn split(line: &str) -> Option<(u64, &str)> {
     let (key, rest) = line.strip_prefix('g')?.split_once(' ')?;
     Some((key.parse().ok()?, rest))
 }
 
-/// What was told of a group: of its newest log.
+/// The acknowledged lines of a group's newest log.
 struct Told<'a> {
-    /// 0 where there was none.
+    /// The log number, or 0 if the group has had no log.
     number: u64,
     /// Its steps.
     lines: Vec<&'a str>,
@@ -250,7 +249,7 @@ impl<'a> Told<'a> {
     fn hear(&mut self, line: &'a str) -> Result<(), Failure> {
         match line.trim_end().split_once(' ') {
             Some(("begin", number)) => match number.parse::<u64>() {
-                // It is told again at each start.
+                // The line is repeated at each start.
                 Ok(number) if number == self.number && !self.removed => {}
                 Ok(number) if number > self.number && self.ended => *self = Self::of(number),
                 _ => return wrong(format!("{line:?} cannot follow log {}", self.number)),
@@ -263,7 +262,7 @@ impl<'a> Told<'a> {
         Ok(())
     }
 
-    /// Compares it with the log that the group has. `newest` is the highest number of a log.
+    /// Compares the lines with the group's log. `newest` is the highest log number.
     fn compare(self, log: &Log, newest: u64) -> Result<(), Failure> {
         let Self { number: told, lines, ended, removed } = self;
         let number = match last_step(log)? {

@@ -1,4 +1,4 @@
-//! What the steps of a log do, and what it must hold after them. All of it follows from a seed.
+//! A deterministic model of the steps and of the log's expected contents.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(super) enum Act {
     TrimPrefix { to: u64 },
 }
 
-/// The log as the steps so far must have made it.
+/// The expected state of the log after the steps so far.
 #[derive(Clone)]
 pub(super) struct Model {
     pub(super) seed: u64,
@@ -55,7 +55,7 @@ impl Model {
         }
     }
 
-    /// Takes the step; returns its line.
+    /// Applies a step and returns its output line.
     pub(super) fn take(&mut self, act: &Act) -> String {
         self.step += 1;
         match *act {
@@ -93,7 +93,7 @@ impl Model {
         (self.hs.term, self.hs.vote) = (self.term, vote);
     }
 
-    /// The hard state to write: a promise that the log has made already is not taken back.
+    /// The hard state to write. It keeps the log's term and vote if those are newer.
     pub(super) fn hard_state(&self, log: &Log) -> HardState {
         let made = log.hard_state();
         if made.term > self.hs.term {
@@ -124,7 +124,7 @@ impl Model {
         (0..words).flat_map(|i| mix(id.index ^ mix(id.term ^ i)).to_le_bytes()).collect()
     }
 
-    /// A number that follows from the seed and the step that was taken last.
+    /// A pseudo-random number derived from the seed and the last step.
     pub(super) fn dice(&self, salt: u8) -> u64 {
         self.toss(self.step, salt)
     }

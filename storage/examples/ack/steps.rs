@@ -1,4 +1,4 @@
-//! A log that is taken step by step, and compared with what its steps must have made.
+//! Performs steps on a log and compares the log with the model.
 
 use std::{
     io::{Read, Write},
@@ -18,17 +18,17 @@ pub(super) const SLOT: u64 = 1;
 /// A vote that was written and never acknowledged is at most this many steps ahead.
 const AHEAD: u64 = 64;
 
-/// A log, and what it must hold.
+/// A log and its model.
 pub(super) struct Steps {
     pub(super) log: Log,
     model: Model,
-    /// Of steps that may not be durable yet.
+    /// The output lines of steps that may not be durable yet.
     lines: Vec<String>,
     ack_loss: bool,
 }
 
 impl Steps {
-    /// Goes on behind the last step of a log; one without a step gets the seed.
+    /// Resumes after the log's last step. `seed` applies only to a log without steps.
     pub(super) fn resume(log: Log, seed: u64) -> Result<Self, Failure> {
         let (step, seed) = last_step(&log)?.unwrap_or((0, seed));
         let model = replay(step, seed, |_| ());
@@ -39,7 +39,7 @@ impl Steps {
         Ok(Self { log, model, lines: Vec::new(), ack_loss })
     }
 
-    /// Does the next step. True where its line is to be told before another one is done.
+    /// Performs the next step. Returns true if the caller should sync and print before continuing.
     pub(super) fn step(&mut self) -> Result<bool, Failure> {
         let act = self.model.next_act();
         let line =
@@ -48,7 +48,7 @@ impl Steps {
         Ok(!self.model.dice(b'S').is_multiple_of(4))
     }
 
-    /// The lines since the last call. Once all that was written is durable, they may be printed.
+    /// Takes the pending lines, which may be printed once all writes are durable.
     pub(super) fn lines(&mut self) -> Vec<String> {
         std::mem::take(&mut self.lines)
     }
@@ -87,7 +87,7 @@ fn perform(log: &mut Log, model: &mut Model, act: &Act, ack_loss: bool) -> Resul
     Ok(line)
 }
 
-/// What stands in [`SLOT`].
+/// Encodes the value of [`SLOT`].
 pub(super) fn slot(step: u64, seed: u64) -> Vec<u8> {
     [step.to_le_bytes(), seed.to_le_bytes()].concat()
 }
@@ -110,7 +110,7 @@ fn replay(step: u64, seed: u64, mut with: impl FnMut(&str)) -> Model {
     model
 }
 
-/// Replays the lines of a log, and compares all that it holds with what its steps must have made.
+/// Checks the acknowledged lines and the log's contents against the model.
 pub(super) fn check<'a>(
     log: &Log,
     lines: &mut Peekable<impl Iterator<Item = &'a str>>,
@@ -127,7 +127,7 @@ pub(super) fn check<'a>(
     Ok(model)
 }
 
-/// Reads every byte back and compares it with what the steps must have made.
+/// Reads the whole log and compares it with the model.
 fn compare(log: &Log, model: &Model) -> Result<(), Failure> {
     let window = (log.first_log_index(), log.next_log_index());
     if window != (model.first, model.next) {

@@ -1,13 +1,12 @@
-//! `ack` with many threads: each commits entries of its own through one appender, while the log's owner
-//! writes beside them.
+//! `ack` with many threads that commit through one appender, while the log's owner also writes.
 //!
 //! ```text
 //!   commit 17 thread 3 number 5     entry 17 is the fifth of thread 3
-//!   committed 12                    the owner has noted that entries up to 12 are committed
+//!   committed 12                    the owner has saved 12 as the commit index
 //! ```
 //!
-//! A thread waits for each of its entries. So whatever was killed, the log holds the numbers of each
-//! thread from 1 on without a gap, each line has its entry, and each entry the bytes of its number.
+//! A thread waits for each commit. After any kill, the log must therefore contain each thread's
+//! numbers from 1 on without gaps, an entry for each line, and the right payload in each entry.
 
 use std::{
     collections::BTreeMap,
@@ -21,10 +20,10 @@ use hardlog::{Appender, Class, Log};
 
 use super::{Failure, model::mix, steps::SLOT, wrong};
 
-/// Slot that holds the seed of a log of this kind.
+/// The slot that holds the seed in this mode.
 const SEED: u64 = 2;
 
-/// The seed, where threads have written the log.
+/// The seed, if the log was written with `--threads`.
 pub(super) fn seed(log: &Log) -> Option<u64> {
     let value = log.meta(SEED)?;
     value.as_chunks::<8>().0.first().map(|seed| u64::from_le_bytes(*seed))
@@ -74,7 +73,7 @@ fn commit_all(
     Ok(())
 }
 
-/// What the owner does meanwhile.
+/// The owner's concurrent writes.
 fn write_beside(log: &mut Log, ended: &AtomicBool) -> Result<(), Failure> {
     while !ended.load(Ordering::Acquire) {
         if let Some(last) = log.last_log_index() {
@@ -87,7 +86,7 @@ fn write_beside(log: &mut Log, ended: &AtomicBool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Entry `number` of a thread: both numbers, and bytes that follow from them.
+/// The payload of a thread's entry `number`: both numbers, and bytes derived from them.
 fn payload(seed: u64, thread: u64, number: u64) -> Vec<u8> {
     let mut dice = mix(seed ^ mix(thread ^ mix(number)));
     let words = dice % 64;
@@ -99,7 +98,7 @@ fn payload(seed: u64, thread: u64, number: u64) -> Vec<u8> {
     payload
 }
 
-/// Reads every entry, and gives the last number of each thread.
+/// Verifies every entry and returns each thread's last number.
 fn last_numbers(log: &Log, seed: u64) -> Result<BTreeMap<u64, u64>, Failure> {
     let mut last = BTreeMap::new();
     for entry in log.entries(log.first_log_index()..log.next_log_index(), u64::MAX) {
@@ -119,7 +118,7 @@ fn last_numbers(log: &Log, seed: u64) -> Result<BTreeMap<u64, u64>, Failure> {
     Ok(last)
 }
 
-/// Thread and number that a payload names.
+/// Decodes the thread and the number from a payload.
 fn numbers(payload: &[u8]) -> (u64, u64) {
     match payload.as_chunks::<8>().0 {
         [thread, number, ..] => (u64::from_le_bytes(*thread), u64::from_le_bytes(*number)),

@@ -1,14 +1,14 @@
-//! [`Error`] ⇄ `std::io::Error`, so that the engine fits behind interfaces of the standard library.
+//! Conversions between [`Error`] and `std::io::Error`, for use with the standard I/O traits.
 //!
-//! INVARIANT: damage stays recognisable both ways, also where a library put an error of its own
-//! around ours: the reason decides whether a node is repaired or only started again.
+//! INVARIANT: corruption stays recognizable in both directions, even if another library has wrapped
+//! the error. Callers rely on this to choose between repairing and restarting a node.
 
 use std::io::{self, ErrorKind};
 
 use super::{Error, GroupError};
 
 impl Error {
-    /// The engine's own error behind `error`: itself, or one that others have wrapped.
+    /// Finds a hardlog error in `error` or in its chain of sources.
     ///
     /// ```
     /// use std::io;
@@ -23,14 +23,14 @@ impl Error {
         let mut next = Some(error);
         while let Some(error) = next {
             match error.downcast_ref::<Self>() {
-                // Of a failed read the engine knows where; what it met may be one of ours again.
+                // An I/O error may itself wrap a more specific hardlog error.
                 Some(ours @ (Self::Io { source, .. } | Self::Full { source, .. })) => {
                     return Self::behind(source).or(Some(ours));
                 }
                 Some(ours) => return Some(ours),
                 None => {}
             }
-            // What an `io::Error` holds is not its source but itself: it would be stepped over.
+            // `io::Error::source` skips the wrapped error, so use `get_ref`.
             next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
                 Some(inner) => Some(inner),
                 None => error.source(),
@@ -65,16 +65,16 @@ impl Error {
 }
 
 impl From<Error> for io::Error {
-    /// The kind is that of the system's error, where there is one, and `InvalidData` for damage. The
-    /// way back gives the same error again.
+    /// Keeps the kind of an operating system error, and uses `InvalidData` for corruption.
+    /// Converting back returns the original error.
     fn from(error: Error) -> Self {
         Self::new(error.kind(), error)
     }
 }
 
 impl From<io::Error> for Error {
-    /// What was one of the engine's errors is that again, and damage also where others have wrapped
-    /// it. Anything else is [`Error::Io`] or [`Error::Full`], without a path.
+    /// Unwraps a hardlog error. Corruption is also recognized inside other wrappers. Any other
+    /// error becomes [`Error::Io`] or [`Error::Full`], without a path.
     fn from(error: io::Error) -> Self {
         let error = match error.downcast::<Self>() {
             Ok(ours) => return ours,
@@ -101,7 +101,7 @@ mod tests {
             .with_entries(Some((3, 4)))
     }
 
-    /// An error of a library that names ours as its source.
+    /// Another library's error that has a hardlog error as its source.
     #[derive(Debug, thiserror::Error)]
     #[error("a library failed")]
     struct Library(#[source] io::Error);

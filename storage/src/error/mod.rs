@@ -1,5 +1,4 @@
-//! What can go wrong, in three families: the world failed, the data is damaged, the request cannot
-//! be met.
+//! Errors, in three families: I/O failures, corruption, and requests that cannot be met.
 
 mod convert;
 
@@ -14,96 +13,97 @@ use crate::{
     hard_state::HardStateError,
 };
 
-/// Result of the engine's calls.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why the engine could not do what it was asked for.
+/// The error type of this crate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    // ---- the world failed
-    /// The operating system said no. Whether a write or sync that failed took effect is unknown.
+    // ---- I/O failures
+    /// An operating system call failed. A failed write or sync may still have taken effect.
     #[error("{}{source}", place(op, path))]
     Io {
-        /// What was being done; empty where that is not known (of an `io::Error` from outside).
+        /// The operation. Empty if the error was converted from an `io::Error`.
         op: &'static str,
-        /// To which file or directory; empty likewise.
+        /// The file or directory. Empty if the error was converted from an `io::Error`.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// No room: ENOSPC, a quota, or a file size limit. The log stays readable, can be trimmed and
-    /// can vote; appends go on once there is room.
-    #[error("{}no room: {source}", place(op, path))]
+    /// Out of space: `ENOSPC`, a quota or a file size limit. Reads, votes and trims still work
+    /// within the log's reserve, and appends resume once space is available.
+    #[error("{}out of space: {source}", place(op, path))]
     Full {
-        /// What was being done.
+        /// The operation.
         op: &'static str,
-        /// To which file.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error, or the reason why the log refused the write.
         source: io::Error,
     },
 
-    // ---- the data is damaged
-    /// Bytes that were durable are damaged. Nothing was changed on disk.
+    // ---- corruption
+    /// Data that was durable is damaged. Nothing was changed on disk.
     #[error(fmt = std::fmt::Display::fmt)]
     Corrupt(Box<Damage>),
-    /// The entry's id is known and its bytes are bad (`OnDamage::Faulty`): ask a peer for it and
-    /// hand it to `Log::refill`.
-    #[error("entry {} of term {} is faulty: its bytes are damaged", id.index, id.term)]
+    /// The entry's id is known, but its payload is damaged (`OnDamage::Faulty`). Fetch the entry
+    /// from a peer and pass it to `Log::refill`.
+    #[error("entry {} of term {} is faulty: its payload is damaged", id.index, id.term)]
     Faulty {
-        /// Which entry.
+        /// The entry's id.
         id: EntryId,
     },
 
-    // ---- the request cannot be met
-    /// The index lies below the window.
-    #[error("index {index} was trimmed: the log begins at {first}")]
+    // ---- requests that cannot be met
+    /// The index is before the first entry.
+    #[error("index {index} was trimmed: the first index is {first}")]
     Trimmed {
-        /// What was asked for.
+        /// The requested index.
         index: Index,
-        /// First index of the window.
+        /// The log's first index.
         first: Index,
     },
-    /// The index lies beyond the last entry.
-    #[error("index {index} is beyond the end: the next entry is {next}")]
+    /// The index is after the last entry.
+    #[error("index {index} is beyond the end of the log: the next index is {next}")]
     BeyondEnd {
-        /// What was asked for.
+        /// The requested index.
         index: Index,
         /// One past the last entry.
         next: Index,
     },
-    /// Somebody has the log open.
+    /// The directory is already open, in this process or in another one.
     #[error("{} is locked{}", path.display(), holder.as_ref().map(|h| format!(" by {h}")).unwrap_or_default())]
     Locked {
         /// The log's directory.
         path: PathBuf,
-        /// What the holder says of itself.
+        /// The holder's description from the lock file.
         holder: Option<String>,
     },
-    /// The entry or batch is larger than the log takes; nothing was written.
-    #[error("{len} bytes are too many: the limit is {max}")]
+    /// The entry or batch exceeds the size limit. Nothing was written.
+    #[error("entry or batch too large: {len} bytes, the limit is {max}")]
     TooLarge {
         /// Bytes needed.
         len: u64,
         /// Bytes allowed.
         max: u64,
     },
-    /// An earlier write or sync failed and the log could not go on: reopen it. Reads still work.
+    /// The log was closed, or could not recover from a failed write or sync. Reads still work;
+    /// reopen the log to write.
     #[error("the log stopped after an earlier failure ({why}); reopen it")]
     Poisoned {
         /// The first failure.
         why: String,
     },
     /// `try_write` would have had to wait.
-    #[error("the write would have to wait")]
+    #[error("the write would block; retry later")]
     WouldBlock,
-    /// The directory holds a log already, or leftovers of one.
-    #[error("{} holds a log already ({found})", path.display())]
+    /// The directory already contains a log, or the remains of one.
+    #[error("{} already holds a log ({found})", path.display())]
     Exists {
         /// The directory.
         path: PathBuf,
-        /// What was found there.
+        /// The name of a file that was found.
         found: String,
     },
     /// There is no log in the directory.
@@ -117,69 +117,69 @@ pub enum Error {
     NewerFormat {
         /// The file.
         path: PathBuf,
-        /// What it says.
+        /// The file's format version.
         found: String,
-        /// What this version reads.
+        /// The newest format version that this release reads.
         supported: String,
     },
-    /// The hard state may not change like that.
-    #[error("the hard state may not change like this: {0:?}")]
+    /// The change would violate Raft's rules for term, vote or commit index.
+    #[error("invalid hard state change: {0:?}")]
     HardState(HardStateError),
-    /// The batch does not fit the log; nothing was written.
-    #[error("the batch does not fit the log: {0}")]
+    /// The batch is inconsistent with the log's contents. Nothing was written.
+    #[error("invalid batch: {0}")]
     Invalid(Misfit),
     /// An option is out of range.
     #[error("{what}")]
     Options {
-        /// Which, and its range.
+        /// The option and its valid range.
         what: &'static str,
     },
-    /// A group cannot be given, added or removed.
+    /// A group cannot be opened, added or removed.
     #[error("group {key}: {why}")]
     Group {
-        /// By which the program knows it.
+        /// The group's key.
         key: u64,
-        /// Why not.
+        /// The cause.
         why: GroupError,
     },
 }
 
-/// Why a group cannot be given, added or removed.
+/// Why a group cannot be opened, added or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// One with this key lives.
-    #[error("there is one already")]
+    /// A group with this key already exists.
+    #[error("already exists")]
     Exists,
-    /// None with this key lives.
-    #[error("there is none")]
+    /// No group has this key.
+    #[error("does not exist")]
     Unknown,
-    /// Somebody has its handle.
-    #[error("its log is in use")]
+    /// A handle to the group's log already exists.
+    #[error("its log is in use; drop the existing handle first")]
     InUse,
 }
 
-/// Why a batch does not fit the log as it is.
+/// Why a batch or a received snapshot is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Misfit {
-    /// Entries must begin right after the last one.
-    #[error("entry {found} instead of {expected}")]
+    /// Appended entries must directly follow the last entry.
+    #[error("non-contiguous append, expected index {expected} but got {found}")]
     Gap {
         /// Index of the entry.
         found: Index,
-        /// Index it should have had.
+        /// The expected index.
         expected: Index,
     },
-    /// Terms never go back from one entry to the next.
+    /// Terms must not decrease from one entry to the next.
     #[error("term goes back from {before} to {found}")]
     TermWentBack {
-        /// Term of the entry before.
+        /// Term of the previous entry.
         before: u64,
         /// Term of the entry.
         found: u64,
     },
-    /// What is committed is never truncated.
+    /// Committed entries cannot be truncated.
     #[error("truncation from {from} would drop entries committed up to {commit}")]
     Committed {
         /// First index to be dropped.
@@ -190,53 +190,52 @@ pub enum Misfit {
     /// Indexes end at `u64::MAX - 1`.
     #[error("the index space is exhausted")]
     IndexSpace,
-    /// The index to trim or truncate to lies outside the window.
-    #[error("index {index} lies outside the window {first}..{next}")]
+    /// The index to trim or truncate at is outside the log's index range.
+    #[error("index {index} is outside the log's range {first}..{next}")]
     OutsideWindow {
-        /// What was asked for.
+        /// The requested index.
         index: Index,
-        /// First index of the window.
+        /// The log's first index.
         first: Index,
         /// One past the last entry.
         next: Index,
     },
-    /// The id before the window does not lie just below it, or contradicts the one that the log
-    /// holds there.
-    #[error("the id before the window must have the index just below it, and match the log")]
+    /// The id given for the entry before the first one has the wrong index, or contradicts the log.
+    #[error("the previous entry id must directly precede the first index and match the log")]
     BadPrevious,
     /// At most 16 slots of at most 4 KiB each.
-    #[error("metadata slots: at most 16, of at most 4096 bytes")]
+    #[error("a log can have at most 16 metadata slots of at most 4096 bytes each")]
     Slots,
     /// A slot's class is fixed when it is first written.
     #[error("the class of metadata slot {0} may not change")]
     SlotClass(u64),
     /// Only a faulty entry can be refilled, and only with its own id.
-    #[error("entry {0} is not faulty, or the id differs")]
+    #[error("cannot refill entry {0}: it is not faulty, or its id differs")]
     NotFaulty(Index),
-    /// The log states another checksum for the entry than these bytes have.
-    #[error("the bytes given for entry {0} are not those that it had")]
+    /// The payload of a refill does not match the checksum that the log has stored.
+    #[error("cannot refill entry {0}: the payload does not match the stored checksum")]
     OtherBytes(Index),
-    /// The log belongs to another directory than the batch is written to.
-    #[error("a log of another directory")]
+    /// A log passed to `Groups::write` belongs to another directory.
+    #[error("the log belongs to another directory")]
     OtherDirectory,
-    /// A piece of a snapshot came before those ahead of it.
-    #[error("snapshot bytes from {offset} on, but those from {accepted} on are missing")]
+    /// A snapshot chunk arrived out of order.
+    #[error("non-contiguous snapshot chunk, expected offset {accepted} but got {offset}")]
     SnapshotGap {
-        /// Where the piece begins, in payload bytes.
+        /// The chunk's offset in the payload.
         offset: u64,
         /// Payload bytes received so far.
         accepted: u64,
     },
-    /// More or fewer bytes of a snapshot than were announced.
-    #[error("the snapshot has {len} bytes, and {total} were announced")]
+    /// The received snapshot does not have the announced length.
+    #[error("the snapshot has {len} bytes, but {total} were announced")]
     SnapshotLen {
         /// Payload bytes received.
         len: u64,
         /// Payload bytes announced.
         total: u64,
     },
-    /// The bytes received are not those that were announced.
-    #[error("the snapshot has checksum {found:08x}, and {expected:08x} was announced")]
+    /// The received snapshot does not have the announced checksum.
+    #[error("the snapshot has checksum {found:08x}, but {expected:08x} was announced")]
     SnapshotCrc {
         /// CRC of the payload received.
         found: u32,
@@ -245,30 +244,29 @@ pub enum Misfit {
     },
 }
 
-/// Damage with everything an operator needs to decide.
+/// The location, kind and evidence of corruption.
 ///
-/// `{:#}` leaves out what to do next, for a program that heals by itself.
+/// Formatting with `{:#}` omits the advice to the operator, for programs that repair automatically.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Damage {
     /// The damaged file.
     pub file: PathBuf,
-    /// Where in it, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// Entries concerned, first and last, where they are known.
+    /// The first and last affected index, if known.
     pub indexes: Option<(Index, Index)>,
     /// What is wrong.
     pub reason: Reason,
     /// Why this is damage and not a torn write.
     pub evidence: Evidence,
-    /// The key of the group that it stops, in a directory of many. None where it stops the log that every
-    /// directory has, or all groups.
+    /// The key of the affected group. `None` if the damage affects the default log or all groups.
     pub group: Option<u64>,
-    /// It stops all groups, since nothing tells whose the lost batches were.
+    /// The lost batches cannot be attributed to any group, so no group opens.
     pub(crate) is_unattributed: bool,
 }
 
-/// What is wrong with damaged bytes.
+/// The kind of corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Reason {
@@ -281,10 +279,10 @@ pub enum Reason {
     /// A file of another log.
     #[error("the file belongs to another log")]
     ForeignLog,
-    /// The State batch that begins a segment is missing or bad.
+    /// The State batch, which records the log's metadata at the start of a segment, is damaged.
     #[error("the State batch is damaged")]
     State,
-    /// The head of a batch is damaged.
+    /// A batch header is damaged.
     #[error("a batch's head is damaged")]
     BatchHead,
     /// A payload is damaged; the entry is known.
@@ -293,57 +291,57 @@ pub enum Reason {
     /// A batch or marker is missing.
     #[error("a batch is missing")]
     MissingBatch,
-    /// A segment is missing or is not the predecessor that its successor names.
+    /// A segment is missing, or is not the one that the next segment's header refers to.
     #[error("a segment is missing")]
     MissingSegment,
-    /// The entries have a hole, or begin elsewhere than after the last.
+    /// The entry indexes are not contiguous.
     #[error("the entries do not follow each other")]
     Entries,
-    /// A snapshot is marked in the log and there is no such file.
+    /// The log refers to a snapshot whose file is missing.
     #[error("a marked snapshot is missing")]
     MissingSnapshot,
     /// A snapshot file is damaged.
     #[error("the snapshot is damaged")]
     Snapshot,
-    /// A valid batch says something no version of this log writes.
+    /// A batch has valid checksums but malformed contents.
     #[error("no version of this log writes such a batch")]
     Meaning,
 }
 
-/// What proves that the damaged bytes were durable.
+/// The proof that the damaged bytes were durable, which rules out a torn write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Evidence {
-    /// The segment's own header states them durable before the file had its name (`born_end`).
+    /// The bytes are within the segment's initial synced length, which its header records.
     #[error("all before offset {0:#x} was synced before the file got its name")]
     BornEnd(u64),
-    /// The successor states that the segment was durable up to here.
+    /// The next segment's header records that this one was durable up to this offset.
     #[error("the successor states this file durable up to offset {0:#x}")]
     SealedEnd(u64),
-    /// The index file says that the segment was sealed, and its successor is gone.
+    /// An index file shows that the segment was sealed, but the next segment is missing.
     #[error("the index file says that a successor existed, and it is gone")]
     IndexWithoutSuccessor,
-    /// A later batch, at this offset, states that the sequence was durable.
+    /// A later batch records that the damaged batch was durable.
     #[error("the batch at offset {offset:#x} states everything up to sequence {durable} durable")]
     LaterBatch {
         /// Offset of that batch.
         offset: u64,
-        /// Highest sequence it states durable.
+        /// The highest sequence number that it records as durable.
         durable: u64,
     },
-    /// The chain of segments, or what is said about it, does not fit.
+    /// The references between the segments are inconsistent.
     #[error("the chain of segments does not fit")]
     Chain,
-    /// The bytes were verified when they were read before, or lie in a sealed file.
+    /// The bytes passed verification earlier, or are in a sealed segment.
     #[error("the bytes lie in a sealed, synced file")]
     Sealed,
-    /// The file carries a checksum of all its bytes.
+    /// The file has a checksum over all of its bytes.
     #[error("the file's own checksum")]
     WholeFile,
-    /// The log marks the snapshot, and writes a mark only when the snapshot is durable.
+    /// The log has a mark for the snapshot, and marks are written only for durable snapshots.
     #[error("the log marks it, which it does only once it is durable")]
     Marked,
-    /// An open found the damage, and the log says so since then.
+    /// An earlier open found the damage and recorded it in the log.
     #[error("an open found it, and the log says so since then")]
     Noted,
 }
@@ -364,7 +362,7 @@ impl std::fmt::Display for Damage {
             return Ok(());
         }
         if self.is_unattributed {
-            write!(f, "; nothing tells which groups lost something, so none opens")?;
+            write!(f, "; the affected groups cannot be determined, so no group opens")?;
         }
         if group.is_some() {
             return write!(
@@ -379,24 +377,24 @@ impl std::fmt::Display for Damage {
 impl Damage {
     /// The log's directory.
     fn dir(&self) -> &Path {
-        // Where all files are gone, the directory itself is named.
+        // If all files are missing, `file` is the directory itself.
         let ours = |extension: &OsStr| ["wal", "idx", "snap"].map(OsStr::new).contains(&extension);
         if !self.file.extension().is_some_and(ours) {
             return &self.file;
         }
-        // A snapshot lies one directory below the log.
+        // Snapshots are in a subdirectory.
         let dir = self.file.parent().filter(|dir| !dir.ends_with("snapshots"));
         dir.or_else(|| self.file.parent()?.parent()).unwrap_or(&self.file)
     }
 }
 
-/// What was being done to which file, in front of what the system said of it.
+/// The prefix of an I/O error message: the operation and the path.
 fn place(op: &str, path: &Path) -> String {
     if op.is_empty() { String::new() } else { format!("{op} {}: ", path.display()) }
 }
 
 impl Error {
-    /// Wraps an error of the system, telling a full disk from the rest.
+    /// Wraps an operating system error as `Full` or `Io`.
     pub(crate) fn io(op: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         let path = path.into();
         if crate::fs::is_full(&source) {
@@ -406,7 +404,7 @@ impl Error {
         }
     }
 
-    /// Damage of which no index is known: see [`Self::with_entries`].
+    /// Corruption without an index range. [`Self::with_entries`] adds one.
     pub(crate) fn corrupt(
         file: impl Into<PathBuf>,
         offset: u64,
@@ -424,7 +422,7 @@ impl Error {
         }))
     }
 
-    /// Says which entries the damage concerns, first and last.
+    /// Sets the first and last affected index.
     pub(crate) fn with_entries(mut self, indexes: Option<(Index, Index)>) -> Self {
         if let Self::Corrupt(damage) = &mut self {
             damage.indexes = indexes;
@@ -432,7 +430,7 @@ impl Error {
         self
     }
 
-    /// Says that nothing tells which groups it concerns.
+    /// Records that the affected groups are unknown.
     pub(crate) fn unattributed(mut self) -> Self {
         if let Self::Corrupt(damage) = &mut self {
             damage.is_unattributed = true;
@@ -440,7 +438,7 @@ impl Error {
         self
     }
 
-    /// Whether the file or directory is not there.
+    /// Whether the error reports a missing file or directory.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
@@ -458,7 +456,7 @@ mod tests {
             let said = damage.to_string();
             let dir = if file == "data/n.1" { file } else { "data/n1" };
             assert!(said.ends_with(&format!("next: wal-tool verify {dir}")), "{said}");
-            // Whoever heals it by itself sends nobody.
+            // The alternate format omits the advice.
             let fact = format!("{damage:#}");
             assert!(said.starts_with(&fact) && !fact.contains("next:"), "{fact}");
         }

@@ -1,6 +1,6 @@
-//! Entries from many threads: each waits for its own, and all that wait share one write and one sync.
+//! Appends from many threads, with group commit.
 //!
-//! Above: the embedder. Below: `stream::rounds`, which gathers them; `write`.
+//! `stream::write_queue` collects concurrent entries into write groups, and `write` writes them.
 
 use std::{
     io,
@@ -21,9 +21,9 @@ use crate::{
 
 /// Appends entries from any number of threads, each of which waits until its own is durable.
 ///
-/// What waits at the same time is a *round*: one batch, one write, one sync, and all are woken together.
-/// So more threads make more commits a second, not more syncs. Clones of an appender share their rounds;
-/// make one, and clone it.
+/// Concurrent commits form a *write group*, which shares one batch, one write and one sync. More
+/// threads therefore increase throughput without increasing the number of syncs. Only clones of
+/// the same appender share write groups, so create one appender and clone it.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -54,33 +54,31 @@ use crate::{
 /// # Ok::<(), hardlog::Error>(())
 /// ```
 ///
-/// # The log meanwhile
+/// # Using the log concurrently
 ///
-/// The [`Log`] stays with its owner, and all of its calls work: trims, votes, snapshot marks, reads. Each
-/// write of the owner comes between two rounds. An entry of the owner can find its index taken, and is
-/// refused as [`Misfit::Gap`](crate::error::Misfit::Gap).
+/// All methods of the [`Log`] remain usable, and its writes are ordered between write groups. An
+/// append through the `Log` fails with [`Misfit::Gap`](crate::error::Misfit::Gap) if an appender
+/// has taken its index.
 ///
-/// An appender belongs to the term in which it was made: that of [`Log::hard_state`], or of the last
-/// entry if that is later. Once the log is in a later term, each commit fails with
-/// [`Misfit::TermWentBack`](crate::error::Misfit::TermWentBack) and writes nothing. So a leader that was
-/// deposed appends nothing behind its successor's entries, and a follower truncates in peace.
-/// Who truncates without a new term lets the commits end first: a thread may else be told that its entry
-/// is durable when it has just been dropped.
+/// An appender is bound to the term in which it was created: the later of [`Log::hard_state`]'s
+/// term and the last entry's. Once the log is in a later term, every commit fails with
+/// [`Misfit::TermWentBack`](crate::error::Misfit::TermWentBack) and writes nothing, so a deposed
+/// leader cannot append after its successor's entries. Before truncating within the same term, wait
+/// for all pending `commit` calls to return. Otherwise one may succeed for a truncated entry.
 ///
-/// # Errors of a round
+/// # Errors
 ///
-/// Ok always means durable. If the write or the sync fails, everybody in the round gets the error.
+/// `Ok` always means durable. If a write or sync fails, the whole write group gets the error.
 ///
-/// | what happens | what `commit` returns |
+/// | event | result of `commit` |
 /// |---|---|
-/// | an entry fits no batch | `TooLarge`, before it joins a round: nobody else notices |
-/// | the disk is full | `Full`; later rounds go on once there is room |
-/// | a sync fails | Ok if the log could write everything again to a new segment; else `Poisoned` |
-/// | the log is closed or dropped | Ok for what was written before, `Poisoned` for the rest |
-/// | the thread that writes for a round panics | `Poisoned`, and the log stops until it is opened again |
+/// | the entry exceeds the batch limit | `TooLarge`; other threads are unaffected |
+/// | the disk is full | `Full`; later commits succeed once space is available |
+/// | a sync fails | `Ok` if the log could rewrite the data to a new segment, otherwise an error |
+/// | the log is closed or dropped | `Ok` if the entry was already durable, otherwise `Poisoned` |
+/// | the writing thread panics | `Poisoned`; the log must be reopened |
 ///
-/// After an error other than `TooLarge` and `Invalid` the entry may be in the log or not, as after any
-/// failed write.
+/// After an error other than `TooLarge` or `Invalid`, the entry may or may not be in the log.
 #[derive(Clone, Debug)]
 pub struct Appender(Arc<AppenderInner>);
 
@@ -88,15 +86,15 @@ pub struct Appender(Arc<AppenderInner>);
 struct AppenderInner {
     wal: Arc<Wal>,
     log: Arc<PublishedLog>,
-    /// The log's handle.
+    /// Alive as long as the log's handle exists.
     owner: Weak<()>,
     term: Term,
-    /// Each round is told the id of its first entry.
+    /// The outcome of a write group is the id of its first entry.
     queue: WriteQueue<Entry, EntryId>,
 }
 
 impl Log {
-    /// A handle with which many threads append entries of the log's present term: see [`Appender`].
+    /// Creates an [`Appender`] for the log's current term.
     #[must_use]
     pub fn appender(&self) -> Appender {
         let last = self.last_id().map_or(0, |id| id.term);
@@ -109,14 +107,14 @@ impl Log {
 }
 
 impl Appender {
-    /// Appends an entry behind the last one, waits until it is durable, and gives its id.
+    /// Appends an entry, waits until it is durable, and returns its id.
     ///
     /// # Errors
-    /// `TooLarge` for an entry that fits no batch, `Invalid` once the log is in a later term: nothing was
-    /// written. `Full`, `Io`, `Poisoned`: whether the entry survives is unknown.
+    /// `TooLarge` if the entry exceeds the batch limit, or `Invalid` if the log is in a later term;
+    /// nothing was written. After `Full`, `Io` or `Poisoned`, the entry may or may not survive.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
         let AppenderInner { wal, log, owner, term, queue: rounds } = &*self.0;
-        let entry = Entry::new(0, *term, payload); // it gets its index when the round is written
+        let entry = Entry::new(0, *term, payload); // the index is assigned at write time
         let size = entry_len(&entry);
         let (len, max) = (RUN_OVERHEAD_MAX + size, wal.options.batch_max);
         if len > max {
@@ -137,7 +135,7 @@ impl Appender {
     }
 }
 
-/// Makes a round durable; returns the id of its first entry.
+/// Writes and syncs a write group. Returns the id of its first entry.
 fn write(
     wal: &Wal,
     to: (&Arc<PublishedLog>, &Weak<()>),
@@ -145,7 +143,7 @@ fn write(
 ) -> Result<EntryId> {
     let unfinished = PoisonOnPanic(wal);
     let written = wal.write_next(to, &mut entries).and_then(|seq| match wal.sync() {
-        // The log was closed meanwhile, and its last sync took the round along.
+        // The log was closed concurrently, and its final sync covered this write.
         Err(_) if wal.watermark.durable() >= seq => Ok(()),
         synced => synced,
     });
@@ -153,17 +151,17 @@ fn write(
     written.map(|()| entries[0].id)
 }
 
-/// Stops the log, should the thread that writes panic: nobody knows how far it came.
+/// Poisons the log if the writing thread panics, because the state of the write is then unknown.
 struct PoisonOnPanic<'a>(&'a Wal);
 
 impl Drop for PoisonOnPanic<'_> {
     fn drop(&mut self) {
         let mut writer = self.0.writer();
-        self.0.poison(&mut writer, "a thread panicked while it wrote".to_owned());
+        self.0.poison(&mut writer, "a thread panicked during a write".to_owned());
     }
 }
 
-/// The same error for one more of those whom it concerns.
+/// Copies an error for one member of a write group.
 fn again(error: &Error) -> Error {
     let copy = |source: &io::Error| match source.raw_os_error() {
         Some(code) => io::Error::from_raw_os_error(code),
@@ -178,7 +176,7 @@ fn again(error: &Error) -> Error {
         }
         Error::Invalid(misfit) => Error::Invalid(*misfit),
         Error::Poisoned { why } => Error::Poisoned { why: why.clone() },
-        // No write and no sync ends in another one.
+        // Writes and syncs return no other errors.
         other => Error::Poisoned { why: other.to_string() },
     }
 }

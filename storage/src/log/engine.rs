@@ -1,7 +1,6 @@
-//! What all handles on a directory share: the engine, its threads, and the lock.
+//! The state that all handles to a directory share: the `Wal`, its threads and the directory lock.
 //!
-//! Above: `log`, whose handles keep it alive. Below: `write`, which does the work; `open`, which found it.
-//! INVARIANT: the lock is held until nothing is written any more and the threads have ended.
+//! INVARIANT: the lock is held until all writes have stopped and the threads have exited.
 
 use std::{
     any::Any,
@@ -15,7 +14,7 @@ use crate::{
     write::{Wal, scrub, wake::Wake, worker},
 };
 
-/// A directory that is open. It ends with the last handle, and syncs nothing then.
+/// An open directory. It shuts down, without syncing, when the last handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Engine {
     wal: Arc<Wal>,
@@ -28,7 +27,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Starts the threads for what was opened.
+    /// Starts the background threads for an opened directory.
     pub(super) fn start(opened: Opened) -> (Arc<Self>, RecoveryReport) {
         let Opened { wal, lock, report } = opened;
         let wal = Arc::new(wal);
@@ -56,15 +55,15 @@ impl Drop for Engine {
         self.wal.shut_down();
         self.monitor_wake.stop();
         for thread in self.threads.drain(..) {
-            // A thread that panicked has said so on stderr; nothing of the log depends on it.
+            // The panic hook has already reported a panic, and durability does not depend on it.
             let _ = thread.join();
         }
         self.wal.snapshots.permit().revoke();
     }
 }
 
-/// Starts a thread; without it the log works all the same.
+/// Starts a thread. A failure is only logged, because the log can run without its threads.
 pub(super) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
-    thread.inspect_err(|e| tracing::warn!(error = %e, name, "no thread")).ok()
+    thread.inspect_err(|e| tracing::warn!(error = %e, name, "failed to start a thread")).ok()
 }

@@ -1,6 +1,6 @@
-//! A ticket as a future, for programs on an async runtime. It needs no runtime of its own.
+//! Waits for a ticket as a future, under any async runtime.
 //!
-//! Above: async programs. Below: [`Syncer::notify`], whose callback wakes the task.
+//! A callback registered with [`Syncer::notify`] wakes the task.
 
 use std::{
     future::Future,
@@ -14,7 +14,7 @@ use crate::{
     log::{Syncer, Ticket},
 };
 
-/// Resolves once a write is durable, or will never be: see [`Syncer::wait_async`].
+/// Resolves once a write is durable or has failed. See [`Syncer::wait_async`].
 #[must_use = "the write is durable only once this has resolved to Ok"]
 #[derive(Debug)]
 pub struct Durable(Arc<Mutex<FutureState>>);
@@ -27,10 +27,10 @@ enum FutureState {
 }
 
 impl Syncer {
-    /// [`Syncer::wait`] as a future. The sync begins at once, whether or not the future is polled, and
-    /// one sync serves all who wait.
+    /// The async version of [`Syncer::wait`]. The sync starts immediately, even if the future is
+    /// never polled, and all waiters share it.
     ///
-    /// Without `Options::background` it resolves in the next [`Syncer::sync`], as [`Syncer::notify`].
+    /// Without `Options::background`, the future resolves during the next [`Syncer::sync`].
     ///
     /// # Errors
     /// The future resolves to what [`Syncer::wait`] returns.
@@ -92,7 +92,7 @@ mod tests {
         }
     }
 
-    /// The smallest runtime: one future in one thread.
+    /// Runs one future to completion on the current thread.
     fn block_on<T>(future: impl Future<Output = T>) -> T {
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         let mut future = pin!(future);

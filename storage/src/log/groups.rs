@@ -1,6 +1,6 @@
-//! Many groups' logs in one directory: one order of batches, and one sync for all that waits.
+//! The logs of many Raft groups in one directory, with one sequence of batches and shared syncs.
 //!
-//! Above: whoever runs many Raft groups in one process. Below: `engine`; each handle is an ordinary [`Log`].
+//! Each group's handle is an ordinary [`Log`] on the shared `engine`.
 
 use std::{
     collections::BTreeSet,
@@ -30,22 +30,22 @@ use crate::{
 
 /// The logs of many Raft groups in one directory.
 ///
-/// A program knows a group by a key of its own. Each group has one handle at a time, an ordinary [`Log`]. All
-/// groups share files and syncs, so one fdatasync serves everybody who waits. Damage stops only the groups that it
-/// hit.
+/// The application identifies each group by a key of its choice. A group has at most one handle at
+/// a time, an ordinary [`Log`]. All groups share files, so one fdatasync serves all of them.
+/// Corruption stops only the groups that it affects.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
 /// # let path = dir.path().join("store");
 /// use hardlog::{Groups, Options};
 ///
-/// let (groups, report) = Groups::open(&path, Options::new().create_if_missing(true))?;
-/// println!("{report}");
-/// let mut left = groups.add(7)?; // a new member; after a restart, `get(7)`
+/// // On the first start. Afterwards, use `Groups::open` and `get`.
+/// let groups = Groups::create(&path, Options::new())?;
+/// let mut left = groups.add(7)?;
 /// let mut right = groups.add(8)?;
 /// left.append_commands(1, ["set x 1"])?;
 /// let ticket = right.append_commands(1, ["set y 2"])?;
-/// right.syncer().wait(ticket)?; // durable, and all before it, whosever it is
+/// right.syncer().wait(ticket)?; // also makes earlier writes of other groups durable
 /// drop(left);
 /// groups.remove(7)?; // its key is free again
 /// groups.close()?;
@@ -54,37 +54,37 @@ use crate::{
 #[derive(Debug)]
 pub struct Groups {
     pub(crate) engine: Arc<Engine>,
-    /// Groups come and go one after the other.
+    /// Serializes the creation and removal of groups.
     changing: Mutex<()>,
-    /// Groups that were there at the open, and whose handle nobody had yet.
+    /// Groups that existed at open and have not had a handle since.
     unread: Mutex<BTreeSet<GroupNumber>>,
 }
 
-/// Keeps the files of a directory: see [`Groups::hold`].
+/// Defers the deletion of a directory's files. See [`Groups::hold`].
 #[derive(Debug)]
-#[must_use = "the files go once it is dropped"]
+#[must_use = "files can be deleted again once the hold is dropped"]
 pub struct Hold {
     _share: Arc<()>,
 }
 
-/// A group, and what it keeps.
+/// Information about a group, from [`Groups::list`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupInfo {
-    /// By which the program knows it.
+    /// The group's key.
     pub key: u64,
-    /// First index of its log, and one past the last.
+    /// The group's index range: its first index, and one past its last.
     pub window: (Index, Index),
-    /// The oldest file that has an entry of it; None while all are in the newest. It keeps all files from
-    /// there on.
+    /// The oldest sealed segment with a live entry of the group, if any. The group prevents the
+    /// deletion of this segment and of all later ones.
     pub oldest: Option<SegmentId>,
-    /// Why nobody gets its handle, if it is corrupt. All that is left to do is to remove it: added again, it is a
-    /// new member without a past, which takes a snapshot from a peer.
+    /// The corruption that prevents opening the group, if any. Remove such a group, add it again,
+    /// and let it join its peers as a new member.
     pub damage: Option<Damage>,
 }
 
 impl Groups {
-    /// Makes a directory without groups.
+    /// Creates a directory to which groups can be added.
     ///
     /// # Errors
     /// As [`Log::create`].
@@ -101,9 +101,9 @@ impl Groups {
         Ok(Self::start(open::create(fs, options)?).0)
     }
 
-    /// Opens a directory, also that of a single log. Damage stops only the groups that it hit, whatever
-    /// [`Options::on_damage`] says: the report names them. Never creates one, unless
-    /// [`Options::create_if_missing`] allows it.
+    /// Opens a directory, which may also be that of a single log. Regardless of
+    /// [`Options::on_damage`], corruption stops only the affected groups, which the report lists.
+    /// Creates a directory only if [`Options::create_if_missing`] is set.
     ///
     /// # Errors
     /// As [`Log::open`].
@@ -116,7 +116,7 @@ impl Groups {
     /// # Errors
     /// As [`Log::open`].
     pub fn open_on(fs: Arc<dyn Fs>, options: Options) -> Result<(Self, RecoveryReport)> {
-        // What is bad stops its group at most.
+        // A damaged payload must not keep other groups from opening.
         let options = options.on_damage(OnDamage::Faulty);
         open_or_create(fs, options, false).map(Self::start)
     }
@@ -127,22 +127,21 @@ impl Groups {
         (Self { engine, changing: Mutex::new(()), unread: Mutex::new(numbers) }, report)
     }
 
-    /// Creates a group. When this returns, it survives a power cut. It has no past: the member that uses it
-    /// must never have voted.
+    /// Durably creates an empty group. Use it only for a member that has never voted.
     ///
-    /// The first group that is added begins a file that older versions do not read.
+    /// Adding the first group switches the directory to a format that hardlog 0.1.0 cannot read.
     ///
     /// # Errors
-    /// `Group` where one with this key lives, `Corrupt` where that is damaged; `Full`, `Io`, `Poisoned`: whether
-    /// there is one is unknown.
+    /// `Group` if the key exists, or `Corrupt` if it belongs to a corrupt group. After `Full`, `Io`
+    /// or `Poisoned`, the group may or may not exist.
     pub fn add(&self, key: u64) -> Result<Log> {
         self.add_all([key]).map(|mut logs| logs.remove(0))
     }
 
-    /// Creates groups: all of them or none, with one sync. Returns their handles in the same order.
+    /// Creates groups atomically, with one sync. Returns their handles in the order of `keys`.
     ///
     /// # Errors
-    /// As [`Groups::add`]; `TooLarge` for more than fit a batch.
+    /// As [`Groups::add`]; `TooLarge` if the groups do not fit in one batch.
     pub fn add_all(&self, keys: impl IntoIterator<Item = u64>) -> Result<Vec<Log>> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let keys: Vec<u64> = keys.into_iter().collect();
@@ -163,8 +162,8 @@ impl Groups {
         let (number, map) = {
             let mut writer = wal.writer();
             let number = writer.groups.allocate_numbers(keys.len());
-            let spent = Error::Options { what: "the numbers of groups are exhausted" };
-            (number.ok_or(spent)?, writer.stream.active().clone())
+            let exhausted = Error::Options { what: "the group numbers are exhausted" };
+            (number.ok_or(exhausted)?, writer.stream.active().clone())
         };
         let log = |number| {
             let version = Arc::new(Version::empty(first, Arc::clone(&map)));
@@ -181,30 +180,30 @@ impl Groups {
         logs.iter().zip(&keys).map(handle).collect()
     }
 
-    /// The handle of a group.
+    /// Returns the handle of an existing group.
     ///
     /// # Errors
-    /// `Group` where there is none with this key, or somebody has its handle; `Corrupt` where damage hit it.
+    /// `Group` if the key is unknown or the handle is in use; `Corrupt` if the group is corrupt.
     pub fn get(&self, key: u64) -> Result<Log> {
         self.handle(key, self.find(key)?)
     }
 
-    /// The handle of the log that every directory has: the one of [`Log::open`].
+    /// Returns the handle of the default log, which every directory has and [`Log::open`] opens.
     ///
     /// # Errors
-    /// `Group` with the key 0 where somebody has it; `Corrupt` where damage hit it: `wal-tool repair` mends it.
+    /// `Group` with key 0 if the handle is in use; `Corrupt` if the log needs `wal-tool repair`.
     pub fn own(&self) -> Result<Log> {
         self.handle(0, 0)
     }
 
-    /// Removes a group and all of its entries, also one that is corrupt. When this returns, that is durable, and its key is free.
+    /// Durably removes a group and its entries, even if it is corrupt. The key can then be reused.
     ///
     /// # Errors
-    /// `Group` where there is none with this key, or somebody has its handle; `Full`, `Io`, `Poisoned`:
-    /// whether it is gone is unknown.
+    /// `Group` if the key is unknown or the handle is in use. After `Full`, `Io` or `Poisoned`, the
+    /// group may or may not have been removed.
     pub fn remove(&self, key: u64) -> Result<()> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        // Nobody gets a handle meanwhile.
+        // Hold the handle, so that no other thread can acquire it meanwhile.
         let number = self.find(key)?;
         let in_use = Error::Group { key, why: GroupError::InUse };
         let log = Log::of(&self.engine, number).ok_or(in_use)?;
@@ -212,11 +211,11 @@ impl Groups {
         self.settle(&[(published, GroupOps { is_destroyed: true, ..part })])
     }
 
-    /// Writes batches to several groups: all of them or none, also after a crash. Visible at once, durable
-    /// after a sync. Empty batches write nothing.
+    /// Writes batches to several groups atomically, also across a crash. The changes are visible
+    /// immediately and durable after a sync. Empty batches are skipped.
     ///
     /// # Errors
-    /// As [`Log::write`], where one batch does not fit its log; `Invalid` for a log of another directory.
+    /// As [`Log::write`], for any of the batches; `Invalid` for a log of another directory.
     pub fn write<'a>(
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
@@ -237,7 +236,7 @@ impl Groups {
         wal.write_groups(&shares, true).map(Ticket)
     }
 
-    /// Takes note of [`Log::maybe_lost`] in all groups that say it, with one batch and one sync.
+    /// Durably clears [`Log::maybe_lost`] in all groups, normally with one batch and one sync.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
@@ -249,7 +248,7 @@ impl Groups {
         };
         let told: Vec<_> =
             wal.writer().groups.all().filter(is_told).map(|l| Arc::clone(&l.log)).collect();
-        // Each takes the head of a section. Tens of thousands may need a second batch.
+        // Each group needs a section header, so very many groups need several batches.
         let most = usize::try_from(wal.options.batch_max / 32).unwrap_or(usize::MAX);
         for logs in told.chunks(most.max(1)) {
             let shares: Vec<_> =
@@ -259,13 +258,14 @@ impl Groups {
         Ok(())
     }
 
-    /// Keeps all files that are there, as long as the result lives: for a backup of a busy store, whose files
-    /// would go faster than they are copied. New files come as always, so the disk fills.
+    /// Defers the deletion of segments and snapshots until the result is dropped, for example while
+    /// another program copies them. Writes continue, so disk usage grows. Unlike the pin of a
+    /// backup, a hold also applies when the disk is full.
     pub fn hold(&self) -> Hold {
         Hold { _share: self.engine.wal().hold() }
     }
 
-    /// Carries all that counts in the oldest file, which the next one then lets go. For the campaigns.
+    /// Rewrites the live entries of the oldest segment, so that a rotation deletes it. For tests.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
@@ -280,7 +280,7 @@ impl Groups {
         Ok(())
     }
 
-    /// The groups that were added, in the order in which that happened.
+    /// Lists the added groups in order of creation.
     #[must_use]
     pub fn list(&self) -> Vec<GroupInfo> {
         let root = self.engine.wal().root();
@@ -294,8 +294,8 @@ impl Groups {
         added.map(info).collect()
     }
 
-    /// Syncs, writes a last marker, syncs that, and ends. Handles that are left can only read, and the
-    /// directory stays locked until the last of them is gone.
+    /// Syncs, writes and syncs a final marker, and stops all writes. Remaining handles can only
+    /// read, and the directory stays locked until the last of them is dropped.
     ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.
@@ -313,7 +313,7 @@ impl Groups {
         number.ok_or(Error::Group { key, why: GroupError::Unknown })
     }
 
-    /// Refuses a group that is corrupt.
+    /// Fails if the group is corrupt.
     fn check(&self, number: GroupNumber) -> Result<()> {
         let root = self.engine.wal().root();
         let writer = self.engine.wal().writer();

@@ -1,8 +1,7 @@
-//! Log: what Raft sees. Window, append, truncation, hard state, batches, tickets.
+//! The public API: [`Log`], [`Ticket`] and [`Syncer`], on top of `open`, `write` and `read`.
 //!
-//! Above: the embedder. Below: `write` (writes), `read` (reads), `open` (opens).
-//! One owner writes (`&mut self`); any number of [`LogReader`]s read meanwhile; any thread may wait
-//! for a [`Ticket`] through a [`Syncer`].
+//! One owner writes through `&mut Log`. Any number of [`LogReader`]s read concurrently, and any
+//! thread can wait for a [`Ticket`] through a [`Syncer`].
 
 mod appender;
 mod engine;
@@ -32,12 +31,12 @@ use crate::{
     write::{Wal, registry::HandleToken},
 };
 
-/// Names a write. Tickets rise; a ticket at or below [`Log::durable`] survives a crash.
+/// Identifies a write. Tickets increase, and those up to [`Log::durable`] survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub(crate) u64);
 
 impl Ticket {
-    /// Its number: one more for each batch over the life of the log.
+    /// The batch's sequence number, which increases by one per batch in the directory.
     #[must_use]
     pub const fn sequence(self) -> u64 {
         self.0
@@ -46,8 +45,8 @@ impl Ticket {
 
 /// The durable log of one Raft server.
 ///
-/// Writes are visible at once and durable after [`Log::sync`] or [`Syncer::wait`]. An error from a
-/// write or a sync means *unknown*: what was written may or may not be there after a restart.
+/// Writes are visible immediately and durable after [`Log::sync`] or [`Syncer::wait`]. After an I/O
+/// error from a write or sync, the data may or may not survive a restart.
 ///
 /// Dropping the last handle waits for I/O in progress and then releases the directory lock.
 ///
@@ -74,16 +73,16 @@ impl Ticket {
 pub struct Log {
     reader: LogReader,
     engine: Arc<Engine>,
-    /// There is one handle of a log.
+    /// Ensures that a log has only one handle.
     owner: HandleToken,
 }
 
 impl Log {
-    /// Makes a new log. The directory may be missing, be empty, or hold what a creation that was cut
-    /// off left behind. When this returns, the log itself survives a power cut.
+    /// Durably creates a log. The directory may be missing or empty, or may contain the leftovers
+    /// of an interrupted creation.
     ///
     /// # Errors
-    /// `Exists` where the directory holds a segment, index, snapshot or quarantined file; `Locked`;
+    /// `Exists` if the directory contains a segment, index, snapshot or quarantined file; `Locked`,
     /// `Io`, `Full`, `Options`.
     pub fn create(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
         Self::create_on(Arc::new(DiskFs::new(dir.as_ref())), options)
@@ -99,11 +98,11 @@ impl Log {
         Ok(Self::start(opened).0)
     }
 
-    /// Locks the directory, recovers what is in it and says what it found. Never creates a log,
-    /// unless [`Options::create_if_missing`] allows it.
+    /// Locks the directory, recovers the log and reports what recovery found. Creates a log only if
+    /// [`Options::create_if_missing`] is set.
     ///
     /// # Errors
-    /// `NotALog`, `Locked`, `NewerFormat`, `Corrupt` (nothing was changed then), `Io`, `Full`.
+    /// `NotALog`, `Locked`, `NewerFormat`, `Corrupt` (nothing was changed), `Io`, `Full`.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, RecoveryReport)> {
         Self::open_on(Arc::new(DiskFs::new(dir.as_ref())), options)
     }
@@ -118,11 +117,11 @@ impl Log {
 
     fn start(opened: Opened) -> (Self, RecoveryReport) {
         let (engine, report) = Engine::start(opened);
-        let log = Self::of(&engine, 0).expect("nobody else has a handle yet");
+        let log = Self::of(&engine, 0).expect("a new engine has no other handle");
         (log, report)
     }
 
-    /// The handle of a group that lives. None while somebody has one.
+    /// Acquires a group's handle. `None` if the group does not exist or its handle is in use.
     fn of(engine: &Arc<Engine>, number: GroupNumber) -> Option<Self> {
         let (published, owner) = engine.wal().writer().groups.acquire(number)?;
         Some(Self { reader: LogReader { published }, engine: Arc::clone(engine), owner })
@@ -132,15 +131,15 @@ impl Log {
         self.engine.wal()
     }
 
-    // ---- reading: the same as through a reader
+    // ---- reads, which delegate to the reader
 
-    /// First index of the window. While the window is empty, the index of the next entry.
+    /// The first index. If the log is empty, the index of the next entry.
     #[must_use]
     pub fn first_log_index(&self) -> Index {
         self.reader.first_log_index()
     }
 
-    /// Last index; None while the window is empty.
+    /// The last index, or `None` if the log is empty.
     #[must_use]
     pub fn last_log_index(&self) -> Option<Index> {
         self.reader.last_log_index()
@@ -152,13 +151,13 @@ impl Log {
         self.reader.next_log_index()
     }
 
-    /// Id of the last entry; of the one just before the window while that is empty.
+    /// The id of the last entry. If the log is empty, the same as [`Log::prev_id`].
     #[must_use]
     pub fn last_id(&self) -> Option<EntryId> {
         self.reader.last_id()
     }
 
-    /// Id of the entry just before the window, if known.
+    /// The id of the entry just before the first one, if known.
     #[must_use]
     pub fn prev_id(&self) -> Option<EntryId> {
         self.reader.prev_id()
@@ -188,8 +187,8 @@ impl Log {
         self.reader.snapshot_mark()
     }
 
-    /// Lowest index that an earlier open may have lost, until [`Log::acknowledge_loss`] or a trim
-    /// past it.
+    /// The lowest index that recovery may have dropped although it was acknowledged. It stays set,
+    /// also across restarts, until [`Log::acknowledge_loss`] or a trim past it.
     #[must_use]
     pub fn maybe_lost(&self) -> Option<Index> {
         self.reader.maybe_lost()
@@ -203,13 +202,13 @@ impl Log {
         self.reader.at(index)
     }
 
-    /// The entries whose bytes are known to be bad; see [`LogReader::lacks`].
+    /// The entries that are known to be faulty; see [`LogReader::lacks`].
     #[must_use]
     pub fn lacks(&self) -> Vec<Lack> {
         self.reader.lacks()
     }
 
-    /// Term of the entry at `index`, also of the one just before the window.
+    /// The term of the entry at `index`, which may also be the index just before the first.
     ///
     /// # Errors
     /// `Trimmed`, `BeyondEnd`.
@@ -217,7 +216,7 @@ impl Log {
         self.reader.term_at(index)
     }
 
-    /// Id of the entry at `index`, also of the one just before the window.
+    /// The id of the entry at `index`, which may also be the index just before the first.
     ///
     /// # Errors
     /// `Trimmed`, `BeyondEnd`.
@@ -231,7 +230,7 @@ impl Log {
         self.reader.entries(range, max_bytes)
     }
 
-    /// Logical bytes of the window; see [`LogReader::live_bytes`].
+    /// The logical size of the log's entries; see [`LogReader::live_bytes`].
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         self.reader.live_bytes()
@@ -243,7 +242,7 @@ impl Log {
         self.reader.clone()
     }
 
-    /// Names this log for ever.
+    /// The unique id of this log.
     #[must_use]
     pub fn log_id(&self) -> LogId {
         self.wal().log_id.of_group(self.reader.published.number)
@@ -255,20 +254,21 @@ impl Log {
         self.wal().log_id
     }
 
-    /// Largest batch in bytes, head and tables included; an entry must fit one.
+    /// The size limit of a batch in bytes, including its metadata. An entry must fit in one batch.
     #[must_use]
     pub fn batch_max(&self) -> u64 {
         self.wal().options.batch_max
     }
 
-    /// Number of the active segment: grows at each open, and with each rotation. A peer that has
-    /// seen a higher one talks to a directory that was put back to an older copy.
+    /// The number of the active segment, which increases with every open and rotation. If a peer
+    /// has seen a higher number, the directory was rolled back. The converse does not hold, because
+    /// a restored copy can catch up.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.wal().writer().stream.active().id()
     }
 
-    /// The snapshot files beside the log.
+    /// The store of this log's snapshot files.
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStore {
         self.wal().snapshots.of_group(self.reader.published.number)
@@ -276,12 +276,11 @@ impl Log {
 
     // ---- writing
 
-    /// Appends entries. A list larger than a batch is split into several, in order.
+    /// Appends entries. If they exceed the batch limit, they are split into several batches.
     ///
     /// # Errors
-    /// `TooLarge` for an entry that fits no batch (nothing is written then); `Invalid`; `Full`,
-    /// `Io`, `Poisoned`. After an error in the middle of a split list the window tells how much
-    /// was written.
+    /// `TooLarge` if one entry exceeds the limit (nothing was written); `Invalid`, `Full`, `Io`,
+    /// `Poisoned`. If a later batch fails, [`Log::next_log_index`] shows how much was written.
     pub fn append(&mut self, entries: &[Entry]) -> Result<Ticket> {
         let mut ticket = None;
         for part in split_to_fit(entries, self.batch_max())? {
@@ -290,10 +289,10 @@ impl Log {
         Ok(ticket.unwrap_or_else(|| self.written()))
     }
 
-    /// Drops all entries and goes on at `first`; `prev` is the id just before it, if there is one.
+    /// Drops all entries and continues at index `first`. `prev` is the preceding entry's id.
     ///
     /// # Errors
-    /// `Invalid` if `prev` does not lie just before `first`; `Full`, `Io`, `Poisoned`.
+    /// `Invalid` if `prev` does not directly precede `first`; `Full`, `Io`, `Poisoned`.
     pub fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<Ticket> {
         self.put(&[Op::Reset { first, prev }])
     }
@@ -301,7 +300,7 @@ impl Log {
     /// Replaces term, vote and commit.
     ///
     /// # Errors
-    /// `HardState` where Figure 2 forbids the change; `Full`, `Io`, `Poisoned`.
+    /// `HardState` if Raft's rules forbid the change; `Full`, `Io`, `Poisoned`.
     pub fn save_hard_state(&mut self, hard_state: HardState) -> Result<Ticket> {
         self.put(&[Op::HardState(hard_state)])
     }
@@ -314,8 +313,8 @@ impl Log {
         self.put(&[Op::Meta { key, class, value: Bytes::copy_from_slice(value) }])
     }
 
-    /// Records a snapshot that is complete under its name. Older ones beyond the number to keep go
-    /// once this is provably durable.
+    /// Records a committed snapshot file as the current snapshot. Older ones beyond
+    /// [`Options::snapshots_kept`] are deleted once a marker proves this record durable.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
@@ -323,7 +322,7 @@ impl Log {
         self.put(&[Op::SnapshotMark(mark)])
     }
 
-    /// Takes note of [`Log::maybe_lost`].
+    /// Clears [`Log::maybe_lost`].
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
@@ -331,22 +330,24 @@ impl Log {
         self.put(&[Op::AcknowledgeLoss])
     }
 
-    /// Writes a batch: all of it or nothing, in order, visible at once, durable after a sync. Waits
-    /// for a sync or a rotation where it must. An empty batch writes nothing. While other threads
-    /// sync, a small batch reaches the file only when the next sync begins or the last one has ended.
+    /// Writes a batch atomically. It is visible immediately and durable after a sync. The call may
+    /// block on a sync or a rotation. An empty batch writes nothing. While another thread is
+    /// syncing, a small batch is buffered in memory until that sync ends or the next one starts.
     ///
     /// # Errors
-    /// `Invalid`, `HardState`, `TooLarge`: nothing was written. `Full`: nothing was written, go on
-    /// once there is room. `Io`: unknown. `Poisoned`.
+    /// After `Invalid`, `HardState`, `TooLarge` or `Full`, the batch is not in the log. After `Io`
+    /// it is not visible, but may appear after a crash. `Poisoned`.
     pub fn write(&mut self, batch: &Batch) -> Result<Ticket> {
         self.check_refills(&batch.ops)?;
         self.put(&batch.ops)
     }
 
-    /// As [`Log::write`], for threads that must not miss a heartbeat.
+    /// Like [`Log::write`], but does not wait for a sync or a rotation, unless
+    /// [`Options::background`] is off.
     ///
     /// # Errors
-    /// `WouldBlock` where it would have to wait: nothing was written, and the keeper is at it.
+    /// As [`Log::write`]. After `WouldBlock`, nothing was written; the background worker is making
+    /// room, so retry later.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());
@@ -364,10 +365,10 @@ impl Log {
 
     // ---- durability
 
-    /// Makes everything written so far durable, in this thread.
+    /// Makes all earlier writes durable, syncing on the calling thread.
     ///
     /// # Errors
-    /// `Io`, `Full`, `Poisoned`: what was written since the last sync is unknown.
+    /// `Io`, `Full`, `Poisoned`: the writes since the last sync may or may not survive.
     pub fn sync(&self) -> Result<()> {
         self.syncer().sync()
     }
@@ -390,8 +391,8 @@ impl Log {
         Syncer { wal: Arc::clone(self.wal()) }
     }
 
-    /// Why nothing can be written right now, if so: after a failure, until a new segment could be
-    /// made (the next write tries) or the log is opened again.
+    /// The failure that currently prevents writes, if any. It clears when the next write succeeds
+    /// in creating a new segment or, if the log is poisoned, when the log is reopened.
     #[must_use]
     pub fn halted(&self) -> Option<String> {
         self.wal().writer().stream.halted().map(str::to_owned)
@@ -407,7 +408,7 @@ impl Log {
         self.wal().reclaim()
     }
 
-    /// Writes the marker that a pause would bring. False where none fits. For the campaigns.
+    /// Writes an idle marker now. Returns false if it does not fit. For tests.
     ///
     /// # Errors
     /// `Io`, `Full`.
@@ -417,7 +418,7 @@ impl Log {
         self.wal().marker(&mut writer)
     }
 
-    /// Goes on in a new segment, as when this one is full. For the campaigns.
+    /// Rotates to a new segment now. For tests.
     ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.
@@ -426,14 +427,14 @@ impl Log {
         self.wal().rotate(SpaceClass::Entries)
     }
 
-    /// Syncs, writes a last marker so that even the last batch is provable, syncs that, and ends.
-    /// The only place where a last sync can fail; dropping a log syncs nothing.
+    /// Syncs, then writes and syncs a marker that proves the last batch durable, and closes the
+    /// handle. Dropping a log does not sync.
     ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.
     pub fn close(self) -> Result<()> {
         let Self { engine, owner, .. } = self;
-        // No other thread appends any more.
+        // Stop the appenders.
         drop(owner);
         engine.wal().mark_damaged();
         engine.wal().settle_durably()?;
@@ -453,7 +454,7 @@ impl Wal {
             writer.stream.offsets().synced_marker_seq() >= writer.stream.offsets().seq()
                 || !self.marker(&mut writer)?
         };
-        // DURABILITY: the marker itself, so that the last batch stays provable.
+        // DURABILITY: the marker, so that damage to the last batch is not taken for a torn write.
         if !stated {
             self.sync()?;
         }
@@ -461,7 +462,7 @@ impl Wal {
     }
 }
 
-/// Opens what is there, or makes it where the options allow that.
+/// Opens the directory, or creates a log if there is none and the options allow it.
 fn open_or_create(fs: Arc<dyn Fs>, options: Options, needs_own: bool) -> Result<Opened> {
     let options = checked(&*fs, options)?;
     match open::open(Arc::clone(&fs), options.clone(), needs_own) {
@@ -470,14 +471,14 @@ fn open_or_create(fs: Arc<dyn Fs>, options: Options, needs_own: bool) -> Result<
     }
 }
 
-/// The options, if they and the file system will do.
+/// Validates the options, and checks that the file system can sync.
 fn checked(fs: &dyn Fs, options: Options) -> Result<Options> {
     let options = options.checked()?;
     fs.check_sync(options.weak_sync).map_err(|e| Error::io("sync", fs.root(), e))?;
     Ok(options)
 }
 
-/// Waits for durability on behalf of any thread: one fdatasync serves all who wait.
+/// Lets any thread wait for durability. Concurrent waiters share one fdatasync.
 #[derive(Clone, Debug)]
 pub struct Syncer {
     wal: Arc<Wal>,
@@ -492,14 +493,14 @@ impl Syncer {
         if self.wal.watermark.needs_flusher() && self.wal.options.has_threads() {
             self.wal.flusher.call_once(|| {
                 let wal = Arc::clone(&self.wal);
-                // Not joined: it ends once the log is closed.
+                // Not joined: it exits once the log is closed.
                 drop(spawn("hardlog-crowd", move || wal.watermark.run_flusher(&|| wal.sync())));
             });
         }
         self.wal.watermark.wait(ticket.0, &|| self.wal.sync())
     }
 
-    /// Makes everything written so far durable, in this thread.
+    /// Makes all earlier writes durable, syncing on the calling thread.
     ///
     /// # Errors
     /// As [`Syncer::wait`].
@@ -522,9 +523,9 @@ impl Syncer {
         Ticket(self.wal.watermark.durable())
     }
 
-    /// Calls `callback` once the write is durable, or will never be. Callbacks run in the order of
-    /// their tickets, once each, on a thread of the log (without `Options::background`: in the next
-    /// [`Syncer::sync`], or as soon as the log is closed). They may not call into the log.
+    /// Calls `callback` once the write is durable or has failed. Callbacks run once each, in ticket
+    /// order, on a background thread (without `Options::background`: in the next [`Syncer::sync`],
+    /// or as soon as the log is closed). They must not call into the log.
     ///
     /// A callback also runs if it is registered after the log was closed. A panic in one callback
     /// does not affect the others.

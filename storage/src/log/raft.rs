@@ -1,7 +1,6 @@
-//! The steps of Raft, each as one call: what every server would else write around the log by hand.
+//! Convenience methods for the steps of Raft, built on the general methods of [`Log`].
 //!
-//! Above: the embedder. Below: the general calls of [`Log`], which these are made of. `Log` and [`Batch`]
-//! name the same change by the same word; older names stay, and say which one they stand for.
+//! `Log` and [`Batch`] use the same name for the same change. Older names remain as aliases.
 
 use bytes::Bytes;
 
@@ -14,7 +13,7 @@ use crate::{
 };
 
 impl Log {
-    /// A leader's new commands: the log gives each the next index.
+    /// Appends a leader's commands at the next indexes.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -36,12 +35,12 @@ impl Log {
         self.append(&entries.collect::<Vec<_>>())
     }
 
-    /// What a follower does with the entries of an AppendEntries call, as one batch: entries that the
-    /// log has stay, the first one that differs goes with all behind it, and the rest is appended. A crash
-    /// leaves the old end of the log or the new one. The batch is empty where the log has them all.
+    /// Builds the batch that a follower writes for an AppendEntries request. It keeps matching
+    /// entries, truncates from the first conflict, and appends the rest, all atomically. The batch
+    /// is empty if the log already has all the entries.
     ///
-    /// The leader's `prevLogIndex` and `prevLogTerm` are compared before, with [`Log::term_at`]. Entries
-    /// before the window count as equal, since only committed ones are trimmed.
+    /// The caller must first check `prevLogIndex` and `prevLogTerm` with [`Log::term_at`]. Entries
+    /// before the first index are assumed to match, because only committed entries are trimmed.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -57,8 +56,8 @@ impl Log {
     /// # Ok::<(), hardlog::Error>(())
     /// ```
     ///
-    /// [`Log::write`] refuses the batch with `Invalid` where entries are missing before the first one, or
-    /// where a committed entry would go.
+    /// [`Log::write`] rejects the batch with `Invalid` if it would leave a gap or truncate a
+    /// committed entry.
     #[must_use]
     pub fn reconcile(&self, entries: impl IntoIterator<Item = Entry>) -> Batch {
         let has = |entry: &Entry| {
@@ -76,43 +75,44 @@ impl Log {
         batch
     }
 
-    /// Gives the vote of `term` to `candidate`. It must be durable before the server says so.
+    /// Records a vote for `candidate` in `term`. Sync before sending the vote.
     ///
     /// # Errors
-    /// `HardState` where the term lies behind, or its vote was given to another; `Full`, `Io`, `Poisoned`.
+    /// `HardState` if the term is stale or has a different vote; `Full`, `Io`, `Poisoned`.
     pub fn save_vote(&mut self, term: Term, candidate: u64) -> Result<Ticket> {
         self.save_hard_state(self.hard_state().with_vote(term, candidate))
     }
 
-    /// Enters `term` without a vote. It must be durable before the server answers in that term.
+    /// Records `term`, clearing the vote if the term is new. Sync before replying in that term.
     ///
     /// # Errors
-    /// `HardState` where the term lies behind; `Full`, `Io`, `Poisoned`.
+    /// `HardState` if the term is stale; `Full`, `Io`, `Poisoned`.
     pub fn save_term(&mut self, term: Term) -> Result<Ticket> {
         self.save_hard_state(self.hard_state().with_term(term))
     }
 
-    /// Notes how far entries are committed. Nobody need wait for it: a leader tells it again.
+    /// Records the commit index. This needs no sync, because a leader sends the index again.
     ///
     /// # Errors
-    /// `HardState` where it would go back, or lies beyond the last entry; `Full`, `Io`, `Poisoned`.
+    /// `HardState` if it would decrease or is after the last entry; `Full`, `Io`, `Poisoned`.
     pub fn save_commit(&mut self, commit: Index) -> Result<Ticket> {
         self.save_hard_state(HardState { commit, ..self.hard_state() })
     }
 
-    /// Drops everything from `from` on.
+    /// Drops the entries at `from` and after.
     ///
     /// # Errors
-    /// `Invalid` outside the window or at or below the commit index; `Full`, `Io`, `Poisoned`.
+    /// `Invalid` if `from` is outside the log's range or committed; `Full`, `Io`, `Poisoned`.
     pub fn truncate_from(&mut self, from: Index) -> Result<Ticket> {
         self.put(&[Op::TruncateFrom(from)])
     }
 
-    /// Drops everything before `first`. Beyond the end it empties the window, which then begins at
-    /// `first`. Files go once the trim is provably durable; [`Log::reclaim`] sees to it now.
+    /// Drops the entries before `first`. If `first` is past the end, the log becomes empty and
+    /// continues at `first`. If it is not after the first index, nothing happens. Files are deleted
+    /// once a marker proves the trim durable; [`Log::reclaim`] does that immediately.
     ///
     /// # Errors
-    /// `Full`, `Io`, `Poisoned`. Trimming below the window does nothing.
+    /// `Full`, `Io`, `Poisoned`.
     pub fn trim_before(&mut self, first: Index) -> Result<Ticket> {
         if first <= self.first_log_index() {
             return Ok(self.written());
@@ -120,28 +120,28 @@ impl Log {
         self.put(&[Op::TrimBefore { first, prev: None }])
     }
 
-    /// Another name of [`Log::truncate_from`].
+    /// An alias of [`Log::truncate_from`].
     ///
     /// # Errors
-    /// The same.
+    /// As [`Log::truncate_from`].
     pub fn trim_tail(&mut self, from: Index) -> Result<Ticket> {
         self.truncate_from(from)
     }
 
-    /// Another name of [`Log::trim_before`].
+    /// An alias of [`Log::trim_before`].
     ///
     /// # Errors
-    /// The same.
+    /// As [`Log::trim_before`].
     pub fn trim_prefix(&mut self, to: Index) -> Result<Ticket> {
         self.trim_before(to)
     }
 
-    /// Supplies the bytes of an entry that the log lacks, fetched from a peer. Id and checksum are
-    /// compared with those that the log states. [`Batch::refill`] does the same beside other changes.
+    /// Restores a faulty entry from a peer's copy, after checking its id and checksum.
+    /// [`Batch::refill`] does the same as part of a batch.
     ///
     /// ```
     /// # use hardlog::{Entry, Log, LogReader};
-    /// /// Takes what this log lacks from another node's.
+    /// /// Restores this log's faulty entries from another node's log.
     /// fn heal(log: &mut Log, peer: &LogReader) -> hardlog::Result<()> {
     ///     for lack in log.lacks() {
     ///         let entry = peer.at(lack.id.index)?;
@@ -154,8 +154,8 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// `Invalid` unless the log holds an entry of exactly this id, whose bytes are bad and were these;
-    /// `Full`, `Io`, `Poisoned`.
+    /// `Invalid` unless the log has a faulty entry with this id and checksum; `Full`, `Io`,
+    /// `Poisoned`.
     pub fn refill(&mut self, entry: &Entry) -> Result<Ticket> {
         let index = entry.id.index;
         match self.reader.published.faulty_entry(index) {
@@ -165,7 +165,7 @@ impl Log {
         }
     }
 
-    /// Refuses bytes that are not those of the entry.
+    /// Rejects refills whose payload differs from the original entry's.
     pub(super) fn check_refills(&self, ops: &[Op<'_>]) -> Result<()> {
         for op in ops {
             let Op::Refill(entry) = op else { continue };
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn a_follower_keeps_what_agrees_and_replaces_what_conflicts() {
         for (from_leader, wanted) in [
-            // Nothing new, also of an old call that was late: nothing behind it goes.
+            // No new entries. A delayed request must not truncate later entries.
             (&[][..], &[(1, 1), (2, 1), (3, 1)][..]),
             (&[(1, 1), (2, 1)], &[(1, 1), (2, 1), (3, 1)]),
             (&[(3, 1), (4, 2)], &[(1, 1), (2, 1), (3, 1), (4, 2)]),

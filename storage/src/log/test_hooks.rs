@@ -26,7 +26,7 @@ impl Log {
             ManualWorker { state: WorkerState::new(now), now }
         });
         *now += elapsed;
-        self.wal().run_worker_round(state, *now);
+        self.wal().run_tasks(state, *now);
     }
 
     /// Scrubs all sealed segments on the calling thread.

@@ -162,7 +162,7 @@ fn trimming_through_an_id_keeps_it_as_the_one_before_the_window() {
     let (mut log, _) = reopen(&fs, log);
     assert_eq!((log.prev_id(), all(&log)), (Some(EntryId::new(4, 1)), entries(5..10, 1)));
 
-    // Past the end the log never held the entry, and knows its id all the same.
+    // After a trim past the end, the log knows the id of an entry that it never held.
     let id = EntryId { index: 20, term: 3, tag: 9 };
     log.write(&through(id)).expect("trims past the end");
     let (mut log, _) = reopen(&fs, log);
@@ -170,7 +170,7 @@ fn trimming_through_an_id_keeps_it_as_the_one_before_the_window() {
     let older = log.append(&entries(21..22, 2));
     assert!(matches!(older, Err(Error::Invalid(Misfit::TermWentBack { .. }))), "{older:?}");
 
-    // So does one whose first entry has nothing before it.
+    // The same holds for a log whose first entry has no predecessor.
     log.reset(30, None).expect("resets");
     log.append(&entries(30..33, 4)).expect("appends");
     log.write(&through(EntryId::new(29, 3))).expect("names the id before the window");
@@ -296,8 +296,8 @@ fn a_rotation_stalls_for_at_most_three_syncs() {
     assert!(most <= 4, "{most} syncs: the old file, the new file, its name, and its index");
 }
 
-/// A trimmed segment stayed open in the versions that recent batches hold, so that a full disk had no
-/// more room after a trim than before.
+/// Regression test: versions in the batch cache kept a trimmed segment open, so a trim freed no
+/// space on a full disk.
 #[cfg(target_os = "linux")]
 #[test]
 fn files_that_a_trim_removed_are_closed() {
@@ -329,8 +329,8 @@ fn files_that_a_trim_removed_are_closed() {
     );
 }
 
-/// The batch that an older version reads had left the recent ones, and a later batch with another
-/// entry of the same index stood behind it in the same row: an iterator was handed the later one.
+/// Regression test: an iterator returned a newer entry with the same index if its own batch had
+/// been evicted from the cache and both batches shared an index row.
 #[test]
 fn a_pinned_iterator_is_never_handed_a_later_entry_of_the_same_index() {
     let fs = SimFs::new(11);
@@ -351,7 +351,7 @@ fn a_pinned_iterator_is_never_handed_a_later_entry_of_the_same_index() {
     }
 }
 
-/// Descriptors of this process that lead to segments in `dir`.
+/// This process's file descriptors for segments in `dir`.
 #[cfg(target_os = "linux")]
 fn open_segments(dir: &Path) -> usize {
     let links = std::fs::read_dir("/proc/self/fd").expect("lists").flatten();
@@ -360,7 +360,7 @@ fn open_segments(dir: &Path) -> usize {
     links.filter_map(to).filter(|to| to.starts_with(dir) && is_segment(to)).count()
 }
 
-/// A program may open 1024 files, and a log has as many segments as it has.
+/// A log can have more segments than the usual limit of 1024 open files.
 #[cfg(target_os = "linux")]
 #[test]
 fn descriptors_do_not_grow_with_the_log_and_readers_of_trimmed_segments_read_on() {
@@ -385,8 +385,8 @@ fn descriptors_do_not_grow_with_the_log_and_readers_of_trimmed_segments_read_on(
     }
 }
 
-/// Linux raises SIGBUS where a page of a map cannot be read again: nothing is mapped unasked. On 32 bits
-/// nothing is mapped at all: a log may be larger than the addresses of a process.
+/// Mapping is opt-in, because an unreadable mapped page raises SIGBUS. 32-bit systems never map,
+/// because a log can exceed the address space.
 #[test]
 fn only_who_chooses_maps_gets_them() {
     let wide = usize::BITS == 64;

@@ -1,33 +1,31 @@
-//! Batches that are written together: what comes while a sync is under way.
+//! Buffers the batches that arrive while a sync is running.
 //!
 //! ```text
 //!   fdatasync ───────────────╮                          ╭ fdatasync …
 //!     put 8, put 9, put 10   ╰ put 11, one pwrite of 8 to 11
 //! ```
 //!
-//! A batch that is put while the disk is busy with a sync cannot become durable before the next one
-//! begins. So it need not be in the file before that: it is kept here, and all that came meanwhile goes
-//! to the file in one call. That is when the next sync begins, or when this one ends and nobody waits.
-//! With many writers that is one system call for each sync in place of one for each batch. A writer who
-//! is alone never meets this: nobody syncs while it writes.
+//! Such a batch cannot become durable before the next sync starts, so it need not reach the file
+//! earlier. The buffer is written in one call when the next sync starts, or when the current one
+//! ends with no waiters. With many writers, this costs one write per sync instead of one per batch.
+//! A single thread that alternates writes and syncs never leaves batches in the buffer.
 //!
-//! Above: `write`, which decides when. Below: memory, at most [`BUFFER_MAX`] bytes.
-//! INVARIANT: what is gathered follows what was written without a gap, in order, and stands in
-//! `recent` as well: readers find it there, and a successor takes it from there.
-//! INVARIANT: nothing stays here once no sync is under way and nobody waits for one, and a sync covers only
-//! what was written before it began.
+//! INVARIANT: the buffered batches directly follow the written ones, in order. They are also in the
+//! batch cache, which serves readers and supplies them to a successor after a failure.
+//! INVARIANT: the buffer is empty whenever no sync is running or awaited. A sync covers only the
+//! batches that reached the file before it started.
 
 use crate::batch::{LARGE_BATCH_LEN, end_mark::END_TRAILER_LEN};
 
-/// More than this is not kept back.
+/// The most bytes that are buffered.
 const BUFFER_MAX: usize = 256 << 10;
 
 /// Batches that are not in the file yet.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBuffer {
-    /// Where they belong.
+    /// The file offset of the first byte.
     from: u64,
-    /// All of them, and what stands behind the last: a zero head, and perhaps an end mark.
+    /// The batches, followed by a zeroed header and, in a recycled file, an end mark.
     bytes: Vec<u8>,
 }
 
@@ -36,38 +34,38 @@ impl WriteBuffer {
         self.bytes.is_empty()
     }
 
-    /// Whether `len` bytes more are to be kept back.
+    /// Whether a write of `len` bytes should be buffered.
     pub(crate) const fn accepts(&self, len: usize) -> bool {
         len < LARGE_BATCH_LEN && self.bytes.len() + len <= BUFFER_MAX
     }
 
-    /// Adds a batch that belongs at `offset`, with what stands behind it: over the tail of the batch
-    /// before, or behind that, with zeros between.
+    /// Adds a batch and its trailer at file offset `offset`. It overwrites the previous batch's
+    /// trailer, and any gap is filled with zeros.
     ///
     /// # Panics
-    /// Where `offset` lies before the end of what is there.
+    /// If `offset` is before the end of the buffered batches.
     pub(crate) fn add(&mut self, bytes: &[u8], offset: u64) {
         self.up_to(offset);
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// What is there before a batch that belongs at `offset`.
+    /// Truncates or zero-pads the buffer so that it ends at `offset`, and returns its contents.
     ///
     /// # Panics
-    /// Where `offset` lies before the end of what is there.
+    /// If `offset` is before the end of the buffered batches.
     pub(crate) fn up_to(&mut self, offset: u64) -> &[u8] {
         if self.bytes.is_empty() {
             self.from = offset;
         }
         let at = offset.checked_sub(self.from).and_then(|at| usize::try_from(at).ok());
         let at = at.filter(|&at| at + END_TRAILER_LEN >= self.bytes.len());
-        let at = at.expect("the writer's offset only rises");
+        let at = at.expect("the write offset only increases");
         self.bytes.resize(at, 0);
         &self.bytes
     }
 
-    /// Hands everything to `write`, as one piece, and forgets it: after an error nothing is known
-    /// about the file, and it is written again from `recent`.
+    /// Passes the contents to `write` and clears the buffer, even after an error: the batches are
+    /// then copied from the batch cache to a new segment.
     ///
     /// # Errors
     /// Those of `write`.
@@ -83,10 +81,10 @@ impl WriteBuffer {
         result
     }
 
-    /// Forgets what is there: the file takes no byte more.
+    /// Discards the contents.
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        // Not more than a group of small batches takes stays allocated.
+        // Keep only enough capacity for a typical group of small batches.
         self.bytes.shrink_to(LARGE_BATCH_LEN * 4);
     }
 }

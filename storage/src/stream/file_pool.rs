@@ -1,22 +1,22 @@
-//! What the next segments are made of: a file made ahead, or, with `Options::reuse_files`, the files of
-//! trimmed segments.
+//! The preallocated and recycled files for future segments (see `Options::reuse_files`).
 //!
 //! ```text
-//!   7.wal, trimmed ─rename▶ tmp/spare-of-7.wal ─▶ the root is synced ─▶ nobody reads it any more
-//!     ─▶ its headers are zeros ─▶ a spare like any other, with old bytes for zeros
+//!   7.wal is trimmed ─▶ rename to tmp/spare-of-7.wal ─▶ sync the directory ─▶ wait for readers
+//!     ─▶ zero its headers ─▶ ready
 //! ```
 //!
-//! Every block of such a file was written once, so the zeros need not be: half of what goes to the
-//! disk. Old batches in it cannot be taken for new ones, since a segment's salt is in the checksum of
-//! each head. What stands behind the last batch is proved by an end mark. (FORMAT.md, "Reused files".)
+//! Every block of a recycled file has been written before, so it needs no zero-filling, which
+//! halves the bytes written. Old batches cannot pass for new ones, because each batch header's
+//! checksum includes the segment's salt. An end mark identifies the end of the valid data (see
+//! docs/format.md).
 //!
-//! Above: `write`, which moves files here, and makes segments of what it takes. Below: `fs`, `ballast`.
-//! INVARIANT: no byte of a file is written over before the loss of its old name is durable: after a
-//! crash a name of a segment would stand for bytes of another one.
-//! INVARIANT: nor while anybody of this process can read it: a reader, a scrub, an index file in the
-//! making and an iterator each hold the segment, and the bytes of a map are counted (`File::is_sole`).
-//! Nor if it has a second name: that is somebody's copy.
-//! INVARIANT: the headers go first, so whoever opened the file by its name can tell (see `backup`).
+//! INVARIANT: a file is overwritten only after the removal of its old name is durable. Otherwise a
+//! crash could leave a segment's name on another segment's data.
+//! INVARIANT: a file is not overwritten while this process can read it. Readers, the scrubber and
+//! the index writer hold the `Segment`, and `File::is_sole` detects mapped payloads. It also
+//! detects a second hard link, which belongs to a copy of the log.
+//! INVARIANT: the headers are zeroed first, so that another process that has the file open can
+//! detect the reuse (see `backup`).
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ use crate::{
 pub(crate) struct FilePool {
     fs: Arc<dyn Fs>,
     options: Options,
-    /// Made ahead, or used before: the next segments, the last one first.
+    /// Files that are ready for use. The last one is used first.
     ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
     waiting: Vec<TrimmedFile>,
@@ -49,8 +49,8 @@ pub(crate) struct FilePool {
 pub(crate) struct TrimmedFile {
     name: String,
     segment: Arc<Segment>,
-    /// The segment that was active when the file lost its name. The next one's own name was made
-    /// durable by a sync of the same directory. None once another sync did that.
+    /// The segment that was active when the file was renamed. The next rotation syncs the
+    /// directory, which makes the rename durable. `None` once another directory sync has done so.
     since: Option<SegmentId>,
 }
 
@@ -59,7 +59,7 @@ impl TrimmedFile {
         Arc::strong_count(&self.segment) > 1
     }
 
-    /// Whether the loss of the name is durable now that `active` is written.
+    /// Whether the rename is durable, given that `active` is the active segment.
     fn is_recyclable(&self, active: SegmentId) -> bool {
         self.since.is_none_or(|since| active > since)
     }
@@ -76,32 +76,32 @@ impl FilePool {
         }
     }
 
-    /// Whether the next segment has its file.
+    /// Whether a file is ready for the next segment.
     pub(crate) const fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Takes a file that was made ahead.
+    /// Adds a prepared file.
     pub(crate) fn put(&mut self, blank: BlankFile) {
         self.ready.push(blank);
     }
 
-    /// Whether a file found in `tmp/` may be a spare that an earlier process left there.
+    /// Whether a file in `tmp/` may be a pool file from an earlier process.
     pub(crate) fn may_adopt(&self, name: &str, len: u64) -> bool {
         let is_spare = name.starts_with("spare-") && !BALLAST.contains(&name);
         is_spare && len <= self.options.segment_size && self.options.reuse_files > 0
     }
 
-    /// Takes over such files, whatever stands in them, and removes those that are of no use. Returns the
-    /// names of these.
+    /// Adopts such files, whatever they contain. Deletes the unusable ones and returns their names.
     ///
-    /// DURABILITY: the caller has synced the root since it found them: one of them may have had a name there.
+    /// DURABILITY: the caller has synced the root directory since listing them, because one of them
+    /// may have had a segment's name there.
     pub(crate) fn adopt(&mut self, names: Vec<String>) -> Vec<String> {
         let mut gone = Vec::new();
         for name in names {
             let blank = if self.ready.len() < self.options.reuse_files {
                 found(&*self.fs, &name).unwrap_or_else(|e| {
-                    tracing::debug!(name, error = %e, "a file in tmp/ is not reused");
+                    tracing::debug!(name, error = %e, "cannot recycle a file in tmp/; deleting it");
                     None
                 })
             } else {
@@ -115,17 +115,17 @@ impl FilePool {
                 }
             }
         }
-        // The one of which most was written is used first.
+        // Use the file with the most written blocks first.
         self.ready.sort_by_key(|blank| blank.len);
         gone
     }
 
-    /// Moves the file of a trimmed segment to `tmp/` if it can be of use, while `active` is written. Not
-    /// durable, and need not be. False where it is to be unlinked.
+    /// Moves a trimmed segment's file to `tmp/` for recycling. `active` is the active segment.
+    /// Returns false if the caller should delete the file instead.
     pub(crate) fn recycle(&mut self, segment: &Arc<Segment>, active: SegmentId) -> bool {
         let max = self.options.reuse_files;
-        // One of another size, or of another life, may have blocks that were never written. And where
-        // a sync failed, what lies under the old bytes may be unreadable.
+        // A file of another size or from an earlier process may have unwritten blocks. A suspect
+        // file, such as one whose sync failed, may have unreadable blocks.
         let fits =
             segment.created_by_process && segment.preallocated_len() <= self.options.segment_size;
         let fits = fits && !segment.is_suspect();
@@ -133,15 +133,15 @@ impl FilePool {
             return false;
         }
         if self.waiting.len() + self.ready.len() >= max {
-            // One that a reader does not let go of is of no use for who knows how long.
+            // Evict a file that a reader still holds, because it may stay unusable indefinitely.
             let Some(at) = self.waiting.iter().position(TrimmedFile::is_held) else { return false };
             remove(&*self.fs, &self.waiting.remove(at).name);
         }
         let id = segment.id();
         let name = format!("spare-of-{}", segment_name(id));
-        // DURABILITY: no sync here: whoever writes over the file waits for one.
+        // DURABILITY: no sync here: `take_recyclable` waits for one before the file is overwritten.
         if let Err(e) = self.fs.rename((Dir::Root, &segment_name(id)), (Dir::Tmp, &name)) {
-            tracing::debug!(segment = id, error = %e, "a trimmed file could not be put by");
+            tracing::debug!(segment = id, error = %e, "failed to move a trimmed file to tmp/");
             remove(&*self.fs, &name);
             return false;
         }
@@ -150,19 +150,19 @@ impl FilePool {
         true
     }
 
-    /// The newest of the files that a sync of the directory would free for use, while there is no spare.
+    /// If no file is ready, the newest one that a directory sync would make recyclable.
     pub(crate) fn wants_sync(&self, active: SegmentId) -> Option<SegmentId> {
         let mut named = self.waiting.iter().filter(|file| !file.is_recyclable(active));
         named.next_back().filter(|_| !self.is_ready()).map(|file| file.segment.id())
     }
 
-    /// The directory was synced after the files up to `newest` had lost their names.
+    /// Records a directory sync that covers the renames of the segments up to `newest`.
     pub(crate) fn synced(&mut self, newest: SegmentId) {
         let synced = self.waiting.iter_mut().filter(|file| file.segment.id() <= newest);
         synced.for_each(|file| file.since = None);
     }
 
-    /// Gives the space of all of them back to a disk that is full. False where there are none.
+    /// Deletes all files in the pool to free space. Returns false if there were none.
     pub(crate) fn release_all(&mut self) -> bool {
         let ready = std::mem::take(&mut self.ready).into_iter().map(|blank| blank.name);
         let waiting = std::mem::take(&mut self.waiting).into_iter().map(|file| file.name);
@@ -171,10 +171,10 @@ impl FilePool {
         !gone.is_empty()
     }
 
-    /// Takes the oldest file that may be written over now that `active` is written.
+    /// Takes the oldest file that may be overwritten, given that `active` is the active segment.
     pub(crate) fn take_recyclable(&mut self, active: SegmentId) -> Option<TrimmedFile> {
-        // DURABILITY: once another segment is active, the directory was synced after the rename: by
-        // the rotation, whose own name it was for. The keeper syncs it without that.
+        // DURABILITY: the rename is durable once a later rotation, or the background worker, has
+        // synced the directory.
         let unnamed = |file: &TrimmedFile| {
             file.is_recyclable(active) || self.options.omit_sync == Some(SyncPoint::LostName)
         };
@@ -182,18 +182,18 @@ impl FilePool {
         Some(self.waiting.remove(at))
     }
 
-    /// What the segment after `active` is made of, if anything is ready.
+    /// Takes a file for the segment after `active`, if one is available.
     pub(crate) fn take(&mut self, active: SegmentId) -> Option<BlankFile> {
         let fs = Arc::clone(&self.fs);
         let ready = self.ready.pop();
         let mut blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable(active)))?;
-        // Else the keeper reads it.
+        // The background worker computes the checksums if there is one.
         let reads = self.options.sum_files && !self.options.background;
         if reads
             && blank.recycled
             && let Err(e) = blank.read_page_checksums(&*fs, |_| true)
         {
-            tracing::warn!(error = %e, "a trimmed file is not reused");
+            tracing::warn!(error = %e, "failed to read a recycled file; deleting it");
             remove(&*fs, &blank.name);
             return None;
         }
@@ -201,7 +201,7 @@ impl FilePool {
     }
 }
 
-/// A blank out of the first file that nobody else has; those that somebody has are unlinked.
+/// Recycles the first file from `next` that is not in use elsewhere, and deletes those before it.
 pub(crate) fn reuse(
     fs: &dyn Fs,
     mut next: impl FnMut() -> Option<TrimmedFile>,
@@ -210,16 +210,16 @@ pub(crate) fn reuse(
         match blank_anew(fs, &name, segment) {
             Ok(Some(blank)) => return Some(blank),
             Ok(None) => {}
-            Err(e) => tracing::debug!(name, error = %e, "a trimmed file is not reused"),
+            Err(e) => tracing::debug!(name, error = %e, "failed to recycle a trimmed file"),
         }
         remove(fs, &name);
     }
     None
 }
 
-/// A blank out of a file that an earlier process left in `tmp/`. None where it has a second name: after a
-/// power cut that may be the newest segment, whose rename is only half there. And none where it is not
-/// known how far its blocks were written.
+/// Recycles a file that an earlier process left in `tmp/`. Returns `None` if its written length is
+/// unknown or it has a second name: after a power cut during a rename, that name may be the newest
+/// segment.
 fn found(fs: &dyn Fs, name: &str) -> Result<Option<BlankFile>> {
     let wrap = |e| Error::io("reuse", fs.root().join(Dir::Tmp.name()).join(name), e);
     let file = fs.open(Dir::Tmp, name, Access::ReadWrite).map_err(wrap)?;
@@ -233,12 +233,12 @@ fn found(fs: &dyn Fs, name: &str) -> Result<Option<BlankFile>> {
     Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true, page_checksums: None }))
 }
 
-/// Whoever opened the file by an older name can tell by its headers that it is another one's now.
+/// Zeroes the headers, so that a process that opened the file under its old name detects the reuse.
 fn clear_headers(file: &dyn File) -> std::io::Result<()> {
     write_full(file, zeros(usize::try_from(BATCHES_OFFSET).expect("8192")), 0)
 }
 
-/// Makes the file of `segment` blank; None where somebody else may still read it.
+/// Recycles the file of `segment`. Returns `None` if it still has a reader or a second name.
 fn blank_anew(fs: &dyn Fs, name: &str, segment: Arc<Segment>) -> Result<Option<BlankFile>> {
     let id = segment.id();
     let Some(segment) = Arc::into_inner(segment) else { return Ok(None) };
@@ -251,12 +251,12 @@ fn blank_anew(fs: &dyn Fs, name: &str, segment: Arc<Segment>) -> Result<Option<B
     }
     clear_headers(&*file).map_err(wrap)?;
     metrics::file_reused();
-    tracing::debug!(segment = id, "the file of a trimmed segment is reused");
+    tracing::debug!(segment = id, "recycled the file of a trimmed segment");
     Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true, page_checksums: None }))
 }
 
 fn remove(fs: &dyn Fs, name: &str) {
-    // DURABILITY: none needed: the next open removes what is left in tmp/.
+    // DURABILITY: no sync: the next open cleans up leftovers in tmp/.
     let _ = fs.unlink(Dir::Tmp, name);
 }
 

@@ -1,10 +1,9 @@
-//! Batches in one order, over a chain of files: where the next one goes, what a sync covers, when a file
-//! has ended.
+//! The ordered stream of batches across a chain of segments: write offsets, syncs and free space.
 //!
-//! It knows no term and no index: what the batches mean is `group`'s matter, and neither names the other.
+//! This module knows nothing about terms or indexes; `group` interprets the batches, and neither
+//! module refers to the other. `write` holds the locks and creates the files.
 //!
-//! Above: `write`, which holds the locks and makes the files. Below: `segment`.
-//! INVARIANT: after a failed write or sync the active segment takes no byte more.
+//! INVARIANT: after a failed write or sync, the active segment is never written again.
 
 pub(crate) mod ballast;
 pub(crate) mod buffer;
@@ -34,17 +33,16 @@ use crate::{
     segment::{FILL_STEP, Segment},
 };
 
-/// Space prepared ahead of the writer in a segment that began small: as much as was written to it,
-/// and this at least.
+/// The zero-filled space ahead of the writer is this much plus the bytes written to the segment.
 const AHEAD_MIN: u64 = 256 << 10;
-/// And this at most.
+/// The upper limit of that space.
 const AHEAD_MAX: u64 = 8 << 20;
-/// Where a sync brings this much, it takes longer to write each byte twice than to give the file its blocks.
+/// From this many bytes per sync, zero-filling costs more than allocating blocks during the sync.
 const LARGE_SYNC_LEN: u64 = 256 << 10;
-/// Begun to be written out at once, long before the sync that counts.
+/// Writeback is started early whenever this many bytes have accumulated.
 const EARLY: u64 = 4 << 20;
 
-/// The chain of segments, and where its writer stands.
+/// The chain of segments and the writer's position in it.
 #[derive(Debug)]
 pub(crate) struct Stream {
     options: Options,
@@ -53,31 +51,31 @@ pub(crate) struct Stream {
     offsets: WriteOffsets,
     halt: Option<Halt>,
     pub(crate) growth: Growth,
-    /// An fdatasync is under way without the writer's lock, or will be at once: batches are gathered.
+    /// An fdatasync is running outside the writer lock, or is about to. Batches are buffered.
     syncing: bool,
     buffer: WriteBuffer,
-    /// Bytes of the last sync.
+    /// The bytes that the last sync covered.
     last_sync_bytes: u64,
-    /// Up to here the disk has begun to write.
+    /// Writeback has been started up to this offset.
     writeback_end: u64,
     /// The least `batch_max` of future segments. Raised by a batch that exceeds the current one.
     batch_max_min: u64,
     pub(crate) pending_io: Arc<PendingIo>,
 }
 
-/// Why nothing can be written.
+/// Why writes are stopped.
 #[derive(Clone, Debug)]
 enum Halt {
-    /// The active segment takes no byte more; a successor is tried at the next write.
+    /// The active segment cannot be written. The next write tries to create a successor.
     Unwritable(String),
-    /// Nothing goes on until the log is opened again.
+    /// The log must be reopened.
     Poisoned(String),
 }
 
-/// The active segment takes no byte more, and holds batches that are not durable.
+/// The active segment cannot be written, and contains batches that are not durable.
 pub(crate) struct Unwritable;
 
-/// Whether there is room for a batch, or what makes room.
+/// Whether a batch can be written now, or what must happen first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Room {
     Here,
@@ -105,7 +103,7 @@ pub(crate) struct WriteLen {
     pub(crate) marker: Option<usize>,
 }
 
-/// A batch as it stands in a segment.
+/// A batch and its location in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct WrittenBatch {
     pub(crate) segment: SegmentId,
@@ -117,7 +115,7 @@ pub(crate) struct WrittenBatch {
 }
 
 impl Stream {
-    /// A stream that stands at `reach` of the last segment of `chain`, which is not empty.
+    /// Creates a stream positioned at `offsets` in the last segment of the non-empty `chain`.
     pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, reach: WriteOffsets) -> Self {
         Self {
             options: options.clone(),
@@ -147,12 +145,12 @@ impl Stream {
         &self.chain
     }
 
-    /// The segment that is written.
+    /// The segment that receives writes.
     pub(crate) fn active(&self) -> &Arc<Segment> {
         self.chain.last().expect("a chain has a last segment")
     }
 
-    /// Why nothing can be written right now, if so.
+    /// The failure that currently prevents writes, if any.
     pub(crate) fn halted(&self) -> Option<&str> {
         let (Halt::Unwritable(why) | Halt::Poisoned(why)) = self.halt.as_ref()?;
         Some(why)
@@ -167,31 +165,31 @@ impl Stream {
         }
     }
 
-    /// The active segment takes no byte more.
+    /// Stops all writes to the active segment.
     pub(crate) fn mark_unwritable(&mut self, why: String) {
         if self.check_poison().is_ok() {
             self.halt = Some(Halt::Unwritable(why));
         }
     }
 
-    /// No segment takes a byte more before the next open.
+    /// Stops all writes until the log is reopened.
     pub(crate) fn poison(&mut self, why: String) {
         self.halt = Some(Halt::Poisoned(why));
     }
 
-    /// Whether syncs bring so much at present that no zeros are written ahead of the batches.
+    /// Whether syncs are currently so large that zero-filling is skipped.
     pub(crate) fn has_large_syncs(&self) -> bool {
         self.would_have_large_syncs(0)
     }
 
-    /// The same, with so many bytes more.
+    /// Like [`Self::has_large_syncs`], after writing `more` bytes.
     fn would_have_large_syncs(&self, more: u64) -> bool {
         let much = LARGE_SYNC_LEN.min(self.options.segment_size / 16);
         self.last_sync_bytes.max(self.offsets.unsynced() + more) >= much
     }
 
-    /// How many zeros should be written beyond the last batch: few at first, since the next sync takes
-    /// them along.
+    /// How far to zero-fill past the last batch. It starts small, because the next sync has to
+    /// flush the zeros too.
     pub(crate) fn zero_fill_len(&self) -> u64 {
         if self.has_large_syncs() {
             return 0;
@@ -203,7 +201,7 @@ impl Stream {
     /// that much space.
     ///
     /// # Errors
-    /// `Full` and its kin: nothing was written.
+    /// `Full` or `Io`; nothing was written.
     #[inline(always)]
     pub(crate) fn room(&mut self, len: WriteLen, keep_free: u64) -> Result<Room> {
         let WriteLen { batch, marker } = len;
@@ -264,7 +262,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Up to where a write goes whose last batch or marker ends at `end`.
+    /// The end of a write, including its trailer, whose last batch or marker ends at `end`.
     fn written_to(&self, end: u64) -> u64 {
         if self.active().header.recycled {
             untouched_from(end)
@@ -273,10 +271,10 @@ impl Stream {
         }
     }
 
-    /// Writes a batch, its marker if it has one, and what stands behind them, at once.
+    /// Writes a batch, its optional marker and the trailer in one call.
     ///
     /// # Errors
-    /// `Io`: whether the batch is there is unknown, and the segment is spent.
+    /// `Io`: the batch may or may not be in the file, and the segment is now unwritable.
     #[inline(always)]
     pub(crate) fn append(
         &mut self,
@@ -292,7 +290,7 @@ impl Stream {
         let (mut last, mut marked) = (end, None);
         if let Some(mut marker) = vow {
             let at = marker_offset(end);
-            // So that no later write touches the block with the promise.
+            // Pad, so that no later write touches the block that holds the hard state.
             pad_to_block(&mut marker, at, self.offsets.block());
             seal(&mut marker, HeaderParams { salt, offset: at, seq, durable, marker: true });
             bytes.fill_to(usize::try_from(at - offset).expect("within a segment"));
@@ -309,22 +307,22 @@ impl Stream {
         Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
     }
 
-    /// Where many batches wait for one sync, lets the disk begin with them.
+    /// Starts writeback if a lot of data has accumulated for the next sync.
     fn begin_early(&mut self) {
         let (from, end) = (self.writeback_end, self.offsets.end());
         if end - from >= EARLY {
             let _io = self.pending_io.begin(IoSlot::Writer);
-            // DURABILITY: a hint, on which nothing relies: the sync has less to do.
+            // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
             self.active().file.write_back(from, end - from);
             self.writeback_end = end;
         }
     }
 
-    /// Writes a marker with these promises that states what is durable by now. Not synced. False where
-    /// none fits.
+    /// Writes an encoded marker, stamped with the current durable sequence number, without syncing.
+    /// Returns false if it does not fit.
     ///
     /// # Errors
-    /// `Io`: the segment is spent.
+    /// `Io`: the segment is now unwritable.
     pub(crate) fn marker(&mut self, mut promises: Vec<u8>) -> Result<bool> {
         if self.halt.is_some() {
             return Ok(false);
@@ -334,12 +332,12 @@ impl Stream {
         seal(&mut promises, HeaderParams { salt, offset, seq, durable, marker: true });
         let end = offset + promises.len() as u64;
         let (need, size) = (self.written_to(end), self.options.segment_size);
-        // Where nothing prepares space ahead, a segment that is not full has room for it all the same.
+        // Without a background worker, the space may not be preallocated yet.
         if self.active().preallocated_len() < need
             && need <= size
             && let Err(e) = self.extend(need, Some(FILL_STEP))
         {
-            tracing::debug!(error = %e, "no room for a marker");
+            tracing::debug!(error = %e, "failed to extend the segment for a marker");
         }
         if need > self.active().preallocated_len() {
             return Ok(false);
@@ -350,8 +348,8 @@ impl Stream {
         Ok(true)
     }
 
-    /// Writes batches and what stands behind the last, which has this end and sequence; or keeps them back
-    /// while a sync is under way: see `gather`.
+    /// Appends the trailer and writes `bytes`, or buffers them while a sync is running. `end` and
+    /// `seq` describe the last batch or marker.
     fn give(
         &mut self,
         bytes: &mut EncodedBatch,
@@ -369,7 +367,7 @@ impl Stream {
         }
         let syncing = self.syncing || self.options.gather_always;
         let keep = syncing && self.buffer.accepts(bytes.len());
-        // A short one becomes whole pages in the buffer there: its own is kept for readers.
+        // Pad small writes in the write buffer, because the batch's own allocation is cached.
         if keep || bytes.len() < LARGE_BATCH_LEN && (reused || !self.buffer.is_empty()) {
             self.buffer.add(bytes.as_contiguous(), offset);
             return if keep { Ok(()) } else { self.flush() };
@@ -385,10 +383,10 @@ impl Stream {
         written.inspect_err(|e| self.mark_unwritable(e.to_string()))
     }
 
-    /// Writes what was kept back; a spent segment takes none of it.
+    /// Writes the buffered batches, or discards them if writes are stopped.
     ///
     /// # Errors
-    /// `Io`: the segment is spent.
+    /// `Io`: the segment is now unwritable.
     pub(crate) fn flush(&mut self) -> Result<()> {
         if self.halt.is_some() {
             self.buffer.clear();
@@ -402,8 +400,8 @@ impl Stream {
         written.inspect_err(|e| self.mark_unwritable(e.to_string()))
     }
 
-    /// Begins a sync of the active segment, for which the writer's lock is given up. None where there is
-    /// nothing to sync.
+    /// Prepares a sync of the active segment, which the caller runs after releasing the writer
+    /// lock. Returns `None` if there is nothing to sync.
     pub(crate) fn begin_sync(
         &mut self,
     ) -> Result<Option<(Arc<Segment>, SyncCoverage)>, Unwritable> {
@@ -421,7 +419,7 @@ impl Stream {
         Ok(Some((Arc::clone(self.active()), self.offsets.sync_coverage())))
     }
 
-    /// The sync is over, and no other one begins at once: what was kept back is written.
+    /// Stops buffering and flushes the buffer. Called after a sync if no other one is about to run.
     ///
     /// # Errors
     /// As [`Self::flush`].
@@ -430,15 +428,16 @@ impl Stream {
         self.flush()
     }
 
-    /// What `by` covers is durable.
+    /// Records a successful sync.
     pub(crate) fn synced(&mut self, by: SyncCoverage) {
         self.offsets.record_sync(by);
     }
 
-    /// Goes on in `next`, which is named and durable and holds again all batches after P. P is the end of
-    /// a batch, and its sequence: so far the segment before counts.
+    /// Seals the active segment and switches to `next`, which is durable under its final name.
+    /// `sealed` holds the sealed length and the last sequence number within it. `next` contains
+    /// copies of all later batches.
     pub(crate) fn switch_segment(&mut self, p: (u64, u64), next: Arc<Segment>) {
-        // What was kept back of this file stands in the successor, from `recent`.
+        // The successor already has the buffered batches, from the batch cache.
         self.buffer.clear();
         self.active().seal(p.0, p.1);
         self.offsets = WriteOffsets::new(
@@ -451,19 +450,19 @@ impl Stream {
         (self.halt, self.syncing) = (None, false);
     }
 
-    /// Takes the segments before the one at `oldest` out of the chain.
+    /// Removes and returns the segments before position `oldest` in the chain.
     pub(crate) fn drop_before(&mut self, oldest: usize) -> Vec<Arc<Segment>> {
         self.chain.drain(..oldest).collect()
     }
 
-    /// Takes a segment out of the chain in whose place another one stands.
+    /// Removes a segment that its successor has replaced.
     pub(crate) fn remove_replaced(&mut self, replaced: SegmentId) {
         self.chain.retain(|segment| segment.id() != replaced);
     }
 }
 
-/// How many bytes are written where `len` are to stand at `offset`: in a used file up to the end of the page.
-/// The system would read the old rest of it first, and behind an end mark stand zeros.
+/// The length of a write of `len` bytes at `offset`. In a recycled file it is padded to a page
+/// boundary: otherwise the kernel would read the page first, and zeros must follow an end mark.
 fn written_len(segment: &Segment, len: usize, offset: u64) -> usize {
     if !segment.header.recycled {
         return len;

@@ -1,37 +1,39 @@
-//! How far the active segment is written, how far it is durable, and how far it says so itself.
+//! The written and synced offsets of the active segment, and what its markers record as durable.
 //!
 //! ```text
 //!   State │ batch │ batch │ batch … marker │ batch │
 //!                 ▲ durable                ▲ dirty ▲ end
 //! ```
 //!
-//! Above: `stream`, whose writes and syncs move the numbers. Below: `batch`, for the rule of blocks. Pure.
-//! INVARIANT: `durable` and `dirty` are two numbers. A marker begins on a page of its own: where it is the
-//! first thing that is dirty, a failed writeback harms nothing between the two.
+//! This module does no I/O.
+//!
+//! INVARIANT: the end of the durable data and the first dirty byte are tracked separately. A marker
+//! starts on a new page, so if it is the first dirty data, a failed writeback cannot damage the
+//! bytes between the two.
 
 use crate::batch::block_start;
 
-/// Positions in the active segment, and the sequences that belong to them.
+/// Offsets in the active segment, and their sequence numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WriteOffsets {
-    /// What a failed writeback may harm at once: see `Fs::block`.
+    /// The unit that a failed writeback can damage; see `Fs::block`.
     block: u64,
     /// Sequence of the last batch.
     seq: u64,
     /// End of the last batch or marker.
     end: u64,
-    /// Sequence and end of what a sync covered.
+    /// The sequence number and end offset that the last sync covered.
     durable: u64,
     durable_end: u64,
     /// First byte written since then.
     dirty_from: Option<u64>,
-    /// Highest sequence that a marker or State in the segment says is durable.
+    /// The highest sequence number that a marker or State in the segment records as durable.
     marker_seq: u64,
-    /// The same, of markers that are durable themselves.
+    /// Like `marker_seq`, counting only markers that have been synced.
     synced_marker_seq: u64,
 }
 
-/// What a sync that begins now proves.
+/// The data that a sync covers, captured before the sync starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SyncCoverage {
     pub(crate) seq: u64,
@@ -40,7 +42,7 @@ pub(crate) struct SyncCoverage {
 }
 
 impl WriteOffsets {
-    /// A segment of which all is durable up to `end`, State and marker included. `seq` is its last batch.
+    /// The offsets of a segment that is durable up to `end`. `seq` is its last batch.
     pub(crate) const fn new(block: u64, seq: u64, end: u64) -> Self {
         let (durable, durable_end) = (seq, end);
         Self {
@@ -55,22 +57,22 @@ impl WriteOffsets {
         }
     }
 
-    /// The same segment with batches behind it that may not be durable: as an open finds it.
+    /// Adds batches up to `seq` and `end` that an open found but that may not be durable.
     pub(crate) const fn with_unsynced(self, seq: u64, end: u64) -> Self {
         Self { seq, end, ..self }
     }
 
-    /// From `from` on the file may hold anything: something is about to be written there.
+    /// Records that a write is about to start at `from`.
     pub(super) fn mark_dirty(&mut self, from: u64) {
         self.dirty_from.get_or_insert(from);
     }
 
-    /// The next batch was written, up to `end`.
+    /// Records a batch that ends at `end`.
     pub(super) const fn record_batch(&mut self, end: u64) {
         (self.seq, self.end) = (self.seq + 1, end);
     }
 
-    /// A marker was written, up to `end`: it says what is durable.
+    /// Records a marker that ends at `end`.
     pub(super) const fn record_marker(&mut self, end: u64) {
         (self.marker_seq, self.end) = (self.durable, end);
     }
@@ -79,7 +81,7 @@ impl WriteOffsets {
         SyncCoverage { seq: self.seq, end: self.end, marker_seq: self.marker_seq }
     }
 
-    /// A sync succeeded that began when the reach was as `by` says.
+    /// Records a successful sync that covered `by`.
     pub(super) fn record_sync(&mut self, by: SyncCoverage) {
         (self.durable, self.durable_end, self.synced_marker_seq) = (by.seq, by.end, by.marker_seq);
         self.dirty_from = (self.end > by.end).then_some(by.end);
@@ -93,12 +95,12 @@ impl WriteOffsets {
         self.seq
     }
 
-    /// Where the next batch goes.
+    /// The offset of the next batch.
     pub(crate) const fn end(&self) -> u64 {
         self.end
     }
 
-    /// The last sequence that is durable: each head states it.
+    /// The highest durable sequence number. Every batch header records it.
     pub(crate) const fn durable(&self) -> u64 {
         self.durable
     }
@@ -112,22 +114,23 @@ impl WriteOffsets {
         self.dirty_from.map_or(0, |from| self.end.saturating_sub(from))
     }
 
-    /// Below [`Self::durable`] a marker is due.
+    /// The highest sequence number that a marker proves. Below [`Self::durable`], a marker is due.
     pub(crate) const fn marker_seq(&self) -> u64 {
         self.marker_seq
     }
 
-    /// The last sequence whose durability no power cut can make doubtful.
+    /// The highest sequence number whose proof of durability survives a power cut.
     pub(crate) const fn synced_marker_seq(&self) -> u64 {
         self.synced_marker_seq
     }
 
-    /// P lies here or before: what is durable, and stands in no block that a failed writeback may harm.
+    /// The limit for the sealed length after a failure. The data before it is durable and shares no
+    /// block with dirty data.
     pub(crate) fn sealable_end(&self) -> u64 {
         block_start(self.dirty_from.unwrap_or(self.end), self.block).min(self.durable_end)
     }
 
-    /// What ends here or before can no longer be harmed, whatever is written next.
+    /// No future write can damage the data before this offset.
     pub(crate) const fn stable_end(&self) -> u64 {
         block_start(self.durable_end, self.block)
     }
@@ -188,7 +191,7 @@ mod tests {
             (12_288, 12_288),
             "the next batch begins there"
         );
-        // A marker leaves the blocks of the batches before it alone.
+        // A marker does not dirty the blocks of earlier batches.
         reach.mark_dirty(16_384);
         assert_eq!((reach.sealable_end(), reach.stable_end()), (14_000, 12_288));
         reach.record_marker(16_500);

@@ -1,22 +1,23 @@
-//! Group commit: who waits for what, and one fdatasync for all of them.
+//! Group commit for syncs: the durable watermark, and the threads and callbacks that wait for it.
 //!
 //! ```text
-//!   wait(7) ─ leads ──▶ fdatasync ──▶ durable = 7 ─▶ calls the first of the next round, then wakes its own
-//!   wait(8) ─ first ─ sleeps ─────────────────────────▲ leads ──▶ fdatasync ──▶ durable = 9 …
+//!   wait(7) ─ leads ──▶ fdatasync ──▶ durable = 7 ─▶ hands off, then wakes its own group
+//!   wait(8) ─ first waiter, sleeps ───────────────────▲ leads ──▶ fdatasync ──▶ durable = 9 …
 //!   wait(9) ─ sleeps ──────────────────────────────────────────────────────────▲
 //! ```
 //!
-//! The first waiter syncs in its own thread. Whoever comes meanwhile shares the next sync: they are a round,
-//! and one call wakes them. The next leader is called before that, so that the disk never waits for the waking.
-//! It waits a moment for those who were just woken, as long as they come back: see [`CommitDelay`].
+//! The first waiter becomes the leader and syncs on its own thread. Threads that arrive meanwhile
+//! form a group that shares the next sync. The leader hands off before it wakes its own group, so
+//! that the disk does not idle during the wakeups. The next leader briefly waits for the woken
+//! threads to return, if they have done so recently; see [`CommitDelay`].
 //!
-//! In a crowd each call costs the disk a pause, until the called thread gets a processor. So a thread of the log
-//! leads there: it begins the next sync at once, and leaves the waking to the first of each round.
+//! With 16 or more waiters, a handoff leaves the disk idle until the next leader is scheduled. A
+//! dedicated flusher thread then leads: it starts each sync immediately, and the first waiter of
+//! each group wakes the others.
 //!
-//! Above: the callers. Below: `write`, which knows what a sync covers.
-//! INVARIANT: a waiter returns Ok only after the durable watermark reached its ticket.
-//! INVARIANT: while anybody waits, somebody leads, or the first of those who wait will in a moment.
-//! INVARIANT: callbacks run in the order of their tickets, once each, outside all locks.
+//! INVARIANT: a waiter returns Ok only after the durable watermark has reached its ticket.
+//! INVARIANT: while there are waiters, there is a leader, or the first waiter is about to lead.
+//! INVARIANT: callbacks run once each, in ticket order, outside all locks.
 
 use std::{
     collections::VecDeque,
@@ -34,7 +35,7 @@ use crate::{
     stream::write_queue::{CommitDelay, WriteGroup},
 };
 
-/// The primitives, so that a model checker can put its own in their place.
+/// Synchronization primitives, which loom replaces in model checks.
 #[cfg(not(loom))]
 mod prim {
     use std::time::Instant;
@@ -46,7 +47,7 @@ mod prim {
         thread::{self, Thread},
     };
 
-    /// Sleeps until then, whoever wakes it.
+    /// Sleeps until `until`, ignoring wakeups.
     pub(super) fn pause(until: Instant) {
         while let Some(left) = until.checked_duration_since(Instant::now()).filter(|l| !l.is_zero())
         {
@@ -64,40 +65,40 @@ mod prim {
         thread::{self, Thread},
     };
 
-    /// The time is over at any instant: loom knows none.
+    /// loom has no clock, so the pause may end at any point.
     pub(super) fn pause(_until: std::time::Instant) {
         thread::yield_now();
     }
 }
 
-/// So many who wait for one sync are a crowd, and it lasts while no fewer than [`FEW`] do.
+/// The flusher takes over at this many waiters, and leads while there are at least [`FEW`].
 const FLUSHER_WAITERS_MIN: usize = if cfg!(loom) { 2 } else { 16 };
 const FEW: usize = 2;
 
-/// What the first of a round is called for: to sync for all of it, or to wake the others.
+/// Signals to a group's first waiter: none yet, lead the sync, or wake the other waiters.
 const NOTHING: u8 = 0;
 const LEAD: u8 = 1;
 const WAKE: u8 = 2;
 
 type Callback = Box<dyn FnOnce(Result<()>) + Send>;
 
-/// The durable watermark and everybody who waits for it to rise.
+/// The durable watermark and its waiters.
 pub(crate) struct Watermark {
     durable: AtomicU64,
     queue: Mutex<SyncQueue>,
-    /// Tells the callback thread that there is work.
+    /// Wakes the callback thread.
     work: Condvar,
-    /// Tells the thread that leads in a crowd that there is one.
+    /// Wakes the flusher.
     commit_delay: Condvar,
-    /// There was a crowd, and no such thread.
+    /// There were enough waiters for a flusher, but none is running.
     needs_flusher: AtomicBool,
 }
 
 struct SyncQueue {
-    /// Somebody is syncing on behalf of all.
+    /// A leader is running a sync.
     is_led: bool,
     next: PendingSync,
-    /// Whom the next sync waits for.
+    /// The waiters that the next sync is delayed for.
     expected: CommitDelay,
     flusher: FlusherState,
     callbacks: VecDeque<(u64, Callback)>,
@@ -109,7 +110,7 @@ struct SyncQueue {
     closed: bool,
 }
 
-/// The thread that leads in a crowd.
+/// The state of the flusher thread.
 #[derive(Default, PartialEq, Eq)]
 enum FlusherState {
     #[default]
@@ -118,7 +119,7 @@ enum FlusherState {
     Leads,
 }
 
-/// Those who share a sync that has not begun.
+/// The group of waiters for a sync that has not started.
 #[derive(Default)]
 struct PendingSync {
     round: Arc<SyncOutcome>,
@@ -126,10 +127,10 @@ struct PendingSync {
     count: usize,
 }
 
-/// What those who share a sync see of it.
+/// The state that the waiters of one sync share.
 #[derive(Default)]
 struct SyncOutcome {
-    /// What its first is called for.
+    /// The signal to the first waiter.
     call: AtomicU8,
     ended: WriteGroup<()>,
 }
@@ -149,19 +150,19 @@ impl SyncQueue {
         }
     }
 
-    /// Whether a sync may begin, and need not wait for anybody.
+    /// Whether the next sync can start without delay.
     fn is_due(&self) -> bool {
         !self.is_led && self.expected.is_complete(self.next.count)
     }
 
-    /// Begins a sync for all who wait.
+    /// Starts a sync for all current waiters.
     fn begin(&mut self) -> RunningSync {
         self.is_led = true;
         self.expected.record_start(self.next.count);
         RunningSync { ours: std::mem::take(&mut self.next), begun: Instant::now() }
     }
 
-    /// The lead is free: the first of those who wait sees to it, if there is one.
+    /// Gives up leadership and signals the next group's first waiter, if there is one.
     fn free(&mut self, ended: &RunningSync) {
         self.expected.record_end(ended.ours.count, self.next.count, ended.begun.elapsed());
         self.is_led = false;
@@ -169,14 +170,14 @@ impl SyncQueue {
     }
 }
 
-/// Those whom a sync serves that has begun.
+/// The waiters and start time of a running sync.
 struct RunningSync {
     ours: PendingSync,
     begun: Instant,
 }
 
 impl PendingSync {
-    /// The caller waits too: returns the round, and whether it is the first there.
+    /// Adds the calling thread. Returns the shared state and whether it is the first waiter.
     fn join(&mut self) -> (Arc<SyncOutcome>, bool) {
         let is_first = self.first.is_none();
         self.first.get_or_insert_with(thread::current);
@@ -184,7 +185,7 @@ impl PendingSync {
         (Arc::clone(&self.round), is_first)
     }
 
-    /// Calls the first, if there is one.
+    /// Signals the first waiter, if there is one.
     fn call(&self, what: u8) {
         if let Some(first) = &self.first {
             self.round.call.store(what, Ordering::Release);
@@ -194,7 +195,7 @@ impl PendingSync {
 }
 
 impl SyncOutcome {
-    /// What the first is called for: it sleeps until then.
+    /// Blocks the first waiter until it is signaled, and returns the signal.
     fn called(&self) -> u8 {
         loop {
             match self.call.load(Ordering::Acquire) {
@@ -221,13 +222,13 @@ impl Watermark {
         self.durable.load(Ordering::Acquire)
     }
 
-    /// Everything up to `seq` is durable. Wakes nobody: whoever leads does that.
+    /// Advances the watermark to `seq`. The leader wakes the waiters.
     pub(crate) fn advance(&self, seq: u64) {
-        // Rises only: a successor repeats the sequence it took over.
+        // A successor may report a sequence number that is already durable.
         self.durable.fetch_max(seq, Ordering::AcqRel);
     }
 
-    /// Nothing will become durable any more.
+    /// Records that no further write will become durable.
     pub(crate) fn fail(&self, why: &str) {
         self.lock().failed.get_or_insert_with(|| why.to_owned());
     }
@@ -249,7 +250,7 @@ impl Watermark {
                 drop(queue);
                 self.share(&round, (is_first, is_free), sync)
             };
-            // A sync that failed was for others where this ticket is durable.
+            // A failure is irrelevant if this ticket became durable anyway.
             if let Err(e) = led
                 && self.durable() < ticket
             {
@@ -259,7 +260,7 @@ impl Watermark {
         Ok(())
     }
 
-    /// Waits for the sync of a round. Its first sees to it that somebody leads.
+    /// Waits for a group's sync. The first waiter leads it unless another thread does.
     fn share(
         &self,
         round: &Arc<SyncOutcome>,
@@ -287,7 +288,7 @@ impl Watermark {
         Ok(())
     }
 
-    /// Syncs for all who wait, hands the lead on and wakes them.
+    /// Runs a sync, hands off leadership and wakes the group.
     fn lead(&self, led: RunningSync, sync: &dyn Fn() -> Result<()>) -> Result<()> {
         let lead = SyncLeader { watermark: self, led };
         let result = sync();
@@ -295,7 +296,7 @@ impl Watermark {
         result
     }
 
-    /// In a crowd the helper leads next, else whoever comes.
+    /// Hands leadership to the flusher if there are many waiters, and otherwise to a waiter.
     fn hand_on(&self, ended: &RunningSync) {
         let mut queue = self.lock();
         if queue.next.count >= FLUSHER_WAITERS_MIN {
@@ -312,17 +313,17 @@ impl Watermark {
         queue.free(ended);
     }
 
-    /// Whether anybody waits for a sync that has not begun. Then it will begin soon.
+    /// Whether a thread is waiting for the next sync, which will therefore start soon.
     pub(crate) fn is_awaited(&self) -> bool {
         self.lock().next.count > 0
     }
 
-    /// Whether [`Self::run_flusher`] should run in a thread of its own.
+    /// Whether a thread should be started for [`Self::run_flusher`].
     pub(crate) fn needs_flusher(&self) -> bool {
         self.needs_flusher.load(Ordering::Relaxed)
     }
 
-    /// Leads in each crowd, until the log is closed.
+    /// The flusher thread: leads whenever there are many waiters, until the log is closed.
     pub(crate) fn run_flusher(&self, sync: &dyn Fn() -> Result<()>) {
         let mut queue = self.lock();
         queue.flusher = FlusherState::Idle;
@@ -349,7 +350,7 @@ impl Watermark {
         }
     }
 
-    /// What is known about `ticket`: durable, failed for good, or (None) neither.
+    /// The result for `ticket`, or `None` if it is still pending.
     fn outcome(&self, queue: &SyncQueue, ticket: u64) -> Option<Result<()>> {
         if self.durable() >= ticket {
             return Some(Ok(()));
@@ -441,7 +442,7 @@ impl Watermark {
         }
     }
 
-    /// The log is closed: waiters and callbacks that are not served by now never will be.
+    /// Closes the queue. Waiters and callbacks whose tickets are not durable fail.
     pub(crate) fn close(&self) {
         let mut queue = self.lock();
         queue.closed = true;
@@ -456,7 +457,7 @@ impl Watermark {
     }
 }
 
-/// The lead of a waiter. Once it is dropped another one leads, whatever became of this one.
+/// A waiter's leadership. Dropping it hands off, even after a panic.
 struct SyncLeader<'a> {
     watermark: &'a Watermark,
     led: RunningSync,
@@ -466,23 +467,23 @@ impl Drop for SyncLeader<'_> {
     fn drop(&mut self) {
         self.watermark.hand_on(&self.led);
         self.led.ours.round.ended.end(Ok(()));
-        // It may be somebody else, and sleep.
+        // The first waiter may be another thread, which is still parked.
         self.led.ours.call(WAKE);
     }
 }
 
-/// The lead of the helper. Once it is dropped, the helper or another one leads.
+/// The flusher's leadership for one sync. Dropping it keeps the lead or hands it to a waiter.
 struct FlusherLeader<'a> {
     watermark: &'a Watermark,
     led: RunningSync,
-    /// Whether the sync succeeded; None should it panic.
+    /// Whether the sync succeeded; `None` if it panicked.
     is_well: Option<bool>,
 }
 
 impl Drop for FlusherLeader<'_> {
     fn drop(&mut self) {
         let mut queue = self.watermark.lock();
-        // After an error each of those who wait finds out for itself.
+        // After an error, the waiters retry the sync themselves to get their own result.
         if self.is_well != Some(true) || queue.next.count < FEW {
             queue.flusher =
                 if self.is_well.is_some() { FlusherState::Idle } else { FlusherState::Missing };

@@ -1,23 +1,24 @@
-//! Rounds: many threads each bring one item, one of them writes for all, and all are woken at once.
+//! Group commit for writes: each thread adds one item, and one leader writes the whole group.
 //!
 //! ```text
-//!   a alone ─ leads ─▶ write(a) ─────────────╮
-//!   b, c, d come meanwhile, and wait         ▼ nobody leads
-//!   a again: all whom the round expects ─ leads ─▶ write(b, c, d, a) ─▶ one call wakes b, c and d
+//!   a arrives alone ─ leads ─▶ write(a) ─────╮
+//!   b, c and d arrive and wait               ▼ no leader
+//!   a returns and completes the group ─ leads ─▶ write(b, c, d, a) ─▶ wakes b, c and d at once
 //! ```
 //!
-//! Whoever comes while nobody writes leads the round at once, with all that waits: a thread that runs
-//! already, since on busy cores the disk would be idle until another one was woken. The first of a round
-//! stands by, and leads it if nobody else does.
+//! A thread that arrives when a group is due leads it immediately. That thread is already running,
+//! whereas waking another one on busy cores would leave the disk idle. The group's first thread
+//! stands by and leads if no other thread does.
 //!
-//! Those who were just woken often come back at once. If the next round began without them, the threads
-//! would split into two halves that wait for each other's writes. So a round expects them for a little
-//! while, as long as that pays: see [`CommitDelay`].
+//! Woken threads often return right away. If the next group started without them, the threads would
+//! split into two halves that wait for each other's writes. So a group waits briefly for them, as
+//! long as that pays off; see [`CommitDelay`].
 //!
-//! Above: `log::appender`, which says what a write is. Below: memory, at most one full round and the one
-//! that is written.
-//! INVARIANT: each round is written once, and one at a time. Everybody in it is told the same outcome,
-//! also where its leader panics.
+//! `log::appender` supplies the write. The queue holds at most one full group in addition to the
+//! one being written.
+//!
+//! INVARIANT: groups are written one at a time, once each. All members get the same outcome, even
+//! if the leader panics.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,7 @@ use prim::{Arc, Condvar, Mutex, MutexGuard, OnceLock, is_over, wait_until};
 
 use crate::error::{Error, Result};
 
-/// The primitives, so that a model checker can put its own in their place.
+/// Synchronization primitives, which loom replaces in model checks.
 #[cfg(not(loom))]
 mod prim {
     pub(super) use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
@@ -51,7 +52,7 @@ mod prim {
 mod prim {
     pub(super) use loom::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-    /// The time is over at any instant: loom knows none.
+    /// loom has no clock, so the wait may end at any point.
     pub(super) fn wait_until<'a, Q>(
         (mutex, _): (&'a Mutex<Q>, &Condvar),
         queue: MutexGuard<'a, Q>,
@@ -67,7 +68,7 @@ mod prim {
         false
     }
 
-    /// What the standard one promises of `set` and `wait`.
+    /// A model of the standard `OnceLock`'s `set` and `wait`.
     pub(super) struct OnceLock<T> {
         value: std::sync::OnceLock<T>,
         is_set: Mutex<bool>,
@@ -97,32 +98,32 @@ mod prim {
     }
 }
 
-/// What many threads have written together. `T` is what each brings, `V` what a written round is told.
+/// Collects items of type `T` into write groups. `V` is the result of writing a group.
 pub(crate) struct WriteQueue<T, V> {
-    /// Most that a round holds, unless its first item alone is more.
+    /// The size limit of a group. A single item may exceed it.
     max: u64,
     queue: Mutex<QueueState<T, V>>,
-    /// Wakes those who stand by when a round has ended.
+    /// Wakes the threads on standby when a write ends.
     turn: Condvar,
-    /// Wakes those who found the next round full.
+    /// Wakes the threads that found the next group full.
     room: Condvar,
 }
 
 struct QueueState<T, V> {
-    /// A round is being written.
+    /// A group is being written.
     is_led: bool,
-    /// What waits for the next one, in order.
+    /// The items of the next group, in order.
     items: Vec<T>,
     size: u64,
     next: Arc<WriteGroup<V>>,
-    /// How many stand by, and how many wait for room.
+    /// The number of threads on standby, and the number that found the next group full.
     standing_by: usize,
     outside: usize,
     crowd: CommitDelay,
 }
 
 impl<T, V> QueueState<T, V> {
-    /// Whether the next round need not wait for anybody.
+    /// Whether the next group can be written without delay.
     fn is_due(&self) -> bool {
         !self.is_led && self.crowd.is_complete(self.items.len())
     }
@@ -132,7 +133,7 @@ impl<T, V> QueueState<T, V> {
     }
 }
 
-/// A round, as those in it see it.
+/// The outcome that the members of a write group share.
 pub(crate) struct WriteGroup<V>(OnceLock<Result<V>>);
 
 impl<V> Default for WriteGroup<V> {
@@ -142,12 +143,12 @@ impl<V> Default for WriteGroup<V> {
 }
 
 impl<V> WriteGroup<V> {
-    /// Ends it, and wakes all who wait for that. Only once.
+    /// Sets the outcome and wakes all members. Later calls have no effect.
     pub(crate) fn end(&self, outcome: Result<V>) {
         let _ = self.0.set(outcome);
     }
 
-    /// Blocks until the round has ended.
+    /// Blocks until the outcome is set.
     pub(crate) fn outcome(&self) -> &Result<V> {
         self.0.wait()
     }
@@ -167,8 +168,8 @@ impl<T, V> WriteQueue<T, V> {
         Self { max, queue: Mutex::new(queue), turn: Condvar::new(), room: Condvar::new() }
     }
 
-    /// Brings an item of `size` to the next round, and writes that round if it is due. Returns the round,
-    /// and the item's place in it.
+    /// Adds an item to the next group, and writes the group if it is due. Returns the group and the
+    /// item's position in it.
     pub(crate) fn join(
         &self,
         (item, size): (T, u64),
@@ -196,7 +197,7 @@ impl<T, V> WriteQueue<T, V> {
         (round, place)
     }
 
-    /// Waits until somebody else leads `round`, or the caller has to.
+    /// Waits until another thread leads `group`, or the caller has to.
     fn stand_by<'a>(
         &'a self,
         mut queue: MutexGuard<'a, QueueState<T, V>>,
@@ -215,14 +216,14 @@ impl<T, V> WriteQueue<T, V> {
         queue
     }
 
-    /// Closes the next round for those who come, and begins it.
+    /// Closes the next group to new items and makes the caller its leader.
     fn begin(
         &self,
         mut queue: MutexGuard<'_, QueueState<T, V>>,
     ) -> (Vec<T>, GroupLeader<'_, T, V>) {
         queue.is_led = true;
         queue.size = 0;
-        // The next round is about as large.
+        // The next group is likely to be about as large.
         let room = Vec::with_capacity(queue.items.len());
         let items = std::mem::replace(&mut queue.items, room);
         let round = std::mem::take(&mut queue.next);
@@ -236,7 +237,7 @@ impl<T, V> WriteQueue<T, V> {
         (items, GroupLeader { rounds: self, round, size, begun, outcome: None })
     }
 
-    /// How many items wait for the next round.
+    /// The number of items in the next group.
     pub(crate) fn waiting(&self) -> usize {
         self.lock().items.len()
     }
@@ -250,7 +251,7 @@ fn wait<'a, Q>(changed: &Condvar, queue: MutexGuard<'a, Q>) -> MutexGuard<'a, Q>
     changed.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// The lead of a round. Once it is dropped the round has ended, whatever became of its leader.
+/// Leadership of a group. Dropping it completes the group, even after a panic.
 struct GroupLeader<'a, T, V> {
     rounds: &'a WriteQueue<T, V>,
     round: Arc<WriteGroup<V>>,
@@ -273,51 +274,51 @@ impl<T, V> Drop for GroupLeader<'_, T, V> {
         queue.crowd.record_end(self.size, waiting, self.begun.elapsed());
         let standing_by = queue.standing_by > 0;
         drop(queue);
-        // First, so that the disk never waits for the waking of the others.
+        // Hand off first, so that the disk does not idle while the members are woken.
         if standing_by {
             self.rounds.turn.notify_all();
         }
-        let panicked = || Err(Error::Poisoned { why: "the thread that wrote panicked".to_owned() });
+        let panicked = || Err(Error::Poisoned { why: "the writing thread panicked".to_owned() });
         self.round.end(self.outcome.take().unwrap_or_else(panicked));
     }
 }
 
-/// Whom the next round expects: those of the last one, who were just woken, and those who waited when it
-/// ended.
+/// Delays a group until the expected threads have joined: the members of the previous group, and
+/// those that were already waiting when it ended.
 ///
-/// They are expected for a quarter of the last write at most. Where the threads do something else between two
-/// commits that is in vain, and becomes rare.
+/// The delay is at most a quarter of the previous write's duration, or [`Self::LEAST`] if that is
+/// longer. It backs off exponentially if the threads do not return in time.
 pub(super) struct CommitDelay {
     expected: usize,
     pub(super) until: Instant,
-    /// How many of them waited already.
+    /// How many of the expected threads were already waiting.
     waited: usize,
-    /// Rounds in a row for which too few came, and rounds since the last one that expected anybody.
+    /// Consecutive delays that too few threads joined, and groups since the last delay.
     in_vain: u32,
     since: u32,
 }
 
 impl CommitDelay {
-    /// No thread sleeps for much less, whatever it asks for.
+    /// The shortest delay. The operating system does not sleep for much less anyway.
     const LEAST: Duration = Duration::from_micros(50);
-    /// One round in 64 still tries.
+    /// Limits the backoff, so that one group in 64 is still delayed.
     const IN_VAIN_MAX: u32 = 6;
 
     pub(super) fn new() -> Self {
         Self { expected: 0, until: Instant::now(), waited: 0, in_vain: 0, since: 0 }
     }
 
-    /// Whether a round of `size` need not wait for anybody.
+    /// Whether a group of `size` need not wait any longer.
     pub(super) fn is_complete(&self, size: usize) -> bool {
         size >= self.expected || is_over(self.until)
     }
 
-    /// The next round waits for nobody.
+    /// Cancels the delay of the next group.
     pub(super) const fn reset(&mut self) {
         self.expected = 0;
     }
 
-    /// A round of `size` has ended and `took` so long; `waiting` came meanwhile.
+    /// Records that a group of `size` ended after `took`, with `waiting` threads in the next one.
     pub(super) fn record_end(&mut self, size: usize, waiting: usize, took: Duration) {
         self.since += 1;
         if self.since < 1 << self.in_vain {
@@ -328,7 +329,7 @@ impl CommitDelay {
         self.until = Instant::now() + (took / 4).max(Self::LEAST);
     }
 
-    /// The next round begins with `size`.
+    /// Records that the next group starts with `size` members.
     pub(super) fn record_start(&mut self, size: usize) {
         if self.expected > 0 {
             let enough = (size - self.waited) * 2 >= self.expected - self.waited;
@@ -339,7 +340,7 @@ impl CommitDelay {
 
 impl<T, V> std::fmt::Debug for WriteQueue<T, V> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Rounds").field("waiting", &self.waiting()).finish_non_exhaustive()
+        f.debug_struct("WriteQueue").field("waiting", &self.waiting()).finish_non_exhaustive()
     }
 }
 

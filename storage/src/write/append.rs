@@ -1,6 +1,6 @@
-//! One batch: planned, written in its place, shown to readers. As a rule it is of one group's log.
+//! Writes one batch: plans it, appends it to the stream and publishes it to readers.
 //!
-//! Above: `log`. Below: `group`, which says what the batch means; `stream`, which writes it; `published`.
+//! `group` validates and encodes the batch, and `stream` writes it. Most batches affect one group.
 
 use std::{
     borrow::Cow,
@@ -30,23 +30,23 @@ use crate::{
     write::{Wal, Writer},
 };
 
-/// Most bytes of the State of all groups, and the marker behind it: a segment may be sixteen times as long.
+/// The size limit of all groups' State and its marker: a sixteenth of the largest segment.
 const STATE_LEN_MAX: u64 = 64 << 20;
 
-/// What a batch does to a group, and that group's log.
+/// A group's log and the operations that a batch applies to it.
 pub(crate) type GroupWrite<'a> = (&'a Arc<PublishedLog>, GroupOps<'a>);
 
 /// The length of a write and what it needs the space for.
 pub(super) type SpaceRequest = (WriteLen, SpaceClass);
 
-/// A share of a group that lives before and after the batch.
+/// A write that neither creates nor removes the group.
 pub(crate) fn group_write<'a>(log: &'a Arc<PublishedLog>, ops: &'a [Op<'a>]) -> GroupWrite<'a> {
     (log, GroupOps { number: log.number, created: None, ops, is_destroyed: false })
 }
 
 impl Wal {
-    /// Writes one batch to a group's log; returns its sequence. `wait` says whether it may wait for a sync, a
-    /// rotation, or the lane.
+    /// Writes a batch to one group and returns its sequence number. `wait` allows blocking on a
+    /// sync or a rotation.
     pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: bool) -> Result<u64> {
         let (share, max) = (group_write(log, ops), self.options.batch_max);
         let check = |writer: &Writer| writer.stream.check_poison();
@@ -56,7 +56,7 @@ impl Wal {
         })
     }
 
-    /// Writes one batch of several groups, which counts for all of them or for none.
+    /// Writes one atomic batch for several groups.
     pub(crate) fn write_groups(&self, shares: &[GroupWrite<'_>], wait: bool) -> Result<u64> {
         let parts: Vec<GroupOps<'_>> = shares.iter().map(|(_, part)| *part).collect();
         let check = |writer: &Writer| writer.stream.check_poison();
@@ -66,8 +66,9 @@ impl Wal {
         })
     }
 
-    /// Writes a batch of `entries` of one term, which get the next indexes, unless the log is in a later
-    /// term or its handle is gone. Returns its sequence. Any thread may call it, beside the log's owner.
+    /// Assigns the next indexes to `entries`, which have one term, and writes them. Returns the
+    /// sequence number. Fails if the log is in a later term or its handle was dropped. Any thread
+    /// may call this concurrently with the log's owner.
     pub(crate) fn write_next(
         &self,
         (log, owner): (&Arc<PublishedLog>, &Weak<()>),
@@ -98,7 +99,7 @@ impl Wal {
         })
     }
 
-    /// Writes what `plan` makes of the newest versions of the logs that have a share, while `check` allows it.
+    /// Writes the batch that `plan` builds from the groups' current versions, unless `check` fails.
     fn write_planned(
         &self,
         shares: &[GroupWrite<'_>],
@@ -106,14 +107,14 @@ impl Wal {
         check: impl Fn(&Writer) -> Result<()>,
         mut plan: impl FnMut() -> Result<PlannedBatch>,
     ) -> Result<u64> {
-        // Without a keeper nobody would make room meanwhile.
+        // Without a background worker, no other thread would make room.
         let wait = wait || !self.options.background;
-        // Encoded and summed up while others write and sync. Whether it fits is decided below.
+        // Encode and checksum outside the writer lock. The plan is validated below.
         let mut planned = plan();
         let writer = self.with_room(wait, |writer| {
             check(writer)?;
             if !planned.as_ref().is_ok_and(|draft| is_newest(shares, draft)) {
-                // Somebody else has written meanwhile.
+                // Another thread has written to one of the groups since.
                 planned = plan();
             }
             let Ok(draft) = &mut planned else { return Ok(None) };
@@ -130,7 +131,7 @@ impl Wal {
             Ok(Some((WriteLen { batch, marker }, draft.space_class)))
         })?;
         let draft = planned?;
-        let mut writer = writer.expect("there is room for what was planned");
+        let mut writer = writer.expect("a valid plan has been given room");
         match self.put(&mut writer, shares, draft) {
             Ok((seq, gone)) => {
                 drop(writer);
@@ -140,9 +141,9 @@ impl Wal {
             Err(e) => {
                 let left = writer.stream.active().id();
                 drop(writer);
-                // The log goes on in a successor if it can; this batch's fate is unknown either way.
+                // Try to continue in a new segment. The batch may or may not survive a crash.
                 if wait && let Err(next) = self.rotate_if_active(left, SpaceClass::Reclaim) {
-                    tracing::warn!(error = %next, "no successor after a failed write yet");
+                    tracing::warn!(error = %next, "failed to rotate after a write error");
                 }
                 Err(e)
             }
@@ -169,19 +170,19 @@ impl Wal {
         let len = writer.state_len.saturating_add_signed(draft.growth);
         if writer.groups.is_multi_group() && len > STATE_LEN_MAX.min(self.options.segment_size / 2)
         {
-            let what =
-                "the state of all groups would take more than half a segment, or than 64 MiB";
+            let what = "the combined metadata of all groups would exceed half a segment or 64 MiB";
             return Err(Error::Options { what });
         }
         let adds_groups = shares.iter().any(|(_, part)| part.created.is_some());
         self.reserve_state(writer, len, adds_groups)
     }
 
-    /// Locks the writer, with room for a batch. With the writer locked `look` says what the batch needs, and once
-    /// more after each wait: others may have written. None where it wants no room any more.
+    /// Returns the locked writer once there is room for a batch. `request` reports the space that
+    /// the batch needs, or `None` to cancel. It runs under the lock, and again after each wait,
+    /// because other threads may have written meanwhile.
     ///
     /// # Errors
-    /// Those of `look`; `WouldBlock` where it may not `wait`; `Full`, `Io`, `Poisoned`.
+    /// Those of `request`; `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
     #[inline(always)]
     pub(super) fn with_room(
         &self,
@@ -237,7 +238,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns the sequence of the batch, and what memory no longer keeps: to be dropped with no lock held.
+    /// Appends and publishes a batch. Returns its sequence number and any batch evicted from the
+    /// cache, which the caller drops after releasing the lock.
     fn put(
         &self,
         writer: &mut Writer,
@@ -249,12 +251,12 @@ impl Wal {
         if writer.groups.is_multi_group() {
             let seq = writer.stream.offsets().seq() + 1;
             let effects = std::iter::once(&effect).chain(&others);
-            // Their sections stand in this order.
+            // The batch's sections are in the same order.
             let mut parts = shares.iter().zip(effects).peekable();
             relink(bytes.prefix_mut(), |number| {
                 while parts.next_if(|((log, _), _)| log.number != number).is_some() {}
-                match parts.peek().expect("a section of a group that has a share").1.before {
-                    // It writes its first.
+                match parts.peek().expect("every section belongs to a written group").1.before {
+                    // This is the group's first batch.
                     0 => 0,
                     wrote => seq_distance(seq, wrote),
                 }
@@ -262,7 +264,7 @@ impl Wal {
         }
         let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, vow)?;
         writer.state_len = writer.state_len.saturating_add_signed(growth);
-        let (first, rest) = shares.split_first().expect("a batch is of one group at least");
+        let (first, rest) = shares.split_first().expect("a batch has at least one group");
         let before = writer.log_before(first);
         let mut replaced = ReplacedVersions::one(first.0.number, Arc::clone(&before));
         rest.iter().for_each(|share| replaced.and(share.0.number, writer.log_before(share)));
@@ -276,7 +278,7 @@ impl Wal {
             writer.groups.record_marker(seq);
         }
         let may_free = writer.retention.unproven() == Some(seq) && !writer.groups.is_multi_group();
-        // While syncs bring much, no spare is in the making.
+        // While syncs are large, the next file is not preallocated.
         let has_spare = writer.file_pool.is_ready() || writer.stream.has_large_syncs();
         let at = writer.stream.offsets().end();
         if writer.tasks.record_write(at, has_spare) || may_free {
@@ -290,13 +292,13 @@ impl Wal {
     }
 }
 
-/// Whether the groups are as they were when the batch was planned.
+/// Whether none of the groups has changed since the batch was planned.
 fn is_newest(shares: &[GroupWrite<'_>], draft: &PlannedBatch) -> bool {
     shares.iter().zip(draft.effects()).all(|((log, _), effect)| log.seq() == effect.before)
 }
 
 impl Writer {
-    /// Makes the marker behind a batch, if one is due, where there are many groups.
+    /// In a multi-group directory, builds the marker that follows a batch, if one is due.
     fn vow(&mut self, shares: &[GroupWrite<'_>], draft: &mut PlannedBatch) {
         let reach = self.stream.offsets();
         let (seq, is_far) = (reach.seq() + 1, self.groups.is_marker_due(reach.end()));
@@ -310,24 +312,24 @@ impl Writer {
         }
     }
 
-    /// The log of a group before a batch.
+    /// A group's version before the batch.
     #[inline(always)]
     fn log_before(&self, (log, part): &GroupWrite<'_>) -> Arc<Version> {
         if let Some(NewGroup { first, .. }) = part.created {
-            // Another segment may have been written when it was made.
+            // A rotation may have happened since the new group's log was constructed.
             log.publish(Arc::new(Version::empty(first, Arc::clone(self.stream.active()))));
         }
         self.current_version(log)
     }
 
-    /// The newest version of a log, which knows the newest segment.
+    /// The newest version of a log, advanced to the active segment.
     #[inline(always)]
     pub(super) fn current_version(&self, log: &PublishedLog) -> Arc<Version> {
         let version = log.version();
         if version.is_active(self.stream.active()) { version } else { self.move_on(log, &version) }
     }
 
-    /// A group that wrote last before a rotation goes on in the newest segment.
+    /// Advances a group that has not written since a rotation to the active segment.
     #[cold]
     fn move_on(&self, log: &PublishedLog, version: &Version) -> Arc<Version> {
         let next = Arc::new(version.in_successor(self.stream.active()));
@@ -335,15 +337,15 @@ impl Writer {
         next
     }
 
-    /// Has so many groups, from this number on, find the newest segment. Returns the number to go on with.
+    /// Advances up to `count` groups, starting at `from`. Returns the next group's number, if any.
     pub(super) fn advance_groups(&self, from: GroupNumber, count: usize) -> Option<GroupNumber> {
         let mut logs = self.groups.logs_from(from);
         logs.by_ref().take(count).for_each(|log| drop(self.current_version(log)));
         logs.next().map(|log| log.number)
     }
 
-    /// A batch stands in its place, of this sequence and offset: shows readers the log after it.
-    // As for `Version::foresee`.
+    /// Publishes a group's version after the batch that was written with `seq` at `offset`.
+    // Inlined because it is on the hot path of every append.
     #[inline(always)]
     fn take_effect(
         &mut self,

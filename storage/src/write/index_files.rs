@@ -47,14 +47,14 @@ impl Wal {
         }
     }
 
-    /// What the index file of a segment says of its state.
+    /// Flags `identity` as damaged if the segment is known to have faulty entries.
     fn stated(&self, identity: SegmentIdentity) -> SegmentIdentity {
         if self.group0.faulty.is_marked(identity.id) { identity.damaged() } else { identity }
     }
 
-    /// The index file of a sealed segment, with what is known of its state now.
+    /// Re-encodes the index file of a sealed segment with its current damage flag.
     fn index_again(&self, segment: &Segment) -> Option<Vec<u8>> {
-        // What the file states may be of a damaged segment already.
+        // The existing file may already be flagged.
         let identity = self.stated(SegmentIdentity::of(&segment.header, segment.sealed()?));
         if segment.header.groups {
             return read_with_identity(&*self.fs, segment.id(), &identity);
@@ -63,8 +63,8 @@ impl Wal {
         Some(encode_index(&identity, &summary))
     }
 
-    /// Has the index files of segments with bad payloads say so, so that the next open finds them again.
-    /// It also finds out whether they were refilled: here the segments stay marked.
+    /// Flags the index files of segments with damaged payloads, so that the next open scans those
+    /// segments. The flag stays after a refill; that open finds out which entries are still faulty.
     pub(crate) fn mark_damaged(&self) {
         let unwritten = self.group0.faulty.unwritten_marks();
         if unwritten.is_empty() {
@@ -74,10 +74,10 @@ impl Wal {
             let (id, is_scanned) = (segment.id(), self.group0.faulty.is_marked(segment.id()));
             if let Some(index) = self.index_again(segment) {
                 self.write_index(id, &index);
-                // DURABILITY: else a power cut may bring back the old file, and with it the belief that
-                // the segment is whole.
+                // DURABILITY: otherwise a power cut could restore the old index file, which
+                // describes the segment as intact.
                 if let Err(e) = self.fs.sync_dir(Dir::Root) {
-                    tracing::warn!(segment = id, error = %e, "a power cut may hide damage for now");
+                    tracing::warn!(segment = id, error = %e, "failed to sync a damage flag; retrying");
                     continue;
                 }
             }
@@ -91,14 +91,14 @@ impl Wal {
             let _ = self.fs.unlink(Dir::Tmp, &name);
             let file = self.fs.create(Dir::Tmp, &name)?;
             write_full(&*file, bytes, 0)?;
-            // DURABILITY: no sync of file or directory is needed for correctness: an index that is
-            // torn or missing is made again from the segment. This one spares the next open a scan.
+            // DURABILITY: not needed for correctness, because a torn or missing index is rebuilt
+            // from the segment. The sync saves the next open that scan.
             file.sync()?;
             self.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
         })();
         if let Err(e) = written {
             let _ = self.fs.unlink(Dir::Tmp, &name);
-            tracing::debug!(segment = id, error = %e, "no index file");
+            tracing::debug!(segment = id, error = %e, "failed to write an index file");
         }
     }
 }

@@ -1,18 +1,19 @@
-//! Writes a log: joins the stream of batches with what they mean, and shows both to readers.
+//! The write path: connects the batch stream to the groups' state and publishes it to readers.
 //!
 //! ```text
-//!   Log ──ops──▶ put ──one pwrite──▶ stream ──▶ published: a new Version
-//!                 │                     │
-//!                 ╰─ no room: successor ╰─ sync: one fdatasync ──▶ durable watermark
+//!   Log ──ops──▶ append ──one pwrite──▶ stream ──▶ publish a new Version
+//!                  │                      │
+//!                  ╰─ no room: successor  ╰─ sync: one fdatasync ──▶ durable watermark
 //! ```
 //!
-//! Above: `log`, which owns the one writer. Below: `stream`, `group`, `read::published`.
-//! `put`, `sync` and `successor` are one flow each. The threads `worker` and `scrub` only call them.
+//! `append`, `sync` and `successor` implement the three main flows. `log` calls them, and so does
+//! the background `worker`.
 //!
-//! INVARIANT (lock order): reclaiming, then lane, then writer, then recent or published. No fdatasync of batches
-//! happens with the writer locked. What a sync covers is read before the call.
-//! INVARIANT: after a failed write or sync the active segment takes no byte more; the log goes on in a
-//! successor that holds again all that was not proven durable, or it stops.
+//! INVARIANT (lock order): `reclaiming`, `sync_lock`, `writer`, then the batch cache or a published
+//! log. Batches are synced outside the writer lock, except during a rotation. A sync's coverage is
+//! captured before it starts.
+//! INVARIANT: after a failed write or sync, the active segment is never written again. The log
+//! continues in a successor with a copy of all data not proven durable, or it is poisoned.
 
 pub(crate) mod append;
 mod delete;
@@ -55,7 +56,7 @@ use crate::{
     },
 };
 
-/// What belongs to the one who writes.
+/// The state that the writer lock protects.
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) stream: Stream,
@@ -70,7 +71,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// The file of a trimmed segment that may be written over now.
+    /// Takes a trimmed segment's file that may be overwritten now.
     pub(crate) fn take_recyclable(&mut self) -> Option<TrimmedFile> {
         self.file_pool.take_recyclable(self.stream.active().id())
     }
@@ -87,23 +88,23 @@ pub(crate) struct Wal {
     reclaiming: Mutex<()>,
     sync_lock: Mutex<()>,
     writer: Mutex<Writer>,
-    /// What all groups share in memory.
+    /// The caches and other read state that all groups share.
     pub(crate) read_shared: Arc<ReadShared>,
-    /// The log that every directory has.
+    /// The default log, which every directory has.
     pub(crate) group0: Arc<PublishedLog>,
     pub(crate) watermark: Watermark,
     pub(crate) wake: Wake,
     pub(crate) scrub_wake: Wake,
     pub(crate) flusher: Once,
-    /// Whoever has a share in it keeps all files: see [`Wal::hold`].
+    /// Files are not deleted while a clone of this exists; see [`Wal::hold`].
     holds: Arc<()>,
 }
 
-/// The sync lane: held during each fdatasync and each rotation.
+/// The sync lock, held during each fdatasync of batches and each rotation.
 pub(crate) struct SyncGuard<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
 
 impl Wal {
-    /// A directory whose writer stands where `stream` does, with the logs that `roster` has there.
+    /// Assembles the engine from a recovered stream and its groups.
     pub(crate) fn new(
         (fs, options): (Arc<dyn Fs>, Options),
         log_id: LogId,
@@ -159,9 +160,9 @@ impl Wal {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// While the result lives, no segment and no snapshot goes that is there now.
+    /// Defers the deletion of segments and snapshots until the result is dropped.
     pub(crate) fn hold(&self) -> Arc<()> {
-        // Whoever removes segments has the writer, and the newest snapshot stays in any case.
+        // Segments are deleted under the writer lock, and the newest snapshot is never deleted.
         let _writer = self.writer();
         Arc::clone(&self.holds)
     }
@@ -190,7 +191,7 @@ impl Wal {
         }
     }
 
-    /// Where the log is, for messages.
+    /// The directory's path, for messages.
     pub(crate) fn root(&self) -> PathBuf {
         self.fs.root().to_path_buf()
     }

@@ -14,16 +14,16 @@ use crate::{
     write::{Wal, worker::report},
 };
 
-/// Where at least so many zeros are due, the worker writes so many at once and waits for the disk: a sync
-/// of batches can meet as many.
+/// With a backlog of at least this many bytes, the worker zero-fills and syncs this much at a time.
+/// A sync of batches may have to wait for one such step.
 const FILL_LEN: u64 = 256 << 10;
-/// Above this backlog the worker writes [`FILL_LEN_MAX`] at once: else a fast writer would need the spare
-/// before it is whole.
+/// From this backlog on, the step is [`FILL_LEN_MAX`], so that the file is complete before a fast
+/// writer needs it.
 const FAR_AHEAD_LEN: u64 = 8 << 20;
 const FILL_LEN_MAX: u64 = 1 << 20;
 
-/// How many zeros come next where `due` of them are, and whether the worker waits for the disk then.
-/// A writer that comes back from a pause, being `idle`, should not meet the longest rounds.
+/// The next zero-fill step for a backlog of `due` bytes, and whether to sync after it. An `idle`
+/// log avoids the largest step, so that a writer that resumes is not delayed by it.
 const fn fill_amount(due: u64, idle: bool) -> (u64, bool) {
     if due < FILL_LEN {
         (FILL_STEP, false)
@@ -66,21 +66,21 @@ impl Wal {
             if from >= size.min(offset + ahead) || self.wake.is_stopped() {
                 return Ok(());
             }
-            // Where much was written already, few syncs that take much along.
+            // Steps grow with the segment, so that fewer syncs have to flush zeros.
             segment.fill_step(size, (ahead / 4).max(FILL_STEP))?;
-            // DURABILITY: a hint: the next sync of batches has less to do for what is begun now.
+            // DURABILITY: only a hint that shortens the next sync of batches.
             segment.file.write_back(from, segment.preallocated_len() - from);
         }
     }
 
-    /// Makes the next spare of a trimmed file, as soon as there is one: nothing of it need be filled.
+    /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
     fn recycle_trimmed(&self, partial: &mut Option<BlankFile>) -> Result<()> {
         let newest = {
             let writer = self.writer();
             writer.file_pool.wants_sync(writer.stream.active().id())
         };
         if let Some(newest) = newest {
-            // DURABILITY: the loss of the old names, before anybody writes over the files.
+            // DURABILITY: the removal of the old names, before the files are overwritten.
             if self.options.omit_sync != Some(SyncPoint::LostName) {
                 self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
             }
@@ -94,7 +94,7 @@ impl Wal {
             return Ok(());
         };
         if let Some(half) = partial.take() {
-            // DURABILITY: none needed: nobody relies on a name in tmp/.
+            // DURABILITY: no sync: nothing relies on a name in tmp/.
             let _ = self.fs.unlink(Dir::Tmp, &half.name);
         }
         if let Err(e) = spare.read_page_checksums(&*self.fs, |read| self.may_read_on(read)) {
@@ -109,8 +109,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Reads what stands behind the end of the active segment, where its file was used before and nobody
-    /// has read it yet.
+    /// Computes the checksums of the stale pages after the write offset, if the active segment is a
+    /// recycled file that has not been read yet.
     fn sum_active(&self) -> Result<()> {
         let (segment, end) = {
             let stream = &self.writer().stream;
@@ -119,7 +119,7 @@ impl Wal {
         if !segment.header.recycled || segment.page_checksums.get().is_some() {
             return Ok(());
         }
-        // Meanwhile the writer goes on. What it writes over counts for no later mark.
+        // The writer continues meanwhile. End marks never cover the pages that it overwrites.
         let from = untouched_from(end);
         let read = segment.file.len();
         let read = read.and_then(|len| {
@@ -131,9 +131,9 @@ impl Wal {
                 Ok(())
             }
             Err(e) => {
-                // The next open would fail there.
+                // The next open would fail on the same unreadable page.
                 let e = Error::io("read", &segment.path, e);
-                tracing::error!(error = %e, "the log goes on in another file");
+                tracing::error!(error = %e, "failed to read the active segment; rotating");
                 {
                     let mut writer = self.writer();
                     if writer.stream.active().id() != segment.id() {
@@ -146,7 +146,7 @@ impl Wal {
         }
     }
 
-    /// Whether the worker goes on reading an old file. Other work does not wait for that.
+    /// Runs urgent tasks during a long read. Returns false if the worker should stop.
     fn may_read_on(&self, read: u64) -> bool {
         if read % (4 << 20) < 256 << 10 {
             report("unblock try_write", self.unblock_writers());
@@ -155,10 +155,10 @@ impl Wal {
         !self.wake.is_stopped()
     }
 
-    /// Makes the file that the next rotation will use, in step with the writer: begun when three
-    /// eighths of the segment are used, complete at seven, or as soon as the writer pauses. Whatever
-    /// is on its way to the disk holds up the writer's next sync, so each step is small, and handed
-    /// to the disk at once.
+    /// Zero-fills the file for the next rotation in step with the writer. It starts when three
+    /// eighths of the active segment are used, and finishes at seven eighths or when the log is
+    /// idle. Dirty pages delay the writer's next sync, so each step is small and is written back
+    /// immediately.
     fn prepare_next_file(&self, partial: &mut Option<BlankFile>, idle: bool) -> Result<()> {
         let Some(due) = self.next_file_due(idle) else { return Ok(()) };
         let mut half = match partial.take() {
@@ -171,8 +171,8 @@ impl Wal {
             let to = len.min(half.len + step);
             let filled = fill(&*half.file, half.len, to).and_then(|()| {
                 half.file.write_back(half.len, to - half.len);
-                // DURABILITY: for speed only: the zeros are on disk before batches replace them, and
-                // no sync of batches waits behind more than one round.
+                // DURABILITY: for performance only: the zeros reach the disk before batches replace
+                // them, and a sync of batches waits for at most one step.
                 if is_late || to == len { half.file.sync() } else { Ok(()) }
             });
             if let Err(e) = filled {
@@ -190,11 +190,11 @@ impl Wal {
         Ok(())
     }
 
-    /// How much of a spare should be made by now; None where none is needed yet.
+    /// How much of the next file should be zero-filled by now, or `None` if no work is due.
     fn next_file_due(&self, idle: bool) -> Option<u64> {
         let writer = self.writer();
         let size = self.options.segment_size;
-        // A segment that is hardly used needs no successor yet.
+        // A mostly empty segment needs no successor yet.
         let room = size - self.options.reserve();
         let used = writer
             .stream
@@ -208,10 +208,10 @@ impl Wal {
         Some(if idle { size } else { (2 * used * size / room).min(size) })
     }
 
-    /// An empty file in `tmp/` that will be a spare.
+    /// Creates and allocates the file for the next segment in `tmp/`.
     fn begin_next_file(&self) -> Result<BlankFile> {
         let name = format!("spare-{}", segment_name(self.writer().stream.active().id() + 1));
-        // DURABILITY: names in tmp/ need no directory sync; the next open removes what is left there.
+        // DURABILITY: no directory sync: the next open cleans up leftovers in tmp/.
         let blank = BlankFile::create(&*self.fs, name)?;
         blank.file.allocate(self.options.segment_size).map_err(|e| {
             let _ = self.fs.unlink(Dir::Tmp, &blank.name);

@@ -1,8 +1,9 @@
-//! Damaged files keep a name in `quarantine/`, so that the engine may let go of them.
+//! Preserves damaged segments in `quarantine/`, so that the engine can delete them from the log.
 //!
-//! Above: `open::commit`; `carry`, which gives entries up. Below: the `Fs`.
-//! INVARIANT: that name is durable before State says that a group is corrupt. From then on nothing else keeps the
-//! file.
+//! Used by `open::commit`, and by `rewrite` before it abandons unreadable entries.
+//!
+//! INVARIANT: the quarantined file is durable before State records a group as corrupt, because the
+//! original can be deleted from then on.
 
 use std::{
     collections::BTreeSet,
@@ -16,17 +17,17 @@ use crate::{
     segment::header::BATCHES_OFFSET,
 };
 
-/// Files of one name that are kept.
+/// The limit on quarantined files with the same segment name.
 const MAX: u32 = 1000;
-/// Bytes that are copied at once.
+/// The size of each read while copying.
 const CHUNK: usize = 1 << 20;
-/// And where the disk fails.
+/// The size of each read when retrying a chunk that failed.
 const PAGE: usize = 4096;
 
-/// Gives each of these segments a second name, or makes a copy where files have but one.
+/// Hard-links each segment into `quarantine/`, or copies it if linking fails.
 ///
 /// # Errors
-/// `Io`, `Full`: nothing was changed but in `quarantine/` and `tmp/`.
+/// `Io`, `Full`: nothing was changed outside `quarantine/` and `tmp/`.
 pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -> Result<()> {
     if segments.is_empty() {
         return Ok(());
@@ -36,9 +37,9 @@ pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -
     for &id in segments {
         let name = segment_name(id);
         keep_one(fs, &name)
-            .map_err(|e| Error::io("keep a damaged file in", dir().join(&name), e))?;
+            .map_err(|e| Error::io("quarantine a segment as", dir().join(&name), e))?;
     }
-    // DURABILITY: the names, before a segment says that groups are corrupt and lets the files go.
+    // DURABILITY: the new names, before State records the corruption and releases the originals.
     fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", dir(), e))
 }
 
@@ -51,7 +52,7 @@ fn keep_one(fs: &dyn Fs, name: &str) -> io::Result<()> {
                     .link((Dir::Root, name), (Dir::Quarantine, &kept))
                     .or_else(|_| copy(fs, name, &kept));
             }
-            // An open that was cut off has done it.
+            // An interrupted open has already quarantined this file.
             Ok(_) if front(fs, Dir::Quarantine, &kept)? == front(fs, Dir::Root, name)? => {
                 return Ok(());
             }
@@ -62,7 +63,7 @@ fn keep_one(fs: &dyn Fs, name: &str) -> io::Result<()> {
     Err(ErrorKind::AlreadyExists.into())
 }
 
-/// Headers, whose salt no other file has.
+/// Reads the segment headers, whose random salt identifies the file.
 fn front(fs: &dyn Fs, dir: Dir, name: &str) -> io::Result<Vec<u8>> {
     let mut front = vec![0; usize::try_from(BATCHES_OFFSET).unwrap_or_default()];
     let read = read_full(&*fs.open(dir, name, Access::Read)?, &mut front, 0)?;
@@ -70,7 +71,7 @@ fn front(fs: &dyn Fs, dir: Dir, name: &str) -> io::Result<Vec<u8>> {
     Ok(front)
 }
 
-/// Copies a file, for a folder on another disk or a disk where files have one name.
+/// Copies a file, if `quarantine/` is on another disk or the file system has no hard links.
 fn copy(fs: &dyn Fs, name: &str, kept: &str) -> io::Result<()> {
     let part = format!("{kept}.part");
     match fs.unlink(Dir::Quarantine, &part) {
@@ -93,7 +94,7 @@ fn copy_bytes(fs: &dyn Fs, name: &str, part: &str) -> io::Result<()> {
     while at < len {
         let piece = usize::try_from(len - at).unwrap_or(CHUNK).min(CHUNK);
         if read_full(&*from, &mut buf[..piece], at).is_err() {
-            // What the disk cannot give reads as zeros.
+            // Unreadable pages are copied as zeros.
             for (page, into) in (at..).step_by(PAGE).zip(buf[..piece].chunks_mut(PAGE)) {
                 into.fill(0);
                 let _ = read_full(&*from, into, page);
@@ -102,7 +103,7 @@ fn copy_bytes(fs: &dyn Fs, name: &str, part: &str) -> io::Result<()> {
         write_full(&*to, &buf[..piece], at)?;
         at += piece as u64;
     }
-    // DURABILITY: the bytes, before they have the name that says so.
+    // DURABILITY: the contents, before the copy gets its final name.
     to.sync()
 }
 
@@ -121,7 +122,7 @@ mod tests {
             quarantine_segments(&fs, &[7].into()).expect("keeps it");
             assert_eq!(fs.names(Dir::Quarantine).len(), count, "once is enough");
         }
-        // Another file of this name, on a disk where files have one.
+        // A different file with the same name, and a link call that fails.
         let other = vec![9; 9000];
         fs.unlink(Dir::Root, &segment_name(7)).expect("removes");
         fs.write_file(Dir::Root, &segment_name(7), &other);

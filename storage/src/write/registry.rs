@@ -1,13 +1,12 @@
-//! The groups of a directory, as the writer knows them: who lives, and who wrote since the last marker.
+//! The writer's registry of groups: which ones exist, and which have written since the last marker.
 //!
 //! ```text
-//!   key ──▶ number ──▶ log: its newest version says when the group wrote last
+//!   key ──▶ number ──▶ log, whose newest version has the group's last sequence number
 //!                        ╰─▶ links in batches, lists in markers, rows in State
 //! ```
 //!
-//! A single log is group 0 alone. It has no number for another one, and says nothing of itself.
-//!
-//! Above: `write`, whose lock guards it. Below: `read::published`, the codec of groups.
+//! A single log consists of group 0 only, and its files contain no group metadata. The writer lock
+//! protects the registry.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,34 +30,34 @@ use crate::{
     segment::Segment,
 };
 
-/// Held by the handle of a log: while it lives, nobody else gets one.
+/// Held by a log's handle. No second handle can be acquired while it exists.
 pub(crate) type HandleToken = Arc<()>;
 
-/// A group that lives.
+/// An existing group.
 #[derive(Debug)]
 pub(crate) struct RegisteredGroup {
     pub(crate) key: u64,
     pub(crate) log: Arc<PublishedLog>,
-    /// Why nobody gets its handle, if it is corrupt.
+    /// The corruption that prevents opening the group, if any.
     pub(crate) corruption: Option<GroupCorruption>,
     owner: Weak<()>,
 }
 
-/// All groups that live.
+/// All existing groups.
 #[derive(Debug)]
 pub(crate) struct GroupRegistry {
-    /// In the order of their numbers. Group 0 is always there.
+    /// The groups by number. Group 0 always exists.
     living: BTreeMap<GroupNumber, RegisteredGroup>,
-    /// Those that were added.
+    /// The numbers of the added groups, by key.
     keys: BTreeMap<u64, GroupNumber>,
-    /// The number that the next one gets; None where there is a single log.
+    /// The next group number, or `None` for a single log.
     next: Option<GroupNumber>,
-    /// Files before this segment may go, as the newest State says and its marker.
+    /// The oldest segment that is still needed, as recorded in the newest State and its marker.
     oldest: SegmentId,
     /// Sequence of the last marker, and the groups that wrote since.
     marker: u64,
     wrote: Vec<GroupNumber>,
-    /// Where the next batch behind that marker began.
+    /// The offset of the first batch after that marker.
     marked_at: Option<u64>,
 }
 
@@ -76,12 +75,12 @@ impl GroupRegistry {
         Self { living, keys, next, oldest, marker: 0, wrote: Vec::new(), marked_at: None }
     }
 
-    /// Whether batches say whose they are.
+    /// Whether the directory uses the multi-group format.
     pub(crate) const fn is_multi_group(&self) -> bool {
         self.next.is_some()
     }
 
-    /// Says whether the next segment is one of many groups.
+    /// Sets whether the next segment uses the multi-group format.
     pub(super) const fn enable_groups(&mut self, many: bool) {
         self.next = if many { Some(1) } else { None };
     }
@@ -91,7 +90,7 @@ impl GroupRegistry {
         u32::try_from(self.living.len()).unwrap_or(u32::MAX)
     }
 
-    /// The log that every directory has.
+    /// The default log, which every directory has.
     pub(super) fn group0(&self) -> &Arc<PublishedLog> {
         &self.living[&0].log
     }
@@ -106,7 +105,7 @@ impl GroupRegistry {
         self.living.values()
     }
 
-    /// Why nobody gets the handle of a group, if it is corrupt. `chain` are the files in use under `root`.
+    /// Describes a group's corruption, if any. `chain` holds the segments in use under `root`.
     pub(crate) fn damage(
         &self,
         number: GroupNumber,
@@ -131,7 +130,7 @@ impl GroupRegistry {
         Some(Damage { file, offset, indexes, reason, evidence, group, is_unattributed: is_untold })
     }
 
-    /// The log of a group that lives.
+    /// The log of an existing group.
     pub(crate) fn log(&self, number: GroupNumber) -> Option<&Arc<PublishedLog>> {
         self.living.get(&number).map(|living| &living.log)
     }
@@ -149,7 +148,7 @@ impl GroupRegistry {
         self.keys.get(&key).copied()
     }
 
-    /// A handle on a group that lives. None while somebody has one.
+    /// Acquires a group's handle. `None` if the group does not exist or its handle is in use.
     pub(crate) fn acquire(
         &mut self,
         number: GroupNumber,
@@ -163,14 +162,15 @@ impl GroupRegistry {
         Some((Arc::clone(&living.log), owner))
     }
 
-    /// Numbers for so many groups that are to be created, the first of them. None where there are no more.
+    /// Allocates `count` consecutive group numbers and returns the first, or `None` if exhausted.
     pub(crate) fn allocate_numbers(&mut self, count: usize) -> Option<GroupNumber> {
         let first = self.next?;
         self.next = Some(first.checked_add(GroupNumber::try_from(count).ok()?)?);
         Some(first)
     }
 
-    /// The marker behind the batch of this sequence; `batch` is what that does, unless it was there before.
+    /// Encodes the marker after batch `seq`. `batch` holds that batch's changes if they have not
+    /// been applied yet, and is empty otherwise.
     pub(super) fn marker(&self, seq: u64, batch: &[(&GroupOps<'_>, &Effect)]) -> Vec<u8> {
         let now: BTreeSet<GroupNumber> = batch.iter().map(|(part, _)| part.number).collect();
         let before = self.wrote.iter().filter(|number| !now.contains(number));
@@ -194,19 +194,19 @@ impl GroupRegistry {
         SharedState { next_group: self.next.unwrap_or_default(), oldest_segment: self.oldest }
     }
 
-    /// A marker of this sequence was written.
+    /// Records that a marker was written after batch `seq`.
     pub(super) fn record_marker(&mut self, seq: u64) {
         self.marker = seq;
         self.wrote.clear();
         self.marked_at = None;
     }
 
-    /// Whether a marker is due behind the batch at `end`, since much was written after the last. If a page rots
-    /// then, the marker says of which groups.
+    /// Whether the batch at offset `end` needs a marker because 1 MiB was written since the last
+    /// one. If a page is damaged later, the marker identifies the groups that wrote to it.
     pub(super) fn is_marker_due(&mut self, end: u64) -> bool {
         const FAR: u64 = 1 << 20;
         let from = *self.marked_at.get_or_insert(end);
-        // A lower place is one of another segment, whose marker comes first.
+        // A lower offset is in a new segment, which starts with a marker.
         end.saturating_sub(from) >= FAR
     }
 
@@ -217,7 +217,7 @@ impl GroupRegistry {
         }
     }
 
-    /// A group was created.
+    /// Registers a new group.
     pub(super) fn add(&mut self, log: &Arc<PublishedLog>, created: NewGroup) {
         let (key, log, harm) = (created.key, Arc::clone(log), None);
         let number = log.number;
@@ -226,7 +226,7 @@ impl GroupRegistry {
         self.keys.insert(key, number);
     }
 
-    /// A group was destroyed.
+    /// Unregisters a removed group.
     pub(super) fn remove(&mut self, number: GroupNumber) {
         if let Some(gone) = self.living.remove(&number) {
             self.keys.remove(&gone.key);
@@ -241,7 +241,7 @@ impl GroupRegistry {
         Some(SharedState { next_group: self.next?, oldest_segment: oldest })
     }
 
-    /// A segment was begun whose State says this, and whose marker has this sequence.
+    /// Records a new segment whose State contains `shared` and whose marker follows batch `seq`.
     pub(super) fn record_new_segment(&mut self, shared: SharedState, seq: u64) {
         self.oldest = shared.oldest_segment;
         self.record_marker(seq);

@@ -36,11 +36,11 @@ use crate::{
 /// The most bytes that one batch rewrites, unless a single entry is larger.
 const BATCH: u64 = 64 << 10;
 
-/// How often an entry that cannot be read is asked for before it is given up, and how long it is between that.
+/// The number of attempts to read an entry before it is abandoned, and the time between them.
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// A segment of which something cannot be read that is left there: how often that was tried, and when last.
+/// The attempts to rewrite a segment whose remaining live entries are unreadable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnreadableSegment {
     segment: SegmentId,
@@ -49,7 +49,7 @@ pub(super) struct UnreadableSegment {
 }
 
 impl UnreadableSegment {
-    /// One more try, unless the last one was just now.
+    /// Counts another attempt, unless the previous one was less than `pause` ago.
     fn again(before: Option<Self>, segment: SegmentId, pause: Duration, now: Instant) -> Self {
         match before.filter(|before| before.segment == segment) {
             None => Self { segment, tries: 1, last: now },
@@ -59,16 +59,16 @@ impl UnreadableSegment {
     }
 }
 
-/// What a batch carries of one group.
+/// One group's part of a rewrite batch.
 struct RewriteItem {
     log: Arc<PublishedLog>,
     what: RewriteContent,
 }
 
 enum RewriteContent {
-    /// As they were read; one at least.
+    /// At least one entry.
     Entries(Vec<Entry>),
-    /// One that cannot be read.
+    /// An entry whose payload is unreadable.
     Lost(Lack),
 }
 
@@ -83,7 +83,7 @@ impl RewriteItem {
         }
     }
 
-    /// Runs of one term and tag.
+    /// Splits the entries into runs with the same term and tag.
     fn runs(&self) -> Vec<AppendedRun> {
         let run = |run: &[Entry]| AppendedRun {
             first: run[0].id,
@@ -106,7 +106,7 @@ impl RewriteItem {
         }
     }
 
-    /// Whether all of them still count in the segment.
+    /// Whether all of the entries are still live in `segment`.
     fn count_in(&self, segment: SegmentId) -> bool {
         let Version { state, index: map, .. } = &*self.log.version();
         let (first, last) = self.ends();
@@ -153,11 +153,11 @@ impl Wal {
         }
         quarantine::quarantine_segments(&*self.fs, &BTreeSet::from([from]))?;
         let carried = self.rewrite_some(from, || self.take_lost(from))?;
-        tracing::error!(segment = from, count = carried, "gave up entries that cannot be read");
+        tracing::error!(segment = from, count = carried, "abandoned unreadable entry payloads");
         Ok(carried)
     }
 
-    /// Writes a batch of what `take` finds in a sealed segment.
+    /// Writes one batch with the items that `take` reads from the sealed segment `from`.
     fn rewrite_some(&self, from: SegmentId, take: impl Fn() -> Vec<RewriteItem>) -> Result<u64> {
         loop {
             let taken = take();
@@ -175,7 +175,7 @@ impl Wal {
                     SpaceClass::Rewrite,
                 )))
             })?;
-            // Some of it was trimmed, truncated or refilled meanwhile.
+            // Some entries were trimmed, truncated or refilled after they were read.
             let Some(mut writer) = writer else { continue };
             let mut before = ReplacedVersions::default();
             for RewriteItem { log, .. } in &taken {
@@ -199,14 +199,14 @@ impl Wal {
         }
     }
 
-    /// The logs from this number on that have entries in a sealed segment, and the first that count there: one
-    /// index, and one past the last. None in a single log, whose files go by its window.
+    /// The groups from number `first` on that have live entries in a sealed segment, each with its
+    /// first live index range there. Empty for a single log, which is never rewritten.
     fn held(
         &self,
         from: SegmentId,
         first: GroupNumber,
     ) -> impl Iterator<Item = (Arc<PublishedLog>, (u64, u64))> {
-        /// Logs that are taken at once, while everybody waits.
+        /// The number of groups that are collected while the writer lock is held once.
         const SOME: usize = 256;
         let mut next = self.writer().groups.is_multi_group().then_some(first);
         let some = move || {
@@ -223,8 +223,8 @@ impl Wal {
         })
     }
 
-    /// Reads what fits a batch of the entries that count in a segment. Goes on with the group that came last. An
-    /// entry that has no bytes there is taken as it is.
+    /// Reads one batch of a segment's live entries, resuming at the group that was rewritten last.
+    /// An entry whose payload was abandoned earlier is passed on without a payload.
     fn take(&self, from: SegmentId) -> Vec<RewriteItem> {
         let last = self.writer().tasks.last_rewritten.filter(|(segment, _)| *segment == from);
         let first = last.map_or(0, |(_, number)| number);
@@ -240,7 +240,7 @@ impl Wal {
         let (mut taken, mut left) = (Vec::new(), BATCH.min(self.options.segment_size / 16));
         for (log, (first, next)) in self.held(from, first) {
             let reader = LogReader { published: Arc::clone(&log) };
-            // One that cannot be read keeps its file, and all behind it, until it is given up.
+            // An unreadable entry retains this segment and all later ones until it is abandoned.
             // The count is limited too, because empty entries do not use up the byte limit.
             let next = next.min(first.saturating_add(BATCH / 8));
             let entries: Vec<Entry> =
@@ -265,7 +265,7 @@ impl Wal {
         taken
     }
 
-    /// Of each group the first entry that counts in a segment, if its bytes are known to be bad.
+    /// Each group's first live entry in a segment, if that entry is known to be faulty.
     fn take_lost(&self, from: SegmentId) -> Vec<RewriteItem> {
         let lost = |(log, (first, _)): (Arc<PublishedLog>, _)| {
             let what = RewriteContent::Lost(log.faulty_entry(first)?);

@@ -1,10 +1,9 @@
-//! The scrubber: reads sealed segments whole, at a byte rate, before rot is needed.
+//! The scrubber: verifies sealed segments at a limited rate, to find corruption before a read does.
 //!
-//! Damage is reported, and the entries that it concerns are noted (`read::lacks`), so that they can be
-//! fetched. Where a read has found a bad entry, its segment is read at once: others may be bad. With [`ReadMode::Mapped`] a segment that was read whole and checks
-//! is mapped afterwards, so that a sector that is bad already is an error and no SIGBUS.
-//!
-//! Above: a thread of the log. Below: `scan`.
+//! It logs the damage and records the affected entries (`read::faulty`), so that they can be
+//! fetched from peers. If a read finds a faulty entry, its segment is scrubbed again, because other
+//! entries may be damaged too. With [`ReadMode::Mapped`], a segment is mapped only after it passes,
+//! so that an existing bad sector causes an error rather than SIGBUS.
 
 use std::{
     sync::{Arc, Weak},
@@ -26,12 +25,12 @@ use crate::{
     write::Wal,
 };
 
-/// Pause between two looks for something to scrub.
+/// The interval between checks for work.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A segment is read again after this long.
+/// Each segment is scrubbed again after this interval.
 const AGAIN: Duration = Duration::from_secs(24 * 3600);
 
-/// What the scrubber knows of a segment it has read.
+/// When a segment was last scrubbed.
 struct ScrubRecord {
     id: u64,
     at: Instant,
@@ -61,7 +60,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         let age = if due.is_some() { Some(started.elapsed()) } else { oldest };
         metrics::oldest_unverified(age.unwrap_or_default());
         let due = due.filter(|_| wal.options.scrub_rate > 0).cloned();
-        // Held no longer: a file that is trimmed meanwhile may be reused.
+        // Release the segments, so that trimmed ones can be recycled.
         drop(sealed);
         if let Some(segment) = due {
             seen.retain(|s| s.id != segment.id());
@@ -76,7 +75,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
 }
 
 impl Wal {
-    /// All segments that take no byte more, oldest first.
+    /// All sealed segments, oldest first.
     pub(crate) fn sealed_segments(&self) -> Vec<Arc<Segment>> {
         let writer = self.writer();
         writer.stream.chain().iter().filter(|segment| segment.sealed().is_some()).cloned().collect()
@@ -89,7 +88,7 @@ impl Wal {
         if let Err(e) = self.scrub(segment, self.options.scrub_rate) {
             segment.mark_suspect();
             let (error, segment) = (format_args!("{e:#}"), segment.id());
-            tracing::error!(%error, segment, "a sealed file is damaged, or cannot be read");
+            tracing::error!(%error, segment, "scrub found a damaged or unreadable sealed file");
         }
         logs.iter().for_each(|log| log.faulty.warn_pending());
         logs.iter().for_each(|log| log.faulty.scrubbed(segment.id()));
@@ -100,11 +99,11 @@ impl Wal {
         self.writer().groups.logs().cloned().collect()
     }
 
-    /// Reads a sealed segment whole, at `rate` bytes per second, and each entry that is damaged once more, so
-    /// that it is known. Maps the segment if it checks.
+    /// Verifies a sealed segment at `rate` bytes per second. Damaged entries are read individually,
+    /// which records them as faulty. With [`ReadMode::Mapped`], an intact segment is then mapped.
     ///
     /// # Errors
-    /// The first damage, `Io`.
+    /// The first corruption that was found, or `Io`.
     pub(crate) fn scrub(&self, segment: &Segment, rate: u64) -> Result<()> {
         let Some((end, _)) = segment.sealed() else { return Ok(()) };
         let _span = tracing::debug_span!("scrub", segment = segment.id()).entered();
@@ -160,7 +159,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Reads entries whose bytes are bad in a batch: those that count are noted.
+    /// Reads the live entries among a batch's damaged payloads, which records them as faulty.
     fn look_at(&self, bad: &[BadPayload]) {
         for log in self.logs() {
             let version = log.version();
@@ -174,14 +173,14 @@ impl Wal {
         }
     }
 
-    /// Behind a place that cannot be read: the next row of any group's index, and the sequence before the
-    /// batch there. Reads each entry up to it by itself.
+    /// Finds the next batch after the damage at `offset` that any group's index refers to. Returns
+    /// its offset and the preceding sequence number. The skipped entries are read individually.
     fn next_row(&self, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
         self.logs().iter().filter_map(|log| next_row(log, segment, offset)).min()
     }
 }
 
-/// The next row of one group's index.
+/// Like [`Wal::next_row`], for one group.
 fn next_row(log: &PublishedLog, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
     let version = log.version();
     let (mut at, hi) = version.index.span(segment.id(), version.state.first)?;

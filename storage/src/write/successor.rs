@@ -1,17 +1,20 @@
-//! The next segment: made in `tmp/`, complete and synced before it gets its name.
+//! Switches to the next segment, the *successor*, which is built in `tmp/` and then renamed.
 //!
 //! ```text
-//!   tmp/8.wal   header ×2 │ State as of P │ batches after P, again │ marker │ zeros (reserve)
-//!        │ sync ─▶ rename to 8.wal ─▶ sync the directory ─▶ only now does anybody rely on it
+//!   tmp/8.wal   header ×2 │ State at the seal │ copied tail │ marker │ zeros (reserve)
+//!        │ sync ─▶ rename to 8.wal ─▶ sync the directory ─▶ ready for writes
 //! ```
 //!
-//! Three callers, one way: a full segment (P is its end), a failed write or sync (P is the last batch
-//! proven durable before the harmed page), and recovery at open (the same). (FORMAT.md, "Succession".)
-//! Where little stands in the old segment, an open carries all of it over and removes the file, so that
-//! restarts leave no pile. On a full disk `standby` provides the file.
+//! The successor's header records the old segment's *sealed length*. Batches after that point, the
+//! *tail*, are copied to the successor. In a normal rotation the tail is empty. After a failed
+//! write or sync, and at open, the segment is sealed at the last durable batch that a failed
+//! writeback cannot have damaged (see docs/format.md).
 //!
-//! INVARIANT: before the rename is issued any failure leaves the old segment as it was. From the
-//! moment it is issued, whatever it returned, the old segment takes no byte more.
+//! If the old segment is nearly empty, an open copies all of it and deletes it, so that restarts do
+//! not accumulate files. On a full disk, `standby` provides the file.
+//!
+//! INVARIANT: a failure before the rename leaves the old segment unchanged. Once the rename has
+//! been issued, whatever its result, the old segment is never written again.
 
 pub(crate) mod create;
 pub(crate) mod standby;
@@ -48,16 +51,16 @@ use crate::{
     write::{SyncGuard, Wal, Writer, registry::RegisteredGroup, tasks::Rotation},
 };
 
-/// Where a successor takes over, and what it names as the segment before it.
+/// The point at which a successor takes over, and the predecessor that its header refers to.
 pub(crate) struct Handover {
     pub(crate) sealed_at: DurablePoint,
-    /// Batches after P.
+    /// The batches after `sealed_at`, which the successor copies.
     pub(crate) tail: Vec<CachedBatch>,
     pub(crate) predecessor: Option<Predecessor>,
 }
 
 impl Handover {
-    /// Whether the successor names `old` as the segment before it, or stands in its place.
+    /// Whether the successor follows `old`, as opposed to replacing it.
     fn has_predecessor(&self, old: &Segment) -> bool {
         self.predecessor.is_some_and(|p| p.id == old.id())
     }
@@ -66,7 +69,7 @@ impl Handover {
         self.tail.iter().map(|kept| kept.bytes.len() as u64).sum()
     }
 
-    /// The logs as of P of the groups that wrote behind it. All others are as they are now.
+    /// The versions at the sealed length, for the groups that wrote in the tail.
     fn at_sealed_len(&self) -> BTreeMap<GroupNumber, Arc<Version>> {
         let mut first = BTreeMap::new();
         for (number, version) in self.tail.iter().flat_map(|kept| kept.before.all()) {
@@ -87,12 +90,12 @@ impl Wal {
         SegmentFactory { fs: &*self.fs, options: &self.options, log_id: self.log_id }
     }
 
-    /// Goes on in a new segment.
+    /// Switches to a new segment.
     pub(crate) fn rotate(&self, need: SpaceClass) -> Result<()> {
         self.rotate_from(&self.sync_lock(), &mut self.writer(), need)
     }
 
-    /// The same where `left` is full or spent. Threads that find it so at once make one new segment, not one each.
+    /// Rotates if `left` is still active, so that concurrent callers create only one segment.
     pub(super) fn rotate_if_active(&self, left: SegmentId, need: SpaceClass) -> Result<()> {
         let (lane, mut writer) = (self.sync_lock(), self.writer());
         if writer.stream.active().id() != left {
@@ -101,10 +104,10 @@ impl Wal {
         self.rotate_from(&lane, &mut writer, need)
     }
 
-    /// From now on there may be many groups: the next segment says so, and begins at once.
+    /// Switches to the multi-group format by rotating to a segment in that format.
     ///
     /// # Errors
-    /// As for any segment; there is a single log then as before.
+    /// As [`Self::rotate`]. The directory then remains a single log.
     pub(crate) fn enable_groups(&self) -> Result<()> {
         let (lane, mut writer) = (self.sync_lock(), self.writer());
         if writer.groups.is_multi_group() {
@@ -134,7 +137,7 @@ impl Wal {
             return self.replace_failed_segment(lane, writer);
         }
         if writer.stream.offsets().is_dirty() {
-            // DURABILITY: the successor will state that all of this segment was durable.
+            // DURABILITY: the successor's header will record that this whole segment is durable.
             if let Err(e) = self.sync_file(writer.stream.active(), SyncPoint::Seal) {
                 return self.sync_failed(lane, writer, &e);
             }
@@ -153,8 +156,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Goes on in a new segment after a failed write or sync: State as of P, everything after P
-    /// written again from memory. Only the lane's holder may.
+    /// Switches to a new segment after a failed write or sync, copying the tail from memory. The
+    /// caller holds the sync lock.
     pub(crate) fn replace_failed_segment(
         &self,
         _lane: &SyncGuard<'_>,
@@ -194,26 +197,27 @@ impl Wal {
         self.succeed(&mut writer, next, SpaceClass::Vote)
     }
 
-    /// Whether somebody has removed the active segment's file. What is written there is lost with the
-    /// process, whatever the syncs say.
+    /// Whether another program has deleted the active segment's file. Its contents would be lost
+    /// when the process exits, even though syncs succeed.
     fn is_removed(&self, writer: &Writer) -> bool {
         let name = segment_name(writer.stream.active().id());
         self.fs.open(Dir::Root, &name, Access::Read).is_err_and(|e| is_missing(&e))
     }
 
-    /// Puts a segment in the place of one that somebody has removed, if all it held is in memory.
+    /// Replaces a deleted active segment if all of its batches are in memory, or poisons the log.
     fn restore(&self, writer: &mut Writer) -> Result<()> {
         let path = segment_path(&*self.fs, writer.stream.active().id());
         if let Some(next) = self.replacement(writer, u64::MAX) {
-            tracing::error!(path = %path.display(), "somebody removed it: it is written again");
+            let path = path.display();
+            tracing::error!(%path, "active segment was deleted externally; rewriting it from memory");
             return self.succeed(writer, next, SpaceClass::Reclaim);
         }
-        let why = format!("{} was removed by somebody: what it held is lost", path.display());
+        let why = format!("{} was deleted externally and its contents are lost", path.display());
         self.poison(writer, why.clone());
         Err(Error::Poisoned { why })
     }
 
-    /// Looks whether the active segment still has its name.
+    /// Checks that the active segment's file still exists, and restores it if not.
     pub(crate) fn check_name(&self) -> Result<()> {
         if !self.is_removed(&self.writer()) {
             return Ok(());
@@ -224,7 +228,7 @@ impl Wal {
         if removed { self.restore(&mut writer) } else { Ok(()) }
     }
 
-    /// Makes the successor, and goes on in it.
+    /// Creates the successor and switches to it.
     fn succeed(&self, writer: &mut Writer, next: Handover, need: SpaceClass) -> Result<()> {
         let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
         if !self.options.background {
@@ -299,7 +303,7 @@ impl Wal {
         made.map(|begun| (logs, begun))
     }
 
-    /// The successor is named and durable: the writer stands in it.
+    /// Switches the writer and the readers to a successor that is durable under its final name.
     fn adopt(
         &self,
         writer: &mut Writer,
@@ -312,14 +316,14 @@ impl Wal {
         let segment = begun.segment;
         let many = segment.header.groups;
         writer.stream.switch_segment(p, Arc::clone(&segment));
-        // Groups that wrote behind P go on from there. All others find the new segment when they write.
+        // Replay the tail for the groups that wrote in it. Other groups advance lazily.
         let behind = logs.at_seal.iter().map(|(&number, (at_p, state))| {
             (number, Version { state: state.clone(), ..at_p.in_successor(&segment) })
         });
         let mut behind: BTreeMap<GroupNumber, Version> = behind.collect();
         let state = DurablePoint { end: begun.state_end, seq: next.sealed_at.seq };
         let mut again = Vec::with_capacity(begun.copied.len());
-        // Of a corrupt group only what was carried counts.
+        // For a corrupt group, only rewritten entries are replayed.
         let stopped =
             logs.newest.iter().filter(|log| log.harm.is_some_and(|harm| harm.is_permanent()));
         let stopped: BTreeSet<GroupNumber> = stopped.map(|log| log.number).collect();
@@ -328,7 +332,7 @@ impl Wal {
             for_each_change(&bytes.contiguous(), many, |number, did| {
                 let counts =
                     matches!(did, ReplayedChange::Rewrite(_)) || !stopped.contains(&number);
-                // Nor does anything of a group that is gone meanwhile.
+                // Groups that have since been removed are skipped.
                 if let Some(last) = behind.get_mut(&number).filter(|_| counts) {
                     let after = last.after_copy(&did, seq, offset);
                     replaced.and(number, Arc::new(std::mem::replace(last, after)));
@@ -339,7 +343,7 @@ impl Wal {
         self.read_shared.recent().switch_segment(next.sealed_at.end, (segment.id(), state), again);
         for (number, last) in behind {
             let Some(log) = writer.groups.log(number) else { continue };
-            // What the newest version says beyond the batches written again stays.
+            // Only the entries' locations change, so keep the newest state.
             let state = log.version().state.clone();
             log.publish(Arc::new(Version { state, ..last }));
         }
@@ -401,15 +405,16 @@ impl Wal {
     }
 }
 
-/// The logs that a successor begins with.
+/// The groups' logs, from which a successor's State is built.
 pub(super) struct SuccessorLogs {
-    /// Those that live, in the order of their numbers.
+    /// All existing groups, in order of their numbers.
     newest: Vec<CurrentLog>,
-    /// Of those that wrote behind P: as of P, and that state with the newest promises.
+    /// For groups that wrote in the tail: the version at the sealed length, and its state combined
+    /// with the newest hard state.
     at_seal: BTreeMap<GroupNumber, (Arc<Version>, LogState)>,
 }
 
-/// A log as it is now.
+/// A group's newest version.
 struct CurrentLog {
     number: GroupNumber,
     key: u64,
@@ -462,7 +467,7 @@ impl SuccessorLogs {
         }
     }
 
-    /// All logs as of P.
+    /// All groups' versions at the sealed length.
     fn into_at_seal(mut self) -> Vec<(GroupNumber, Arc<Version>)> {
         let log = |CurrentLog { number, log, .. }| {
             let at_p = self.at_seal.remove(&number);
@@ -476,7 +481,7 @@ fn is_missing(e: &std::io::Error) -> bool {
     e.kind() == std::io::ErrorKind::NotFound
 }
 
-/// What a successor says of the segment with this header, which ends at `p`.
+/// The predecessor record for the segment with `header`, sealed at `point`.
 fn named(header: &SegmentHeader, p: DurablePoint) -> Option<Predecessor> {
     Some(Predecessor { id: header.id, salt: header.salt, sealed_len: p.end, last_seq: p.seq })
 }

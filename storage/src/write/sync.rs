@@ -1,7 +1,6 @@
-//! One fdatasync for all that was written before it began, and what follows from it.
+//! Syncs the active segment and handles the result. `stream::watermark` decides which thread syncs.
 //!
-//! Above: whoever waits (`stream::watermark`). Below: `stream`.
-//! INVARIANT: no fdatasync of batches happens with the writer locked, but for the one that ends a segment.
+//! INVARIANT: batches are synced outside the writer lock, except when a segment is sealed.
 
 use crate::{
     error::{Error, Result},
@@ -17,7 +16,7 @@ impl Wal {
     /// Makes everything written so far durable.
     ///
     /// # Errors
-    /// `Poisoned` and what the disk says; what was written is then unknown.
+    /// `Poisoned`, `Io`, `Full`: the unsynced writes may or may not survive.
     pub(crate) fn sync(&self) -> Result<()> {
         let lane = self.sync_lock();
         let (segment, covered) = {
@@ -30,8 +29,8 @@ impl Wal {
             }
         };
         let started = std::time::Instant::now();
-        // DURABILITY: the fdatasync on which every acknowledged batch rests. What it covers was
-        // read above, from writes that had returned.
+        // DURABILITY: every acknowledged batch relies on this fdatasync. Its coverage was captured
+        // above and includes only completed writes.
         let result = self.sync_file(&segment, SyncPoint::Batches);
         metrics::fsync(started.elapsed());
         let mut writer = self.writer();
@@ -39,13 +38,13 @@ impl Wal {
             Ok(()) => self.synced(&mut writer, covered),
             Err(e) => return self.sync_failed(&lane, &mut writer, &e),
         };
-        // Else the next sync begins at once, and writes what was kept back.
+        // If there are waiters, the next sync starts immediately and flushes the buffer.
         if !self.watermark.is_awaited()
             && let Err(e) = writer.stream.end_syncs()
         {
-            // What this sync was asked for is durable; what was kept back goes on in a successor, now
-            // or when it is to be synced.
-            tracing::warn!(error = %e, "what was gathered could not be written");
+            // This sync succeeded. The buffered batches are copied to a successor, now or by the
+            // next sync.
+            tracing::warn!(error = %e, "failed to write buffered batches; rotating");
             let _ = self.replace_failed_segment(&lane, &mut writer);
         }
         drop(writer);
@@ -53,8 +52,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Records what a sync covered. Returns what is no longer kept in memory, for the caller to drop
-    /// where nobody waits for it.
+    /// Records a successful sync. Returns the batches evicted from the cache, which the caller
+    /// drops after releasing the lock.
     pub(crate) fn synced(&self, writer: &mut Writer, covered: SyncCoverage) -> Vec<CachedBatch> {
         writer.stream.synced(covered);
         let gone = self.read_shared.evict(writer.stream.offsets().stable_end());
@@ -68,7 +67,7 @@ impl Wal {
         gone
     }
 
-    /// A failed sync ends the file; the log goes on in a successor or stops.
+    /// Replaces the active segment after a failed sync, or poisons the log if that fails too.
     pub(crate) fn sync_failed(
         &self,
         lane: &SyncGuard<'_>,
@@ -86,22 +85,22 @@ impl Wal {
     }
 
     pub(crate) fn poison(&self, writer: &mut Writer, why: String) {
-        tracing::error!(why, "the log stops until it is opened again");
+        tracing::error!(why, "the log is poisoned and rejects writes until it is reopened");
         self.watermark.fail(&why);
         writer.stream.poison(why);
     }
 
-    /// fdatasync, unless a campaign leaves this one out to see that somebody notices.
+    /// Calls fdatasync, unless a crash test omits this sync point.
     pub(crate) fn sync_file(&self, segment: &Segment, point: SyncPoint) -> Result<()> {
         if self.options.omit_sync == Some(point) {
             return Ok(());
         }
         let _io = self.read_shared.pending_io.begin(IoSlot::Sync);
-        // DURABILITY: each caller says which promise rests on this call.
+        // DURABILITY: each caller documents the guarantee that relies on this call.
         segment.file.sync().map_err(|e| Error::io("sync", &segment.path, e))
     }
 
-    /// Writes a marker that states what is durable by now. Not synced. False where none fits.
+    /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.
     pub(crate) fn marker(&self, writer: &mut Writer) -> Result<bool> {
         if !writer.groups.is_multi_group() {
             return writer.stream.marker(self.group0.version().hard_state_ops()?);

@@ -1,6 +1,4 @@
-//! What the writer leaves to the keeper, and how often the keeper has to look.
-//!
-//! Above: `write`. Below: `group`, memory.
+//! The tasks that the writer leaves to the background worker, and when to wake the worker.
 
 use std::sync::Arc;
 
@@ -17,21 +15,21 @@ use crate::{
     write::rewrite::UnreadableSegment,
 };
 
-/// While a spare is being made, the keeper looks at the writer each time it went [`FILL_STEP`] bytes, but not
-/// before this many writes: where they are large, most syncs should meet no zeros at all.
+/// While the next file is being prepared, the worker is woken every [`FILL_STEP`] bytes, but only
+/// after this many writes. With large writes, most syncs then have no zeros to flush.
 const STEP_WRITES: u64 = 16;
-/// How far the writer goes at most between two looks.
+/// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
 
-/// A sealed segment, and what its index file says of each group that wrote there.
+/// A sealed segment and the contents of its index file, for each group that wrote to it.
 pub(crate) type PendingIndex = (Arc<Segment>, SegmentIdentity, Vec<(GroupNumber, SegmentIndex)>);
 
-/// A rotation, as it is looked back at where nobody waits for it.
+/// A rotation whose follow-up work is done off the write path.
 #[derive(Debug)]
 pub(crate) struct Rotation {
-    /// The old segment, unless the new one took its place.
+    /// The sealed segment, or `None` if the successor replaced it.
     pub(super) old: Option<(Arc<Segment>, SegmentIdentity)>,
-    /// All logs as of its end.
+    /// All groups' versions at the sealed length.
     pub(super) logs: Vec<(GroupNumber, Arc<Version>)>,
 }
 
@@ -46,12 +44,12 @@ impl Rotation {
     }
 }
 
-/// Work for the keeper.
+/// Work for the background worker.
 #[derive(Debug, Default)]
 pub(crate) struct PendingTasks {
     /// Segments whose index file is not written yet.
     pub(crate) unindexed: Vec<PendingIndex>,
-    /// Rotations that nobody has looked back at.
+    /// Rotations whose follow-up work is pending.
     pub(super) rotations: Vec<Rotation>,
     /// Obsolete segments whose deletion is pending or has failed, oldest first.
     pub(super) undeleted: Vec<Arc<Segment>>,
@@ -61,17 +59,17 @@ pub(crate) struct PendingTasks {
     pub(super) is_exhausted: bool,
     /// Why the rotation that `try_write` asked for has failed. The next such call returns it.
     pub(super) rotation_error: Option<(SpaceClass, Error)>,
-    /// The segment that was carried last, and the group that came last.
+    /// The segment and group that were rewritten last.
     pub(super) last_rewritten: Option<(SegmentId, GroupNumber)>,
-    /// Something that is to be carried cannot be read.
+    /// A segment whose rewrite is blocked by unreadable entries.
     pub(super) unreadable: Option<UnreadableSegment>,
-    /// Somebody who may not wait found the write window full: the keeper syncs.
+    /// `try_write` found the write window full, so the worker should sync.
     sync: bool,
-    /// Somebody who may not wait found the segment full or spent: the keeper makes the successor.
+    /// `try_write` found this segment full or unwritable, so the worker should rotate.
     rotate: Option<(SegmentId, SpaceClass)>,
-    /// Writes so far, for the keeper to see a pause.
+    /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
-    /// Offset and writes when the keeper was last woken for the way the writer went.
+    /// The write offset and the number of writes when the writer last woke the worker.
     looked: (u64, u64),
 }
 
@@ -81,13 +79,13 @@ impl PendingTasks {
         (self.has_released, self.is_exhausted) = (true, false);
     }
 
-    /// Leaves it to the keeper to make room, and says in which segment there is none.
+    /// Asks the worker to make room. `full` is the active segment and the class of the write.
     pub(crate) fn request_room(&mut self, room: Room, full: (SegmentId, SpaceClass)) {
         self.sync = room == Room::AfterSync;
         self.rotate = (room == Room::InSuccessor).then_some(full);
     }
 
-    /// Whether a sync is due, and for what a successor is.
+    /// Takes the pending requests for a sync and a rotation.
     pub(crate) fn take_due(&mut self) -> (bool, Option<(SegmentId, SpaceClass)>) {
         (std::mem::take(&mut self.sync), self.rotate.take())
     }
@@ -96,13 +94,13 @@ impl PendingTasks {
         self.writes
     }
 
-    /// Counts a write, after which the writer stands at `at`. Tells whether the keeper has to look again.
+    /// Counts a write that ends at offset `at`. Returns whether to wake the worker.
     pub(crate) fn record_write(&mut self, at: u64, has_spare: bool) -> bool {
         self.writes += 1;
         let (offset, writes) = self.looked;
         let many = self.writes - writes >= STEP_WRITES;
         let step = if !has_spare && many { FILL_STEP } else { STRIDE };
-        // A lower place than before is one of another segment.
+        // A lower offset means that the log has rotated.
         let due = at.checked_sub(offset).is_none_or(|far| far >= step);
         if due {
             self.looked = (at, self.writes);

@@ -1,11 +1,11 @@
-//! Pauses that can be cut short: how the threads of a log are told that there is work, or an end.
+//! An interruptible sleep, which signals new work or shutdown to a background thread.
 
 use std::{
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-/// Wakes a thread before its pause is over.
+/// Wakes or stops a sleeping thread.
 #[derive(Debug, Default)]
 pub(crate) struct Wake {
     state: Mutex<WakeState>,
@@ -33,7 +33,7 @@ impl Wake {
         self.lock().stopped
     }
 
-    /// Waits until woken, or for `pause`. False once stopped.
+    /// Sleeps until woken, for at most `pause`. Returns false once stopped.
     pub(crate) fn wait(&self, pause: Duration) -> bool {
         let state = self.lock();
         let idle = |state: &mut WakeState| !state.due && !state.stopped;

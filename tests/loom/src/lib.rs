@@ -1,15 +1,17 @@
-//! The group commit (`storage/src/stream/watermark.rs`) and the rounds of many threads
-//! (`storage/src/stream/write_queue.rs`) under loom, which runs every interleaving of a few threads and
-//! every value that a relaxed load may see.
+//! Model checks of group commit (`storage/src/stream/watermark.rs` and `write_queue.rs`). loom
+//! explores the interleavings of a few threads and the values that relaxed loads can return.
 //!
-//! The files themselves are compiled here, with loom's primitives in place of the standard ones; around
-//! them stands only what they need of the crate. What is shown: a waiter returns Ok only after its ticket
-//! is durable; nobody sleeps for ever (loom reports a deadlock); a failure reaches everybody whom it
-//! concerns; callbacks run in order, once each, and only after durability; each item of a round is written
-//! once, by one thread at a time.
+//! The two source files are compiled here with loom's primitives and a minimal error type. The
+//! tests check that:
 //!
-//! `cargo test -p hardlog-loom` takes some seconds. With more than two threads the search is bounded
-//! to two preemptions.
+//! - a waiter returns Ok only after its ticket is durable;
+//! - no thread blocks forever (loom reports deadlocks);
+//! - a failure reaches every affected waiter;
+//! - callbacks run once each, in order, and succeed only after durability;
+//! - each item of a write group is written once, by one thread at a time.
+//!
+//! Run them with `cargo test -p hardlog-loom`. With more than two threads, the search is limited to
+//! two preemptions.
 
 #[cfg(test)]
 #[path = "../../../storage/src/stream"]
@@ -18,7 +20,7 @@ mod stream {
     pub(crate) mod write_queue;
 }
 
-/// What the two need of the crate's errors.
+/// The part of the crate's error type that the two modules use.
 #[cfg(test)]
 mod error {
     #[derive(Debug)]
@@ -26,7 +28,7 @@ mod error {
         Poisoned {
             why: String,
         },
-        /// A disk that is full for now.
+        /// A temporarily full disk.
         Full,
     }
     pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -37,7 +39,7 @@ mod watermark;
 #[cfg(test)]
 mod write_queue;
 
-/// Runs `history` in every order, or in all that need no more than so many preemptions.
+/// Runs `history` in every interleaving, optionally with a limit on preemptions.
 #[cfg(test)]
 fn explore(preemptions: Option<usize>, history: impl Fn() + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();

@@ -1,4 +1,4 @@
-//! The histories of tickets. `Disk` stands for the log: a count of what was written, and of what is durable.
+//! Model checks of the watermark. `Disk` models the log as counts of written and durable batches.
 
 use loom::{
     sync::{
@@ -17,17 +17,17 @@ use crate::{
 struct Disk {
     watermark: Watermark,
     written: AtomicU64,
-    /// What the device has; the watermark may never be ahead of it.
+    /// The batches on the device. The watermark must never exceed this.
     durable: AtomicU64,
-    /// One sync at a time, as in the log. Holds how many more succeed, and what happens then.
+    /// Serializes syncs, as in the log. Holds how many more succeed, and what happens after that.
     lane: Mutex<(u64, Then)>,
 }
 
 #[derive(Clone, Copy)]
 enum Then {
-    /// The device is broken for good.
+    /// The device fails permanently.
     Fail,
-    /// It is full for one sync, then goes on.
+    /// The disk is full for one sync and then recovers.
     Full,
 }
 
@@ -68,7 +68,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes, waits, and checks what Ok promises.
+    /// Writes and waits, and checks that Ok means durable.
     fn write_and_wait(&self) -> Result<()> {
         let ticket = self.write();
         let result = self.watermark.wait(ticket, &|| self.sync());
@@ -80,7 +80,7 @@ impl Disk {
     }
 }
 
-/// Starts `n` threads that write and wait, does the same here, and gives all results.
+/// Writes and waits on `n` new threads and on this one, and returns all results.
 fn all_write_and_wait(disk: &Arc<Disk>, n: usize) -> Vec<Result<()>> {
     let threads: Vec<_> = (0..n)
         .map(|_| {
@@ -130,7 +130,7 @@ fn a_full_disk_fails_one_waiter_at_most_and_the_others_go_on() {
         let results = all_write_and_wait(&disk, 2);
         let full = results.iter().filter(|result| matches!(result, Err(Error::Full))).count();
         let ok = results.iter().filter(|result| result.is_ok()).count();
-        // The next sync may serve the one whose own has failed before it looks.
+        // The next sync may cover a waiter whose own sync failed, before it checks the watermark.
         assert!(full <= 1 && full + ok == 3, "{results:?}");
     });
 }
@@ -146,7 +146,7 @@ fn a_sync_by_somebody_else_serves_who_waits() {
     });
 }
 
-/// Has a thread lead in crowds, which begin with two here.
+/// Starts the flusher, which takes over at two waiters under loom.
 fn help(disk: &Arc<Disk>) -> thread::JoinHandle<()> {
     let disk = Arc::clone(disk);
     thread::spawn(move || disk.watermark.run_flusher(&|| disk.sync()))
@@ -203,7 +203,7 @@ fn closing_wakes_everybody() {
 
 type Calls = Arc<Mutex<Vec<(u64, bool)>>>;
 
-/// Asks for a callback that records its ticket and whether it was Ok.
+/// Registers a callback that records its ticket and whether it succeeded.
 fn notify(disk: &Arc<Disk>, calls: &Calls) -> u64 {
     let ticket = disk.write();
     let (disk_too, calls) = (Arc::clone(disk), Arc::clone(calls));
@@ -259,7 +259,7 @@ fn a_callback_whose_sync_met_a_full_disk_is_told_and_the_next_is_served() {
         let server = serve(&disk);
         notify(&disk, &calls);
         let last = notify(&disk, &calls);
-        // The full disk may strike here or in the server; the second wait finds it well again.
+        // Either this thread or the callback thread hits the full disk. The second wait succeeds.
         let mine = disk.watermark.wait(last, &|| disk.sync());
         if mine.is_err() {
             disk.watermark.wait(last, &|| disk.sync()).unwrap();

@@ -1,4 +1,4 @@
-//! The histories of rounds. `Tape` stands for the log: what was written, in order.
+//! Model checks of the write queue. `ModelLog` records the written items in order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -23,7 +23,7 @@ impl Tape {
         Arc::new(Self { rounds: WriteQueue::new(max), items: Mutex::new(Vec::new()) })
     }
 
-    /// Brings `item`, and checks what Ok promises. `write` is what a leader does.
+    /// Adds `item` and checks that Ok means written. The leader calls `write`.
     fn commit(&self, item: u64, write: impl FnOnce(Vec<u64>) -> Result<usize>) -> Result<usize> {
         let (round, place) = self.rounds.join((item, 1), write);
         match round.outcome() {
@@ -36,7 +36,7 @@ impl Tape {
         }
     }
 
-    /// Writes a round; two at once are a mistake.
+    /// Writes a group, and panics if another write is running.
     fn write(&self, round: &[u64]) -> usize {
         let mut items = self.items.try_lock().expect("one round at a time");
         thread::yield_now();
@@ -51,7 +51,7 @@ impl Tape {
     }
 }
 
-/// Runs `work` for each number below `n`, the last one here, and waits for all.
+/// Runs `work` concurrently for each number below `n`, the last one on this thread.
 fn each<T: 'static>(n: u64, work: impl Fn(u64) -> T + Clone + 'static) -> Vec<T> {
     let spawn = |at| {
         let work = work.clone();
@@ -116,7 +116,7 @@ fn a_leader_that_panics_leaves_nobody_waiting() {
         let results = each(3, move |item| {
             let write = |round: Vec<u64>| {
                 let falls = first.lock().unwrap().replace(round.len()).is_none();
-                // Without a message for each of the histories.
+                // Avoid printing a panic message for every interleaving.
                 if falls { resume_unwind(Box::new(round.len())) } else { Ok(all.write(&round)) }
             };
             catch_unwind(AssertUnwindSafe(|| all.commit(item, write)))

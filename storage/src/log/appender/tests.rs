@@ -20,8 +20,8 @@ fn log_on(fs: &SimFs) -> Log {
     Log::create_on(Arc::new(fs.clone()), options()).expect("creates")
 }
 
-/// Holds up the next sync of `fs` until `others` more entries wait, and commits them and one more.
-/// The results in no order, the one that was held up first.
+/// Commits one entry and blocks its sync until `others` more entries are queued. Returns the first
+/// commit's result, followed by the others.
 fn two_rounds(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<EntryId>> {
     let (held, once) = (appender.clone(), Mutex::new(false));
     let (begun, has_begun) = std::sync::mpsc::channel();
@@ -71,7 +71,7 @@ fn what_waits_shares_one_write_and_one_sync_and_survives_a_power_cut() {
 #[test]
 fn the_id_that_a_thread_gets_is_that_of_its_own_entry() {
     let dir = tempfile::tempdir().expect("a directory");
-    // Small segments, so that rounds meet rotations; and an owner who writes and trims meanwhile.
+    // Small segments force rotations, while the owner writes and trims concurrently.
     let options = Options::new().segment_size(64 << 10);
     let mut log = Log::create(dir.path(), options.clone()).expect("creates");
     let appender = log.appender();
@@ -147,7 +147,7 @@ fn an_appender_ends_with_its_term() {
     let over = Misfit::TermWentBack { before: 4, found: 3 };
     assert!(matches!(late, Err(Error::Invalid(misfit)) if misfit == over), "{late:?}");
     assert_eq!(log.next_log_index(), 2);
-    // Also where only an entry tells the term, and it is not the log's last one by now.
+    // The term of an entry counts too, even if the hard state has an older term.
     log.append_commands(6, ["c"]).expect("appends");
     assert_eq!((old.term(), log.appender().term()), (3, 6));
     assert!(old.commit("d").is_err());
@@ -160,7 +160,7 @@ fn a_full_disk_fails_a_round_and_not_the_next() {
     let log = log_on(&fs);
     let appender = log.appender();
     appender.commit("there").expect("a healthy disk");
-    // The second round is the one whose write meets it.
+    // The write of the second group fails.
     let at = fs.count(Call::Write) + 1;
     fs.inject(Fault::once(When::Kind(Call::Write, at), Effect::Fail(ENOSPC)));
     let results = two_rounds(&fs, &appender, 4);

@@ -70,7 +70,7 @@ fn segments(fs: &SimFs) -> usize {
     fs.names(Dir::Root).iter().filter(|name| name.ends_with(".wal")).count()
 }
 
-/// Appends entries until so many files were begun.
+/// Appends entries until the given number of segments has been created.
 fn fill(log: &mut Log, files: u64) {
     let until = log.incarnation() + files;
     while log.incarnation() < until {
@@ -137,7 +137,7 @@ fn a_joint_batch_that_does_not_fit_one_log_changes_none() {
     assert!(matches!(refused, Err(Error::Invalid(Misfit::OtherDirectory))), "{refused:?}");
 }
 
-/// A group that wrote once, and one that writes and trims.
+/// Creates a group that wrote once, and one that keeps writing and trimming.
 fn late_and_busy(groups: &Groups) -> [Log; 2] {
     let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
     late.append_commands(1, ["a", "b"]).expect("appends");
@@ -178,7 +178,7 @@ fn an_entry_that_cannot_be_read_keeps_its_file_until_it_is_trimmed() {
     let oldest = groups.list()[0].oldest.expect("is sealed");
     let name = segment_name(oldest);
     let bytes = fs.read_file(Dir::Root, &name).expect("is there");
-    // The two payloads stand behind each other.
+    // The two payloads are adjacent.
     let at = bytes.windows(2).position(|pair| pair == b"ab").expect("holds them");
     fs.flip_bit(Dir::Root, &name, at as u64 + 1, 0);
     groups.engine.wal().read_shared.recent().clear();
@@ -256,7 +256,7 @@ fn a_busy_store_says_each_mebibyte_who_wrote() {
         busy.sync().expect("syncs");
     }
     drop((hit, busy, groups));
-    // The head of the first batch.
+    // The header of the first batch.
     fs.garble(Dir::Root, &name, at - 40..at, 3);
     let (groups, _) = Groups::open_on(Arc::new(fs.kill_image()), options).expect("opens");
     assert!(matches!(groups.get(1), Err(Error::Corrupt(_))));
@@ -319,7 +319,7 @@ fn threads_write_to_groups_of_their_own_and_share_syncs() {
     assert_eq!(left.at(20).expect("reads go on").payload, "1 20");
 }
 
-/// Each thread that found the segment full began one more.
+/// Regression test: every thread that found the segment full created another one.
 #[test]
 fn threads_that_find_a_segment_full_at_once_begin_one_new_segment() {
     let begun = |threads: u64| {

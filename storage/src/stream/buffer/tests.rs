@@ -59,14 +59,14 @@ fn large_batches_and_large_heaps_are_not_kept_back() {
 }
 
 #[test]
-#[should_panic(expected = "only rises")]
+#[should_panic(expected = "only increases")]
 fn a_batch_over_another_is_a_bug() {
     let mut gathered = WriteBuffer::default();
     gathered.add(&batch(1, 64), 64);
     gathered.add(&batch(2, 8), 96);
 }
 
-/// A log that is shared with what happens inside a call of its disk.
+/// A log that a hook can use during a call to the simulated disk.
 struct Rig {
     fs: SimFs,
     log: Arc<Mutex<Option<Log>>>,
@@ -84,8 +84,8 @@ fn append(log: &mut Log) {
 }
 
 impl Rig {
-    /// One entry is written and not synced. `meanwhile` happens while the disk is busy with the next
-    /// sync; no call may reach the disk from it if `quiet`.
+    /// Writes one entry, and arranges for `meanwhile` to run during the next sync. If `quiet` is
+    /// set, `meanwhile` must not write to the disk.
     fn new(quiet: bool, meanwhile: impl Fn(&mut Option<Log>) + Send + 'static) -> Self {
         let fs = SimFs::new(5);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
@@ -107,7 +107,7 @@ impl Rig {
         f(self.log.lock().expect("alone").as_mut().expect("not closed"))
     }
 
-    /// Everything up to `last` is there after a power cut, as far as it is durable by now.
+    /// Checks that the entries up to `last` survive a power cut.
     fn survives(self, last: u64) {
         self.fs.clear_hook();
         self.fs.clear_faults();

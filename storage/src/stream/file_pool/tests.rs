@@ -1,4 +1,4 @@
-//! Which files are reused, when, and that nobody who reads one is cheated.
+//! Which files are recycled and when, and that readers never see a recycled file's new contents.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ fn all_there(log: &Log) {
     }
 }
 
-/// A log whose active segment stands in a file that was used before, and some entries in it.
+/// A log with some entries whose active segment is a recycled file.
 fn reused(fs: &SimFs) -> Log {
     let mut log = made(fs, options());
     fill(&mut log);
@@ -82,7 +82,7 @@ fn a_trimmed_file_becomes_a_segment_again_and_only_after_a_rotation() {
     trim(&mut log);
     assert_eq!(waiting(&fs), [1, 2].map(|id| format!("spare-of-{}", segment_name(id))));
     assert!(!fs.names(Dir::Root).contains(&segment_name(1)));
-    // The loss of the name is made durable by this rotation, so it cannot use the file itself.
+    // This rotation makes the rename durable, so it cannot use the file yet.
     log.rotate_now().expect("rotates");
     assert!(!header(&fs, 4).recycled);
     log.rotate_now().expect("rotates");
@@ -124,7 +124,7 @@ fn a_file_with_a_second_name_is_left_to_its_owner() {
     fs.link((Dir::Root, &segment_name(1)), (Dir::Quarantine, "copy")).expect("links");
     let before = fs.read_file(Dir::Quarantine, "copy").expect("there");
     trim(&mut log);
-    // Only the file of segment 2 is to be had.
+    // Only the file of segment 2 is available.
     let used = (0..4).filter(|_| {
         log.rotate_now().expect("rotates");
         header(&fs, log.incarnation()).recycled
@@ -134,18 +134,18 @@ fn a_file_with_a_second_name_is_left_to_its_owner() {
     assert!(fs.read_file(Dir::Quarantine, "copy").expect("there") == before);
 }
 
-/// What a reader may hold of a segment that is trimmed.
+/// The ways in which a reader can hold a trimmed segment.
 #[cfg(target_pointer_width = "64")]
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Held {
     Nothing,
-    /// A piece of a map, handed out as a payload.
+    /// A payload that points into a memory map.
     Payload,
-    /// An iterator that has not come there yet.
+    /// An iterator that has not reached the segment yet.
     Iterator,
 }
 
-/// On 32 bits nothing is mapped.
+/// 32-bit systems never map segments.
 #[cfg(target_pointer_width = "64")]
 #[test]
 fn a_file_that_somebody_reads_is_not_touched() {
@@ -164,7 +164,7 @@ fn a_file_that_somebody_reads_is_not_touched() {
         drop((oldest, wal));
         let payload = (held == Held::Payload).then(|| log.at(3).expect("readable").payload);
         let entries = (held == Held::Iterator).then(|| log.entries(3..5, u64::MAX));
-        // Another handle is not seen: it shows what happens to the file.
+        // The log does not know about this handle, so the test can watch the file through it.
         let file = disk.open(Dir::Root, &segment_name(1), Access::Read).expect("opens");
         let bytes = || {
             let mut bytes = vec![0; 64 << 10];
@@ -241,7 +241,7 @@ fn an_open_goes_on_in_a_file_that_was_left_in_tmp() {
     }
 }
 
-/// After a power cut a rename may be half there: the newest segment still has its name in `tmp/` too.
+/// After a power cut during a rename, the newest segment may still have its name in `tmp/` too.
 #[test]
 fn an_open_leaves_a_file_with_a_second_name_alone() {
     let fs = SimFs::new(1);
@@ -258,8 +258,7 @@ fn an_open_leaves_a_file_with_a_second_name_alone() {
     all_there(&log);
 }
 
-/// Zeros that are written to a hole change nothing. Where bytes stand behind one, nobody knows what else is
-/// missing.
+/// Data after a hole means that the file's written length is unknown.
 #[test]
 fn an_open_takes_no_file_with_a_hole() {
     let fs = SimFs::new(1);
@@ -295,7 +294,7 @@ fn tools_say_that_the_file_was_used_before() {
         report.findings.iter().any(|finding| finding.detail.contains("used before"))
     };
     assert!(!says_it(), "a clean end needs no word");
-    // Without its mark the end proves nothing.
+    // Without its end mark, the end of the data cannot be verified.
     let (_, report) = Log::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
     let (path, end) = report.end.expect("an end");
     let name = path.file_name().and_then(|name| name.to_str()).expect("a name");
@@ -312,13 +311,13 @@ fn a_full_disk_gets_back_the_files_that_wait() {
     trim(&mut log);
     assert_eq!(waiting(&fs).len(), 2);
     fs.set_capacity(Some(fs.used()));
-    // They cannot be used yet: their old names may come back.
+    // They cannot be recycled yet, because a crash could restore their old names.
     log.rotate_now().expect("finds room");
     assert!(waiting(&fs).is_empty() && !header(&fs, log.incarnation()).recycled);
     all_there(&log);
 }
 
-/// The end mark behind the last batch of the newest segment.
+/// The end mark after the last batch of the newest segment.
 fn end_mark(fs: &SimFs, log: &Log) -> EndMark {
     let header = header(fs, log.incarnation());
     let end = log.wal().writer().stream.offsets().end() + BATCH_HEADER_LEN as u64;
@@ -341,7 +340,7 @@ fn marks_sum_up_what_was_read() {
         let next = log.next_log_index();
         log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
         assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed);
-        // One old byte changed: with the sum that is noticed.
+        // The checksum detects a change to one stale byte.
         let name = segment_name(log.incarnation());
         let killed = fs.kill_image();
         killed.flip_bit(Dir::Root, &name, 60_000, 1);
@@ -350,7 +349,7 @@ fn marks_sum_up_what_was_read() {
     }
 }
 
-/// The keeper makes a spare of a trimmed file at once, and reads it.
+/// The background worker promptly recycles a trimmed file and computes its checksums.
 #[test]
 fn the_next_segment_after_a_trim_stands_in_the_file_that_came_free() {
     let fs = SimFs::new(1);
@@ -375,7 +374,7 @@ fn the_next_segment_after_a_trim_stands_in_the_file_that_came_free() {
     assert!(report.is_clean() && log.next_log_index() == next, "{report}");
 }
 
-/// A disk that reuses a file in the middle of a copy of it.
+/// The file is recycled while a backup is copying it.
 #[test]
 fn a_copy_of_a_file_that_is_reused_meanwhile_begins_anew() {
     let fs = SimFs::new(1);
@@ -401,7 +400,7 @@ fn a_copy_of_a_file_that_is_reused_meanwhile_begins_anew() {
     all_there(&copy);
 }
 
-/// The keeper at work: what is written, read and trimmed all the time is always what was written.
+/// With the background worker running, reads stay correct under continuous writes and trims.
 #[test]
 fn a_log_that_is_trimmed_all_the_time_goes_on_in_the_same_files() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -445,8 +444,8 @@ fn a_log_that_is_trimmed_all_the_time_goes_on_in_the_same_files() {
     }
 }
 
-/// What is written again ends wherever it ends: between that and the marker must stand zeros, also in a
-/// file full of old batches.
+/// The copied tail can end at any offset. The gap between it and the marker must be zeroed, even
+/// in a file full of stale batches.
 #[test]
 fn a_file_that_is_reused_after_a_failed_sync_is_a_whole_segment() {
     let fs = SimFs::new(1);

@@ -6,7 +6,7 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// A log that does nothing by itself, on a disk that counts.
+/// A log without background threads, on a disk that counts calls.
 fn made() -> (SimFs, Log) {
     let fs = SimFs::new(3);
     let options = Options::new().segment_size(4 * MIB).background(false);
@@ -62,7 +62,7 @@ fn a_spare_that_is_late_waits_for_the_disk_after_each_quarter_of_a_mebibyte() {
     assert!((5 * MIB / 2..3 * MIB).contains(&to), "{to}");
     assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(FILL_STEP));
     assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN);
-    // The writer pauses: the rest at once.
+    // Once the writer is idle, the rest is filled in one go.
     log.wal().prepare_next_file(&mut late, true).expect("prepares");
     assert!(log.wal().writer().file_pool.is_ready() && late.is_none());
     assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN + (4 * MIB - to).div_ceil(FILL_LEN));

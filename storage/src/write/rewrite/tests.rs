@@ -1,4 +1,4 @@
-//! Many groups on a disk that has little room: what is carried, what may go, and what must always succeed.
+//! Rewriting and deleting segments with many groups, also on a full disk.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ fn append(log: &mut Log, count: usize, len: usize) {
     log.append_commands(1, vec![vec![7; len]; count]).expect("appends");
 }
 
-/// Appends and trims until so many files were begun, without looking what can go.
+/// Appends and trims until the given number of segments has been created, without reclaiming.
 fn pass(log: &mut Log, files: u64) {
     let until = log.incarnation() + files;
     while log.incarnation() < until {
@@ -47,14 +47,14 @@ fn a_file_whose_entries_were_carried_or_dropped_holds_up_nothing() {
     append(&mut b, 40, 1000);
     let old = a.incarnation();
     a.rotate_now().expect("rotates");
-    // A batch that carries takes a part of what stands there.
+    // One rewrite batch takes only a part of the segment's entries.
     assert!(groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0);
     let oldest = |groups: &Groups, at: usize| groups.list()[at].oldest;
     assert_eq!(oldest(&groups, 0), None, "all are in the newest");
     a.rotate_now().expect("rotates");
     let (reopened, report) = Groups::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
     assert!(report.is_clean() && oldest(&reopened, 0) > Some(old), "{report}");
-    // What was not carried is cut off.
+    // Truncate the entries that were not rewritten.
     let (_, groups, [_, mut b]) = two();
     append(&mut b, 60, 800);
     let old = b.incarnation();

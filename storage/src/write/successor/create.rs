@@ -1,7 +1,7 @@
-//! Makes the file of a successor: complete and synced before it gets its name.
+//! Creates a segment file, for `write::successor` and for the first segment of a new log.
 //!
-//! Above: `write::successor`; `open`, which makes the first. Below: `segment::build`.
-//! INVARIANT: before the rename is issued any failure leaves the old segment as it was.
+//! INVARIANT: the file is complete and synced before it gets its final name. A failure before the
+//! rename leaves the old segment unchanged.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -34,38 +34,38 @@ use crate::{
     stream::WrittenBatch,
 };
 
-/// What a successor begins with.
+/// The initial contents of a successor.
 pub(crate) struct SuccessorPlan<'a> {
     pub(crate) id: SegmentId,
     pub(crate) predecessor: Option<Predecessor>,
-    /// The groups that live, in the order of their numbers.
+    /// All existing groups, in order of their numbers.
     pub(crate) groups: Vec<GroupSeed<'a>>,
-    /// What is said for all; None where there is a single log.
+    /// The metadata common to all groups, or `None` for a single log.
     pub(crate) shared: Option<SharedState>,
-    /// Sequence of the last batch before P.
+    /// The last sequence number within the predecessor's sealed length.
     pub(crate) seq: u64,
-    /// Batches after P.
+    /// The batches after the sealed length, which the successor copies.
     pub(crate) tail: &'a [CachedBatch],
     /// The header must allow batches of at least this length.
     pub(crate) batch_max_min: u64,
 }
 
-/// A group, as a successor finds it.
+/// One group's data for a successor's State and first marker.
 #[derive(Clone, Copy)]
 pub(crate) struct GroupSeed<'a> {
     pub(crate) number: GroupNumber,
     pub(crate) key: u64,
-    /// Why it is corrupt, if it is.
+    /// The group's corruption, if any.
     pub(crate) corruption: Option<GroupCorruption>,
-    /// Sequence of the last batch that it wrote before P, and of the last at all.
+    /// The group's last sequence number within the sealed length, and its last one overall.
     pub(crate) last_write_seqs: (u64, u64),
-    /// Its log as of P, with the newest promises.
+    /// The group's state at the sealed length, combined with the newest hard state.
     pub(crate) state: &'a LogState,
     pub(crate) newest: &'a LogState,
 }
 
 impl<'a> SuccessorPlan<'a> {
-    /// The batches that hold State, one at least.
+    /// Encodes State as one or more batches.
     fn state_batches(&self) -> Vec<Vec<u8>> {
         let Some(shared) = self.shared else { return vec![encode_state(self.groups[0].state)] };
         let row = |group: &GroupSeed<'a>| {
@@ -77,7 +77,7 @@ impl<'a> SuccessorPlan<'a> {
         groups::rows::encode(self.groups.iter().map(row), shared)
     }
 
-    /// The marker behind State and the batches written again, whose last has the sequence `seq`.
+    /// Encodes the marker that follows State and the copied tail. `seq` is the last batch.
     fn marker(&self, seq: u64) -> Result<Vec<u8>> {
         let Some(shared) = self.shared else {
             return encode(&hard_state_ops(self.groups[0].newest), u64::MAX);
@@ -99,26 +99,26 @@ impl<'a> SuccessorPlan<'a> {
     }
 }
 
-/// A segment that has its name.
+/// A segment that is durable under its final name.
 pub(crate) struct CreatedSegment {
     pub(crate) segment: Arc<Segment>,
     /// End of State.
     pub(crate) state_end: u64,
-    /// What it says for all groups, where there are many.
+    /// The metadata common to all groups, or `None` for a single log.
     pub(crate) shared: Option<SharedState>,
-    /// The batches written again, where they stand now.
+    /// The copied batches, at their new offsets.
     pub(crate) copied: Vec<WrittenBatch>,
 }
 
-/// Why there is no successor.
+/// A failure to create a successor.
 pub(crate) enum CreateError {
-    /// Nothing changed: the old segment is as it was.
+    /// The old segment is unchanged and still the newest.
     BeforeRename(Error),
-    /// The rename was issued: which of the two counts is unknown.
+    /// The rename was issued, so either segment may be the newest after a crash.
     AfterRename(Error),
 }
 
-/// Where and how segments of one log are made.
+/// Creates the segments of one directory.
 pub(crate) struct SegmentFactory<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) options: &'a Options,
@@ -126,8 +126,8 @@ pub(crate) struct SegmentFactory<'a> {
 }
 
 impl SegmentFactory<'_> {
-    /// Makes, names and secures the segment of `plan`. `room` is the space prepared behind its marker,
-    /// where the disk is too full for the usual.
+    /// Writes, syncs and renames the segment that `plan` describes. `room` overrides the space to
+    /// preallocate after its marker, for a full disk.
     pub(crate) fn create(
         &self,
         plan: &SuccessorPlan<'_>,
@@ -160,21 +160,20 @@ impl SegmentFactory<'_> {
             });
         }
         if self.options.omit_sync != Some(SyncPoint::SuccessorName) {
-            // DURABILITY: the name; before this nothing may be acknowledged through the new segment.
+            // DURABILITY: the name, before any write to the new segment is acknowledged.
             self.fs.sync_dir(Dir::Root).map_err(|e| failed("sync the directory of", e))?;
         }
-        tracing::debug!(segment = plan.id, again = plan.tail.len(), "segment begun");
+        tracing::debug!(segment = plan.id, copied = plan.tail.len(), "created a segment");
         Ok(begun)
     }
 
-    /// Whether a rename failed because somebody had removed the unfinished file, as programs that tidy
-    /// up `tmp/` do: nothing has the new name then. Where something has it, the rename took effect, and
-    /// only its answer was lost (NFS).
+    /// Whether a rename failed because another program, such as a cleaner of `tmp/`, deleted the
+    /// source. If the target exists, the rename took effect and only its reply was lost (NFS).
     fn is_unnamed(&self, name: &str, e: &std::io::Error) -> bool {
         is_missing(e) && self.fs.open(Dir::Root, name, Access::Read).is_err_and(|e| is_missing(&e))
     }
 
-    /// Headers, State, the batches after P, the marker, and zeros for the reserve.
+    /// Writes the headers, State, the copied tail, the marker, and zeros for the reserve.
     fn fill_in(
         &self,
         plan: &SuccessorPlan<'_>,
@@ -194,7 +193,7 @@ impl SegmentFactory<'_> {
             groups: plan.shared.is_some(),
         };
         let mut batches = plan.state_batches().into_iter();
-        let begins = (plan.seq, batches.next().expect("State is one batch at least"));
+        let begins = (plan.seq, batches.next().expect("State has at least one batch"));
         let mut new = NewSegment::begin(self.fs, (blank, path), header, begins)?;
         let (mut bytes, mut at) = (Vec::new(), new.end());
         while let Some(mut batch) = batches.next() {
@@ -231,7 +230,7 @@ impl SegmentFactory<'_> {
                 }
             }));
         }
-        // And a little more, so that the first batches find room: the keeper goes on from there.
+        // Prepare one extra step for the first batches. The background worker continues from there.
         let usual = |end: u64| {
             let reserved = end + self.options.reserve();
             reserved.max(self.options.segment_size.min(reserved + FILL_STEP))
@@ -249,10 +248,10 @@ impl SegmentFactory<'_> {
         Ok(CreatedSegment { segment, state_end, shared, copied: moved })
     }
 
-    /// Largest batch that may stand in the segment. What is written again may be larger: it may stem from
-    /// a process with a larger limit.
+    /// The batch size limit for the segment's header. Copied batches may exceed it, because they
+    /// can come from a process with a higher limit.
     fn batch_bound(&self, many: bool) -> u64 {
-        // A marker that is filled up to the end of a block may be longer by one.
+        // Padding can make a marker up to one block longer.
         let filled = if self.fs.block() > PAGE { BLOCK_MAX } else { 0 };
         let least = if many { BATCH_BOUND_MANY } else { BATCH_BOUND_MIN };
         self.options.batch_max.max(least + filled)
@@ -262,7 +261,7 @@ impl SegmentFactory<'_> {
         if self.options.omit_sync == Some(point) {
             return Ok(());
         }
-        // DURABILITY: everything before born_end, before the file gets its name.
+        // DURABILITY: everything within `initial_synced_len`, before the file gets its final name.
         file.sync().map_err(|e| {
             let path: PathBuf = self.fs.root().join(Dir::Tmp.name()).join(name);
             Error::io("sync", path, e)
@@ -270,15 +269,15 @@ impl SegmentFactory<'_> {
     }
 }
 
-/// Bytes that a State batch with all its slots may take, whatever the limit of other batches.
+/// The lowest batch limit in a header. It leaves room for a State batch with all metadata slots.
 const BATCH_BOUND_MIN: u64 = 128 << 10;
-/// The same of markers that speak of many groups.
+/// The lowest batch limit with many groups, whose markers are larger.
 const BATCH_BOUND_MANY: u64 = 4 << 20;
 
-/// Bytes that are written with one call, where many batches follow each other.
+/// Consecutive batches are written in calls of about this size.
 const RUN: usize = 256 << 10;
 
-/// Runs of batches that are written with one call: as many as fit [`RUN`], or one that does not.
+/// Splits batches into runs of at most [`RUN`] bytes. A larger batch forms a run by itself.
 fn runs(again: &[CachedBatch]) -> impl Iterator<Item = &[CachedBatch]> {
     let mut rest = again;
     std::iter::from_fn(move || {

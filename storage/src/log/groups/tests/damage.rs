@@ -1,16 +1,16 @@
-//! Damage stops the groups that it hit, and says so. All others go on.
+//! Corruption is reported and stops only the affected groups.
 
 use super::*;
 use crate::{SnapshotMark, error::Reason, layout::index_name};
 
-/// Opens what a kill leaves.
+/// Opens the directory as a process kill would leave it.
 fn reopen(fs: &SimFs) -> (Arc<SimFs>, Groups, RecoveryReport) {
     let fs = Arc::new(fs.kill_image());
     let (groups, report) = Groups::open_on(Arc::clone(&fs) as _, options()).expect("opens");
     (fs, groups, report)
 }
 
-/// Turns a bit in the first place where these bytes stand in a segment.
+/// Flips a bit in the first occurrence of these bytes in a segment.
 fn flip(fs: &SimFs, segment: u64, text: &str) {
     let name = segment_name(segment);
     let bytes = fs.read_file(Dir::Root, &name).expect("is there");
@@ -25,7 +25,7 @@ fn reason(refused: Result<Log>) -> Reason {
     }
 }
 
-/// Two groups; the first wrote in the first segment that has groups, the second in the next two as well.
+/// Creates two groups. Both write to the first multi-group segment, and the second to two more.
 fn early_and_late(groups: &Groups) -> (u64, [Log; 2]) {
     let [mut early, mut late] =
         <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
@@ -64,7 +64,7 @@ fn one_batch_takes_note_of_all_losses() {
     logs[1].append_commands(1, [vec![7; 2000]]).expect("appends");
     let segment = logs[0].incarnation();
     drop((logs, groups));
-    // Nothing states the last batch durable.
+    // No marker proves the last batch durable.
     flip(&fs, segment, "\u{7}\u{7}\u{7}");
     let (fs, groups, report) = reopen(&fs);
     let told: Vec<_> = report.groups.iter().map(|group| (group.key, group.maybe_lost)).collect();
@@ -132,7 +132,7 @@ fn a_gap_in_a_sealed_segment_stops_whoever_needs_what_stood_there() {
         let name = segment_name(segment + 1);
         let bytes = fs.read_file(Dir::Root, &name).expect("is there");
         let at = bytes.windows(4).position(|found| found == b"late").expect("holds it");
-        // The head of the batch, not its payload.
+        // Damage the batch header, not the payload.
         fs.flip_bit(Dir::Root, &name, at as u64 - 20, 0);
         let _ = fs.unlink(Dir::Root, &index_name(segment + 1));
         let (fs, groups, report) = reopen(&fs);
