@@ -127,7 +127,8 @@ fn run(plan: &Plan) -> io::Result<()> {
         }
         writeln!(
             out,
-            "| without the tool: {what} | – | pread on two threads {:.2} GB/s, with CRC {:.2}, cat {:.2} | – | – |  |",
+            "| without the tool: {what} | – | pread on two threads {:.2} GB/s, \
+             with CRC {:.2}, cat {:.2} | – | – |  |",
             raw.read, raw.crc, raw.cat
         )?;
         out.flush()?;

@@ -45,7 +45,7 @@ pub(crate) struct Output {
 
 /// Selects one log in a multi-group directory.
 #[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct Whose {
+pub(crate) struct GroupSelector {
     /// Use the log of the group with this key instead of the directory's default log.
     #[arg(long = "group", value_name = "KEY", value_parser = number)]
     pub(crate) key: Option<u64>,
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_read_as_they_are_printed() {
+    fn ranges_are_parsed_in_the_printed_format() {
         assert_eq!(indexes("7"), Ok(7..=7));
         assert_eq!(indexes("40 001..48 230"), Ok(40_001..=48_230));
         assert_eq!(indexes("40..=60"), Ok(40..=60));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_type_is_understood_or_refused_with_both_readings() {
+    fn separators_are_accepted_and_ambiguous_commas_are_rejected() {
         for text in ["40001", "40 001", "40_001", "40\u{202f}001", " 40\u{a0}001 "] {
             assert_eq!(number(text), Ok(40_001), "{text}");
         }

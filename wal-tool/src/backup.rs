@@ -20,10 +20,10 @@ use hardlog::{
 use serde_json::{Value, json};
 
 use crate::{
-    exit::{self, DAMAGED, Ended, Failure},
+    exit::{self, CommandResult, DAMAGED, Failure},
     json, next, number,
     out::Out,
-    place::Fresh,
+    staging::StagedDir,
 };
 
 /// File name of the manifest.
@@ -58,12 +58,12 @@ pub(crate) struct RestoreArgs {
 }
 
 /// Runs `backup`.
-pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
-    let fresh = Fresh::new(&args.to)?;
-    let to = fresh.path().join(FILES);
+pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
+    let staged = StagedDir::new(&args.to)?;
+    let to = staged.path().join(FILES);
     let (from, target) = (DiskFs::new(&args.dir), DiskFs::new(&to));
     let total = inspect::look(&from)?.bytes();
-    let made = match &args.since {
+    let backup = match &args.since {
         None => with_progress(total, out, |step| backup_since(&from, &target, None, step))?,
         Some(since) => {
             let files = files(&read_manifest(&since.join(MANIFEST))?);
@@ -77,28 +77,28 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
             with_progress(total, out, |step| backup_since(&from, &target, Some(earlier), step))?
         }
     };
-    let code = made.report.outcome().code();
+    let code = backup.report.outcome().code();
     let manifest = json!({
         "schema": "wal-tool.manifest/1",
-        "log": made.report.summary.log_id.map(|id| id.to_string()),
-        "verdict": made.report.outcome().name().to_lowercase(),
-        "files": made.files.iter().map(file).collect::<Vec<_>>(),
+        "log": backup.report.summary.log_id.map(|id| id.to_string()),
+        "verdict": backup.report.outcome().name().to_lowercase(),
+        "files": backup.files.iter().map(file).collect::<Vec<_>>(),
     });
-    write_manifest(&fresh.path().join(MANIFEST), &manifest)?;
-    fresh.done()?;
+    write_manifest(&staged.path().join(MANIFEST), &manifest)?;
+    staged.commit()?;
     if out.human() {
-        said(&made, "copied to", &args.to, out)?;
-        if made.shared > 0 {
-            let shared = number::count_of(made.shared as u64, "file", "files");
+        print_summary(&backup, "copied to", &args.to, out)?;
+        if backup.shared > 0 {
+            let shared = number::count_of(backup.shared as u64, "file", "files");
             out.line(&format!(
                 "  {shared} hard-linked to the earlier backup, using no extra space"
             ))?;
         }
         if code == DAMAGED {
             out.line("  The log is damaged, and the backup contains the same damage.")?;
-            out.line(&format!("  next: {}", next::repair_said(&args.dir)))?;
+            out.line(&format!("  next: {}", next::repair_with_note(&args.dir)))?;
         }
-        let (to, dir) = (next::typed(&args.to), next::typed(&args.dir));
+        let (to, dir) = (next::shell_quote(&args.to), next::shell_quote(&args.dir));
         out.line(&format!(
             "  to restore: wal-tool restore {to} NEW-DIRECTORY   (never over {dir})"
         ))?;
@@ -106,7 +106,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> Ended {
         let mut object = json::tagged("wal-tool.backup/1", manifest);
         object["schema"] = json!("wal-tool.backup/1");
         object["exit"] = json!(code);
-        object["shared"] = json!(made.shared);
+        object["shared"] = json!(backup.shared);
         object["dir"] = json!(args.dir.display().to_string());
         object["to"] = json!(args.to.display().to_string());
         out.object(&object)?;
@@ -121,12 +121,12 @@ fn with_progress(
 ) -> Result<Backup, Failure> {
     let mut done = 0;
     out.step((done, total), "");
-    let made = copy(&mut |file| {
+    let backup = copy(&mut |file| {
         done = total.min(done + file.len);
         out.step((done, total), &file.name);
     });
-    out.still();
-    Ok(made?)
+    out.clear_progress();
+    Ok(backup?)
 }
 
 fn file(file: &CopiedFile) -> Value {
@@ -161,23 +161,24 @@ fn write_manifest(path: &Path, manifest: &Value) -> Result<(), Failure> {
     Ok(())
 }
 
-fn said(made: &Backup, how: &str, path: &Path, out: &mut Out) -> std::io::Result<()> {
-    let files = number::count(made.files.len() as u64, "file");
-    let size = number::size(made.bytes());
+fn print_summary(backup: &Backup, how: &str, path: &Path, out: &mut Out) -> std::io::Result<()> {
+    let files = number::count(backup.files.len() as u64, "file");
+    let size = number::size(backup.bytes());
     out.line(&format!("{files}, {size} {how} {}", path.display()))
 }
 
 /// Runs `restore`.
-pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
+pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> CommandResult {
     let path = args.backup.join(MANIFEST);
     let listed = read_manifest(&path)?;
-    let fresh = Fresh::new(&args.dir)?;
+    let staged = StagedDir::new(&args.dir)?;
     let from = DiskFs::new(args.backup.join(FILES));
     let total = listed["files"].as_array().into_iter().flatten();
     let total = total.filter_map(|file| file["len"].as_u64()).fold(0, u64::saturating_add);
-    let made = with_progress(total, out, |step| restore(&from, &DiskFs::new(fresh.path()), step))?;
+    let backup =
+        with_progress(total, out, |step| restore(&from, &DiskFs::new(staged.path()), step))?;
     let identity = |file: CopiedFile| (file.name, file.dir, file.len, file.crc);
-    let copied: BTreeSet<_> = made.files.iter().cloned().map(identity).collect();
+    let copied: BTreeSet<_> = backup.files.iter().cloned().map(identity).collect();
     let wanted: BTreeSet<_> = files(&listed).into_iter().map(identity).collect();
     if let Some((name, ..)) = copied.symmetric_difference(&wanted).next() {
         return Err(Failure::Damaged(format!(
@@ -186,11 +187,11 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
             path.display()
         )));
     }
-    let report = &made.report;
-    fresh.done()?;
+    let report = &backup.report;
+    staged.commit()?;
     let code = report.outcome().code();
     if out.human() {
-        said(&made, "restored to", &args.dir, out)?;
+        print_summary(&backup, "restored to", &args.dir, out)?;
         out.line(&format!("  {}", report.outcome().name().to_lowercase()))?;
         out.line("  This copy lacks all votes and entries written since the backup. While the")?;
         out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
@@ -201,8 +202,8 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> Ended {
             "exit": code,
             "dir": args.dir.display().to_string(),
             "verdict": report.outcome().name().to_lowercase(),
-            "files": made.files.len(),
-            "bytes": made.bytes(),
+            "files": backup.files.len(),
+            "bytes": backup.bytes(),
         }))?;
     }
     Ok(code)

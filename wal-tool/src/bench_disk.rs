@@ -14,12 +14,12 @@ use hardlog::fs::{Dir, File, Fs, disk::DiskFs};
 use serde_json::json;
 
 use crate::{
-    exit::{self, CLEAN, Ended, Failure},
-    interrupt::Unfinished,
+    exit::{self, CLEAN, CommandResult, Failure},
+    interrupt::CleanupGuard,
     mount::Mount,
     number,
-    out::{Out, Tone},
-    table::{Side, Table, bar},
+    out::{Out, Style},
+    table::{Align, Table, bar},
 };
 
 /// Size of each write in bytes, equivalent to a small batch.
@@ -32,7 +32,7 @@ const NO_SYNC: Duration = Duration::from_micros(10);
 const FIT: Duration = Duration::from_millis(10);
 const SLOW: Duration = Duration::from_millis(50);
 /// Half a rotation of the fastest hard disk, a lower bound on its median sync latency.
-const TURN: Duration = Duration::from_millis(2);
+const HALF_ROTATION: Duration = Duration::from_millis(2);
 
 /// Arguments of `bench-disk`.
 #[derive(Debug, clap::Args)]
@@ -46,14 +46,14 @@ pub(crate) struct Args {
 }
 
 /// Latency samples, sorted in ascending order.
-struct Measured {
+struct Samples {
     /// A write and its sync.
     both: Vec<Duration>,
     /// The sync alone.
     sync: Vec<Duration>,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let fs = DiskFs::new(&args.dir);
     let failed = |e: io::Error| Failure::Io(format!("bench {}: {e}", args.dir.display()));
     let names = fs.list(Dir::Root).map_err(failed)?;
@@ -61,18 +61,18 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     let name = format!("wal-tool-bench-{}", std::process::id());
     let file = fs.create(dir, &name).map_err(failed)?;
     let limit = Duration::from_secs_f64(args.seconds.clamp(0.05, 600.0));
-    let place = Unfinished::new(&fs.root().join(dir.name()).join(&name));
-    out.busy("measuring");
-    let measured = measure(&*file, limit);
-    out.still();
+    let place = CleanupGuard::new(&fs.root().join(dir.name()).join(&name));
+    out.spinner("measuring");
+    let samples = measure(&*file, limit);
+    out.clear_progress();
     fs.unlink(dir, &name).map_err(failed)?;
     drop(place);
-    let measured = measured.map_err(failed)?;
-    let times = Times::of(&measured);
+    let samples = samples.map_err(failed)?;
+    let times = Percentiles::of(&samples);
     let mount = Mount::of(&args.dir);
     let verdict = Verdict::of(&times, &mount);
     if out.human() {
-        human(&measured, (&times, &mount), &verdict, out)?;
+        human(&samples, (&times, &mount), &verdict, out)?;
     } else {
         let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         out.object(&json!({
@@ -80,7 +80,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
             "exit": CLEAN,
             "dir": args.dir.display().to_string(),
             "bytes": WRITE,
-            "count": measured.both.len(),
+            "count": samples.both.len(),
             "p50_us": micros(times.p50),
             "p99_us": micros(times.p99),
             "max_us": micros(times.max),
@@ -89,9 +89,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
             "device": known(&mount.device),
             "rotating": mount.rotating,
             "verdict": verdict.word,
-            "says": verdict.says,
+            "says": verdict.message,
             "election_timeout_ms": verdict.election.map(|time| micros(time) / 1000),
-            "histogram": histogram(&measured.both)
+            "histogram": histogram(&samples.both)
                 .into_iter()
                 .map(|(below, count)| json!({ "below_us": below, "count": count }))
                 .collect::<Vec<_>>(),
@@ -101,7 +101,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
 }
 
 /// The statistics on which the verdict is based.
-struct Times {
+struct Percentiles {
     p50: Duration,
     p99: Duration,
     max: Duration,
@@ -109,18 +109,18 @@ struct Times {
     sync: Duration,
 }
 
-impl Times {
-    fn of(measured: &Measured) -> Self {
+impl Percentiles {
+    fn of(samples: &Samples) -> Self {
         Self {
-            p50: at(&measured.both, 50),
-            p99: at(&measured.both, 99),
-            max: measured.both.last().copied().unwrap_or_default(),
-            sync: at(&measured.sync, 50),
+            p50: at(&samples.both, 50),
+            p99: at(&samples.both, 99),
+            max: samples.both.last().copied().unwrap_or_default(),
+            sync: at(&samples.sync, 50),
         }
     }
 }
 
-fn measure(file: &dyn File, limit: Duration) -> io::Result<Measured> {
+fn measure(file: &dyn File, limit: Duration) -> io::Result<Samples> {
     let mut bytes = vec![0; WRITE];
     // Zero-fill the file first, as the engine does for a preallocated segment.
     for offset in (0..FILE).step_by(WRITE) {
@@ -129,8 +129,8 @@ fn measure(file: &dyn File, limit: Duration) -> io::Result<Measured> {
     // DURABILITY: flush the zero-fill, so that each measured sync covers exactly one write.
     file.sync()?;
     let (mut both, mut sync) = (Vec::new(), Vec::new());
-    let (begun, mut offset) = (Instant::now(), 0);
-    while begun.elapsed() < limit {
+    let (start, mut offset) = (Instant::now(), 0);
+    while start.elapsed() < limit {
         bytes.fill(u8::try_from(both.len() % 251).unwrap_or(0));
         let at = Instant::now();
         file.write_at(&bytes, offset)?;
@@ -143,13 +143,13 @@ fn measure(file: &dyn File, limit: Duration) -> io::Result<Measured> {
     }
     both.sort_unstable();
     sync.sort_unstable();
-    Ok(Measured { both, sync })
+    Ok(Samples { both, sync })
 }
 
 /// Returns a percentile of the sorted samples, using the nearest-rank method.
-fn at(rising: &[Duration], percent: usize) -> Duration {
-    let place = (rising.len() * percent).div_ceil(100).saturating_sub(1);
-    rising.get(place).copied().unwrap_or_default()
+fn at(sorted: &[Duration], percent: usize) -> Duration {
+    let place = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
+    sorted.get(place).copied().unwrap_or_default()
 }
 
 fn micros(time: Duration) -> u64 {
@@ -157,9 +157,9 @@ fn micros(time: Duration) -> u64 {
 }
 
 /// Returns the non-empty power-of-two buckets as (exclusive upper bound in microseconds, count).
-fn histogram(rising: &[Duration]) -> Vec<(u64, u64)> {
+fn histogram(sorted: &[Duration]) -> Vec<(u64, u64)> {
     let mut rows: Vec<(u64, u64)> = Vec::new();
-    for time in rising {
+    for time in sorted {
         let below = (micros(*time) + 1).next_power_of_two();
         match rows.last_mut() {
             Some((last, count)) if *last == below => *count += 1,
@@ -172,15 +172,15 @@ fn histogram(rising: &[Duration]) -> Vec<(u64, u64)> {
 /// An assessment of the measurements.
 struct Verdict {
     word: &'static str,
-    tone: Tone,
-    says: String,
+    style: Style,
+    message: String,
     /// The recommended minimum election timeout.
     election: Option<Duration>,
 }
 
 impl Verdict {
-    fn of(times: &Times, mount: &Mount) -> Self {
-        let sync = said(times.sync);
+    fn of(times: &Percentiles, mount: &Mount) -> Self {
+        let sync = format_duration(times.sync);
         if mount.is_memory() || times.sync < NO_SYNC {
             let why = match mount.is_memory() {
                 true => format!(
@@ -192,36 +192,36 @@ impl Verdict {
                      is memory, or a disk, virtual machine or library ignores syncs."
                 ),
             };
-            let says = format!(
+            let message = format!(
                 "{why} Do not run Raft on it if power can fail: votes and entries would be lost."
             );
-            return Self { word: "no sync", tone: Tone::Bad, says, election: None };
+            return Self { word: "no sync", style: Style::Bad, message, election: None };
         }
         let election = election(times.p99);
-        let (word, tone, mut says) = if times.p99 < FIT {
-            let says = format!(
+        let (word, style, mut message) = if times.p99 < FIT {
+            let message = format!(
                 "Suitable for Raft: 99% of commits are durable within {}. Use an election timeout \
                  of at least {}. The latency is plausible for a real disk, but no measurement can \
                  prove that a sync is durable.",
-                said(times.p99),
-                said(election)
+                format_duration(times.p99),
+                format_duration(election)
             );
-            ("fit", Tone::Good, says)
+            ("fit", Style::Good, message)
         } else if times.p99 < SLOW {
-            let says = format!(
+            let message = format!(
                 "Usable: set an election timeout of at least {}, and keep other programs off this \
                  disk.",
-                said(election)
+                format_duration(election)
             );
-            ("slow", Tone::Warn, says)
+            ("slow", Style::Warn, message)
         } else {
-            let says = "Not suitable for Raft: syncs this slow cause leaders to lose their \
+            let message = "Not suitable for Raft: syncs this slow cause leaders to lose their \
                         followers. Check for other programs that use this disk, or use a \
                         different disk.";
-            ("unfit", Tone::Bad, says.to_owned())
+            ("unfit", Style::Bad, message.to_owned())
         };
-        if mount.rotating == Some(true) && times.sync < TURN {
-            says.push_str(&format!(
+        if mount.rotating == Some(true) && times.sync < HALF_ROTATION {
+            message.push_str(&format!(
                 " The kernel reports a rotational disk, which cannot sync in {sync}. In a virtual \
                  machine the report is unreliable. A physical disk this fast is using its write \
                  cache, which a power cut erases unless it has backup power (hdparm -W 0 \
@@ -229,13 +229,13 @@ impl Verdict {
             ));
         }
         if mount.is_remote() {
-            says.push_str(&format!(
+            message.push_str(&format!(
                 " On {}, durability depends on how the server handles syncs.",
                 mount.kind
             ));
         }
         let election = Some(election).filter(|_| word != "unfit");
-        Self { word, tone, says, election }
+        Self { word, style, message, election }
     }
 }
 
@@ -247,7 +247,7 @@ fn election(p99: Duration) -> Duration {
 }
 
 /// Formats a duration in a suitable unit.
-fn said(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     let us = micros(time);
     match us {
         0..1000 => format!("{us} us"),
@@ -258,43 +258,47 @@ fn said(time: Duration) -> String {
 }
 
 fn human(
-    measured: &Measured,
-    (times, mount): (&Times, &Mount),
+    samples: &Samples,
+    (times, mount): (&Percentiles, &Mount),
     verdict: &Verdict,
     out: &mut Out,
 ) -> io::Result<()> {
-    let rows = histogram(&measured.both);
+    let rows = histogram(&samples.both);
     let most = rows.iter().map(|(_, count)| *count).max().unwrap_or(0);
     let mut table =
-        Table::new(&[("below", Side::Right), ("writes", Side::Right), ("", Side::Left)]);
+        Table::new(&[("below", Align::Right), ("writes", Align::Right), ("", Align::Left)]);
     let mut next = rows.first().map_or(1, |(below, _)| *below);
     for (below, count) in rows {
         // Print empty buckets too, so that gaps in the distribution are visible.
         while next < below {
-            table.row(vec![said(Duration::from_micros(next)), "0".to_owned(), String::new()]);
+            table.row(vec![
+                format_duration(Duration::from_micros(next)),
+                "0".to_owned(),
+                String::new(),
+            ]);
             next *= 2;
         }
-        let row = said(Duration::from_micros(below));
+        let row = format_duration(Duration::from_micros(below));
         table.row(vec![row, number::grouped(count), bar(count, most, 40)]);
         next = below.saturating_mul(2);
     }
     crate::ls::print(&table, out)?;
-    let count = number::count(measured.both.len() as u64, "write");
-    let Times { p50, p99, max, sync } = times;
+    let count = number::count(samples.both.len() as u64, "write");
+    let Percentiles { p50, p99, max, sync } = times;
     out.line(&format!(
         "  {count} of 4 KiB with fdatasync: p50 {}, p99 {}, slowest {}",
-        said(*p50),
-        said(*p99),
-        said(*max)
+        format_duration(*p50),
+        format_duration(*p99),
+        format_duration(*max)
     ))?;
     let on = match mount.kind.is_empty() {
         true => String::new(),
         false => format!("; {} on {}", mount.kind, mount.device),
     };
-    out.paragraph("  ", &format!("the sync alone: p50 {}{on}", said(*sync)))?;
-    let word = out.toned(verdict.tone, &verdict.word.to_uppercase());
+    out.paragraph("  ", &format!("the sync alone: p50 {}{on}", format_duration(*sync)))?;
+    let word = out.styled(verdict.style, &verdict.word.to_uppercase());
     out.line(&format!("RESULT  {word}"))?;
-    out.paragraph("  ", &verdict.says)
+    out.paragraph("  ", &verdict.message)
 }
 
 #[cfg(test)]
@@ -305,8 +309,8 @@ mod tests {
         Duration::from_micros(us)
     }
 
-    fn times(p99: u64, sync: u64) -> Times {
-        Times { p50: us(p99 / 2), p99: us(p99), max: us(p99 * 2), sync: us(sync) }
+    fn times(p99: u64, sync: u64) -> Percentiles {
+        Percentiles { p50: us(p99 / 2), p99: us(p99), max: us(p99 * 2), sync: us(sync) }
     }
 
     fn on(kind: &str, rotating: bool) -> Mount {
@@ -314,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_verdict_follows_the_slowest_of_a_hundred_and_the_sync_alone() {
+    fn the_verdict_depends_on_p99_and_median_sync_latency() {
         let disk = on("ext4", false);
         let of = |p99, sync| {
             let verdict = Verdict::of(&times(p99, sync), &disk);
@@ -327,25 +331,31 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_no_disk_however_slow_and_a_turning_disk_is_not_that_fast() {
+    fn memory_remote_and_implausibly_fast_rotational_disks_are_flagged() {
         let memory = Verdict::of(&times(20_000, 3000), &on("tmpfs", false));
-        assert_eq!((memory.word, memory.says.contains("tmpfs, an in-memory")), ("no sync", true));
-        let says = |sync, rotating| {
+        assert_eq!(
+            (memory.word, memory.message.contains("tmpfs, an in-memory")),
+            ("no sync", true)
+        );
+        let message = |sync, rotating| {
             let verdict = Verdict::of(&times(9000, sync), &on("ext4", rotating));
-            verdict.says.contains("a rotational disk")
+            verdict.message.contains("a rotational disk")
         };
-        assert_eq!([says(300, true), says(8000, true), says(300, false)], [true, false, false]);
-        assert!(Verdict::of(&times(9000, 300), &on("nfs4", false)).says.contains("the server"));
+        assert_eq!(
+            [message(300, true), message(8000, true), message(300, false)],
+            [true, false, false]
+        );
+        assert!(Verdict::of(&times(9000, 300), &on("nfs4", false)).message.contains("the server"));
     }
 
     #[test]
-    fn durations_are_said_with_the_unit_that_fits() {
-        let all = [0, 999, 1000, 12_345, 250_000, 12_000_000].map(|time| said(us(time)));
+    fn durations_use_a_suitable_unit() {
+        let all = [0, 999, 1000, 12_345, 250_000, 12_000_000].map(|time| format_duration(us(time)));
         assert_eq!(all, ["0 us", "999 us", "1.0 ms", "12.3 ms", "250 ms", "12 s"]);
     }
 
     #[test]
-    fn the_histogram_counts_each_once() {
+    fn the_histogram_counts_each_sample_once() {
         let times = [us(0), us(1), us(3), us(3), us(4), us(1000)];
         assert_eq!(histogram(&times), [(1, 1), (2, 1), (4, 2), (8, 1), (1024, 1)]);
         assert_eq!((at(&times, 50), at(&times, 99), at(&[], 50)), (us(3), us(1000), us(0)));

@@ -24,21 +24,22 @@ use hardlog::{
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Format, Whose, number as parse},
+    args::{Format, GroupSelector, number as parse},
     dump,
-    exit::{self, Ended, Failure},
+    exit::{self, CommandResult, Failure},
     groups, hex, ls, next, number,
     out::Out,
-    place::FreshFile,
-    snapshot, stats, status, tar, verify,
+    snapshot,
+    staging::StagedFile,
+    stats, status, tar, verify,
 };
 
 /// Number of entries from the end of the log to include in the dump.
 const TAIL: u64 = 1000;
 /// Maximum number of damaged regions to include as hex dumps.
-const PLACES_MAX: usize = 20;
+const HEX_DUMPS_MAX: usize = 20;
 /// Size of the copy buffer, in bytes.
-const PIECE: usize = 1 << 20;
+const CHUNK_LEN: usize = 1 << 20;
 
 /// Arguments of `bundle`.
 #[derive(Debug, clap::Args)]
@@ -60,27 +61,27 @@ pub(crate) struct Args {
 
 /// The files added to the archive, and the reasons for any omissions.
 #[derive(Default)]
-struct List {
+struct Contents {
     files: Vec<(String, u64)>,
     left_out: Vec<String>,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let disk = DiskFs::new(&args.dir);
     let options = VerifyOptions::new();
     let report = inspect::verify(&disk, options, &mut |at| out.progress(at))?;
-    out.still();
+    out.clear_progress();
     let name = name(&args.dir);
     let place = args.output.clone().unwrap_or_else(|| format!("{name}.bundle.tar").into());
-    let mut file = FreshFile::new(&place)?;
+    let mut file = StagedFile::new(&place)?;
     let mut tar = tar::Writer::new(&mut file, &name, disk.now());
-    let mut list = List::default();
-    out.busy("bundling");
-    words(args, &report, (&mut tar, &mut list))?;
+    let mut list = Contents::default();
+    out.spinner("bundling");
+    add_reports(args, &report, (&mut tar, &mut list))?;
     if args.redact {
         list.left_out.push("hex and log: --redact".to_owned());
     } else {
-        places(args, &report, (&mut tar, &mut list))?;
+        add_hex_dumps(args, &report, (&mut tar, &mut list))?;
         files(args, (&disk, &report), (&mut tar, &mut list))?;
     }
     let code = report.outcome().code();
@@ -99,17 +100,17 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     tar.file("bundle.json", format!("{manifest:#}\n").as_bytes())?;
     tar.file("README.txt", readme(args, &manifest).as_bytes())?;
     let bytes = tar.end()?;
-    out.still();
-    file.done()?;
+    out.clear_progress();
+    file.commit()?;
     if out.human() {
         let count = number::count(list.files.len() as u64 + 2, "file");
         out.line(&format!("{count}, {} in {}", number::size(bytes), place.display()))?;
-        out.paragraph("  ", holds(args.redact))?;
+        out.paragraph("  ", privacy_note(args.redact))?;
         for what in &list.left_out {
-            out.paragraph("omitted: {what}", &format!("left out: {what}"))?;
+            out.paragraph("  ", &format!("omitted: {what}"))?;
         }
-        let look = format!("tar xf {}", next::typed(&place));
-        out.next(&[look, format!("less {}/README.txt", next::typed(Path::new(&name)))])?;
+        let look = format!("tar xf {}", next::shell_quote(&place));
+        out.next(&[look, format!("less {}/README.txt", next::shell_quote(Path::new(&name)))])?;
     } else {
         manifest["bytes"] = json!(bytes);
         out.object(&manifest)?;
@@ -124,7 +125,7 @@ fn name(dir: &Path) -> String {
     name.chars().filter(|c| c.is_ascii_alphanumeric() || "._-".contains(*c)).take(40).collect()
 }
 
-const fn holds(redacted: bool) -> &'static str {
+const fn privacy_note(redacted: bool) -> &'static str {
     if redacted {
         "The archive contains no payloads, metadata, snapshots, process names or host names. It \
          does contain indexes, terms, lengths, checksums and the directory path. A short payload \
@@ -141,7 +142,7 @@ fn readme(args: &Args, manifest: &Value) -> String {
         env!("CARGO_PKG_VERSION"),
         manifest["verdict"].as_str().unwrap_or_default()
     );
-    for line in number::wrapped(holds(args.redact), 76) {
+    for line in number::wrapped(privacy_note(args.redact), 76) {
         text.push_str(&line);
         text.push('\n');
     }
@@ -155,22 +156,28 @@ fn readme(args: &Args, manifest: &Value) -> String {
     text
 }
 
-type Into<'a, 'b> = (&'a mut tar::Writer<'b>, &'a mut List);
+type Archive<'a, 'b> = (&'a mut tar::Writer<'b>, &'a mut Contents);
 
 /// Runs the read-only commands and adds their output to the archive.
-fn words(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Result<(), Failure> {
-    let (dir, whose) = (&args.dir, Whose::default());
-    let mut keep = |name: &str, format: Format, say: &mut dyn FnMut(&mut Out) -> Ended| {
+fn add_reports(
+    args: &Args,
+    report: &VerifyReport,
+    (tar, list): Archive<'_, '_>,
+) -> Result<(), Failure> {
+    let (dir, selector) = (&args.dir, GroupSelector::default());
+    let mut capture = |name: &str,
+                       format: Format,
+                       run: &mut dyn FnMut(&mut Out) -> CommandResult| {
         let mut out = Out::in_memory(format);
-        let said = say(&mut out);
-        let said = said.and_then(|code| out.finish().map(|()| code).map_err(Failure::Output));
-        let mut text = out.taken();
-        match said {
+        let result = run(&mut out);
+        let result = result.and_then(|code| out.finish().map(|()| code).map_err(Failure::Output));
+        let mut text = out.into_captured();
+        match result {
             Ok(_) => {}
             // Record the failure and continue, because a partial bundle is still useful.
             Err(Failure::Output(e)) => list.left_out.push(format!("part of {name}: {e}")),
             Err(failure) => {
-                let (_, why) = failure.says();
+                let (_, why) = failure.code_and_message();
                 list.left_out.push(format!("{name}: {}", why.unwrap_or_default()));
             }
         }
@@ -181,20 +188,20 @@ fn words(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Resul
         tar.file(name, &text)
     };
     let (human, json, rows) = (Format::Human, Format::Json, Format::Ndjson);
-    keep("verify.txt", human, &mut |out| verify::show(report, dir, out))?;
-    keep("verify.json", json, &mut |out| verify::show(report, dir, out))?;
-    keep("status.json", json, &mut |out| status::run((dir, whose), out))?;
-    let segments = ls::Args { dir: dir.clone(), snapshots: false, quick: true, whose };
-    keep("ls.txt", human, &mut |out| ls::run(&segments, out))?;
+    capture("verify.txt", human, &mut |out| verify::show(report, dir, out))?;
+    capture("verify.json", json, &mut |out| verify::show(report, dir, out))?;
+    capture("status.json", json, &mut |out| status::run((dir, selector), out))?;
+    let segments = ls::Args { dir: dir.clone(), snapshots: false, quick: true, selector };
+    capture("ls.txt", human, &mut |out| ls::run(&segments, out))?;
     if !report.groups.is_empty() {
         let all = groups::Args { dir: dir.clone(), damaged: false };
-        keep("groups.json", json, &mut |out| groups::run(&all, out))?;
+        capture("groups.json", json, &mut |out| groups::run(&all, out))?;
     }
-    keep("snapshots.json", json, &mut |out| snapshot::list((dir, whose), out))?;
-    let all = stats::Args { dir: dir.clone(), whose };
-    keep("stats.json", json, &mut |out| stats::run(&all, out))?;
-    let last = dump::Args::of_the_last(dir, TAIL, !args.redact);
-    keep("dump.ndjson", rows, &mut |out| dump::run(&last, out))
+    capture("snapshots.json", json, &mut |out| snapshot::list((dir, selector), out))?;
+    let all = stats::Args { dir: dir.clone(), selector };
+    capture("stats.json", json, &mut |out| stats::run(&all, out))?;
+    let last = dump::Args::last_entries(dir, TAIL, !args.redact);
+    capture("dump.ndjson", rows, &mut |out| dump::run(&last, out))
 }
 
 /// Removes the lock holder from a JSON report.
@@ -207,7 +214,11 @@ fn without_holder(text: &[u8]) -> Vec<u8> {
 }
 
 /// Adds hex dumps of the damaged regions.
-fn places(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Result<(), Failure> {
+fn add_hex_dumps(
+    args: &Args,
+    report: &VerifyReport,
+    (tar, list): Archive<'_, '_>,
+) -> Result<(), Failure> {
     let bad = report.findings.iter().filter(|finding| finding.severity > Severity::Note);
     let mut bad: Vec<(u64, u64)> = bad
         .filter_map(|finding| {
@@ -217,21 +228,22 @@ fn places(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Resu
         })
         .collect();
     bad.dedup();
-    if bad.len() > PLACES_MAX {
-        list.left_out.push(format!("hex dumps of {} more damaged regions", bad.len() - PLACES_MAX));
+    if bad.len() > HEX_DUMPS_MAX {
+        list.left_out
+            .push(format!("hex dumps of {} more damaged regions", bad.len() - HEX_DUMPS_MAX));
     }
-    for (id, offset) in bad.into_iter().take(PLACES_MAX) {
+    for (id, offset) in bad.into_iter().take(HEX_DUMPS_MAX) {
         let of = hex::Args { dir: args.dir.clone(), place: (id, Some(offset)) };
         let mut out = Out::in_memory(Format::Human);
         let name = format!("hex/{id}@{offset:#x}.txt");
         if let Err(failure) = hex::run(&of, &mut out) {
             // The verification report already lists missing and unreadable files.
-            let (_, why) = failure.says();
+            let (_, why) = failure.code_and_message();
             list.left_out.push(format!("{name}: {}", why.unwrap_or_default()));
             continue;
         }
         out.finish()?;
-        let text = out.taken();
+        let text = out.into_captured();
         list.files.push((name.clone(), text.len() as u64));
         tar.file(&name, &text)?;
     }
@@ -242,9 +254,9 @@ fn places(args: &Args, report: &VerifyReport, (tar, list): Into<'_, '_>) -> Resu
 fn files(
     args: &Args,
     (disk, report): (&DiskFs, &VerifyReport),
-    (tar, list): Into<'_, '_>,
+    (tar, list): Archive<'_, '_>,
 ) -> Result<(), Failure> {
-    let mut room = args.files_max;
+    let mut remaining = args.files_max;
     let mut all: Vec<(Dir, String)> = Vec::new();
     for dir in [Dir::Root, Dir::Snapshots] {
         // The verification report already lists directories that cannot be read.
@@ -268,12 +280,12 @@ fn files(
                 continue;
             }
         };
-        if len > room {
+        if len > remaining {
             let size = number::size(len);
             list.left_out.push(format!("{kept}: {size} would exceed --files-max"));
             continue;
         }
-        room -= len;
+        remaining -= len;
         copy(&*file, (&kept, len), tar)?;
         list.files.push((kept, len));
     }
@@ -288,10 +300,10 @@ fn copy(
     tar: &mut tar::Writer<'_>,
 ) -> Result<(), Failure> {
     let mut body = tar.begin(name, len)?;
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; CHUNK_LEN];
     let mut offset = 0;
     while offset < len {
-        let want = usize::try_from((len - offset).min(PIECE as u64)).unwrap_or(PIECE);
+        let want = usize::try_from((len - offset).min(CHUNK_LEN as u64)).unwrap_or(CHUNK_LEN);
         let got = file.read_at(&mut piece[..want], offset).unwrap_or(0);
         if got == 0 {
             piece.fill(0);

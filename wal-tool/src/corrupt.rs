@@ -21,7 +21,7 @@ use serde_json::json;
 
 use crate::{
     args::{Format, number},
-    exit::{self, CLEAN, Ended, Failure},
+    exit::{self, CLEAN, CommandResult, Failure},
     next,
     out::Out,
 };
@@ -68,14 +68,14 @@ pub(crate) enum Kind {
 }
 
 /// The location and description of the injected damage. `what` is also a JSON value.
-struct Harm {
+struct Damage {
     file: PathBuf,
     offset: u64,
     len: u64,
     what: &'static str,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     if !fs::symlink_metadata(args.dir.join(LAB)).is_ok_and(|meta| meta.is_file()) {
         let text = format!(
             "refusing to damage {}: create a file named {LAB} in it to allow drills",
@@ -91,24 +91,25 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
         }
         _ => failed("lock", &args.dir, e),
     })?;
-    let harm = damage(args, &disk, &found)?;
-    let name = harm.file.strip_prefix(&args.dir).unwrap_or(&harm.file).display().to_string();
+    let injected = damage(args, &disk, &found)?;
+    let name =
+        injected.file.strip_prefix(&args.dir).unwrap_or(&injected.file).display().to_string();
     if out.format == Format::Human {
-        let place = if harm.len > 0 {
-            format!(" at offset {:#x}, {} bytes", harm.offset, harm.len)
+        let place = if injected.len > 0 {
+            format!(" at offset {:#x}, {} bytes", injected.offset, injected.len)
         } else {
             String::new()
         };
-        out.line(&format!("{name}: {}{place}", harm.what))?;
+        out.line(&format!("{name}: {}{place}", injected.what))?;
         out.line(&format!("  next: {}", next::verify(&args.dir)))?;
     } else {
         out.object(&json!({
             "schema": "wal-tool.corrupt/1",
             "exit": CLEAN,
             "file": name,
-            "offset": harm.offset,
-            "bytes": harm.len,
-            "what": harm.what,
+            "offset": injected.offset,
+            "bytes": injected.len,
+            "what": injected.what,
         }))?;
     }
     Ok(CLEAN)
@@ -119,9 +120,9 @@ fn failed(op: &'static str, path: &Path, source: io::Error) -> Error {
 }
 
 /// A deterministic pseudo-random number generator (splitmix64).
-struct Numbers(u64);
+struct SplitMix64(u64);
 
-impl Numbers {
+impl SplitMix64 {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -136,8 +137,8 @@ impl Numbers {
     }
 }
 
-fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Harm, Failure> {
-    let mut random = Numbers(args.seed);
+fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Damage, Failure> {
+    let mut random = SplitMix64(args.seed);
     let nothing = || Failure::Usage("the log has no target for this kind of damage".to_owned());
     let segments: Vec<(String, u64)> =
         found.segments.iter().map(|(&id, &len)| (segment_name(id), len)).collect();
@@ -147,7 +148,7 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Harm, Failure
             let (name, len) = random.pick(&segments).ok_or_else(nothing)?;
             let at = random.below(len);
             let file = root.join(name);
-            whole(args.kind, file, (at, len))
+            damage_segment(args.kind, file, (at, len))
         }
         Kind::Index => {
             let names: Vec<String> = found.indexes.keys().map(|&id| index_name(id)).collect();
@@ -182,7 +183,7 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Harm, Failure
 }
 
 /// Injects the kinds of damage that do not require parsing the segment.
-fn whole(kind: Kind, file: PathBuf, (at, len): (u64, u64)) -> Result<Harm, Failure> {
+fn damage_segment(kind: Kind, file: PathBuf, (at, len): (u64, u64)) -> Result<Damage, Failure> {
     let (offset, bytes, what) = match kind {
         Kind::Missing => {
             fs::remove_file(&file).map_err(|e| failed("remove", &file, e))?;
@@ -207,7 +208,7 @@ fn whole(kind: Kind, file: PathBuf, (at, len): (u64, u64)) -> Result<Harm, Failu
         }
         _ => return flip(file, at, "one bit is flipped"),
     };
-    Ok(Harm { file, offset, len: bytes, what })
+    Ok(Damage { file, offset, len: bytes, what })
 }
 
 fn write(file: &Path, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
@@ -219,7 +220,7 @@ fn write(file: &Path, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
     Ok(written.map_err(|e| failed("write to", file, e))?)
 }
 
-fn flip(file: PathBuf, offset: u64, what: &'static str) -> Result<Harm, Failure> {
+fn flip(file: PathBuf, offset: u64, what: &'static str) -> Result<Damage, Failure> {
     let mut byte = [0];
     let open = fs::File::open(&file);
     open.and_then(|mut open| {
@@ -228,7 +229,7 @@ fn flip(file: PathBuf, offset: u64, what: &'static str) -> Result<Harm, Failure>
     })
     .map_err(|e| failed("read", &file, e))?;
     write(&file, offset, &[byte[0] ^ 0x10])?;
-    Ok(Harm { file, offset, len: 1, what })
+    Ok(Damage { file, offset, len: 1, what })
 }
 
 fn length(file: &Path) -> Result<u64, Failure> {

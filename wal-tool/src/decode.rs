@@ -36,7 +36,7 @@ fn raft_kv(payload: &[u8]) -> String {
     let entry = Entry::new(0, 0, Bytes::copy_from_slice(payload));
     match Payload::of(&entry) {
         Ok(Payload::NoOp) => "no-op: begins a leader's term".to_owned(),
-        Ok(Payload::Command(command)) => command_of(&command),
+        Ok(Payload::Command(command)) => describe_command(&command),
         // Fall back to `Debug` for Raft's internal entry kinds, including future ones.
         Ok(other) => shortened(&format!("{other:?}")),
         Err(e) => format!("not a hardlog-raft entry: kind {:?}", e.kind),
@@ -44,25 +44,25 @@ fn raft_kv(payload: &[u8]) -> String {
 }
 
 /// Describes a command and its session, if it has one.
-fn command_of(bytes: &Bytes) -> String {
+fn describe_command(bytes: &Bytes) -> String {
     let in_session = match Request::decode(bytes) {
         Ok(Request::Open) => Some("begins a session".to_owned()),
         Ok(Request::Close { client }) => Some(format!("ends session {client}")),
-        Ok(Request::Plain(data)) => Op::decode(data).ok().map(|op| shown(&op)),
+        Ok(Request::Plain(data)) => Op::decode(data).ok().map(|op| describe(&op)),
         Ok(Request::Command { client, serial, data, .. }) => Op::decode(data)
             .ok()
-            .map(|op| format!("{}  (session {client}, command {serial})", shown(&op))),
+            .map(|op| format!("{}  (session {client}, command {serial})", describe(&op))),
         Err(_) => None,
     };
     // An unwrapped command may start with the same byte as a session request, but it is very
     // unlikely to parse as one in full.
     in_session.unwrap_or_else(|| match Op::decode(bytes.clone()) {
-        Ok(op) => shown(&op),
+        Ok(op) => describe(&op),
         Err(e) => format!("a command that {e}"),
     })
 }
 
-fn shown(op: &Op) -> String {
+fn describe(op: &Op) -> String {
     match op {
         Op::Set { key, value } => format!("SET {} {}", text(key), text(value)),
         Op::Del { keys } => format!("DEL {}", list(keys, |key| text(key))),
@@ -78,17 +78,17 @@ fn shown(op: &Op) -> String {
     }
 }
 
-fn shortened(whole: &str) -> String {
-    let cut: String = whole.chars().take(SHOWN_MAX * LIST_MAX).collect();
-    if cut.len() < whole.len() { format!("{cut}…") } else { cut }
+fn shortened(text: &str) -> String {
+    let cut: String = text.chars().take(SHOWN_MAX * LIST_MAX).collect();
+    if cut.len() < text.len() { format!("{cut}…") } else { cut }
 }
 
 fn list<T>(all: &[T], one: impl Fn(&T) -> String) -> String {
-    let mut shown: Vec<String> = all.iter().take(LIST_MAX).map(one).collect();
+    let mut items: Vec<String> = all.iter().take(LIST_MAX).map(one).collect();
     if all.len() > LIST_MAX {
-        shown.push(format!("… {} more", all.len() - LIST_MAX));
+        items.push(format!("… {} more", all.len() - LIST_MAX));
     }
-    shown.join(" ")
+    items.join(" ")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_the_key_value_server_are_read() {
+    fn kv_commands_are_decoded() {
         let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
         let set = Op::Set { key: bytes("x"), value: bytes("1\n") };
         assert_eq!(decoded(&set), r#"SET "x" "1\n""#);
@@ -121,7 +121,7 @@ mod tests {
 
     /// The server wraps each command in a session request.
     #[test]
-    fn commands_are_read_with_and_without_a_session() {
+    fn commands_are_decoded_with_and_without_a_session() {
         let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
         let ops = [
             Op::Set { key: bytes("x"), value: bytes("1") },
@@ -136,15 +136,15 @@ mod tests {
             let request = Request::Command { client, serial: 7, answered_below: 6, data };
             assert_eq!(of(request), format!("{bare}  (session {client}, command 7)"));
         }
-        let says = |request: Request| Decode::RaftKv.of(&Payload::command(&request.encode()));
-        assert_eq!(says(Request::Open), "begins a session");
-        assert_eq!(says(Request::Close { client: 40 }), "ends session 40");
-        let odd = says(Request::Plain(bytes("nonsense")));
+        let message = |request: Request| Decode::RaftKv.of(&Payload::command(&request.encode()));
+        assert_eq!(message(Request::Open), "begins a session");
+        assert_eq!(message(Request::Close { client: 40 }), "ends session 40");
+        let odd = message(Request::Plain(bytes("nonsense")));
         assert!(odd.contains("cannot be decoded"), "{odd}");
     }
 
     #[test]
-    fn what_is_none_of_its_entries_is_said_to_be_none() {
+    fn undecodable_payloads_are_reported() {
         assert!(Decode::RaftKv.of(b"").contains("not a hardlog-raft entry"));
         assert!(Decode::RaftKv.of(&[9, 9]).contains("kind Some(9)"));
         assert!(Decode::RaftKv.of(&[1, 77]).contains("cannot be decoded"));

@@ -12,12 +12,12 @@ use hardlog::{
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Format, Whose},
-    exit::{self, DAMAGED, Ended},
+    args::{Format, GroupSelector},
+    exit::{self, CommandResult, DAMAGED},
     groups, json, next, number,
-    out::{Out, Tone},
+    out::{Out, Style},
     source::{Source, title},
-    table::{Side, Table},
+    table::{Align, Table},
 };
 
 /// Arguments of `diff`.
@@ -28,15 +28,15 @@ pub(crate) struct Args {
     #[arg(required = true, num_args = 2..=inspect::REPLICAS_MAX, value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let sources = args.dirs.iter().map(|dir| Source::open(dir)).collect::<Result<Vec<_>, _>>()?;
     let all: Vec<&dyn Fs> = sources.iter().map(Source::fs).collect();
-    out.busy("comparing");
-    let compared = inspect::diff_of_group(&all, args.whose.key);
-    out.still();
+    out.spinner("comparing");
+    let compared = inspect::diff_of_group(&all, args.selector.key);
+    out.clear_progress();
     let report = compared?;
     let code = report.outcome().code();
     if out.format == Format::Human {
@@ -47,6 +47,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
         }
         return Ok(code);
     }
+    let differences = report.differences.iter().map(|d| difference(d, &args.dirs));
     let mut object = json!({
         "schema": "wal-tool.diff/1",
         "exit": code,
@@ -54,7 +55,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
         "common": report.common,
         "compared": report.compared,
         "replicas": replicas(&report, &args.dirs),
-        "differences": report.differences.iter().map(|d| difference(d, &args.dirs)).collect::<Value>(),
+        "differences": differences.collect::<Value>(),
         "findings": findings(&report, &args.dirs),
     });
     if out.format == Format::Ndjson {
@@ -86,7 +87,7 @@ fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Value {
             "term": hs.term,
             "vote": hs.vote,
             "commit": hs.commit,
-            "behind": behind(replica, report),
+            "behind": lag(replica, report),
             "missing": replica.missing,
         })
     };
@@ -121,14 +122,14 @@ fn findings(report: &DiffReport, dirs: &[PathBuf]) -> Value {
 }
 
 /// Returns the number of entries by which a replica trails the most advanced one.
-fn behind(replica: &Replica, report: &DiffReport) -> u64 {
+fn lag(replica: &Replica, report: &DiffReport) -> u64 {
     let next = |replica: &Replica| replica.report.summary.window.map_or(0, |(_, next)| next);
     let longest = report.replicas.iter().map(next).max().unwrap_or(0);
     longest.saturating_sub(next(replica))
 }
 
 fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
-    use Side::{Left, Right};
+    use Align::{Left, Right};
     let mut table = Table::new(&[
         ("replica", Left),
         ("log", Left),
@@ -147,7 +148,7 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
             number::grouped(hs.term),
             hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
             number::grouped(hs.commit),
-            number::grouped(behind(replica, report)),
+            number::grouped(lag(replica, report)),
             if quick.code() == 0 { String::new() } else { quick.name().to_lowercase() },
         ]);
     }
@@ -155,17 +156,17 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
     let common = report.common.map_or("none".to_owned(), number::span);
     out.line(&format!("  identical in all replicas: {common}"))?;
     for difference in &report.differences {
-        one(difference, dirs, out)?;
+        print_difference(difference, dirs, out)?;
     }
     for (replica, dir) in report.replicas.iter().zip(dirs).filter(|(r, _)| r.missing > 0) {
         let missing = number::count_of(replica.missing, "entry", "entries");
         out.line(&format!("  ? {missing} of {} could not be read or compared", title(dir)))?;
     }
-    let (tone, word) = match report.is_consistent() {
-        true => (Tone::Good, "CONSISTENT"),
-        false => (Tone::Bad, "INCONSISTENT"),
+    let (style, word) = match report.is_consistent() {
+        true => (Style::Good, "CONSISTENT"),
+        false => (Style::Bad, "INCONSISTENT"),
     };
-    let word = out.toned(tone, word);
+    let word = out.styled(style, word);
     let compared = number::count_of(report.compared, "index", "indexes");
     let unmatched = |broken| matches!(broken, Broken::Bytes(_) | Broken::Behind(_));
     let breaks = report.differences.iter().filter_map(|difference| difference.breaks);
@@ -174,15 +175,15 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
     next(report, dirs, out)
 }
 
-fn one(difference: &Difference, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
+fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
     let (a, b) = difference.replicas;
     let (left, right) = difference.ids;
-    let (tone, sign) = match difference.breaks {
-        Some(_) => (Tone::Bad, "✘"),
-        None => (Tone::Quiet, "·"),
+    let (style, sign) = match difference.breaks {
+        Some(_) => (Style::Bad, "✘"),
+        None => (Style::Quiet, "·"),
     };
     let code = if difference.committed { "W601" } else { "W602" };
-    let (sign, code) = (out.toned(tone, sign), out.toned(Tone::Strong, code));
+    let (sign, code) = (out.styled(style, sign), out.styled(Style::Strong, code));
     let (a, b) = (title(&dirs[a]), title(&dirs[b]));
     let span = number::span((difference.index, difference.last));
     let noun = if difference.index == difference.last { "entry" } else { "entries" };
@@ -200,7 +201,7 @@ fn next(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> 
     let broken = report.differences.iter().find(|difference| difference.breaks.is_some());
     if let Some(difference) = broken {
         let code = if difference.committed { "W601" } else { "W602" };
-        let dir = next::typed(&dirs[difference.replicas.1]);
+        let dir = next::shell_quote(&dirs[difference.replicas.1]);
         let index = difference.index;
         return out
             .line(&format!("  next: wal-tool explain {code}   ·   wal-tool get {dir} {index}"));

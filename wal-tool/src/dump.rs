@@ -17,17 +17,17 @@ use hardlog::{
 use serde_json::{Value as Json, json};
 
 use crate::{
-    args::{Format, Whose, indexes},
+    args::{Format, GroupSelector, indexes},
     decode::Decode,
-    exit::{self, Ended, Failure},
+    exit::{self, CommandResult, Failure},
     groups, json, next, number,
-    out::{Out, Tone},
+    out::{Out, Style},
     source::Source,
     verify,
 };
 
 /// Number of payload bytes shown if `--value` is not given.
-const GLIMPSE: usize = 28;
+const PREVIEW_LEN: usize = 28;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = exit::CODES)]
@@ -62,12 +62,12 @@ pub(crate) struct Args {
     #[arg(long, value_enum)]
     pub(crate) value: Option<Value>,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
 impl Args {
     /// Returns the arguments for dumping the last `tail` entries, with or without payloads.
-    pub(crate) fn of_the_last(dir: &Path, tail: u64, payloads: bool) -> Self {
+    pub(crate) fn last_entries(dir: &Path, tail: u64, payloads: bool) -> Self {
         Self {
             dir: dir.to_path_buf(),
             indexes: None,
@@ -79,7 +79,7 @@ impl Args {
             decode: None,
             batches: false,
             value: (!payloads).then_some(Value::None),
-            whose: Whose::default(),
+            selector: GroupSelector::default(),
         }
     }
 }
@@ -131,7 +131,7 @@ pub(crate) enum Value {
     Base64,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     if args.follow && out.format == Format::Json {
         return Err(Failure::Usage(
             "--follow cannot produce a single JSON object; use --format ndjson".to_owned(),
@@ -146,7 +146,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     let mut options = DumpOptions::default();
     options.indexes.clone_from(&args.indexes);
     (options.term, options.segment, options.tail) = (args.term, args.segment, args.tail);
-    options.group = args.whose.key;
+    options.group = args.selector.key;
 
     let mut printer = Printer {
         args,
@@ -160,7 +160,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     if args.follow {
         return printer.follow(source.fs(), &options);
     }
-    printer.out.busy_behind("reading");
+    printer.out.spinner_if_redirected("reading");
     let report = inspect::dump(source.fs(), &options, &mut |row| printer.row(&row));
     let Printer { rows, entries, failed, .. } = printer;
     if let Some(e) = failed {
@@ -168,24 +168,24 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     }
     let report = match report {
         Err(e) if rows > 0 && out.format == Format::Json => {
-            return cut_short(out, rows, &Failure::Log(e));
+            return close_with_error(out, rows, &Failure::Log(e));
         }
         other => other?,
     };
     let code = report.outcome().code();
     close(args, out, (rows, code))?;
     if rows == 0 || (entries == 0 && args.indexes.is_some() && args.kind.is_empty()) {
-        out.still();
+        out.clear_progress();
         let hint =
             groups::hint(&report, &args.dir).map_or(String::new(), |hint| format!("; {hint}"));
-        eprintln!("wal-tool: {}{hint}", nothing(args, report.summary.window));
+        eprintln!("wal-tool: {}{hint}", no_rows_message(args, report.summary.window));
     }
     if out.format == Format::Human {
         for trouble in &report.troubles {
             out.line(&format!("  ? {trouble}"))?;
         }
         if code == exit::DAMAGED {
-            let commands = [next::verify(&args.dir), next::repair_said(&args.dir)];
+            let commands = [next::verify(&args.dir), next::repair_with_note(&args.dir)];
             out.next(&commands)?;
         }
     }
@@ -193,7 +193,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
 }
 
 /// Explains why no entry was printed, and which entries the log contains.
-fn nothing(args: &Args, window: Option<(u64, u64)>) -> String {
+fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
     let holds = match window {
         Some((first, next)) if first < next => {
             format!("the log holds {}", number::span((first, next - 1)))
@@ -204,18 +204,20 @@ fn nothing(args: &Args, window: Option<(u64, u64)>) -> String {
         None => "the log's index range is unknown".to_owned(),
     };
     let filtered = args.term.is_some() || args.segment.is_some() || !args.kind.is_empty();
-    let asked = match &args.indexes {
+    let requested = match &args.indexes {
         _ if filtered => "no rows match the filters".to_owned(),
-        Some(asked) if asked.start() == asked.end() => {
-            format!("no entry {}", number::grouped(*asked.start()))
+        Some(requested) if requested.start() == requested.end() => {
+            format!("no entry {}", number::grouped(*requested.start()))
         }
-        Some(asked) if *asked.end() == u64::MAX => {
-            format!("no entry from {} on", number::grouped(*asked.start()))
+        Some(requested) if *requested.end() == u64::MAX => {
+            format!("no entry from {} on", number::grouped(*requested.start()))
         }
-        Some(asked) => format!("no entry in {}", number::span((*asked.start(), *asked.end()))),
+        Some(requested) => {
+            format!("no entry in {}", number::span((*requested.start(), *requested.end())))
+        }
         None => "nothing to show".to_owned(),
     };
-    format!("{asked}: {holds}")
+    format!("{requested}: {holds}")
 }
 
 fn close(args: &Args, out: &mut Out, (rows, code): (u64, u8)) -> io::Result<()> {
@@ -246,8 +248,8 @@ fn open(args: &Args, out: &mut Out) -> io::Result<()> {
 }
 
 /// Closes the `--format json` object after a failure in the middle of the dump.
-fn cut_short(out: &mut Out, rows: u64, failure: &Failure) -> Ended {
-    let (code, text) = failure.says();
+fn close_with_error(out: &mut Out, rows: u64, failure: &Failure) -> CommandResult {
+    let (code, text) = failure.code_and_message();
     let text = text.unwrap_or_default();
     eprintln!("wal-tool: {text}");
     let text = json!(text);
@@ -272,7 +274,7 @@ struct Printer<'a> {
 
 impl Printer<'_> {
     /// Prints the existing rows and then new ones as they are written, until interrupted.
-    fn follow(mut self, fs: &dyn Fs, options: &DumpOptions) -> Ended {
+    fn follow(mut self, fs: &dyn Fs, options: &DumpOptions) -> CommandResult {
         /// Polling interval while the log is idle.
         const PAUSE: Duration = Duration::from_millis(100);
         let printer = RefCell::new(&mut self);
@@ -303,11 +305,11 @@ impl Printer<'_> {
         if let Row::Batch(batch) = row {
             self.kind = batch.kind;
         }
-        let asked = self.args.batches || self.args.segment.is_some();
+        let requested = self.args.batches || self.args.segment.is_some();
         let hidden = match row {
             Row::Batch(_) => !self.args.batches,
             // State batches and markers only repeat earlier changes, so hide them by default.
-            Row::Change(..) => !asked && self.kind != BatchKind::Batch,
+            Row::Change(..) => !requested && self.kind != BatchKind::Batch,
             _ => false,
         };
         let kinds = &self.args.kind;
@@ -349,11 +351,12 @@ impl Printer<'_> {
                     number::grouped(durable),
                     number::grouped(len)
                 );
-                let text = self.out.toned(Tone::Quiet, &text);
+                let text = self.out.styled(Style::Quiet, &text);
                 self.out.line(&text)
             }
             Row::Change(segment, offset, change) => {
-                let text = format!("{:>12}  {segment}@{offset:#08x}  {}", "·", changed(change));
+                let text =
+                    format!("{:>12}  {segment}@{offset:#08x}  {}", "·", describe_change(change));
                 self.out.line(&text)
             }
             Row::Entry(entry) => self.entry(entry),
@@ -423,13 +426,13 @@ impl Printer<'_> {
         number::grouped_into(&mut line, payload.len() as u64);
         line.extend_from_slice(b" bytes  ");
         if !sound {
-            line.extend_from_slice(self.out.toned(Tone::Bad, "BAD  ").as_bytes());
+            line.extend_from_slice(self.out.styled(Style::Bad, "BAD  ").as_bytes());
         }
         match (self.args.decode, self.args.value) {
             (Some(decode), _) => line.extend_from_slice(decode.of(payload).as_bytes()),
-            (None, Some(asked)) => value_into(&mut line, asked, payload),
+            (None, Some(requested)) => value_into(&mut line, requested, payload),
             (None, None) => {
-                let front = payload.get(..GLIMPSE).unwrap_or(payload);
+                let front = payload.get(..PREVIEW_LEN).unwrap_or(payload);
                 line.push(b'"');
                 number::text_into(&mut line, front);
                 if front.len() < payload.len() {
@@ -446,8 +449,8 @@ impl Printer<'_> {
 }
 
 /// Appends a payload to `line` in the requested encoding.
-fn value_into(line: &mut Vec<u8>, asked: Value, payload: &[u8]) {
-    match asked {
+fn value_into(line: &mut Vec<u8>, requested: Value, payload: &[u8]) {
+    match requested {
         Value::None => {}
         Value::Utf8 => {
             line.push(b'"');
@@ -460,9 +463,9 @@ fn value_into(line: &mut Vec<u8>, asked: Value, payload: &[u8]) {
 }
 
 /// Formats a payload for text output.
-pub(crate) fn value(asked: Value, payload: &[u8]) -> String {
+pub(crate) fn value(requested: Value, payload: &[u8]) -> String {
     let mut line = Vec::new();
-    value_into(&mut line, asked, payload);
+    value_into(&mut line, requested, payload);
     String::from_utf8(line).expect("every payload encoding produces UTF-8")
 }
 
@@ -476,7 +479,7 @@ pub(crate) fn value_json(value: Option<Value>, payload: &[u8]) -> Option<(&'stat
     }
 }
 
-fn changed(change: &ChangeRow) -> String {
+fn describe_change(change: &ChangeRow) -> String {
     match change {
         ChangeRow::HardState(hs) => format!(
             "hard state: term {}, vote {}, commit {}",

@@ -7,7 +7,7 @@ use std::io;
 use hardlog::{Error, repair::RepairError};
 
 /// The result of a command: an exit code, or a failure whose variant determines the exit code.
-pub(crate) type Ended = Result<u8, Failure>;
+pub(crate) type CommandResult = Result<u8, Failure>;
 
 /// No problems were found.
 pub(crate) const CLEAN: u8 = 0;
@@ -62,7 +62,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Returns the exit code and the message for standard error. A closed pipe has no message.
-    pub(crate) fn says(&self) -> (u8, Option<String>) {
+    pub(crate) fn code_and_message(&self) -> (u8, Option<String>) {
         let (code, text) = match self {
             Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => return (CLEAN, None),
             Self::Output(e) => (UNREADABLE, format!("cannot write the output: {e}")),

@@ -5,24 +5,24 @@ use serde_json::{Value, json};
 
 use crate::{
     args::Format,
-    exit::{self, CLEAN, Ended, Failure},
+    exit::{self, CLEAN, CommandResult, Failure},
     json, next, number,
-    out::{Out, Tone},
+    out::{Out, Style},
 };
 
 /// The explanation of one code. The first sentence of `cause` also appears in docs/wal-tool.md.
-struct Page {
+struct Explanation {
     cause: &'static str,
     danger: &'static str,
     action: &'static str,
 }
 
-const fn page(cause: &'static str, danger: &'static str, action: &'static str) -> Page {
-    Page { cause, danger, action }
+const fn page(cause: &'static str, danger: &'static str, action: &'static str) -> Explanation {
+    Explanation { cause, danger, action }
 }
 
 /// The remedy shared by most kinds of damage.
-const WAYS_OUT: &str = "Start the node first: it may repair itself from its peers. If it does \
+const REMEDIES: &str = "Start the node first: it may repair itself from its peers. If it does \
     not, run wal-tool repair DIR, which shows a plan and any data loss without changing anything. \
     The options, in order of preference: copy the missing data from a healthy replica \
     (--from-replica); replace the node with an empty one under a new id; or, only if no other \
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     pub(crate) code: String,
 }
 
-pub(crate) fn run(code: &str, out: &mut Out) -> Ended {
+pub(crate) fn run(code: &str, out: &mut Out) -> CommandResult {
     let codes: Vec<Code> = if code.eq_ignore_ascii_case("all") {
         Code::ALL.to_vec()
     } else {
@@ -52,11 +52,11 @@ pub(crate) fn run(code: &str, out: &mut Out) -> Ended {
         return objects(&codes, out);
     }
     for (at, code) in codes.iter().enumerate() {
-        let Page { cause, danger, action } = about(*code);
+        let Explanation { cause, danger, action } = about(*code);
         if at > 0 {
             out.line("")?;
         }
-        let name = out.toned(Tone::Strong, code.name());
+        let name = out.styled(Style::Strong, code.name());
         out.line(&format!("{name}  {}", code.title()))?;
         for (label, text) in [("cause", cause), ("danger", danger), ("action", action)] {
             for (at, line) in number::wrapped(text, 70).iter().enumerate() {
@@ -69,9 +69,9 @@ pub(crate) fn run(code: &str, out: &mut Out) -> Ended {
 }
 
 /// Prints one object per code, except that `--format json` combines several codes in one object.
-fn objects(codes: &[Code], out: &mut Out) -> Ended {
+fn objects(codes: &[Code], out: &mut Out) -> CommandResult {
     let page = |code: &Code| {
-        let Page { cause, danger, action } = about(*code);
+        let Explanation { cause, danger, action } = about(*code);
         json!({
             "code": code.name(),
             "title": code.title(),
@@ -93,18 +93,18 @@ fn objects(codes: &[Code], out: &mut Out) -> Ended {
     Ok(CLEAN)
 }
 
-fn about(code: Code) -> Page {
+fn about(code: Code) -> Explanation {
     match code.name().as_bytes().get(1) {
-        Some(b'1') => heals(code),
+        Some(b'1') => recoverable(code),
         Some(b'2') => batches(code),
         Some(b'3') => chain(code),
-        Some(b'4') => meaning(code),
+        Some(b'4') => invariants(code),
         Some(b'6') => replicas(code),
         _ => snapshots(code),
     }
 }
 
-fn heals(code: Code) -> Page {
+fn recoverable(code: Code) -> Explanation {
     match code {
         Code::W101 => page(
             "The log ends with an invalid batch, and no later record shows that it was synced. \
@@ -161,7 +161,7 @@ fn heals(code: Code) -> Page {
     }
 }
 
-fn batches(code: Code) -> Page {
+fn batches(code: Code) -> Explanation {
     match code {
         Code::W202 => page(
             "An entry's payload does not match its checksum. The batch header is valid, so the \
@@ -170,12 +170,12 @@ fn batches(code: Code) -> Page {
             "The entry may have been acknowledged, and certainly was if it is at or below the \
              commit index. Truncating the log there would discard writes that clients were told \
              had succeeded.",
-            WAYS_OUT,
+            REMEDIES,
         ),
         Code::W203 => page(
             "A batch header specifies a length that exceeds the file or the segment's size limit.",
             "As for W201: the contents of the batch are unknown.",
-            WAYS_OUT,
+            REMEDIES,
         ),
         Code::W204 => page(
             "A batch has valid checksums, but contents that no version of hardlog writes.",
@@ -187,19 +187,19 @@ fn batches(code: Code) -> Page {
         Code::W205 => page(
             "A valid batch has an unexpected sequence number, so batches before it are missing.",
             "Synced batches are lost. They may have contained entries, votes or truncations.",
-            WAYS_OUT,
+            REMEDIES,
         ),
         _ => page(
             "A batch header is zeroed or does not match its checksum, and a later record shows \
              that the batch was synced.",
             "The contents of the batch are unknown: it may have contained entries, a truncation \
              or a vote. The engine refuses to open the log in every mode.",
-            WAYS_OUT,
+            REMEDIES,
         ),
     }
 }
 
-fn chain(code: Code) -> Page {
+fn chain(code: Code) -> Explanation {
     match code {
         Code::W301 => page(
             "A segment file is missing. Either the next segment refers to it, or an index file \
@@ -228,18 +228,18 @@ fn chain(code: Code) -> Page {
              invalid copy is only a warning, because the engine uses the other.",
             "If both copies are invalid, nothing in the file can be verified, because all of its \
              checksums depend on the header.",
-            WAYS_OUT,
+            REMEDIES,
         ),
     }
 }
 
-fn meaning(code: Code) -> Page {
+fn invariants(code: Code) -> Explanation {
     match code {
         Code::W401 => page(
             "Entry indexes are not contiguous.",
             "Batches are missing, or faulty software wrote the log. The engine refuses to open \
              it.",
-            WAYS_OUT,
+            REMEDIES,
         ),
         Code::W402 => page(
             "An entry has a lower term than the previous entry. Raft never produces such a log.",
@@ -261,7 +261,7 @@ fn meaning(code: Code) -> Page {
     }
 }
 
-fn replicas(code: Code) -> Page {
+fn replicas(code: Code) -> Explanation {
     match code {
         Code::W601 => page(
             "Two replicas have different entries at an index that both consider committed. Raft \
@@ -285,7 +285,7 @@ fn replicas(code: Code) -> Page {
     }
 }
 
-fn snapshots(code: Code) -> Page {
+fn snapshots(code: Code) -> Explanation {
     match code {
         Code::W502 => page(
             "The log refers to a snapshot whose file is missing. A snapshot is marked in the log \
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_has_a_page_of_its_own() {
+    fn every_code_has_a_distinct_explanation() {
         let mut causes: Vec<&str> = Code::ALL.iter().map(|code| about(*code).cause).collect();
         causes.sort_unstable();
         causes.dedup();

@@ -25,16 +25,16 @@ use hardlog::{
 use serde_json::{Value, json};
 
 use crate::{
-    args::Whose,
-    exit::{self, DAMAGED, Ended, Failure},
+    args::GroupSelector,
+    exit::{self, CommandResult, DAMAGED, Failure},
     groups, json, next, number,
     out::Out,
-    place::FreshFile,
     snapshot::store,
+    staging::StagedFile,
 };
 
 /// Snapshot payload bytes per line.
-const PIECE: usize = 192 << 10;
+const CHUNK_LEN: usize = 192 << 10;
 /// Size of the output buffer, in bytes.
 const BUFFER: usize = 256 << 10;
 
@@ -48,30 +48,30 @@ pub(crate) struct Args {
     #[arg(long, short, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let fs = DiskFs::new(&args.dir);
     match args.output {
-        Some(_) => out.busy("exporting"),
-        None => out.busy_behind("exporting"),
+        Some(_) => out.spinner("exporting"),
+        None => out.spinner_if_redirected("exporting"),
     }
-    let window = Window::of_group(&fs, args.whose.key)?;
+    let window = Window::of_group(&fs, args.selector.key)?;
     let report = window.report();
     if report.summary.window.is_none() {
         let (dir, next) = (args.dir.display(), next::verify(&args.dir));
         let text = format!("cannot export {dir}: the log's index range is unknown; run {next}");
         return Err(Failure::Damaged(text));
     }
-    let mut file = args.output.as_deref().map(FreshFile::new).transpose()?;
+    let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),
     };
     let mut lines = Lines::new(to);
     lines.object(&header(&report.summary))?;
-    let mut damaged = !snapshot((&args.dir, args.whose), report, &mut lines)?;
+    let mut damaged = !snapshot((&args.dir, args.selector), report, &mut lines)?;
     let (mut entries, mut failed) = (0_u64, None);
     window.entries(&fs, 0..=u64::MAX, &mut |row| {
         let written = match row {
@@ -103,7 +103,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
     let code = if damaged { DAMAGED } else { 0 };
     lines.end("wal-tool.export.end/1", Some(entries), code)?;
     if let Some(file) = file {
-        file.done()?;
+        file.commit()?;
     }
     if damaged {
         eprintln!("wal-tool: the export is incomplete; run {}", next::verify(&args.dir));
@@ -141,20 +141,20 @@ fn header(summary: &Summary) -> Value {
 
 /// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
 fn snapshot(
-    (dir, whose): (&Path, Whose),
+    (dir, selector): (&Path, GroupSelector),
     report: &VerifyReport,
     lines: &mut Lines<'_>,
 ) -> Result<bool, Failure> {
-    let Some((mark, store)) = report.summary.mark.zip(store(dir, whose, report)) else {
+    let Some((mark, store)) = report.summary.mark.zip(store(dir, selector, report)) else {
         return Ok(true);
     };
     let Ok(mut reader) = store.open(mark.id) else { return Ok(false) };
     let (len, meta) = (reader.len(), number::base64(reader.meta()));
     lines.object(&json!({ "row": "snapshot", "len": len, "meta": meta }))?;
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; CHUNK_LEN];
     loop {
         let mut got = 0;
-        while got < PIECE {
+        while got < CHUNK_LEN {
             match reader.read(&mut piece[got..]) {
                 Ok(0) => break,
                 Ok(n) => got += n,
@@ -183,7 +183,7 @@ impl<'a> Lines<'a> {
 
     pub(crate) fn object(&mut self, object: &Value) -> io::Result<()> {
         writeln!(self.line, "{object}")?;
-        self.pass(BUFFER)
+        self.flush_if_full(BUFFER)
     }
 
     fn entry(&mut self, entry: &LiveEntry<'_>) -> io::Result<()> {
@@ -195,11 +195,11 @@ impl<'a> Lines<'a> {
             self.line,
             "\",\"index\":{index},\"row\":\"entry\",\"tag\":{tag},\"term\":{term}}}"
         )?;
-        self.pass(BUFFER)
+        self.flush_if_full(BUFFER)
     }
 
     /// Flushes the buffer if it contains at least `threshold` bytes.
-    fn pass(&mut self, threshold: usize) -> io::Result<()> {
+    fn flush_if_full(&mut self, threshold: usize) -> io::Result<()> {
         if self.line.len() < threshold {
             return Ok(());
         }
@@ -213,7 +213,7 @@ impl<'a> Lines<'a> {
     /// Writes the final line, with the entry count (if given) and the checksum of all earlier
     /// lines.
     pub(crate) fn end(mut self, schema: &str, entries: Option<u64>, code: u8) -> io::Result<()> {
-        self.pass(0)?;
+        self.flush_if_full(0)?;
         let crc = self.sum.clone().finalize();
         let mut end = json!({
             "schema": schema,

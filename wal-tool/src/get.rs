@@ -6,12 +6,12 @@ use hardlog::inspect::{Finding, Live, LiveEntry, Window};
 use serde_json::{Value as Json, json};
 
 use crate::{
-    args::{Format, Whose},
+    args::{Format, GroupSelector},
     decode::Decode,
     dump::{self, Value},
-    exit::{self, CLEAN, DAMAGED, Ended, Failure},
+    exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
     groups, json, next, number,
-    out::{COLUMNS, Out, Tone},
+    out::{COLUMNS, Out, Style},
     source::Source,
     verify,
 };
@@ -32,16 +32,16 @@ pub(crate) struct Args {
     #[arg(long, value_enum)]
     pub(crate) decode: Option<Decode>,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
-    let window = Window::of_group(source.fs(), args.whose.key)?;
+    let window = Window::of_group(source.fs(), args.selector.key)?;
     let index = args.index;
     let span = window.span();
     if !span.is_some_and(|(first, last)| (first..=last).contains(&index)) {
-        let mut why = outside(index, &window);
+        let mut why = out_of_range_message(index, &window);
         if let Some(hint) = groups::hint(window.report(), &args.dir) {
             why.push_str(&format!("; {hint}"));
         }
@@ -61,7 +61,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
 }
 
 /// Describes an index that is outside the log's range.
-fn outside(index: u64, window: &Window) -> String {
+fn out_of_range_message(index: u64, window: &Window) -> String {
     let index = number::grouped(index);
     match window.report().summary.window {
         Some((first, next)) if first == next => {
@@ -112,34 +112,34 @@ fn entry_found(
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<10} {text}"));
     let tag = if entry.id.tag == 0 { String::new() } else { format!(", tag {}", entry.id.tag) };
     row("entry", format!("{}, term {}{tag}", number::grouped(entry.id.index), entry.id.term))?;
-    let brought = if entry.refilled { " (refilled)" } else { "" };
+    let refilled = if entry.refilled { " (refilled)" } else { "" };
     let (segment, offset, sequence) = (entry.segment, entry.offset, entry.sequence);
     let sequence = number::grouped(sequence);
-    row("location", format!("batch {segment}@{offset:#08x}, sequence {sequence}{brought}"))?;
+    row("location", format!("batch {segment}@{offset:#08x}, sequence {sequence}{refilled}"))?;
     let below = if committed { "at or below" } else { "above" };
     row("commit", format!("{below} the commit index {}", number::grouped(commit)))?;
     row("length", format!("{} bytes", number::grouped(entry.payload.len() as u64)))?;
     let computed = hex(crc32fast::hash(entry.payload));
     row("CRC", format!("stored {} computed {computed}", hex(entry.crc)))?;
     match decoded {
-        Some(decoded) => folded("decoded", &decoded, out)?,
+        Some(decoded) => print_wrapped("decoded", &decoded, out)?,
         None => match args.value {
             Some(Value::None) => {}
             // Do not wrap an explicitly requested encoding, because a script may parse it.
             Some(value) => row("value", dump::value(value, entry.payload))?,
-            None => folded("value", &dump::value(Value::Utf8, entry.payload), out)?,
+            None => print_wrapped("value", &dump::value(Value::Utf8, entry.payload), out)?,
         },
     }
     if !entry.sound {
-        let word = out.toned(Tone::Bad, "BAD");
+        let word = out.styled(Style::Bad, "BAD");
         out.line(&format!("  {word}        the payload does not match its checksum"))?;
-        out.next(&[next::verify(&args.dir), next::repair_said(&args.dir)])?;
+        out.next(&[next::verify(&args.dir), next::repair_with_note(&args.dir)])?;
     }
     Ok(code)
 }
 
 /// Prints a labelled value wrapped at 80 columns, without adding or removing any characters.
-fn folded(name: &str, text: &str, out: &mut Out) -> io::Result<()> {
+fn print_wrapped(name: &str, text: &str, out: &mut Out) -> io::Result<()> {
     const FRONT: usize = 13;
     let letters: Vec<char> = text.chars().collect();
     for (at, line) in letters.chunks(COLUMNS - FRONT).enumerate() {
@@ -163,7 +163,7 @@ fn missing(args: &Args, why: Option<Finding>, out: &mut Out) -> io::Result<()> {
     if let Some(why) = why {
         verify::print(&why, &args.dir, out)?;
     }
-    out.next(&[next::verify(&args.dir), next::repair_said(&args.dir)])
+    out.next(&[next::verify(&args.dir), next::repair_with_note(&args.dir)])
 }
 
 fn hex(crc: u32) -> String {

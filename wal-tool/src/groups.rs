@@ -13,16 +13,16 @@ use hardlog::inspect::{self, Condition, GroupSummary, VerifyOptions, VerifyRepor
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Format, Whose},
-    exit::{self, Ended, Failure},
+    args::{Format, GroupSelector},
+    exit::{self, CommandResult, Failure},
     json, next, number,
     out::Out,
     source::Source,
-    table::{Side, Table},
+    table::{Align, Table},
 };
 
 /// Maximum number of groups named in one line.
-const NAMED_MAX: usize = 6;
+const LISTED_MAX: usize = 6;
 
 /// Arguments of `groups`.
 #[derive(Debug, clap::Args)]
@@ -35,7 +35,7 @@ pub(crate) struct Args {
     pub(crate) damaged: bool,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let report = inspect::verify(source.fs(), VerifyOptions::new().quick(true), &mut |_| {})?;
     let code = report.outcome().code();
@@ -70,7 +70,7 @@ fn human(
     dir: &Path,
     out: &mut Out,
 ) -> io::Result<()> {
-    use Side::{Left, Right};
+    use Align::{Left, Right};
     if report.groups.is_empty() {
         out.line(&format!("{} contains a single log and no groups", dir.display()))?;
         return out.next(&[next::status(dir)]);
@@ -113,8 +113,8 @@ fn human(
 }
 
 /// Rejects `--group` for a command that can modify only the default log.
-pub(crate) fn only_own(whose: Whose, command: &str) -> Result<(), Failure> {
-    let Some(key) = whose.key else { return Ok(()) };
+pub(crate) fn reject_group(selector: GroupSelector, command: &str) -> Result<(), Failure> {
+    let Some(key) = selector.key else { return Ok(()) };
     Err(Failure::Refused(format!(
         "{command} cannot modify group {key}; use the application that owns the group instead"
     )))
@@ -139,10 +139,10 @@ pub(crate) fn counted(report: &VerifyReport) -> String {
     text
 }
 
-/// Joins the names of the first [`NAMED_MAX`] groups.
+/// Joins the names of the first [`LISTED_MAX`] groups.
 fn names(keys: &[Option<u64>]) -> String {
-    let shown: Vec<String> = keys.iter().take(NAMED_MAX).map(|&key| name(key)).collect();
-    let more = if keys.len() > NAMED_MAX { ", …" } else { "" };
+    let shown: Vec<String> = keys.iter().take(LISTED_MAX).map(|&key| name(key)).collect();
+    let more = if keys.len() > LISTED_MAX { ", …" } else { "" };
     format!("{}{more}", shown.join(", "))
 }
 

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use crate::{
     args::Format,
-    exit::{self, CLEAN, DAMAGED, Ended, Failure},
+    exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
     json, number,
-    out::{COLUMNS, Out, Tone},
+    out::{COLUMNS, Out, Style},
     source::Source,
 };
 
@@ -39,7 +39,7 @@ fn place(text: &str) -> Result<(u64, Option<u64>), String> {
     }
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let (segment, offset) = args.place;
     let found = inspect::look(source.fs())?;
@@ -92,10 +92,10 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
     /// Bytes per line.
     const ROW: usize = 8;
     /// The column at which the description starts, after the offset, bytes and field name.
-    const SAYS_AT: usize = 58;
+    const DESCRIPTION_COLUMN: usize = 58;
     for field in fields {
         if field.len == 0 {
-            let title = out.toned(Tone::Strong, &field.name);
+            let title = out.styled(Style::Strong, &field.name);
             let sign = if field.good == Good::No { "✘ " } else { "" };
             out.line(&format!("{:#08x}  {title}  {sign}{}", field.offset, field.says))?;
             continue;
@@ -107,17 +107,20 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
         let secret = ["··"; ROW].join(" ");
         let first = rows.next().unwrap_or(secret);
         let sign = match field.good {
-            Good::Yes => out.toned(Tone::Good, " ✔"),
-            Good::No => out.toned(Tone::Bad, " ✘"),
+            Good::Yes => out.styled(Style::Good, " ✔"),
+            Good::No => out.styled(Style::Bad, " ✘"),
             Good::Unknown => String::new(),
         };
-        let offset = out.toned(Tone::Quiet, &format!("{:#08x}", field.offset));
-        let mut says = format!("{}{sign}", field.says);
-        let room = COLUMNS.saturating_sub(SAYS_AT);
+        let offset = out.styled(Style::Quiet, &format!("{:#08x}", field.offset));
+        let mut message = format!("{}{sign}", field.says);
+        let width = COLUMNS.saturating_sub(DESCRIPTION_COLUMN);
         // Move a description that does not fit to the next line.
-        let below =
-            if number::columns(&says) > room { std::mem::take(&mut says) } else { String::new() };
-        let text = format!("{offset}  {first:<23}  {:<22} {says}", field.name);
+        let below = if number::columns(&message) > width {
+            std::mem::take(&mut message)
+        } else {
+            String::new()
+        };
+        let text = format!("{offset}  {first:<23}  {:<22} {message}", field.name);
         out.line(text.trim_end())?;
         let second = rows.next();
         if second.is_some() || !below.is_empty() {
@@ -140,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_as_they_are_printed() {
+    fn locations_are_parsed_in_the_printed_format() {
         assert_eq!(place("7"), Ok((7, None)));
         assert_eq!(place("7@0x2000"), Ok((7, Some(8192))));
         assert_eq!(place("7@8192"), Ok((7, Some(8192))));

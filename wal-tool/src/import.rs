@@ -14,12 +14,12 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
-pub(crate) use crate::exported::Lines;
+pub(crate) use crate::export_reader::Lines;
 use crate::{
-    exit::{self, CLEAN, Ended, Failure},
+    exit::{self, CLEAN, CommandResult, Failure},
     next, number,
     out::Out,
-    place::Fresh,
+    staging::StagedDir,
 };
 
 /// Bytes of entries that are buffered before they are appended.
@@ -39,15 +39,15 @@ pub(crate) struct Args {
     pub(crate) segment_size: u64,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let mut lines = Lines::open(&args.input)?;
-    let fresh = Fresh::new(&args.dir)?;
+    let staged = StagedDir::new(&args.dir)?;
     let options = Options::new().segment_size(args.segment_size).background(false);
-    out.busy("importing");
-    let imported = import(&mut lines, fresh.path(), options);
-    out.still();
+    out.spinner("importing");
+    let imported = import(&mut lines, staged.path(), options);
+    out.clear_progress();
     let entries = imported?;
-    fresh.done()?;
+    staged.commit()?;
     if out.human() {
         let entries = number::count_of(entries, "entry", "entries");
         out.line(&format!("{entries} imported into {}", args.dir.display()))?;
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
 fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Failure> {
     let header = lines.next()?;
     if header["schema"] != "wal-tool.export/1" {
-        return Err(lines.wrong("not an export, or an unsupported export version"));
+        return Err(lines.invalid("not an export, or an unsupported export version"));
     }
     if !header["maybe_lost"].is_null() {
         eprintln!(
@@ -87,7 +87,7 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
     }
     let mark_id = lines.id(&header["snapshot"])?;
     let (mut mark, mut entries) = (None, 0_u64);
-    let (mut waiting, mut size) = (Vec::new(), 0);
+    let (mut pending, mut size) = (Vec::new(), 0);
     let end = loop {
         let row = lines.next()?;
         match row["row"].as_str() {
@@ -95,29 +95,29 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
             Some("entry") => {
                 let entry = lines.entry(&row)?;
                 size += size_of::<Entry>() + entry.payload.len();
-                waiting.push(entry);
+                pending.push(entry);
                 entries += 1;
                 if size >= BATCH {
-                    log.append(&waiting)?;
-                    waiting.clear();
+                    log.append(&pending)?;
+                    pending.clear();
                     size = 0;
                 }
             }
             Some("end") => break row,
             Some("missing") => {
-                return Err(lines.wrong("cannot import an export with missing entries"));
+                return Err(lines.invalid("cannot import an export with missing entries"));
             }
-            _ => return Err(lines.wrong("unknown row type")),
+            _ => return Err(lines.invalid("unknown row type")),
         }
     };
-    log.append(&waiting)?;
+    log.append(&pending)?;
     lines.check_end(&end, Some(entries))?;
     if mark_id.is_some() && mark.is_none() {
-        return Err(lines.wrong("the export lacks the snapshot that its header refers to"));
+        return Err(lines.invalid("the export lacks the snapshot that its header refers to"));
     }
     finish(&mut log, lines, &header, mark)?;
     if log.next_log_index() != lines.number(&header, "next")? {
-        return Err(lines.wrong("entries are missing"));
+        return Err(lines.invalid("entries are missing"));
     }
     log.close()?;
     Ok(entries)
@@ -133,9 +133,9 @@ fn finish(
     let mut batch = Batch::new();
     for slot in header["meta"].as_array().into_iter().flatten() {
         let class = if slot["promise"] == true { Class::Promise } else { Class::Ordered };
-        let value = slot["base64"].as_str().and_then(number::unbase64);
+        let value = slot["base64"].as_str().and_then(number::decode_base64);
         let value =
-            value.ok_or_else(|| lines.wrong("a metadata slot has no valid base64 value"))?;
+            value.ok_or_else(|| lines.invalid("a metadata slot has no valid base64 value"))?;
         batch.meta(lines.number(slot, "key")?, class, value);
     }
     if let Some(mark) = mark {
@@ -160,7 +160,7 @@ fn snapshot(
     log: &Log,
     id: Option<EntryId>,
 ) -> Result<SnapshotMark, Failure> {
-    let id = id.ok_or_else(|| lines.wrong("the header does not refer to this snapshot"))?;
+    let id = id.ok_or_else(|| lines.invalid("the header does not refer to this snapshot"))?;
     Ok(pieces(lines, row, (&log.snapshots(), id))?.commit()?)
 }
 
@@ -170,15 +170,15 @@ pub(crate) fn pieces(
     row: &Value,
     (store, id): (&SnapshotStore, EntryId),
 ) -> Result<SnapshotWriter, Failure> {
-    let meta = row["meta"].as_str().and_then(number::unbase64);
-    let meta = meta.ok_or_else(|| lines.wrong("the snapshot has no valid base64 metadata"))?;
+    let meta = row["meta"].as_str().and_then(number::decode_base64);
+    let meta = meta.ok_or_else(|| lines.invalid("the snapshot has no valid base64 metadata"))?;
     let len = lines.number(row, "len")?;
     let mut writer = store.begin(id, &meta)?;
     while writer.len() < len {
         let piece = lines.next()?;
         let bytes = piece["base64"].as_str().filter(|_| piece["row"] == "piece");
-        let bytes = bytes.and_then(number::unbase64).filter(|bytes| !bytes.is_empty());
-        let bytes = bytes.ok_or_else(|| lines.wrong("the snapshot payload is truncated"))?;
+        let bytes = bytes.and_then(number::decode_base64).filter(|bytes| !bytes.is_empty());
+        let bytes = bytes.ok_or_else(|| lines.invalid("the snapshot payload is truncated"))?;
         writer.write_all(&bytes).map_err(|e| Failure::Io(e.to_string()))?;
     }
     Ok(writer)

@@ -31,18 +31,19 @@ use signal_hook::{
 
 use crate::exit::INTERRUPTED;
 
-static WORK: Mutex<Work> = Mutex::new(Work { unfinished: Vec::new(), whole: false, asked: false });
+static STATE: Mutex<State> =
+    Mutex::new(State { cleanup: Vec::new(), deferring: false, requested: false });
 
 /// State shared with the signal-handling thread.
-struct Work {
-    unfinished: Vec<PathBuf>,
-    whole: bool,
-    asked: bool,
+struct State {
+    cleanup: Vec<PathBuf>,
+    deferring: bool,
+    requested: bool,
 }
 
-fn work() -> MutexGuard<'static, Work> {
+fn state() -> MutexGuard<'static, State> {
     // The state remains consistent even if a thread panicked while holding the mutex.
-    WORK.lock().unwrap_or_else(PoisonError::into_inner)
+    STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Starts the signal-handling thread. If registration fails, the default action terminates the
@@ -52,7 +53,7 @@ pub(crate) fn listen() {
     let Ok(mut signals) = Signals::new([SIGINT, SIGTERM]) else { return };
     thread::spawn(move || {
         for signal in signals.forever() {
-            heard(signal);
+            on_signal(signal);
         }
     });
 }
@@ -71,30 +72,30 @@ pub(crate) fn listen() {
 
     /// The C runtime's signal number for Ctrl-Break.
     const SIGBREAK: i32 = 21;
-    const LOOK: Duration = Duration::from_millis(20);
-    let came = Arc::new(AtomicBool::new(false));
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+    let received = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGBREAK] {
         // If registration fails, the default action terminates the process.
-        let _ = signal_hook::flag::register(signal, Arc::clone(&came));
+        let _ = signal_hook::flag::register(signal, Arc::clone(&received));
     }
     thread::spawn(move || {
         loop {
-            if came.swap(false, Ordering::Relaxed) {
-                heard(SIGINT);
+            if received.swap(false, Ordering::Relaxed) {
+                on_signal(SIGINT);
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     });
 }
 
-fn heard(signal: i32) {
-    let mut work = work();
-    if work.whole && !work.asked {
-        work.asked = true;
-        say("interrupted: finishing the current operation (interrupt again to abort it)");
+fn on_signal(signal: i32) {
+    let mut state = state();
+    if state.deferring && !state.requested {
+        state.requested = true;
+        report("interrupted: finishing the current operation (interrupt again to abort it)");
         return;
     }
-    for path in &work.unfinished {
+    for path in &state.cleanup {
         // Retry, because the main thread may still be adding files to the directory.
         let mut tries = 0..100;
         while fs::symlink_metadata(path).is_ok() && tries.next().is_some() {
@@ -103,7 +104,7 @@ fn heard(signal: i32) {
             drop(gone);
         }
     }
-    say("interrupted");
+    report("interrupted");
     if signal == SIGTERM {
         // Terminate as if no handler were installed.
         drop(low_level::emulate_default_handler(SIGTERM));
@@ -112,7 +113,7 @@ fn heard(signal: i32) {
     process::exit(i32::from(INTERRUPTED));
 }
 
-fn say(text: &str) {
+fn report(text: &str) {
     // Erase the progress bar, if there is one.
     let clear = if stderr().is_terminal() { "\r\x1b[2K" } else { "" };
     // There is nowhere to report a failure to print.
@@ -120,41 +121,41 @@ fn say(text: &str) {
 }
 
 /// Runs `run`, deferring the first interrupt until it returns.
-pub(crate) fn whole<T>(run: impl FnOnce() -> T) -> T {
-    work().whole = true;
+pub(crate) fn deferred<T>(run: impl FnOnce() -> T) -> T {
+    state().deferring = true;
     let done = run();
-    work().whole = false;
+    state().deferring = false;
     done
 }
 
 /// Returns whether an interrupt was deferred.
-pub(crate) fn asked() -> bool {
-    work().asked
+pub(crate) fn was_requested() -> bool {
+    state().requested
 }
 
 /// Registers a path to be removed if the process is interrupted while the guard exists.
 #[derive(Debug)]
-pub(crate) struct Unfinished(PathBuf);
+pub(crate) struct CleanupGuard(PathBuf);
 
-impl Unfinished {
+impl CleanupGuard {
     pub(crate) fn new(path: &Path) -> Self {
-        work().unfinished.push(path.to_path_buf());
+        state().cleanup.push(path.to_path_buf());
         Self(path.to_path_buf())
     }
 
     /// Calls `name`, which renames the output into place, and unregisters the path under the same
     /// mutex.
     pub(crate) fn finish<T>(self, name: impl FnOnce() -> T) -> T {
-        let mut work = work();
+        let mut state = state();
         let named = name();
-        work.unfinished.retain(|path| *path != self.0);
-        drop(work);
+        state.cleanup.retain(|path| *path != self.0);
+        drop(state);
         named
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for CleanupGuard {
     fn drop(&mut self) {
-        work().unfinished.retain(|path| *path != self.0);
+        state().cleanup.retain(|path| *path != self.0);
     }
 }

@@ -6,12 +6,12 @@ use hardlog::inspect::{self, SegmentReport, SnapshotReport, VerifyOptions, Verif
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Format, Whose},
-    exit::{self, Ended},
+    args::{Format, GroupSelector},
+    exit::{self, CommandResult},
     groups, json, next, number,
     out::Out,
     source::Source,
-    table::{Side, Table},
+    table::{Align, Table},
 };
 
 /// Arguments of `ls`.
@@ -27,14 +27,14 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) quick: bool,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
-    let options = VerifyOptions::new().quick(args.quick || args.snapshots).group(args.whose.key);
+    let options = VerifyOptions::new().quick(args.quick || args.snapshots).group(args.selector.key);
     let report = inspect::verify(source.fs(), options, &mut |at| out.progress(at))?;
-    out.still();
+    out.clear_progress();
     let code = report.outcome().code();
     let rows: Vec<Value> = match args.snapshots {
         true => listed(&report, args).map(json::snapshot).collect(),
@@ -78,13 +78,13 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
 
 /// Returns the snapshots of the selected group, or all snapshots if no group is selected.
 fn listed<'a>(report: &'a VerifyReport, args: &Args) -> impl Iterator<Item = &'a SnapshotReport> {
-    let key = args.whose.key;
+    let key = args.selector.key;
     report.snapshots.iter().filter(move |snapshot| key.is_none() || snapshot.group == key)
 }
 
 fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()> {
-    use Side::{Left, Right};
-    let many = !report.groups.is_empty() && args.whose.key.is_none();
+    use Align::{Left, Right};
+    let many = !report.groups.is_empty() && args.selector.key.is_none();
     let mut columns = vec![("segment", Right), ("", Left)];
     // Index and term ranges are meaningless across groups, so show a group count instead.
     columns.extend(if many {
@@ -98,7 +98,7 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
         table.row(row(segment, many));
     }
     print(&table, out)?;
-    let live: u64 = report.segments.iter().map(|segment| counting(segment, many)).sum();
+    let live: u64 = report.segments.iter().map(|segment| live_count(segment, many)).sum();
     // Live entries can be counted only if the log's index range is known.
     let live = Some(live).filter(|_| many || report.summary.window.is_some());
     let unknown = || "an unknown number of live entries".to_owned();
@@ -112,7 +112,7 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
 }
 
 /// Returns the number of live entries in a segment, over all groups if `many` is set.
-fn counting(segment: &SegmentReport, many: bool) -> u64 {
+fn live_count(segment: &SegmentReport, many: bool) -> u64 {
     if many { segment.needed.1 } else { segment.live.map_or(0, |(first, last)| last - first + 1) }
 }
 
@@ -121,7 +121,7 @@ fn next_command(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result
     if report.outcome().code() < exit::DAMAGED {
         return Ok(());
     }
-    let commands = [next::verify(&args.dir), next::repair_said(&args.dir)];
+    let commands = [next::verify(&args.dir), next::repair_with_note(&args.dir)];
     out.next(&commands)
 }
 
@@ -129,7 +129,7 @@ fn row(segment: &SegmentReport, many: bool) -> Vec<String> {
     let contents = segment.contents;
     let unknown = || "?".to_owned();
     let number = |value: Option<u64>| value.map_or_else(unknown, number::grouped);
-    let live = counting(segment, many);
+    let live = live_count(segment, many);
     let share = contents.map_or_else(unknown, |contents| match contents.entries {
         0 => "-".to_owned(),
         // Cap at 100%, because `live` includes rewritten entries and `all` does not.
@@ -149,7 +149,7 @@ fn row(segment: &SegmentReport, many: bool) -> Vec<String> {
 }
 
 fn snapshots(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()> {
-    use Side::{Left, Right};
+    use Align::{Left, Right};
     let many = !report.groups.is_empty();
     let mut columns = if many { vec![("group", Right)] } else { Vec::new() };
     columns.extend([("entry", Right), ("term", Right), ("file", Right), ("payload", Right)]);
@@ -182,7 +182,7 @@ pub(crate) fn about(snapshot: &SnapshotReport) -> &'static str {
 
 pub(crate) fn print(table: &Table, out: &mut Out) -> io::Result<()> {
     for (at, line) in table.lines().iter().enumerate() {
-        let line = if at == 0 { out.toned(crate::out::Tone::Quiet, line) } else { line.clone() };
+        let line = if at == 0 { out.styled(crate::out::Style::Quiet, line) } else { line.clone() };
         out.line(&line)?;
     }
     Ok(())

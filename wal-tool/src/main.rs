@@ -17,7 +17,7 @@ mod dump;
 mod exit;
 mod explain;
 mod export;
-mod exported;
+mod export_reader;
 mod get;
 mod groups;
 mod hard_state;
@@ -28,16 +28,16 @@ mod json;
 mod ls;
 mod meta;
 mod mount;
-mod near;
+mod nearby;
 mod next;
 mod number;
 mod out;
-mod place;
 mod recover;
 mod repair;
 mod schema;
 mod snapshot;
 mod source;
+mod staging;
 mod stats;
 mod status;
 mod table;
@@ -52,36 +52,36 @@ use clap::Parser;
 use hardlog::Error;
 
 use crate::{
-    args::{Arguments, Command, Format, Whose},
-    exit::{Ended, Failure},
+    args::{Arguments, Command, Format, GroupSelector},
+    exit::{CommandResult, Failure},
     out::Out,
 };
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        Err(e) => return misread(&e),
+        Err(e) => return usage_error(&e),
     };
     interrupt::listen();
     let mut out = Out::new(&arguments.output);
-    let ended = run(arguments, &mut out).and_then(|code| {
+    let result = run(arguments, &mut out).and_then(|code| {
         out.finish()?;
         Ok(code)
     });
-    let code = ended.unwrap_or_else(|failure| fail(&failure, &mut out));
-    ExitCode::from(if interrupt::asked() { exit::INTERRUPTED } else { code })
+    let code = result.unwrap_or_else(|failure| fail(&failure, &mut out));
+    ExitCode::from(if interrupt::was_requested() { exit::INTERRUPTED } else { code })
 }
 
 /// Prints help, the version or a usage error. If JSON output was requested, also prints the error
 /// as a JSON object.
-fn misread(error: &clap::Error) -> ExitCode {
+fn usage_error(error: &clap::Error) -> ExitCode {
     let code = u8::try_from(error.exit_code()).unwrap_or(exit::USAGE);
     // There is nowhere to report a failure to print.
     let _ = error.print();
-    let asked: Vec<String> = std::env::args().skip(1).collect();
-    let json = asked.iter().any(|word| matches!(&**word, "--json" | "--format=json"));
-    let lines = asked.iter().any(|word| word == "--format=ndjson");
-    let format = asked.windows(2).find(|two| two[0] == "--format").map(|two| two[1].as_str());
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let json = args.iter().any(|word| matches!(&**word, "--json" | "--format=json"));
+    let lines = args.iter().any(|word| word == "--format=ndjson");
+    let format = args.windows(2).find(|two| two[0] == "--format").map(|two| two[1].as_str());
     if code != exit::CLEAN && (json || lines || matches!(format, Some("json" | "ndjson"))) {
         let text = error.to_string();
         let text = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
@@ -98,15 +98,15 @@ fn error_object(code: u8, text: &str) -> serde_json::Value {
 /// Prints the failure to standard error, and also to standard output if the format is JSON. Returns
 /// the exit code.
 fn fail(failure: &Failure, out: &mut Out) -> u8 {
-    let (code, text) = failure.says();
+    let (code, text) = failure.code_and_message();
     let Some(mut text) = text else { return code };
     if let Failure::Log(Error::NotALog { path }) = failure
-        && let Some(near) = near::hint(path)
+        && let Some(near) = nearby::hint(path)
     {
         text.push_str("; ");
         text.push_str(&near);
     }
-    out.still();
+    out.clear_progress();
     eprintln!("wal-tool: {text}");
     if out.format != Format::Human {
         // The failure is already on standard error, so a closed pipe can be ignored.
@@ -115,7 +115,7 @@ fn fail(failure: &Failure, out: &mut Out) -> u8 {
     code
 }
 
-fn run(arguments: Arguments, out: &mut Out) -> Ended {
+fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
     match (arguments.command, arguments.dir) {
         (Some(_), Some(dir)) => {
             let dir = dir.display();
@@ -123,8 +123,8 @@ fn run(arguments: Arguments, out: &mut Out) -> Ended {
                 "the command must come before the directory {dir}; see wal-tool --help"
             )))
         }
-        (Some(Command::Status(args)), _) => near::status((&args.dir, args.whose), out),
-        (None, Some(dir)) => near::status((&dir, Whose::default()), out),
+        (Some(Command::Status(args)), _) => nearby::status((&args.dir, args.selector), out),
+        (None, Some(dir)) => nearby::status((&dir, GroupSelector::default()), out),
         (Some(Command::Groups(args)), _) => groups::run(&args, out),
         (Some(Command::Verify(args)), _) => verify::run(&args, out),
         (Some(Command::Ls(args)), _) => ls::run(&args, out),

@@ -7,7 +7,7 @@ use clap_mangen::Man;
 
 use crate::{
     args::Arguments,
-    exit::{self, CLEAN, Ended},
+    exit::{self, CLEAN, CommandResult},
     out::Out,
 };
 
@@ -21,7 +21,7 @@ pub(crate) struct CompletionsArgs {
 }
 
 /// Prints a script that completes commands and options.
-pub(crate) fn completions(args: &CompletionsArgs, out: &mut Out) -> Ended {
+pub(crate) fn completions(args: &CompletionsArgs, out: &mut Out) -> CommandResult {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Arguments::command(), "wal-tool", &mut script);
     out.writer().write_all(&script)?;
@@ -29,7 +29,7 @@ pub(crate) fn completions(args: &CompletionsArgs, out: &mut Out) -> Ended {
 }
 
 /// Prints the manual page: an overview, a section for each command, and the exit codes.
-pub(crate) fn man(out: &mut Out) -> Ended {
+pub(crate) fn man(out: &mut Out) -> CommandResult {
     let mut command = Arguments::command().version(env!("CARGO_PKG_VERSION"));
     command.build();
     let mut page = Vec::new();
@@ -46,8 +46,8 @@ pub(crate) fn man(out: &mut Out) -> Ended {
         let mut words = line.split_whitespace();
         match words.next().filter(|word| word.bytes().all(|byte| byte.is_ascii_digit())) {
             Some(code) => {
-                let says = words.collect::<Vec<_>>().join(" ");
-                page.extend_from_slice(format!(".TP\n\\fB{code}\\fR\n{says}\n").as_bytes());
+                let message = words.collect::<Vec<_>>().join(" ");
+                page.extend_from_slice(format!(".TP\n\\fB{code}\\fR\n{message}\n").as_bytes());
             }
             None if line.ends_with(':') => {}
             None => page.extend_from_slice(format!(".PP\n{line}\n").as_bytes()),
@@ -75,9 +75,9 @@ fn commands(of: &Command, page: &mut Vec<u8>) -> std::io::Result<()> {
             if argument.get_long() == Some("help") {
                 continue;
             }
-            let (name, says) = described(argument);
-            let (name, says) = (roff(&name), roff(&says));
-            page.extend_from_slice(format!(".TP\n\\fB{name}\\fR\n{says}\n").as_bytes());
+            let (name, message) = described(argument);
+            let (name, message) = (roff(&name), roff(&message));
+            page.extend_from_slice(format!(".TP\n\\fB{name}\\fR\n{message}\n").as_bytes());
         }
     }
     Ok(())
@@ -98,14 +98,14 @@ fn described(argument: &Arg) -> (String, String) {
         _ => String::new(),
     };
     let name = if takes { format!("{name} {value}").trim().to_owned() } else { name };
-    let says = argument.get_long_help().or(argument.get_help());
-    let says = says.map(ToString::to_string).unwrap_or_default();
+    let message = argument.get_long_help().or(argument.get_help());
+    let message = message.map(ToString::to_string).unwrap_or_default();
     let values = argument.get_possible_values();
     let values: Vec<&str> = values.iter().map(|value| value.get_name()).collect();
     if !takes || values.is_empty() {
-        return (name, says);
+        return (name, message);
     }
-    (name, format!("{says} ({})", values.join(", ")))
+    (name, format!("{message} ({})", values.join(", ")))
 }
 
 /// Escapes text for roff.

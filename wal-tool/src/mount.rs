@@ -24,10 +24,10 @@ impl Mount {
         let Some((mut mount, numbers)) = find(&table, &path) else { return Self::default() };
         // For a partition, the queue attributes are on the parent device.
         let places = ["queue/rotational", "../queue/rotational"];
-        let said = places
+        let rotational = places
             .iter()
             .find_map(|place| fs::read_to_string(format!("/sys/dev/block/{numbers}/{place}")).ok());
-        mount.rotating = said.and_then(|said| match said.trim() {
+        mount.rotating = rotational.and_then(|rotational| match rotational.trim() {
             "0" => Some(false),
             "1" => Some(true),
             _ => None,
@@ -80,7 +80,7 @@ mod tests {
 rubbish";
 
     #[test]
-    fn the_deepest_mount_counts_and_of_two_in_one_place_the_last() {
+    fn the_deepest_and_most_recent_mount_is_chosen() {
         let of = |path: &str| {
             let (mount, numbers) = find(TABLE, Path::new(path)).expect("found");
             (mount.kind, mount.device, numbers)
@@ -97,11 +97,11 @@ rubbish";
     }
 
     #[test]
-    fn memory_and_what_others_sync_are_told_apart() {
+    fn memory_and_remote_file_systems_are_recognised() {
         let of = |kind: &str| Mount { kind: kind.to_owned(), ..Mount::default() };
         let all = ["ext4", "tmpfs", "nfs4", "fuse.sshfs", ""];
-        let said = all.map(|kind| (of(kind).is_memory(), of(kind).is_remote()));
+        let rotational = all.map(|kind| (of(kind).is_memory(), of(kind).is_remote()));
         let (no, memory, remote) = ((false, false), (true, false), (false, true));
-        assert_eq!(said, [no, memory, remote, remote, no]);
+        assert_eq!(rotational, [no, memory, remote, remote, no]);
     }
 }

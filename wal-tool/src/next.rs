@@ -11,22 +11,24 @@ use crate::number::columns;
 /// not be in `PATH`, for example after `cargo run`.
 pub(crate) fn program() -> String {
     let called = std::env::args_os().next().map(PathBuf::from);
-    called.filter(|name| !name.as_os_str().is_empty()).map_or("wal-tool".to_owned(), |p| typed(&p))
+    called
+        .filter(|name| !name.as_os_str().is_empty())
+        .map_or("wal-tool".to_owned(), |p| shell_quote(&p))
 }
 
 /// `wal-tool DIR`.
 pub(crate) fn status(dir: &Path) -> String {
-    format!("{} {}", program(), typed(dir))
+    format!("{} {}", program(), shell_quote(dir))
 }
 
 /// Formats a path as one shell word, quoting it if it contains special characters.
-pub(crate) fn typed(path: &Path) -> String {
+pub(crate) fn shell_quote(path: &Path) -> String {
     let text = path.display().to_string();
-    if cfg!(windows) { typed_on_windows(text) } else { typed_on_unix(text) }
+    if cfg!(windows) { quote_windows(text) } else { quote_unix(text) }
 }
 
 /// Quotes for cmd and PowerShell. Windows file names cannot contain a double quote.
-fn typed_on_windows(text: String) -> String {
+fn quote_windows(text: String) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || r"\/._-+:=".contains(c);
     let front = if text.starts_with('-') { r".\" } else { "" };
     if text.is_empty() || !text.chars().all(plain) {
@@ -35,7 +37,7 @@ fn typed_on_windows(text: String) -> String {
     format!("{front}{text}")
 }
 
-fn typed_on_unix(text: String) -> String {
+fn quote_unix(text: String) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%=,".contains(c);
     if !text.is_empty() && !text.starts_with('-') && text.chars().all(plain) {
         return text;
@@ -47,21 +49,21 @@ fn typed_on_unix(text: String) -> String {
 
 /// `wal-tool verify DIR`.
 pub(crate) fn verify(dir: &Path) -> String {
-    format!("{} verify {}", program(), typed(dir))
+    format!("{} verify {}", program(), shell_quote(dir))
 }
 
 /// `wal-tool groups DIR`.
 pub(crate) fn groups(dir: &Path) -> String {
-    format!("{} groups {}", program(), typed(dir))
+    format!("{} groups {}", program(), shell_quote(dir))
 }
 
 /// `wal-tool repair DIR`, or `None` if the path is a single file, which cannot be repaired.
 pub(crate) fn repair(dir: &Path) -> Option<String> {
-    (!dir.is_file()).then(|| format!("{} repair {}", program(), typed(dir)))
+    (!dir.is_file()).then(|| format!("{} repair {}", program(), shell_quote(dir)))
 }
 
 /// Like [`repair`], with a note for human readers. Empty for a single file.
-pub(crate) fn repair_said(dir: &Path) -> String {
+pub(crate) fn repair_with_note(dir: &Path) -> String {
     repair(dir)
         .map_or(String::new(), |command| format!("{command}   (shows a plan, changes nothing)"))
 }
@@ -108,7 +110,7 @@ pub(crate) fn about(finding: &Finding, dir: &Path) -> Vec<String> {
     let name = finding.file_name();
     let number = name.strip_suffix(".wal").and_then(|number| number.parse::<u64>().ok());
     if let Some(id) = number.filter(|_| error && finding.len > 0) {
-        commands.push(format!("{} hex {} {id}@{:#x}", program(), typed(dir), finding.offset));
+        commands.push(format!("{} hex {} {id}@{:#x}", program(), shell_quote(dir), finding.offset));
     }
     commands
 }
@@ -119,7 +121,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_long_command_is_broken_where_a_shell_joins_it_again() {
+    fn a_long_command_is_wrapped_with_backslashes() {
         let parts = ["wal-tool repair n1", "--apply", "--accept-loss 1..2"].map(str::to_owned);
         assert_eq!(broken(&parts, 80), ["wal-tool repair n1 --apply --accept-loss 1..2"]);
         let lines = broken(&parts, 30);
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_one_word_for_a_shell() {
+    fn paths_are_quoted_for_the_shell() {
         let all = [
             ("data/n1", "data/n1"),
             ("my logs/n1", "'my logs/n1'"),
@@ -138,7 +140,7 @@ mod tests {
             ("a;b", "'a;b'"),
         ];
         for (path, word) in all {
-            assert_eq!(typed_on_unix(path.to_owned()), word);
+            assert_eq!(quote_unix(path.to_owned()), word);
         }
         let all = [
             (r"C:\data\n1", r"C:\data\n1"),
@@ -147,7 +149,7 @@ mod tests {
             ("-n", r".\-n"),
         ];
         for (path, word) in all {
-            assert_eq!(typed_on_windows(path.to_owned()), word);
+            assert_eq!(quote_windows(path.to_owned()), word);
         }
     }
 }

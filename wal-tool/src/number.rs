@@ -91,7 +91,7 @@ pub(crate) fn base64_into(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Decodes padded base64. Returns `None` if the input is invalid.
-pub(crate) fn unbase64(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes();
     let (fours, rest) = digits.as_chunks::<4>();
     if !rest.is_empty() {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_one_digit_behind_the_point() {
+    fn sizes_have_one_decimal_place() {
         let cases = [(0, "0 B"), (1023, "1023 B"), (1024, "1.0 KiB"), (1536, "1.5 KiB")];
         for (bytes, text) in cases {
             assert_eq!(size(bytes), text);
@@ -210,15 +210,15 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_shown_three_ways() {
+    fn bytes_are_encoded_as_base64_hex_and_text() {
         let cases =
             [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")];
         for (bytes, encoded) in cases {
             assert_eq!(base64(bytes.as_bytes()), encoded);
-            assert_eq!(unbase64(encoded).as_deref(), Some(bytes.as_bytes()));
+            assert_eq!(decode_base64(encoded).as_deref(), Some(bytes.as_bytes()));
         }
         for bad in ["Z", "Zg=", "Z===", "====", "Zg==Zg==", "Zm9*"] {
-            assert_eq!(unbase64(bad), None, "{bad}");
+            assert_eq!(decode_base64(bad), None, "{bad}");
         }
         assert_eq!(hex(&[0, 255, 16]), "00ff10");
         assert_eq!(text(b"a\"b\\\n\xff\xc3\xa4"), "a\\\"b\\\\\\n\\xff\u{e4}");

@@ -21,17 +21,17 @@ use crate::{
 const BAR: &str =
     "{percent:>3} % {bar:24} {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} {wide_msg}";
 /// Spinner template for operations of unknown length: description and elapsed time.
-const BUSY: &str = "{spinner} wal-tool: {msg} {elapsed}";
+const SPINNER: &str = "{spinner} wal-tool: {msg} {elapsed}";
 /// The terminal width that text output is designed for.
 pub(crate) const COLUMNS: usize = 80;
 /// Size of the output buffer, in bytes.
 const BUFFER: usize = 64 << 10;
 /// Maximum size of output captured in memory, in bytes.
-const KEPT_MAX: usize = 64 << 20;
+const CAPTURED_MAX: usize = 64 << 20;
 
 /// The style in which text is highlighted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub(crate) enum Style {
     Good,
     Warn,
     Bad,
@@ -39,7 +39,7 @@ pub(crate) enum Tone {
     Quiet,
 }
 
-impl Tone {
+impl Style {
     const fn code(self) -> &'static str {
         match self {
             Self::Good => "32",
@@ -63,10 +63,10 @@ impl Write for Target {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Stdout(to) => to.write(bytes),
-            Self::Memory(kept, max) if kept.len() + bytes.len() > *max => {
+            Self::Memory(captured, max) if captured.len() + bytes.len() > *max => {
                 Err(io::Error::other(format!("more than {} bytes", number::grouped(*max as u64))))
             }
-            Self::Memory(kept, _) => kept.write(bytes),
+            Self::Memory(captured, _) => captured.write(bytes),
         }
     }
 
@@ -104,18 +104,18 @@ impl Out {
         Self { format, colour, to, bar: line(BAR) }
     }
 
-    /// Creates an output that captures up to [`KEPT_MAX`] bytes in memory and shows no progress.
+    /// Creates an output that captures up to [`CAPTURED_MAX`] bytes and shows no progress.
     pub(crate) fn in_memory(format: Format) -> Self {
-        let to = BufWriter::with_capacity(BUFFER, Target::Memory(Vec::new(), KEPT_MAX));
+        let to = BufWriter::with_capacity(BUFFER, Target::Memory(Vec::new(), CAPTURED_MAX));
         Self { format, colour: false, to, bar: ProgressBar::hidden() }
     }
 
     /// Returns the captured output, truncated if it exceeded the limit.
-    pub(crate) fn taken(mut self) -> Vec<u8> {
+    pub(crate) fn into_captured(mut self) -> Vec<u8> {
         // An overflow was already reported by the write or flush that caused it.
         let _ = self.to.flush();
         match self.to.into_parts().0 {
-            Target::Memory(kept, _) => kept,
+            Target::Memory(captured, _) => captured,
             Target::Stdout(_) => Vec::new(),
         }
     }
@@ -147,7 +147,7 @@ impl Out {
     /// Prints items separated by `between`, wrapping at 80 columns, preferably between items.
     /// `first` prefixes the first line; later lines are indented by its width plus two.
     pub(crate) fn pieces(&mut self, first: &str, between: &str, all: &[String]) -> io::Result<()> {
-        self.broken(first, number::columns(first) + 2, (between, all, false))
+        self.wrap(first, number::columns(first) + 2, (between, all, false))
     }
 
     /// Prints suggested commands after `next:`, on one line if they fit.
@@ -156,16 +156,16 @@ impl Out {
     /// too long for a line, its parenthesised note is dropped.
     pub(crate) fn next(&mut self, commands: &[String]) -> io::Result<()> {
         let first = "  next: ";
-        let room = COLUMNS - number::columns(first);
+        let width = COLUMNS - number::columns(first);
         let alone = |command: &String| match command.split_once("   (") {
-            Some((alone, _)) if number::columns(command) > room => alone.to_owned(),
+            Some((alone, _)) if number::columns(command) > width => alone.to_owned(),
             _ => command.clone(),
         };
         let commands: Vec<String> = commands.iter().map(alone).collect();
-        self.broken(first, number::columns(first), ("   ·   ", &commands, true))
+        self.wrap(first, number::columns(first), ("   ·   ", &commands, true))
     }
 
-    fn broken(
+    fn wrap(
         &mut self,
         first: &str,
         indent: usize,
@@ -183,9 +183,9 @@ impl Out {
             if !empty {
                 line.push_str(between);
             }
-            let room = COLUMNS.saturating_sub(indent);
-            let mut lines = number::wrapped(piece, room).into_iter();
-            if number::columns(piece) > room && !whole {
+            let width = COLUMNS.saturating_sub(indent);
+            let mut lines = number::wrapped(piece, width).into_iter();
+            if number::columns(piece) > width && !whole {
                 line.push_str(&lines.next().unwrap_or_default());
                 for next in lines {
                     self.line(line.trim_end())?;
@@ -213,12 +213,12 @@ impl Out {
     }
 
     /// Returns `text` highlighted with `tone`, or unchanged if colour is disabled.
-    pub(crate) fn toned(&self, tone: Tone, text: &str) -> String {
-        if self.colour { format!("\x1b[{}m{text}\x1b[0m", tone.code()) } else { text.to_owned() }
+    pub(crate) fn styled(&self, style: Style, text: &str) -> String {
+        if self.colour { format!("\x1b[{}m{text}\x1b[0m", style.code()) } else { text.to_owned() }
     }
 
     /// Returns whether the output goes to standard output rather than to memory.
-    fn is_watched(&self) -> bool {
+    fn shows_progress(&self) -> bool {
         matches!(self.to.get_ref(), Target::Stdout(_))
     }
 
@@ -229,7 +229,7 @@ impl Out {
 
     /// Updates the progress bar from a byte count and a file name.
     pub(crate) fn step(&mut self, (done, total): (u64, u64), what: &str) {
-        if !self.is_watched() {
+        if !self.shows_progress() {
             return;
         }
         if self.bar.is_finished() {
@@ -242,31 +242,31 @@ impl Out {
     }
 
     /// Shows a spinner for an operation of unknown length.
-    pub(crate) fn busy(&mut self, what: &'static str) {
-        if !self.is_watched() {
+    pub(crate) fn spinner(&mut self, what: &'static str) {
+        if !self.shows_progress() {
             return;
         }
-        self.bar = line(BUSY);
+        self.bar = line(SPINNER);
         self.bar.set_message(what);
         self.bar.tick();
         self.bar.enable_steady_tick(Duration::from_millis(200));
     }
 
     /// Shows a spinner unless standard output is a terminal, where it would mix with streamed rows.
-    pub(crate) fn busy_behind(&mut self, what: &'static str) {
+    pub(crate) fn spinner_if_redirected(&mut self, what: &'static str) {
         if !io::stdout().is_terminal() {
-            self.busy(what);
+            self.spinner(what);
         }
     }
 
     /// Removes the progress bar or spinner.
-    pub(crate) fn still(&mut self) {
+    pub(crate) fn clear_progress(&mut self) {
         self.bar.disable_steady_tick();
         self.bar.finish_and_clear();
     }
 
     pub(crate) fn finish(&mut self) -> io::Result<()> {
-        self.still();
+        self.clear_progress();
         self.to.flush()
     }
 }

@@ -13,10 +13,10 @@ use serde_json::json;
 
 use crate::{
     args::Format,
-    exit::{self, Ended},
+    exit::{self, CommandResult},
     number,
-    out::{Out, Tone},
-    place::Fresh,
+    out::{Out, Style},
+    staging::StagedDir,
 };
 
 /// Arguments of `recover`.
@@ -33,27 +33,32 @@ pub(crate) struct Args {
     pub(crate) from_replica: Option<PathBuf>,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let from = repair::rereading(Arc::new(DiskFs::new(&args.dir)));
-    let fresh = Fresh::new(&args.output)?;
-    let to: Arc<dyn Fs> = Arc::new(DiskFs::new(fresh.path()));
+    let staged = StagedDir::new(&args.output)?;
+    let to: Arc<dyn Fs> = Arc::new(DiskFs::new(staged.path()));
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
-    out.busy("recovering");
+    out.spinner("recovering");
     let recovered = repair::recover(&*from, &to, &ask, &Options::default());
-    out.still();
+    out.clear_progress();
     let recovered = recovered?;
     drop(to);
-    fresh.done()?;
+    staged.commit()?;
     let code = match recovered.plan.loss {
         Some(_) => exit::DAMAGED,
         None => recovered.report.outcome().code(),
     };
-    say(&recovered, args, code, out)?;
+    print_result(&recovered, args, code, out)?;
     Ok(code)
 }
 
-fn say(recovered: &Recovered, args: &Args, code: u8, out: &mut Out) -> std::io::Result<()> {
+fn print_result(
+    recovered: &Recovered,
+    args: &Args,
+    code: u8,
+    out: &mut Out,
+) -> std::io::Result<()> {
     let Recovered { plan, report, quarantined, .. } = recovered;
     if out.format != Format::Human {
         return out.object(&json!({
@@ -69,7 +74,7 @@ fn say(recovered: &Recovered, args: &Args, code: u8, out: &mut Out) -> std::io::
             "verdict": report.outcome().name().to_lowercase(),
         }));
     }
-    let title = out.toned(Tone::Strong, &args.output.display().to_string());
+    let title = out.styled(Style::Strong, &args.output.display().to_string());
     let window = match report.summary.window {
         Some((first, next)) if first < next => number::span((first, next - 1)),
         _ => "no entries".to_owned(),
@@ -81,7 +86,7 @@ fn say(recovered: &Recovered, args: &Args, code: u8, out: &mut Out) -> std::io::
     match &plan.loss {
         None => out.line("  all entries were recovered"),
         Some(loss) => {
-            let word = out.toned(Tone::Bad, "LOST");
+            let word = out.styled(Style::Bad, "LOST");
             out.line(&format!(
                 "  {word}  entries {}: {} of them are still readable in quarantine/",
                 loss.range(),

@@ -25,10 +25,10 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{Format, indexes},
-    exit::{self, Ended, Failure},
+    exit::{self, CommandResult, Failure},
     interrupt, json, next, number,
-    out::{COLUMNS, Out, Tone},
-    place::outside,
+    out::{COLUMNS, Out, Style},
+    staging::outside,
     verify,
 };
 
@@ -71,43 +71,43 @@ pub(crate) struct Apply {
     pub(crate) accept_loss: Option<RangeInclusive<u64>>,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
-    let mut words = format!("{} repair {}", next::program(), next::typed(&args.dir));
+    let mut command = format!("{} repair {}", next::program(), next::shell_quote(&args.dir));
     if let Some(dir) = &args.from_replica {
-        words.push_str(&format!(" --from-replica {}", next::typed(dir)));
+        command.push_str(&format!(" --from-replica {}", next::shell_quote(dir)));
     }
-    plan_or_apply((&args.dir, &words), &ask, &args.apply, out)
+    plan_or_apply((&args.dir, &command), &ask, &args.apply, out)
 }
 
 /// Shows or applies the plan. `command` is the command line to suggest for applying it.
 pub(crate) fn plan_or_apply(
-    (dir, words): (&Path, &str),
+    (dir, command): (&Path, &str),
     ask: &Ask<'_>,
     how: &Apply,
     out: &mut Out,
-) -> Ended {
+) -> CommandResult {
     let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
     // Validate the backup path before prompting.
     how.backup.as_deref().map_or(Ok(()), outside)?;
     if !how.apply {
         let plan = planned(&*disk, ask, out)?;
-        show(&plan, (dir, words), out)?;
+        show(&plan, (dir, command), out)?;
         return Ok(plan.outcome.code());
     }
     let digest = match &how.plan_digest {
         Some(digest) => digest.clone(),
         None => {
-            watched(out)?;
+            require_terminal(out)?;
             let plan = planned(&*disk, ask, out)?;
-            show(&plan, (dir, words), out)?;
+            show(&plan, (dir, command), out)?;
             out.finish()?;
-            asked(&plan, how)?;
+            confirm(&plan, how)?;
             plan.digest
         }
     };
-    let place = how.backup.clone().unwrap_or_else(|| beside(dir, &digest));
+    let place = how.backup.clone().unwrap_or_else(|| default_backup_path(dir, &digest));
     let backup = DiskFs::new(&place);
     let link = |sub: Dir, name: &str| {
         let path = |root: &Path| root.join(sub.name()).join(name);
@@ -121,23 +121,23 @@ pub(crate) fn plan_or_apply(
         link: Some(&link),
         options: Options::default(),
     };
-    out.busy("backup, repair, verification");
-    let applied = interrupt::whole(|| repair::apply(&disk, ask, &options));
-    out.still();
+    out.spinner("backup, repair, verification");
+    let applied = interrupt::deferred(|| repair::apply(&disk, ask, &options));
+    out.clear_progress();
     let applied = applied?;
-    done(&applied, (dir, &place), out)?;
+    print_applied(&applied, (dir, &place), out)?;
     Ok(applied.report.outcome().code())
 }
 
 fn planned(disk: &dyn Fs, ask: &Ask<'_>, out: &mut Out) -> Result<Plan, Failure> {
-    out.busy("making a plan");
+    out.spinner("making a plan");
     let plan = repair::plan(disk, ask);
-    out.still();
+    out.clear_progress();
     Ok(plan?)
 }
 
 /// Returns the default backup path: `n1.backup-1a2b3c4d` for `n1`. Resolves `.` and `..` first.
-fn beside(dir: &Path, digest: &str) -> PathBuf {
+fn default_backup_path(dir: &Path, digest: &str) -> PathBuf {
     let real = if dir.file_name().is_none() { fs::canonicalize(dir).ok() } else { None };
     let dir = real.as_deref().unwrap_or(dir);
     let mut name = dir.components().as_path().as_os_str().to_owned();
@@ -146,7 +146,7 @@ fn beside(dir: &Path, digest: &str) -> PathBuf {
 }
 
 /// Fails unless a user can review and confirm the plan on a terminal.
-fn watched(out: &Out) -> Result<(), Failure> {
+fn require_terminal(out: &Out) -> Result<(), Failure> {
     let why = match (out.human(), io::stdin().is_terminal() && io::stderr().is_terminal()) {
         (true, true) => return Ok(()),
         (true, false) => "--apply needs --plan-digest without a terminal; review the plan first",
@@ -156,7 +156,7 @@ fn watched(out: &Out) -> Result<(), Failure> {
 }
 
 /// Prompts for confirmation of the plan that was just shown.
-fn asked(plan: &Plan, how: &Apply) -> Result<(), Failure> {
+fn confirm(plan: &Plan, how: &Apply) -> Result<(), Failure> {
     let accepts = match (plan.to_accept(), &how.accept_loss) {
         (None, None) => true,
         (Some(loss), Some(range)) => loss.is(range),
@@ -183,17 +183,17 @@ fn show(plan: &Plan, what: (&Path, &str), out: &mut Out) -> io::Result<()> {
     }
 }
 
-fn human(plan: &Plan, (dir, words): (&Path, &str), out: &mut Out) -> io::Result<()> {
+fn human(plan: &Plan, (dir, command): (&Path, &str), out: &mut Out) -> io::Result<()> {
     let title = dir
         .file_name()
         .map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned());
-    let title = out.toned(Tone::Strong, &title);
+    let title = out.styled(Style::Strong, &title);
     out.line(&format!("{title}  plan {}  found {}", plan.digest, plan.outcome.name()))?;
-    let worth = plan.findings.iter().filter(|f| f.severity > Severity::Note);
-    for finding in worth.clone().take(FINDINGS_MAX) {
+    let notable = plan.findings.iter().filter(|f| f.severity > Severity::Note);
+    for finding in notable.clone().take(FINDINGS_MAX) {
         verify::print(finding, dir, out)?;
     }
-    let hidden = worth.count().saturating_sub(FINDINGS_MAX) as u64;
+    let hidden = notable.count().saturating_sub(FINDINGS_MAX) as u64;
     if hidden > 0 {
         out.line(&format!("  … and {} (wal-tool verify)", number::count(hidden, "finding")))?;
     }
@@ -201,7 +201,7 @@ fn human(plan: &Plan, (dir, words): (&Path, &str), out: &mut Out) -> io::Result<
         out.line("  live: a process has the log open; stop it before applying the plan")?;
     }
     if let Some(why) = &plan.hopeless {
-        let no = out.toned(Tone::Bad, "CANNOT REPAIR");
+        let no = out.styled(Style::Bad, "CANNOT REPAIR");
         paragraph(&format!("  {no}  "), why, out)?;
     }
     for (number, step) in plan.steps.iter().enumerate() {
@@ -215,8 +215,11 @@ fn human(plan: &Plan, (dir, words): (&Path, &str), out: &mut Out) -> io::Result<
     losses(plan, out)?;
     ways_out(plan, out)?;
     if plan.hopeless.is_none() {
-        let mut next =
-            vec![words.to_owned(), "--apply".to_owned(), format!("--plan-digest {}", plan.digest)];
+        let mut next = vec![
+            command.to_owned(),
+            "--apply".to_owned(),
+            format!("--plan-digest {}", plan.digest),
+        ];
         next.extend(plan.to_accept().map(|loss| format!("--accept-loss {}", loss.range())));
         out.line("  nothing was changed; to apply this plan, run:")?;
         for line in next::broken(&next, COLUMNS - 4) {
@@ -245,8 +248,8 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     }
     for (loss, word) in [(&plan.loss, "LOST"), (&plan.trimmed, "DROPPED")] {
         let Some(loss) = loss else { continue };
-        let word = out.toned(Tone::Bad, word);
-        paragraph(&format!("  {word}  "), &sentence(loss), out)?;
+        let word = out.styled(Style::Bad, word);
+        paragraph(&format!("  {word}  "), &describe_loss(loss), out)?;
     }
     if plan.loss.is_none() && plan.trimmed.is_none() && plan.hopeless.is_none() {
         out.line("  no entry is dropped")?;
@@ -286,7 +289,7 @@ fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
         ),
         (Fate::Kept, None, "no data is lost"),
     ];
-    for (fate, word, says) in kinds {
+    for (fate, word, message) in kinds {
         let of: Vec<&GroupPlan> = plan.groups.iter().filter(|group| group.fate == fate).collect();
         if of.is_empty() {
             continue;
@@ -306,10 +309,12 @@ fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
         };
         let spans: Vec<String> = keys.iter().take(shown).map(span).collect();
         let more = if keys.len() > shown { ", … (--json lists all)" } else { "" };
-        let sign = word
-            .map_or_else(|| "  ".to_owned(), |word| format!("  {}  ", out.toned(Tone::Bad, word)));
+        let sign = word.map_or_else(
+            || "  ".to_owned(),
+            |word| format!("  {}  ", out.styled(Style::Bad, word)),
+        );
         let count = number::count(of.len() as u64, "group");
-        paragraph(&sign, &format!("{count} ({}{more}): {says}", spans.join(", ")), out)?;
+        paragraph(&sign, &format!("{count} ({}{more}): {message}", spans.join(", ")), out)?;
     }
     Ok(())
 }
@@ -322,7 +327,7 @@ const fn fate(fate: Fate) -> &'static str {
     }
 }
 
-fn sentence(loss: &Loss) -> String {
+fn describe_loss(loss: &Loss) -> String {
     let range = match loss.last {
         Some(last) => format!("entries {}", number::span((loss.first, last))),
         None => format!("an unknown number of entries from {} on", number::grouped(loss.first)),
@@ -343,7 +348,11 @@ fn paragraph(sign: &str, text: &str, out: &mut Out) -> io::Result<()> {
     Ok(())
 }
 
-fn done(applied: &Applied, (dir, backup): (&Path, &Path), out: &mut Out) -> io::Result<()> {
+fn print_applied(
+    applied: &Applied,
+    (dir, backup): (&Path, &Path),
+    out: &mut Out,
+) -> io::Result<()> {
     let Applied { plan, report, .. } = applied;
     if out.format != Format::Human {
         let mut object = object(plan, dir);
@@ -362,8 +371,8 @@ fn done(applied: &Applied, (dir, backup): (&Path, &Path), out: &mut Out) -> io::
     }
     losses(plan, out)?;
     out.line(&format!("  backup: {}", backup.display()))?;
-    let says = out.toned(Tone::Strong, report.outcome().name());
-    out.line(&format!("RESULT  {says} after full verification"))
+    let message = out.styled(Style::Strong, report.outcome().name());
+    out.line(&format!("RESULT  {message} after full verification"))
 }
 
 fn loss(loss: &Loss) -> Value {
@@ -381,7 +390,10 @@ fn object(plan: &Plan, dir: &Path) -> Value {
     let window = |window: Option<(u64, u64)>| {
         window.map(|(first, next)| json!({ "first": first, "next": next }))
     };
-    let group = |group: &GroupPlan| json!({ "key": group.key, "fate": fate(group.fate), "window": window(Some(group.window)) });
+    let group = |group: &GroupPlan| {
+        let range = window(Some(group.window));
+        json!({ "key": group.key, "fate": fate(group.fate), "window": range })
+    };
     let mut object = json!({
         "schema": "wal-tool.plan/1",
         "exit": plan.outcome.code(),

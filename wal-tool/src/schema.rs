@@ -8,14 +8,14 @@
 //! null. The schema allows additional fields, so that later versions can add some. The tests reject
 //! additional fields, so every printed field must be declared here.
 
-mod change;
-mod look;
+mod inspect;
+mod modify;
 mod rows;
 
 use serde_json::{Map, Value, json};
 
 use crate::{
-    exit::{self, Ended, Failure},
+    exit::{self, CommandResult, Failure},
     out::Out,
 };
 
@@ -31,7 +31,7 @@ pub(crate) struct Args {
 type Definition = (&'static str, Value);
 
 /// Prints the schema as JSON, regardless of `--format`.
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let schema = match &args.name {
         None => document(None),
         Some(name) => {
@@ -52,8 +52,15 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
 }
 
 fn definitions() -> Vec<Definition> {
-    [look::parts(), look::alone(), rows::parts(), rows::alone(), change::parts(), change::alone()]
-        .concat()
+    [
+        inspect::parts(),
+        inspect::top_level(),
+        rows::parts(),
+        rows::top_level(),
+        modify::parts(),
+        modify::top_level(),
+    ]
+    .concat()
 }
 
 /// Builds a self-contained schema document for all objects, or only for the named one.
@@ -63,10 +70,9 @@ fn document(only: Option<&str>) -> Value {
         definitions.iter().map(|(name, object)| ((*name).to_owned(), object.clone())).collect();
     let mut out = json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
-        "JSON and ndjson output and input of wal-tool": "What wal-tool prints with --format json and ndjson, and what it reads",
-        "Fields may be added to wal-tool.NAME/1 without changing its version number. Removing a \
-         field or changing its meaning increments the number.": "Schemas wal-tool.NAME/1: fields may be added under the same number; \
-            a field that is taken away or changes its meaning raises it.",
+        "title": "JSON and ndjson output and input of wal-tool",
+        "description": "Fields may be added to wal-tool.NAME/1 without changing its version \
+            number. Removing a field or changing its meaning increments the number.",
     });
     match only {
         Some(name) => {
@@ -74,8 +80,8 @@ fn document(only: Option<&str>) -> Value {
             out["$defs"] = Value::Object(needed(name, &all));
         }
         None => {
-            let alone = [look::alone(), rows::alone(), change::alone()].concat();
-            out["anyOf"] = alone.iter().map(|(name, _)| part(name)).collect();
+            let top_level = [inspect::top_level(), rows::top_level(), modify::top_level()].concat();
+            out["anyOf"] = top_level.iter().map(|(name, _)| part(name)).collect();
             out["$defs"] = Value::Object(all);
         }
     }
@@ -113,7 +119,7 @@ fn text() -> Value {
     json!({ "type": "string" })
 }
 
-fn yes_or_no() -> Value {
+fn boolean() -> Value {
     json!({ "type": "boolean" })
 }
 
@@ -127,7 +133,7 @@ fn base64() -> Value {
 }
 
 /// One of a fixed set of strings.
-fn word(words: &[&str]) -> Value {
+fn one_of(words: &[&str]) -> Value {
     json!({ "enum": words })
 }
 
@@ -154,7 +160,7 @@ fn exit_code() -> Value {
 
 /// The lower-case name of an `Outcome`.
 fn verdict() -> Value {
-    word(&["clean", "heals on open", "damaged", "unreadable", "newer format"])
+    one_of(&["clean", "heals on open", "damaged", "unreadable", "newer format"])
 }
 
 /// An object. Fields whose names end with `?` are optional.
@@ -169,14 +175,14 @@ fn object(fields: Vec<(&str, Value)>) -> Value {
 }
 
 /// A top-level object, which names its schema in a `schema` field.
-fn alone(name: &'static str, fields: Vec<(&str, Value)>) -> Definition {
+fn top_level(name: &'static str, fields: Vec<(&str, Value)>) -> Definition {
     let mut all = vec![("schema", json!({ "const": format!("wal-tool.{name}/1") }))];
     all.extend(fields);
     (name, object(all))
 }
 
 /// Prepends the `exit` and `dir` fields that most results have.
-fn ended(fields: Vec<(&'static str, Value)>) -> Vec<(&'static str, Value)> {
+fn with_exit_and_dir(fields: Vec<(&'static str, Value)>) -> Vec<(&'static str, Value)> {
     let mut all = vec![("exit", exit_code()), ("dir", text())];
     all.extend(fields);
     all

@@ -19,9 +19,9 @@ use crate::exit::Failure;
 #[derive(Debug)]
 pub(crate) enum Source {
     /// A log directory.
-    Whole(DiskFs),
+    Dir(DiskFs),
     /// A single segment file.
-    Lone(LoneFile<DiskFs>),
+    File(LoneFile<DiskFs>),
 }
 
 impl Source {
@@ -29,7 +29,7 @@ impl Source {
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
         let Some(name) = path.file_name().filter(|_| is_file) else {
-            return Ok(Self::Whole(DiskFs::new(path)));
+            return Ok(Self::Dir(DiskFs::new(path)));
         };
         let dir = match path.parent() {
             Some(dir) if dir != Path::new("") => dir.to_path_buf(),
@@ -38,13 +38,13 @@ impl Source {
         let name = name.to_str().ok_or_else(|| {
             Failure::Usage(format!("{}: the file name is not UTF-8", path.display()))
         })?;
-        Ok(Self::Lone(LoneFile::new(DiskFs::new(dir), name)?))
+        Ok(Self::File(LoneFile::new(DiskFs::new(dir), name)?))
     }
 
     pub(crate) fn fs(&self) -> &dyn Fs {
         match self {
-            Self::Whole(fs) => fs,
-            Self::Lone(fs) => fs,
+            Self::Dir(fs) => fs,
+            Self::File(fs) => fs,
         }
     }
 }

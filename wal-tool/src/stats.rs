@@ -6,12 +6,12 @@ use hardlog::inspect::{self, Count, Stats, VerifyReport};
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Format, Whose},
-    exit::{self, Ended},
+    args::{Format, GroupSelector},
+    exit::{self, CommandResult},
     groups, json, number,
     out::Out,
     source::Source,
-    table::{Side, Table, bar},
+    table::{Align, Table, bar},
 };
 
 /// Number of recent terms listed in text output. Older terms are summed in one row.
@@ -24,14 +24,14 @@ pub(crate) struct Args {
     /// The log's directory, or a single segment file.
     pub(crate) dir: PathBuf,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
-    out.busy("reading");
-    let counted = inspect::stats_of_group(source.fs(), args.whose.key);
-    out.still();
+    out.spinner("reading");
+    let counted = inspect::stats_of_group(source.fs(), args.selector.key);
+    out.clear_progress();
     let (stats, report) = counted?;
     let code = report.outcome().code();
     if out.format == Format::Human {
@@ -41,6 +41,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
         }
         return Ok(code);
     }
+    let sizes = stats.sizes.iter().map(|(bits, count)| (json!(below(*bits)), *count));
     let summary = json!({
         "schema": "wal-tool.stats/1",
         "exit": code,
@@ -48,7 +49,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
         "terms": rows("term", stats.terms.iter().map(|(term, count)| (json!(term), *count))),
         "older_terms": object(stats.older_terms),
         "kinds": rows("kind", stats.kinds.iter().map(|(kind, count)| (json!(kind), *count))),
-        "sizes": rows("below", stats.sizes.iter().map(|(bits, count)| (json!(below(*bits)), *count))),
+        "sizes": rows("below", sizes),
         "dropped": stats.dropped,
         "damage": stats.damage,
         "trims": trims(&report).into_iter().map(|trim| trim.object()).collect::<Vec<_>>(),
@@ -118,7 +119,7 @@ fn trims(report: &VerifyReport) -> Vec<Trim> {
 }
 
 fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> {
-    use Side::{Left, Right};
+    use Align::{Left, Right};
     let columns = |name| [(name, Left), ("count", Right), ("bytes", Right)];
     let cells = |name: String, count: &Count| {
         vec![name, number::grouped(count.count), number::size(count.bytes)]

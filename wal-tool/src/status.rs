@@ -14,10 +14,10 @@ use hardlog::{
 use serde_json::json;
 
 use crate::{
-    args::{Format, Whose},
-    exit::{self, Ended},
+    args::{Format, GroupSelector},
+    exit::{self, CommandResult},
     groups, hard_state, json, next, number,
-    out::{Out, Tone},
+    out::{Out, Style},
     source::Source,
     verify,
 };
@@ -32,13 +32,13 @@ pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
+pub(crate) fn run((dir, selector): (&Path, GroupSelector), out: &mut Out) -> CommandResult {
     let source = Source::open(dir)?;
     let fs = source.fs();
-    let options = VerifyOptions::new().quick(true).group(whose.key);
+    let options = VerifyOptions::new().quick(true).group(selector.key);
     let report = inspect::verify(fs, options, &mut |_| {})?;
     let found = inspect::look(fs)?;
     let free = Free { log: fs.free_space().ok(), snapshots: fs.free_space_in(Dir::Snapshots).ok() };
@@ -48,7 +48,7 @@ pub(crate) fn run((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
         let mut object = json::report("wal-tool.status/1", &report, dir);
         if let Some(fields) = object.as_object_mut() {
             fields.insert("adapter".to_owned(), hard_state::adapter_json(&report.summary));
-            fields.insert("lacks".to_owned(), json!(lacking(&report).count()));
+            fields.insert("lacks".to_owned(), json!(faulty_findings(&report).count()));
             fields.insert("free_bytes".to_owned(), json!(free.log));
             fields.insert("free_bytes_snapshots".to_owned(), json!(free.snapshots));
             fields.insert("quarantined".to_owned(), json!(found.quarantined.len()));
@@ -84,7 +84,7 @@ fn human(
     (dir, out): (&Path, &mut Out),
 ) -> io::Result<()> {
     let summary = &report.summary;
-    let head = out.toned(Tone::Strong, &dir.display().to_string());
+    let head = out.styled(Style::Strong, &dir.display().to_string());
     out.line(&head)?;
     let id = summary.log_id.map_or("unknown".to_owned(), |id| id.to_string());
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<11} {text}"));
@@ -191,7 +191,7 @@ fn segments(report: &VerifyReport) -> String {
 
 /// Returns the findings for entries with a damaged payload but a known id. A running node fetches
 /// these from its peers.
-fn lacking(report: &VerifyReport) -> impl Iterator<Item = &Finding> {
+fn faulty_findings(report: &VerifyReport) -> impl Iterator<Item = &Finding> {
     report.findings.iter().filter(|f| f.code == Code::W202 && f.severity == Severity::Error)
 }
 
@@ -208,30 +208,30 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  ? {trouble}"))?;
     }
     let outcome = report.outcome();
-    let count = lacking(report).count();
+    let count = faulty_findings(report).count();
     let lacks = number::count_of(count as u64, "entry", "entries");
     let them = if count == 1 { "it" } else { "them" };
     let lacks = format!("{lacks} faulty: start the node to fetch {them} from peers");
     let heals = count > 0 && count == report.count(Severity::Error);
-    let (tone, says) = match outcome {
-        Outcome::Damaged if heals => (Tone::Warn, lacks.as_str()),
-        Outcome::Clean => (Tone::Good, "the log will open normally"),
-        Outcome::Heals => (Tone::Warn, "the next open recovers automatically"),
+    let (style, message) = match outcome {
+        Outcome::Damaged if heals => (Style::Warn, lacks.as_str()),
+        Outcome::Clean => (Style::Good, "the log will open normally"),
+        Outcome::Heals => (Style::Warn, "the next open recovers automatically"),
         Outcome::Damaged if next::may_heal(report) => {
-            (Tone::Bad, "start the node first: it may recover from its peers")
+            (Style::Bad, "start the node first: it may recover from its peers")
         }
-        Outcome::Damaged => (Tone::Bad, "the log needs attention before it is used"),
-        Outcome::Unreadable => (Tone::Bad, "some files could not be read"),
-        Outcome::NewerFormat => (Tone::Bad, "the log was written by a newer version"),
+        Outcome::Damaged => (Style::Bad, "the log needs attention before it is used"),
+        Outcome::Unreadable => (Style::Bad, "some files could not be read"),
+        Outcome::NewerFormat => (Style::Bad, "the log was written by a newer version"),
     };
-    let word = out.toned(tone, outcome.name());
-    out.line(&format!("  {:<11} {word}: {says}", "quick check"))?;
+    let word = out.styled(style, outcome.name());
+    out.line(&format!("  {:<11} {word}: {message}", "quick check"))?;
     let mut commands = vec![format!("{}   (reads every byte)", next::verify(dir))];
     if !report.groups.is_empty() {
         commands.push(next::groups(dir));
     }
     if outcome == Outcome::Damaged && !heals {
-        commands.push(next::repair_said(dir));
+        commands.push(next::repair_with_note(dir));
     }
     out.next(&commands)
 }
@@ -241,10 +241,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_holder_that_cannot_be_looked_for_is_not_called_nobody() {
+    fn a_lock_holder_on_another_host_is_assumed_live() {
         let holder = "process 7 on pod, since 1700000000 (seconds after 1970, UTC)".to_owned();
-        let says = lock(&LockState::Unknown(holder));
-        assert!(says.starts_with("unknown, assumed live: process 7 on pod"), "{says}");
-        assert!(says.contains("2023-11-14 22:13:20 UTC") && !says.contains("exited"), "{says}");
+        let message = lock(&LockState::Unknown(holder));
+        assert!(message.starts_with("unknown, assumed live: process 7 on pod"), "{message}");
+        assert!(
+            message.contains("2023-11-14 22:13:20 UTC") && !message.contains("exited"),
+            "{message}"
+        );
     }
 }

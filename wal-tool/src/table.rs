@@ -2,7 +2,7 @@
 
 /// The alignment of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum Align {
     Left,
     Right,
 }
@@ -10,14 +10,14 @@ pub(crate) enum Side {
 /// A header row followed by data rows.
 #[derive(Debug)]
 pub(crate) struct Table {
-    sides: Vec<Side>,
+    alignments: Vec<Align>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(crate) fn new(columns: &[(&str, Side)]) -> Self {
+    pub(crate) fn new(columns: &[(&str, Align)]) -> Self {
         let head = columns.iter().map(|(name, _)| (*name).to_owned()).collect();
-        Self { sides: columns.iter().map(|(_, side)| *side).collect(), rows: vec![head] }
+        Self { alignments: columns.iter().map(|(_, side)| *side).collect(), rows: vec![head] }
     }
 
     pub(crate) fn row(&mut self, cells: Vec<String>) {
@@ -30,15 +30,15 @@ impl Table {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
             cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
         };
-        let widths: Vec<usize> = (0..self.sides.len()).map(width).collect();
+        let widths: Vec<usize> = (0..self.alignments.len()).map(width).collect();
         let line = |row: &Vec<String>| {
             let mut line = String::new();
-            for ((cell, width), side) in row.iter().zip(&widths).zip(&self.sides) {
+            for ((cell, width), side) in row.iter().zip(&widths).zip(&self.alignments) {
                 let pad = " ".repeat(width.saturating_sub(cell.chars().count()));
                 line.push_str("  ");
                 match side {
-                    Side::Left => line.extend([cell.as_str(), &pad]),
-                    Side::Right => line.extend([&pad, cell.as_str()]),
+                    Align::Left => line.extend([cell.as_str(), &pad]),
+                    Align::Right => line.extend([&pad, cell.as_str()]),
                 }
             }
             line.trim_end().to_owned()
@@ -59,14 +59,14 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
-        let mut table = Table::new(&[("id", Side::Right), ("name", Side::Left)]);
+        let mut table = Table::new(&[("id", Align::Right), ("name", Align::Left)]);
         table.row(vec!["1".to_owned(), "a".to_owned()]);
         table.row(vec!["1 000".to_owned(), "b".to_owned()]);
         assert_eq!(table.lines(), ["     id  name", "      1  a", "  1 000  b"]);
     }
 
     #[test]
-    fn bars_show_even_the_smallest_part_and_never_more_than_all() {
+    fn bars_round_up_and_are_capped_at_the_width() {
         assert_eq!((bar(0, 10, 10), bar(1, 1000, 10)), (String::new(), "█".to_owned()));
         assert_eq!((bar(10, 10, 4), bar(99, 0, 2)), ("████".to_owned(), "██".to_owned()));
     }

@@ -50,10 +50,10 @@ impl<'a> Writer<'a> {
     /// Starts a file. The caller must write exactly `len` bytes to the returned body.
     pub(crate) fn begin(&mut self, name: &str, len: u64) -> Result<Body<'_, 'a>, Failure> {
         let path = format!("{}/{name}", self.root);
-        let head = head(&path, len, self.time);
-        let head =
-            head.ok_or_else(|| Failure::Refused(format!("{name} exceeds the limits of tar")))?;
-        self.put(&head)?;
+        let header = header(&path, len, self.time);
+        let header =
+            header.ok_or_else(|| Failure::Refused(format!("{name} exceeds the limits of tar")))?;
+        self.put(&header)?;
         Ok(Body { of: self, left: len, len })
     }
 
@@ -89,13 +89,13 @@ impl Body<'_, '_> {
 }
 
 /// Encodes a file header. Returns `None` if the path is too long or the file too large.
-fn head(path: &str, len: u64, time: Duration) -> Option<[u8; BLOCK]> {
+fn header(path: &str, len: u64, time: Duration) -> Option<[u8; BLOCK]> {
     if path.len() > 100 || len > FILE_MAX {
         return None;
     }
-    let mut head = [0; BLOCK];
+    let mut header = [0; BLOCK];
     let mut put =
-        |at: usize, text: &str| head[at..at + text.len()].copy_from_slice(text.as_bytes());
+        |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
     put(0, path);
     put(100, "0000644\0");
     put(108, "0000000\0");
@@ -106,7 +106,7 @@ fn head(path: &str, len: u64, time: Duration) -> Option<[u8; BLOCK]> {
     put(148, "        ");
     put(156, "0");
     put(257, "ustar\x0000");
-    let sum: u32 = head.iter().map(|byte| u32::from(*byte)).sum();
-    head[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-    Some(head)
+    let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
+    header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+    Some(header)
 }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use hardlog::repair::Ask;
 
 use crate::{
-    args::{Whose, number},
-    exit::{self, Ended},
+    args::{GroupSelector, number},
+    exit::{self, CommandResult},
     groups, next,
     out::Out,
     repair::{Apply, plan_or_apply},
@@ -24,13 +24,13 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) apply: Apply,
     #[command(flatten)]
-    pub(crate) whose: Whose,
+    pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
-    groups::only_own(args.whose, "truncate")?;
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+    groups::reject_group(args.selector, "truncate")?;
     let ask = Ask { keep_to: Some(args.after), ..Ask::default() };
-    let (program, dir) = (next::program(), next::typed(&args.dir));
+    let (program, dir) = (next::program(), next::shell_quote(&args.dir));
     let words = format!("{program} truncate {dir} --after {}", args.after);
     plan_or_apply((&args.dir, &words), &ask, &args.apply, out)
 }

@@ -17,14 +17,14 @@ use serde_json::json;
 
 use crate::{
     args::Format,
-    exit::{self, Ended},
+    exit::{self, CommandResult},
     groups, hard_state, json, next, number,
-    out::{Out, Tone},
+    out::{Out, Style},
     source::{Source, title},
 };
 
 /// Maximum number of intact segments, and of intact snapshots, listed in text output.
-const SOUND_MAX: usize = 12;
+const INTACT_MAX: usize = 12;
 /// Maximum number of findings in text output. The rest are only counted.
 const FINDINGS_MAX: usize = 100;
 
@@ -40,16 +40,16 @@ pub(crate) struct Args {
     pub(crate) quick: bool,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> Ended {
+pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let options = VerifyOptions::new().quick(args.quick);
     let report = inspect::verify(source.fs(), options, &mut |at| out.progress(at))?;
-    out.still();
+    out.clear_progress();
     show(&report, &args.dir, out)
 }
 
 /// Prints a verification report in the requested format.
-pub(crate) fn show(report: &VerifyReport, dir: &Path, out: &mut Out) -> Ended {
+pub(crate) fn show(report: &VerifyReport, dir: &Path, out: &mut Out) -> CommandResult {
     match out.format {
         Format::Human => human(report, dir, out)?,
         Format::Json => out.object(&json::report("wal-tool.verify/1", report, dir))?,
@@ -79,7 +79,7 @@ pub(crate) fn show(report: &VerifyReport, dir: &Path, out: &mut Out) -> Ended {
 }
 
 fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
-    let head = out.toned(Tone::Strong, &title(dir));
+    let head = out.styled(Style::Strong, &title(dir));
     out.pieces("", "  ", &[vec![head], heading(report)].concat())?;
     if report.lock.may_be_live() {
         let has = if matches!(report.lock, LockState::Held(_)) { "has" } else { "may have" };
@@ -96,7 +96,7 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  … and {} (--json lists more)", number::count(hidden, "finding")))?;
     }
     for trouble in &report.troubles {
-        let sign = out.toned(Tone::Bad, "?");
+        let sign = out.styled(Style::Bad, "?");
         out.line(&format!("  {sign} {trouble}"))?;
     }
     if !report.foreign.is_empty() {
@@ -110,25 +110,25 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
 /// Returns the items of the report's heading, which summarise the log's state.
 fn heading(report: &VerifyReport) -> Vec<String> {
     let summary = &report.summary;
-    let mut says = vec!["format 1".to_owned()];
+    let mut message = vec!["format 1".to_owned()];
     match summary.window {
-        None => says.push("index range unknown".to_owned()),
+        None => message.push("index range unknown".to_owned()),
         _ if groups::is_unused(report) => {}
         Some((first, next)) => {
             let log = match first < next {
                 true => number::span((first, next - 1)),
                 false => format!("empty, next {}", number::grouped(first)),
             };
-            says.extend(hard_state::phrases(summary));
-            says.push(format!("log {log}"));
+            message.extend(hard_state::phrases(summary));
+            message.push(format!("log {log}"));
         }
     }
     if !report.groups.is_empty() {
-        says.push(groups::counted(report));
+        message.push(groups::counted(report));
     }
-    says.push(number::count(report.segments.len() as u64, "segment"));
-    says.push(number::size(report.bytes));
-    says
+    message.push(number::count(report.segments.len() as u64, "segment"));
+    message.push(number::size(report.bytes));
+    message
 }
 
 /// Lists the intact segments, three per line, and the intact snapshots.
@@ -143,20 +143,20 @@ fn sound(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
         .iter()
         .filter(|segment| matches!(segment.role, Role::Active | Role::Sealed) && !bad(segment))
         .collect();
-    let sign = out.toned(Tone::Good, "✔");
+    let sign = out.styled(Style::Good, "✔");
     let cells: Vec<String> = good
         .iter()
-        .take(SOUND_MAX)
+        .take(INTACT_MAX)
         .map(|segment| format!("{sign} segment {}  {}", segment.id, holds(segment)))
         .collect();
     for line in cells.chunks(3) {
         out.line(&format!("  {}", line.join("   ")))?;
     }
-    if good.len() > SOUND_MAX {
-        out.line(&format!("  {sign} … and {} more", good.len() - SOUND_MAX))?;
+    if good.len() > INTACT_MAX {
+        out.line(&format!("  {sign} … and {} more", good.len() - INTACT_MAX))?;
     }
     let snapshots = report.snapshots.iter().filter(|s| s.sound);
-    for snapshot in snapshots.take(SOUND_MAX) {
+    for snapshot in snapshots.take(INTACT_MAX) {
         let marked = if snapshot.marked { ", current" } else { "" };
         let of = snapshot.group.map_or(String::new(), |key| format!(" of group {key}"));
         out.line(&format!(
@@ -184,13 +184,13 @@ pub(crate) fn holds(segment: &SegmentReport) -> String {
 
 /// Prints a finding: its location, code, affected entries and evidence.
 pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<()> {
-    let (tone, sign) = match finding.severity {
-        Severity::Error => (Tone::Bad, "✘"),
-        Severity::Warning => (Tone::Warn, "!"),
-        Severity::Note => (Tone::Quiet, "·"),
+    let (style, sign) = match finding.severity {
+        Severity::Error => (Style::Bad, "✘"),
+        Severity::Warning => (Style::Warn, "!"),
+        Severity::Note => (Style::Quiet, "·"),
     };
-    let sign = out.toned(tone, sign);
-    let code = out.toned(Tone::Strong, finding.code.name());
+    let sign = out.styled(style, sign);
+    let code = out.styled(Style::Strong, finding.code.name());
     let name = finding.file.strip_prefix(dir).unwrap_or(&finding.file).display().to_string();
     let name = if name.is_empty() { title(dir) } else { name };
     let mut pieces = vec![name];
@@ -232,12 +232,12 @@ fn proof(finding: &Finding) -> Option<String> {
 
 fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let outcome = report.outcome();
-    let tone = match outcome {
-        Outcome::Clean => Tone::Good,
-        Outcome::Heals => Tone::Warn,
-        _ => Tone::Bad,
+    let style = match outcome {
+        Outcome::Clean => Style::Good,
+        Outcome::Heals => Style::Warn,
+        _ => Style::Bad,
     };
-    let word = out.toned(tone, outcome.name());
+    let word = out.styled(style, outcome.name());
     let errors = report.count(Severity::Error) as u64;
     let warnings = report.count(Severity::Warning) as u64;
     let looked = match report.quick {
@@ -262,8 +262,8 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
             groups::touched(&finding.groups).map_or(String::new(), |group| format!(" of {group}"));
         let what = format!("{noun} {}{of} {is}", number::span((first, last)));
         let commit = number::grouped(report.commit_of(finding));
-        let says = format!("{what} at or below commit index {commit}: {was} acknowledged.");
-        out.pieces("  ", " ", &[says, "Do not truncate here.".to_owned()])?;
+        let message = format!("{what} at or below commit index {commit}: {was} acknowledged.");
+        out.pieces("  ", " ", &[message, "Do not truncate here.".to_owned()])?;
     }
     if let Some(lost) = report.summary.maybe_lost {
         out.line(&format!(
@@ -284,11 +284,11 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     if let Some(finding) = worst.filter(|f| f.severity > Severity::Note) {
         let mut commands = next::about(finding, dir);
         if let Some(first) = commands.first_mut().filter(|first| first.contains(" repair ")) {
-            *first = next::repair_said(dir);
+            *first = next::repair_with_note(dir);
         }
         out.next(&commands)?;
     } else if report.outcome() == Outcome::Unreadable && next::repair(dir).is_some() {
-        out.next(&[next::repair_said(dir)])?;
+        out.next(&[next::repair_with_note(dir)])?;
     }
     Ok(())
 }

@@ -3,33 +3,33 @@
 use serde_json::{Value, json};
 
 use super::{
-    Definition, alone as named, any, base64, count, ended, exit_code, hex, list, look, object,
-    or_null, part, span, text, word, yes_or_no,
+    Definition, any, base64, boolean, count, exit_code, hex, inspect, list, object, one_of,
+    or_null, part, span, text, top_level as named, with_exit_and_dir,
 };
 
 type Fields = Vec<(&'static str, Value)>;
 
-fn is(word: &str) -> Value {
-    json!({ "const": word })
+fn is(one_of: &str) -> Value {
+    json!({ "const": one_of })
 }
 
 /// Definitions that appear only inside other objects.
 pub(super) fn parts() -> Vec<Definition> {
     let names = ["dump.entry", "dump.batch", "dump.change", "dump.damage"];
-    let slot = vec![("key", count()), ("promise", yes_or_no()), ("base64", base64())];
+    let slot = vec![("key", count()), ("promise", boolean()), ("base64", base64())];
     vec![("dump.row", any(&names.map(part))), ("slot", object(slot))]
 }
 
 /// Definitions of top-level objects. To save space, rows have no `schema` field; their `row` field
 /// identifies them.
-pub(super) fn alone() -> Vec<Definition> {
-    let head = ended(vec![
+pub(super) fn top_level() -> Vec<Definition> {
+    let head = with_exit_and_dir(vec![
         // With `--format json`, the list of rows. In the ndjson summary, the number of rows.
         ("rows", any(&[list(part("dump.row")), count()])),
         ("row_count?", count()),
         ("error?", text()),
     ]);
-    let mut damage = look::finding();
+    let mut damage = inspect::finding();
     damage.push(("row", is("damage")));
     vec![
         named("dump", head),
@@ -54,7 +54,7 @@ fn entry() -> Value {
         ("segment", count()),
         ("offset", count()),
         ("len", count()),
-        ("sound", yes_or_no()),
+        ("sound", boolean()),
         ("base64?", base64()),
         ("hex?", hex()),
         ("utf8?", text()),
@@ -64,13 +64,13 @@ fn entry() -> Value {
 
 fn batch() -> Value {
     object(vec![
-        ("row", word(&["state", "marker", "batch"])),
+        ("row", one_of(&["state", "marker", "batch"])),
         ("segment", count()),
         ("offset", count()),
         ("len", count()),
         ("sequence", count()),
         ("durable", count()),
-        ("sound", yes_or_no()),
+        ("sound", boolean()),
     ])
 }
 
@@ -86,7 +86,7 @@ fn changes() -> Vec<Value> {
             "hard state",
             vec![("term", count()), ("vote", or_null(count())), ("commit", count())],
         ),
-        change("meta", vec![("key", count()), ("promise", yes_or_no()), ("len", count())]),
+        change("meta", vec![("key", count()), ("promise", boolean()), ("len", count())]),
         change("truncate", vec![("from", count())]),
         change("trim", vec![("first", count())]),
         change("reset", vec![("first", count())]),

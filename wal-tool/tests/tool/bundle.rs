@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use hardlog::{Class, Log};
 use serde_json::Value;
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 fn unpacked(home: &Path, archive: &str, into: &str) {
     fs::create_dir(home.join(into)).expect("makes");
@@ -15,10 +15,10 @@ fn unpacked(home: &Path, archive: &str, into: &str) {
 }
 
 #[test]
-fn a_bundle_is_an_archive_of_the_words_and_the_files() {
+fn a_bundle_contains_the_reports_and_the_log_files() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    made::lay(&made::rotten(), &home.join("n1"));
+    logs::write_to(&logs::bad_payload(), &home.join("n1"));
     let output = tool(home, "bundle n1");
     assert_eq!(code(&output), 3, "{output:?}");
     unpacked(home, "n1.bundle.tar", "all");
@@ -39,8 +39,8 @@ fn a_bundle_is_an_archive_of_the_words_and_the_files() {
             let path = entry.expect("read").path();
             let name = path.file_name().expect("named").to_str().expect("text").to_owned();
             if path.is_file() && name != "LOCK" {
-                let kept = read(&Path::new("log").join(dir).join(&name).display().to_string());
-                assert!(kept == fs::read(&path).expect("read"), "{name}");
+                let golden = read(&Path::new("log").join(dir).join(&name).display().to_string());
+                assert!(golden == fs::read(&path).expect("read"), "{name}");
             }
         }
     }
@@ -48,23 +48,23 @@ fn a_bundle_is_an_archive_of_the_words_and_the_files() {
     // Damaged files take priority under a small size limit.
     assert_eq!(code(&tool(home, "bundle n1 -o small.tar --files-max 70000")), 3);
     unpacked(home, "small.tar", "small");
-    let kept = fs::read_dir(home.join("small/n1/log")).expect("listed");
-    let kept = kept.map(|entry| entry.expect("read").file_name().into_string().expect("text"));
-    let segments: Vec<String> = kept.filter(|name| name.ends_with(".wal")).collect();
+    let golden = fs::read_dir(home.join("small/n1/log")).expect("listed");
+    let golden = golden.map(|entry| entry.expect("read").file_name().into_string().expect("text"));
+    let segments: Vec<String> = golden.filter(|name| name.ends_with(".wal")).collect();
     assert_eq!(segments, ["00000000000000000002.wal"]);
-    let said = fs::read_to_string(home.join("small/n1/bundle.json")).expect("read");
-    assert!(said.contains("would exceed --files-max"), "{said}");
+    let printed = fs::read_to_string(home.join("small/n1/bundle.json")).expect("read");
+    assert!(printed.contains("would exceed --files-max"), "{printed}");
     assert_eq!(code(&tool(home, "bundle nowhere")), 4);
     assert!(!home.join("nowhere.bundle.tar").exists());
 }
 
 #[test]
-fn a_redacted_bundle_holds_nothing_that_was_stored() {
+fn a_redacted_bundle_contains_no_stored_data() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    made::lay(&made::rotten(), &home.join("bad"));
-    made::lay(&made::healthy(), &home.join("n1"));
-    let (mut log, _) = Log::open(home.join("n1"), made::options()).expect("opens");
+    logs::write_to(&logs::bad_payload(), &home.join("bad"));
+    logs::write_to(&logs::healthy(), &home.join("n1"));
+    let (mut log, _) = Log::open(home.join("n1"), logs::options()).expect("opens");
     log.save_meta(7, Class::Ordered, b"the slot's own value").expect("saves");
     log.sync().expect("syncs");
     // Keep the log open, to check that the lock holder is redacted too.

@@ -13,36 +13,36 @@ use hardlog::{
 };
 use serde_json::Value;
 
-use crate::{code, directories as made, forge::Forge, samples::settled, text, tool};
+use crate::{code, directories as logs, forge::Forge, samples::normalized, text, tool};
 
 /// A finding code, the expected exit code, and a function that builds the directory.
 type Case = (&'static str, i32, fn() -> SimFs);
 
 const CASES: [Case; 24] = [
-    ("W101", 1, made::torn),
-    ("W102", 1, markerless),
+    ("W101", 1, logs::torn),
+    ("W102", 1, missing_marker),
     ("W103", 1, unfinished),
-    ("W104", 1, made::bad_index),
-    ("W105", 1, made::harmless),
-    ("W106", 1, made::many_stopped),
+    ("W104", 1, logs::bad_index),
+    ("W105", 1, logs::obsolete_damage),
+    ("W106", 1, logs::many_corrupt),
     ("W107", 1, truncated),
-    ("W201", 3, made::headless),
-    ("W202", 3, made::rotten),
+    ("W201", 3, logs::bad_header),
+    ("W202", 3, logs::bad_payload),
     ("W203", 3, too_long),
     ("W204", 3, unknown_section),
     ("W205", 3, another_sequence),
-    ("W301", 3, made::gap),
-    ("W302", 3, made::short),
-    ("W303", 3, made::foreign),
-    ("W304", 1, half_a_header),
+    ("W301", 3, logs::gap),
+    ("W302", 3, logs::short),
+    ("W303", 3, logs::foreign),
+    ("W304", 1, one_bad_header_copy),
     ("W401", 3, index_gap),
     ("W402", 3, term_goes_back),
     ("W403", 3, commit_past_the_end),
-    ("W404", 3, forgetful),
-    ("W501", 3, made::bad_snapshot),
-    ("W502", 3, made::stateless),
-    ("W503", 3, made::short_snapshot),
-    ("W504", 3, hole_behind_the_snapshot),
+    ("W404", 3, stale_hard_state),
+    ("W501", 3, logs::bad_snapshot),
+    ("W502", 3, logs::missing_snapshot),
+    ("W503", 3, logs::short_snapshot),
+    ("W504", 3, gap_after_snapshot),
 ];
 
 /// Returns the offset of the batch of entries in the middle of a segment.
@@ -52,7 +52,7 @@ fn middle(forge: &Forge) -> usize {
 }
 
 fn forged(segment: u64, change: impl FnOnce(&mut Forge)) -> SimFs {
-    let disk = made::healthy();
+    let disk = logs::healthy();
     let mut forge = Forge::open(&disk, segment);
     change(&mut forge);
     forge.save(&disk);
@@ -60,22 +60,22 @@ fn forged(segment: u64, change: impl FnOnce(&mut Forge)) -> SimFs {
 }
 
 /// The marker after the first vote is zeroed.
-fn markerless() -> SimFs {
+fn missing_marker() -> SimFs {
     forged(1, |forge| {
-        let born = forge.born_end();
-        let marker = *forge.of_kind(2, true).iter().find(|at| **at > born).expect("a marker");
+        let synced_len = forge.initial_synced_len();
+        let marker = *forge.of_kind(2, true).iter().find(|at| **at > synced_len).expect("a marker");
         forge.zero(marker, 88);
     })
 }
 
 fn truncated() -> SimFs {
-    let disk = made::healthy();
+    let disk = logs::healthy();
     disk.truncate_file(Dir::Root, &segment_name(5), 20_000);
     disk
 }
 
 fn unfinished() -> SimFs {
-    let disk = made::healthy();
+    let disk = logs::healthy();
     disk.write_file(Dir::Tmp, "0-half.snap", b"half a snapshot");
     disk
 }
@@ -100,8 +100,8 @@ fn another_sequence() -> SimFs {
     })
 }
 
-fn half_a_header() -> SimFs {
-    let disk = made::healthy();
+fn one_bad_header_copy() -> SimFs {
+    let disk = logs::healthy();
     disk.flip_bit(Dir::Root, &segment_name(3), 60, 3);
     disk
 }
@@ -131,11 +131,11 @@ fn commit_past_the_end() -> SimFs {
 }
 
 /// Every hard state record in the last segment has an older term than the last entry.
-fn forgetful() -> SimFs {
+fn stale_hard_state() -> SimFs {
     forged(5, |forge| {
-        let born = forge.born_end();
+        let synced_len = forge.initial_synced_len();
         let all = [forge.of_kind(2, false), forge.of_kind(2, true)].concat();
-        for at in all.into_iter().filter(|at| *at > born) {
+        for at in all.into_iter().filter(|at| *at > synced_len) {
             forge.put(at + 56, 8, 5);
             forge.seal(at);
         }
@@ -143,9 +143,9 @@ fn forgetful() -> SimFs {
 }
 
 /// The log was trimmed past its newest snapshot.
-fn hole_behind_the_snapshot() -> SimFs {
-    let disk = made::healthy();
-    let options = made::options();
+fn gap_after_snapshot() -> SimFs {
+    let disk = logs::healthy();
+    let options = logs::options();
     let (mut log, _) = Log::open_on(std::sync::Arc::new(disk.clone()), options).expect("opens");
     log.trim_prefix(150).expect("trims");
     log.close().expect("closes");
@@ -153,26 +153,26 @@ fn hole_behind_the_snapshot() -> SimFs {
 }
 
 #[test]
-fn each_code_has_a_directory_that_shows_it_and_its_words_are_kept() {
+fn output_for_each_code_matches_its_golden_file() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
     let mut runs = Vec::new();
     for (name, exit, make) in CASES {
-        made::lay(&make(), &home.join(name));
+        logs::write_to(&make(), &home.join(name));
         runs.push((name, exit, format!("verify {name}"), format!("verify {name} --json")));
     }
-    for (at, disk) in made::cluster().iter().chain([&made::forged()]).enumerate() {
-        made::lay(disk, &home.join(format!("n{}", at + 1)));
+    for (at, disk) in logs::cluster().iter().chain([&logs::forged()]).enumerate() {
+        logs::write_to(disk, &home.join(format!("n{}", at + 1)));
     }
     runs.push(("W601", 3, "diff n1 n4".to_owned(), "diff n1 n4 --json".to_owned()));
     runs.push(("W602", 0, "diff n1 n3".to_owned(), "diff n1 n3 --json".to_owned()));
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/codes");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/codes");
     let mut wrong = Vec::new();
     for (name, exit, human, machine) in &runs {
         let mut all = String::new();
         for arguments in [human, machine] {
             let output = tool(home, arguments);
-            let stdout = settled(&text(&output.stdout));
+            let stdout = normalized(&text(&output.stdout));
             assert_eq!(code(&output), *exit, "{arguments}: {stdout}{}", text(&output.stderr));
             assert!(stdout.contains(name), "{arguments} does not report {name}: {stdout}");
             for line in stdout.lines().filter(|_| arguments == human) {
@@ -180,9 +180,9 @@ fn each_code_has_a_directory_that_shows_it_and_its_words_are_kept() {
             }
             all.push_str(&format!("$ wal-tool {arguments}\n{stdout}$ echo $?\n{exit}\n"));
         }
-        let path = kept.join(format!("{name}.txt"));
+        let path = golden.join(format!("{name}.txt"));
         if env::var_os("UPDATE_SAMPLES").is_some() {
-            fs::create_dir_all(&kept).expect("makes");
+            fs::create_dir_all(&golden).expect("makes");
             fs::write(&path, &all).expect("writes");
         }
         if fs::read_to_string(&path).unwrap_or_default() != all {
@@ -204,8 +204,8 @@ fn first_sentence(cause: &str) -> String {
 
 /// Returns the highest severity of a code in the JSON output of its golden file.
 fn severity(name: &str) -> String {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/codes/{name}.txt"));
-    let session = fs::read_to_string(kept).expect("kept");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/codes/{name}.txt"));
+    let session = fs::read_to_string(golden).expect("kept");
     let from = session.find("--json\n").expect("a JSON run") + 7;
     let object = session[from..].split("$ echo").next().expect("a part");
     let object: Value = serde_json::from_str(object).expect("JSON");
@@ -219,10 +219,10 @@ fn severity(name: &str) -> String {
 /// Checks the table of codes in docs/wal-tool.md against `explain` and the golden files.
 /// `UPDATE_SAMPLES=1` regenerates the table.
 #[test]
-fn the_table_of_codes_is_what_the_code_and_the_directories_say() {
+fn the_documented_table_of_codes_is_up_to_date() {
     let _guard = crate::PAGES.lock();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/wal-tool.md");
-    let readme = fs::read_to_string(&path).expect("a page");
+    let doc = fs::read_to_string(&path).expect("a page");
     let pages = tool(Path::new("."), "explain all --json").stdout;
     let pages: Value = serde_json::from_slice(&pages).expect("JSON");
     let exits: BTreeMap<&str, i32> =
@@ -233,19 +233,19 @@ fn the_table_of_codes_is_what_the_code_and_the_directories_say() {
         let mut pages = pages["pages"].as_array().expect("pages").iter();
         let page = pages.find(|page| page["code"] == name).expect(name);
         assert_eq!(page["title"], code.title());
-        let says = first_sentence(page["cause"].as_str().expect("text"));
+        let message = first_sentence(page["cause"].as_str().expect("text"));
         table.push_str(&format!(
-            "| [{name}](../wal-tool/tests/codes/{name}.txt) | **{}**: {says} | {} | {} |\n",
+            "| [{name}](../wal-tool/tests/codes/{name}.txt) | **{}**: {message} | {} | {} |\n",
             code.title(),
             severity(name),
             exits[name]
         ));
     }
-    let from = readme.find("| Code |").expect("the table");
-    let len = readme[from..].find("\n\n").expect("its end") + 1;
-    let now = format!("{}{table}{}", &readme[..from], &readme[from + len..]);
+    let from = doc.find("| Code |").expect("the table");
+    let len = doc[from..].find("\n\n").expect("its end") + 1;
+    let now = format!("{}{table}{}", &doc[..from], &doc[from + len..]);
     if env::var_os("UPDATE_SAMPLES").is_some() {
         return fs::write(&path, &now).expect("writes");
     }
-    assert!(now == readme, "the table is out of date; expected:\n{table}");
+    assert!(now == doc, "the table is out of date; expected:\n{table}");
 }

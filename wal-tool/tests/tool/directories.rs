@@ -73,7 +73,7 @@ fn middle(disk: &SimFs) -> (u64, u64) {
 }
 
 /// A committed entry has a flipped bit in its payload.
-pub(crate) fn rotten() -> SimFs {
+pub(crate) fn bad_payload() -> SimFs {
     let disk = healthy();
     let (id, index) = middle(&disk);
     disk.flip_bit(Dir::Root, &segment_name(id), place(&disk, id, index) + 9, 2);
@@ -81,7 +81,7 @@ pub(crate) fn rotten() -> SimFs {
 }
 
 /// Two obsolete payloads are damaged: one of a trimmed entry and one of a truncated entry.
-pub(crate) fn harmless() -> SimFs {
+pub(crate) fn obsolete_damage() -> SimFs {
     let disk = healthy();
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("opens");
     log.trim_tail(595).expect("truncates");
@@ -111,7 +111,7 @@ pub(crate) fn short() -> SimFs {
 }
 
 /// A batch header has a flipped bit.
-pub(crate) fn headless() -> SimFs {
+pub(crate) fn bad_header() -> SimFs {
     let disk = healthy();
     let (id, index) = middle(&disk);
     // Each batch has ten entries, and its first index ends in 1. The payloads follow a 40-byte
@@ -144,7 +144,7 @@ pub(crate) fn gap() -> SimFs {
 }
 
 /// The marked snapshot was deleted.
-pub(crate) fn stateless() -> SimFs {
+pub(crate) fn missing_snapshot() -> SimFs {
     let disk = healthy();
     disk.remove_file(Dir::Snapshots, &snapshot_name(100, 5));
     disk
@@ -270,7 +270,7 @@ pub(crate) fn many() -> SimFs {
 }
 
 /// Like [`many`], but a payload and the marked snapshot of group 12 are damaged.
-pub(crate) fn many_rotten() -> SimFs {
+pub(crate) fn many_damaged() -> SimFs {
     let disk = many();
     let needle = payload(250);
     let mut places = disk.names(Dir::Root).into_iter().filter_map(|name| {
@@ -287,7 +287,7 @@ pub(crate) fn many_rotten() -> SimFs {
 }
 
 /// Like [`many`], but an open has found a damaged batch of group 7 and marked the group corrupt.
-pub(crate) fn many_stopped() -> SimFs {
+pub(crate) fn many_corrupt() -> SimFs {
     let disk = many();
     let mut last = None;
     let mut options_of = inspect::DumpOptions::default();
@@ -307,7 +307,7 @@ pub(crate) fn many_stopped() -> SimFs {
 }
 
 /// Writes the files of the simulated disk to the real directory `root`.
-pub(crate) fn lay(disk: &SimFs, root: &Path) {
+pub(crate) fn write_to(disk: &SimFs, root: &Path) {
     for dir in Dir::ALL {
         let path = root.join(dir.name());
         fs::create_dir_all(&path).expect("makes");

@@ -8,7 +8,7 @@ use std::{
 
 use hardlog::{Log, OnDamage, fs::sim::SimFs};
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 /// The codes and severities that `verify --format ndjson` prints.
 fn findings(stdout: &str) -> Vec<String> {
@@ -24,35 +24,35 @@ fn findings(stdout: &str) -> Vec<String> {
 fn every_kind_of_damage_has_its_exit_code_and_its_finding() {
     type Case = (&'static str, fn() -> SimFs, i32, &'static [&'static str]);
     let cases: [Case; 14] = [
-        ("healthy", made::healthy, 0, &[]),
-        ("torn", made::torn, 1, &["W101 warning"]),
-        ("rotten", made::rotten, 3, &["W202 error"]),
-        ("headless", made::headless, 3, &["W201 error"]),
-        ("gap", made::gap, 3, &["W301 error"]),
-        ("stateless", made::stateless, 3, &["W502 error"]),
-        ("bad-snapshot", made::bad_snapshot, 3, &["W501 error"]),
-        ("short-snapshot", made::short_snapshot, 3, &["W503 error"]),
-        ("bad-index", made::bad_index, 1, &["W104 warning", "W104 warning"]),
-        ("cluttered", made::cluttered, 0, &[]),
-        ("newer", made::newer, 7, &[]),
-        ("harmless", made::harmless, 1, &["W105 warning", "W105 warning"]),
-        ("foreign", made::foreign, 3, &["W303 error"]),
-        ("short", made::short, 3, &["W302 error"]),
+        ("healthy", logs::healthy, 0, &[]),
+        ("torn", logs::torn, 1, &["W101 warning"]),
+        ("rotten", logs::bad_payload, 3, &["W202 error"]),
+        ("headless", logs::bad_header, 3, &["W201 error"]),
+        ("gap", logs::gap, 3, &["W301 error"]),
+        ("stateless", logs::missing_snapshot, 3, &["W502 error"]),
+        ("bad-snapshot", logs::bad_snapshot, 3, &["W501 error"]),
+        ("short-snapshot", logs::short_snapshot, 3, &["W503 error"]),
+        ("bad-index", logs::bad_index, 1, &["W104 warning", "W104 warning"]),
+        ("cluttered", logs::cluttered, 0, &[]),
+        ("newer", logs::newer, 7, &[]),
+        ("harmless", logs::obsolete_damage, 1, &["W105 warning", "W105 warning"]),
+        ("foreign", logs::foreign, 3, &["W303 error"]),
+        ("short", logs::short, 3, &["W302 error"]),
     ];
     let home = tempfile::tempdir().expect("a directory");
     for (name, make, exit, expected) in cases {
-        made::lay(&make(), &home.path().join(name));
+        logs::write_to(&make(), &home.path().join(name));
         let output = tool(home.path(), &format!("verify {name} --format ndjson"));
         let stdout = text(&output.stdout);
         assert_eq!(code(&output), exit, "{name}: {stdout}");
         let found: Vec<String> = findings(&stdout);
-        let worth: Vec<&str> = found.iter().map(String::as_str).collect();
-        let worth: Vec<&str> = worth.into_iter().filter(|f| !f.ends_with("note")).collect();
+        let notable: Vec<&str> = found.iter().map(String::as_str).collect();
+        let notable: Vec<&str> = notable.into_iter().filter(|f| !f.ends_with("note")).collect();
         if ["gap", "foreign", "short"].contains(&name) {
             // Missing data in these cases also causes secondary findings.
-            assert!(worth.contains(&expected[0]), "{name}: {worth:?}");
+            assert!(notable.contains(&expected[0]), "{name}: {notable:?}");
         } else {
-            assert_eq!(worth, expected, "{name}: {stdout}");
+            assert_eq!(notable, expected, "{name}: {stdout}");
         }
         let last = stdout.lines().last().expect("a summary");
         assert!(last.contains(&format!("\"exit\":{exit},")), "{name}: {last}");
@@ -71,7 +71,7 @@ fn every_kind_of_damage_has_its_exit_code_and_its_finding() {
 
 /// The format 1 fixtures, whose contents an independent reader has checked.
 #[test]
-fn the_fixtures_of_the_format_get_the_verdict_they_deserve() {
+fn format_fixtures_have_the_expected_verdicts() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let cases: [(&str, i32, &[&str]); 11] = [
         ("all-kinds", 0, &[]),
@@ -95,7 +95,7 @@ fn the_fixtures_of_the_format_get_the_verdict_they_deserve() {
 }
 
 #[test]
-fn usage_is_two_and_what_is_no_log_is_four() {
+fn usage_errors_exit_with_2_and_non_logs_with_4() {
     let home = tempfile::tempdir().expect("a directory");
     std::fs::write(home.path().join("file"), "x").expect("writes");
     std::fs::create_dir(home.path().join("empty")).expect("makes");
@@ -118,7 +118,7 @@ fn usage_is_two_and_what_is_no_log_is_four() {
 #[test]
 fn a_closed_pipe_is_silent_success() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::rotten(), &home.path().join("n1"));
+    logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     for arguments in [&["dump", "n1", "--value", "hex"][..], &["dump", "n1", "--json"]] {
         let mut child = Command::new(env!("CARGO_BIN_EXE_wal-tool"))
             .args(arguments)
@@ -134,9 +134,9 @@ fn a_closed_pipe_is_silent_success() {
 }
 
 #[test]
-fn colour_is_asked_for_and_carries_nothing() {
+fn colour_is_optional_and_does_not_change_the_text() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::rotten(), &home.path().join("n1"));
+    logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     let plain = text(&tool(home.path(), "verify n1").stdout);
     let coloured = text(&tool(home.path(), "verify n1 --color always").stdout);
     assert!(!plain.contains('\x1b') && coloured.contains("\x1b[1;31mDAMAGED\x1b[0m"), "{coloured}");
@@ -150,31 +150,31 @@ fn colour_is_asked_for_and_carries_nothing() {
 }
 
 #[test]
-fn a_log_that_lacks_single_entries_sends_nobody_to_an_operator() {
-    let disk = made::rotten();
-    let options = made::options().on_damage(OnDamage::Faulty);
+fn status_recommends_starting_the_node_for_faulty_entries() {
+    let disk = logs::bad_payload();
+    let options = logs::options().on_damage(OnDamage::Faulty);
     let (log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("opens");
     let all = log.first_log_index()..log.next_log_index();
     assert_eq!(all.filter(|&index| log.at(index).is_err()).count(), 1);
     log.close().expect("closes");
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&disk, &home.path().join("n1"));
+    logs::write_to(&disk, &home.path().join("n1"));
     let output = tool(home.path(), "status n1");
-    let said = text(&output.stdout);
-    assert!(said.contains("1 entry faulty: start the node to fetch it from peers"), "{said}");
-    assert!(code(&output) == 3 && !said.contains("repair"), "{said}");
+    let printed = text(&output.stdout);
+    assert!(printed.contains("1 entry faulty: start the node to fetch it from peers"), "{printed}");
+    assert!(code(&output) == 3 && !printed.contains("repair"), "{printed}");
     let json = text(&tool(home.path(), "status n1 --json").stdout);
     assert!(json.contains("\"lacks\": 1,") || json.contains("\"lacks\":1,"), "{json}");
 }
 
 #[cfg(unix)]
 #[test]
-fn looking_needs_no_right_but_to_read_and_changes_nothing() {
+fn read_only_commands_need_only_read_permission_and_change_nothing() {
     use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("n1");
-    made::lay(&made::torn(), &dir);
-    let shape = || {
+    logs::write_to(&logs::torn(), &dir);
+    let file_contents = || {
         let mut all = Vec::new();
         for sub in ["", "snapshots", "tmp", "quarantine"] {
             for entry in std::fs::read_dir(dir.join(sub)).expect("listed") {
@@ -186,11 +186,11 @@ fn looking_needs_no_right_but_to_read_and_changes_nothing() {
         all.sort();
         all
     };
-    let before = shape();
+    let before = file_contents();
     std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o500)).expect("read-only");
     for command in ["status", "verify", "dump"] {
         assert_eq!(code(&tool(home.path(), &format!("{command} n1"))), 1, "{command}");
     }
     std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o700)).expect("as before");
-    assert_eq!(shape(), before);
+    assert_eq!(file_contents(), before);
 }

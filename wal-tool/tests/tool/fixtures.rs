@@ -37,7 +37,7 @@ fn entries(log: &Log) -> String {
 }
 
 #[test]
-fn a_log_written_on_another_system_opens_with_the_same_entries_and_goes_on() {
+fn logs_from_another_system_open_with_the_same_entries_and_accept_appends() {
     let home = tempfile::tempdir().expect("a directory");
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let options = || Options::new().segment_size(32 << 10).on_damage(OnDamage::Faulty);

@@ -53,7 +53,7 @@ impl Forge {
 
     /// Returns the header's initial synced length: the bytes synced before the file was renamed
     /// into place.
-    pub(crate) fn born_end(&self) -> usize {
+    pub(crate) fn initial_synced_len(&self) -> usize {
         usize::try_from(self.number(120, 8)).expect("small")
     }
 

@@ -10,24 +10,24 @@ use std::{
 use hardlog::{Entry, Groups, Options};
 use serde_json::Value;
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 fn json(home: &Path, arguments: &str) -> Value {
     let output = tool(home, &format!("{arguments} --json"));
     serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{arguments}: {e} {output:?}"))
 }
 
-fn laid() -> tempfile::TempDir {
+fn set_up() -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::many(), &home.path().join("many"));
-    made::lay(&made::many_rotten(), &home.path().join("rotten"));
-    made::lay(&made::healthy(), &home.path().join("single"));
+    logs::write_to(&logs::many(), &home.path().join("many"));
+    logs::write_to(&logs::many_damaged(), &home.path().join("rotten"));
+    logs::write_to(&logs::healthy(), &home.path().join("single"));
     home
 }
 
 #[test]
-fn each_command_about_entries_shows_the_group_that_was_asked_for() {
-    let home = laid();
+fn commands_show_the_selected_group() {
+    let home = set_up();
     let run = |arguments: &str| tool(home.path(), arguments);
     for (key, first, last) in [(7, 1, 300), (12, 201, 300), (40, 1, 20)] {
         let status = json(home.path(), &format!("status many --group {key}"));
@@ -58,12 +58,12 @@ fn each_command_about_entries_shows_the_group_that_was_asked_for() {
 }
 
 #[test]
-fn without_a_group_the_log_of_every_directory_is_meant_and_a_hint_names_the_others() {
-    let home = laid();
+fn commands_use_the_default_log_and_suggest_the_group_option() {
+    let home = set_up();
     for arguments in ["dump many", "get many 5", "export many", "stats many"] {
         let output = tool(home.path(), arguments);
-        let said = text(&output.stdout) + &text(&output.stderr);
-        assert!(said.contains("3 groups have entries: --group KEY"), "{arguments}: {said}");
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert!(printed.contains("3 groups have entries: --group KEY"), "{arguments}: {printed}");
     }
     let unknown = tool(home.path(), "get many 5 --group 8");
     assert!(text(&unknown.stderr).contains("group 8"), "{unknown:?}");
@@ -78,8 +78,8 @@ fn without_a_group_the_log_of_every_directory_is_meant_and_a_hint_names_the_othe
 }
 
 #[test]
-fn findings_name_the_groups_that_they_touch_and_the_table_says_how_each_is() {
-    let home = laid();
+fn findings_name_the_affected_groups_and_all_groups_are_listed() {
+    let home = set_up();
     assert_eq!(code(&tool(home.path(), "verify many")), 0);
     let found = json(home.path(), "verify rotten");
     let all = found["findings"].as_array().expect("a list");
@@ -92,8 +92,8 @@ fn findings_name_the_groups_that_they_touch_and_the_table_says_how_each_is() {
 }
 
 #[test]
-fn one_file_alone_is_looked_at_for_what_it_holds() {
-    let home = laid();
+fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
+    let home = set_up();
     let one = format!("many/{}", hardlog::layout::segment_name(6));
     fs::rename(home.path().join(&one), home.path().join("sent")).expect("moves");
     let verified = tool(home.path(), "verify sent");
@@ -104,7 +104,7 @@ fn one_file_alone_is_looked_at_for_what_it_holds() {
 
 /// Segments are created and deleted while the tool reads the directory.
 #[test]
-fn a_busy_directory_is_never_called_damaged() {
+fn a_busy_directory_is_never_reported_as_damaged() {
     let home = tempfile::tempdir().expect("a directory");
     let options = Options::new().segment_size(256 << 10);
     let groups = Groups::create(home.path().join("busy"), options).expect("creates");
@@ -140,7 +140,7 @@ fn a_busy_directory_is_never_called_damaged() {
 }
 
 #[test]
-fn the_table_is_there_while_a_program_writes() {
+fn groups_can_be_listed_while_the_directory_is_written() {
     let home = tempfile::tempdir().expect("a directory");
     let options = Options::new().segment_size(256 << 10);
     let groups = Groups::create(home.path().join("live"), options).expect("creates");
@@ -161,8 +161,8 @@ fn the_table_is_there_while_a_program_writes() {
 }
 
 #[test]
-fn a_backup_has_all_groups_and_the_next_one_copies_only_what_is_new() {
-    let home = laid();
+fn backups_include_all_groups_and_incremental_backups_link_unchanged_files() {
+    let home = set_up();
     let run = |arguments: &str| {
         let output = tool(home.path(), arguments);
         assert_eq!(code(&output), 0, "{arguments}: {output:?}");
@@ -172,7 +172,7 @@ fn a_backup_has_all_groups_and_the_next_one_copies_only_what_is_new() {
     let options = || Options::new().segment_size(64 << 10);
     let (groups, _) = Groups::open(home.path().join("many"), options()).expect("opens");
     let mut log = groups.get(40).expect("the group exists");
-    log.append(&made::entries(21..31, 5)).expect("appends");
+    log.append(&logs::entries(21..31, 5)).expect("appends");
     // Take this backup while the store is open and may delete files.
     let second = json(home.path(), "backup many second --since first");
     drop(log);

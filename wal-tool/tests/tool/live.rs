@@ -13,7 +13,7 @@ use hardlog::{HardState, Log, Options};
 use crate::{code, directories::entries, text, tool};
 
 #[test]
-fn a_live_log_is_clean_or_heals_whatever_its_writer_does() {
+fn a_live_log_is_never_reported_as_damaged() {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("n1");
     let options = Options::new().segment_size(128 << 10);

@@ -5,20 +5,20 @@
 
 mod codes;
 mod directories;
-mod dumping;
+mod dump;
 mod exits;
 mod fixtures;
 mod forge;
 mod groups;
 mod live;
-mod lone;
-mod moving;
 mod openraft;
+mod random_damage;
 mod repair;
-mod rubbish;
 mod samples;
 mod schema;
+mod single_file;
 mod snapshot;
+mod transfer;
 
 // These need a shell and symlinks.
 #[cfg(unix)]
@@ -26,19 +26,19 @@ mod bundle;
 #[cfg(unix)]
 mod meta;
 #[cfg(unix)]
-mod near;
+mod nearby;
 #[cfg(unix)]
-mod places;
+mod output_paths;
 
 // These need Linux features: `/proc`, `ulimit -v` and `setsid --ctty`.
 #[cfg(target_os = "linux")]
-mod hostile;
+mod malformed;
 #[cfg(target_os = "linux")]
 mod online_backup;
 #[cfg(target_os = "linux")]
-mod sessions;
+mod random_directories;
 #[cfg(target_os = "linux")]
-mod siege;
+mod sessions;
 #[cfg(target_os = "linux")]
 mod terminal;
 
@@ -61,7 +61,7 @@ const TOOL: &str = env!("CARGO_BIN_EXE_wal-tool");
 /// the tool's schema.
 fn tool(dir: &Path, arguments: &str) -> Output {
     let output = run(dir, arguments);
-    schema::hold(arguments, &output.stdout);
+    schema::validate_output(arguments, &output.stdout);
     output
 }
 

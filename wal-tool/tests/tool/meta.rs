@@ -16,7 +16,7 @@ fn commands() -> Vec<String> {
 }
 
 #[test]
-fn the_completions_of_every_shell_know_every_command_and_its_options() {
+fn completions_for_every_shell_include_all_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = run(Path::new("."), &format!("completions {shell}"));
         assert_eq!(code(&output), 0, "{shell}");
@@ -32,7 +32,7 @@ fn the_completions_of_every_shell_know_every_command_and_its_options() {
 }
 
 #[test]
-fn bash_takes_the_completions_and_completes_with_them() {
+fn bash_completes_a_command() {
     let script = "source <(\"$1\" completions bash)\n\
                   COMP_WORDS=(wal-tool ver) COMP_CWORD=1 COMP_LINE='wal-tool ver' COMP_POINT=12\n\
                   _wal__tool wal-tool ver wal-tool; echo \"${COMPREPLY[@]}\"";
@@ -68,12 +68,12 @@ fn the_manual_has_every_command_with_its_options_and_every_exit_code() {
 /// Runs the documented commands verbatim. `cargo install` would take minutes, so a script stands in
 /// for it and copies the binary to the same place.
 #[test]
-fn the_lines_of_the_readme_install_program_manual_and_completions() {
+fn the_documented_commands_install_the_binary_manual_and_completions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let guard = crate::PAGES.lock();
-    let readme = fs::read_to_string(root.join("../docs/wal-tool.md")).expect("a page");
+    let doc = fs::read_to_string(root.join("../docs/wal-tool.md")).expect("a page");
     drop(guard);
-    let block = readme.split("```").find(|block| block.contains("cargo install"));
+    let block = doc.split("```").find(|block| block.contains("cargo install"));
     let lines = block.expect("an install line").trim_start_matches("sh").trim();
     let home = tempfile::tempdir().expect("a directory");
     let (prefix, programs) = (home.path().join("prefix"), home.path().join("programs"));
@@ -83,8 +83,8 @@ fn the_lines_of_the_readme_install_program_manual_and_completions() {
          mkdir -p \"$PREFIX/bin\"\ncp {TOOL} \"$PREFIX/bin/wal-tool\"\n"
     );
     fs::write(programs.join("cargo"), cargo).expect("writes");
-    let made = Command::new("chmod").arg("755").arg(programs.join("cargo")).status();
-    assert!(made.expect("runs").success());
+    let chmod = Command::new("chmod").arg("755").arg(programs.join("cargo")).status();
+    assert!(chmod.expect("runs").success());
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("set"));
     let output = Command::new("sh")
         .args(["-euc", lines])

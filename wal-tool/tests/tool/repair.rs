@@ -9,17 +9,17 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
 };
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 /// Writes `disk` to `n1` in a new temporary directory.
-fn laid(disk: &SimFs) -> tempfile::TempDir {
+fn set_up(disk: &SimFs) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(disk, &home.path().join("n1"));
+    logs::write_to(disk, &home.path().join("n1"));
     home
 }
 
 /// Returns the name and contents of every file except `LOCK` and those in `tmp/`.
-fn shape(dir: &Path) -> Vec<(String, Vec<u8>)> {
+fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "quarantine"] {
         for entry in fs::read_dir(dir.join(sub)).expect("listed") {
@@ -35,7 +35,7 @@ fn shape(dir: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 /// Extracts the arguments of the command that a plan suggests.
-fn told(plan: &str) -> String {
+fn suggested_arguments(plan: &str) -> String {
     // Join backslash continuations, as a shell would.
     let joined = plan.replace("\\\n", " ");
     let line = joined.lines().find(|line| line.contains("--apply")).expect("a command to type");
@@ -44,19 +44,15 @@ fn told(plan: &str) -> String {
 }
 
 #[test]
-fn a_repair_is_planned_refused_applied_and_then_has_nothing_to_do() {
-    let home = laid(&made::rotten());
+fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
+    let home = set_up(&logs::bad_payload());
     let dir = home.path().join("n1");
-    let before = shape(&dir);
+    let before = file_contents(&dir);
     let plan = tool(home.path(), "repair n1");
-    let says = text(&plan.stdout);
-    assert_eq!(code(&plan), 3, "{says}");
-    assert_eq!(
-        text(&tool(home.path(), "the plan is deterministic").stdout),
-        says,
-        "the plan is always the same"
-    );
-    let command = told(&says);
+    let message = text(&plan.stdout);
+    assert_eq!(code(&plan), 3, "{message}");
+    assert_eq!(text(&tool(home.path(), "repair n1").stdout), message, "the plan is deterministic");
+    let command = suggested_arguments(&message);
     let (without_loss, loss) = command.split_once(" --accept-loss ").expect("entries are lost");
     let (first, last) = loss.split_once("..").expect("a range");
     let short = format!("{without_loss} --accept-loss {first}..599");
@@ -65,7 +61,7 @@ fn a_repair_is_planned_refused_applied_and_then_has_nothing_to_do() {
         let output = tool(home.path(), refused);
         assert_eq!(code(&output), 6, "{refused}: {output:?}");
     }
-    assert_eq!(shape(&dir), before, "a refused repair writes nothing");
+    assert_eq!(file_contents(&dir), before, "a refused repair writes nothing");
     let done = tool(home.path(), &command);
     assert_eq!(code(&done), 0, "{done:?}");
     let after = tool(home.path(), "verify n1");
@@ -83,10 +79,13 @@ fn a_repair_is_planned_refused_applied_and_then_has_nothing_to_do() {
     let backup = fs::read_dir(home.path()).expect("listed").map(|e| e.expect("read").path());
     let backup = backup.into_iter().find(|p| p.to_string_lossy().contains("n1.backup-"));
     let backup = backup.expect("a backup");
-    assert_eq!(shape(&backup), before);
-    let kept = shape(&dir).into_iter().filter(|(name, _)| name.starts_with("quarantine/"));
-    let kept: Vec<String> = kept.map(|(name, _)| name).collect();
-    assert!(kept.iter().any(|n| n.ends_with(".wal")) && kept.iter().any(|n| n.ends_with(".note")));
+    assert_eq!(file_contents(&backup), before);
+    let golden =
+        file_contents(&dir).into_iter().filter(|(name, _)| name.starts_with("quarantine/"));
+    let golden: Vec<String> = golden.map(|(name, _)| name).collect();
+    assert!(
+        golden.iter().any(|n| n.ends_with(".wal")) && golden.iter().any(|n| n.ends_with(".note"))
+    );
     #[cfg(unix)]
     {
         let oldest = fs::metadata(backup.join("00000000000000000001.wal")).expect("there");
@@ -95,11 +94,11 @@ fn a_repair_is_planned_refused_applied_and_then_has_nothing_to_do() {
 }
 
 #[test]
-fn a_replica_or_a_backup_gives_everything_back() {
-    let home = laid(&made::rotten());
-    made::lay(&made::healthy(), &home.path().join("n2"));
+fn repair_from_a_replica_loses_nothing() {
+    let home = set_up(&logs::bad_payload());
+    logs::write_to(&logs::healthy(), &home.path().join("n2"));
     let plan = text(&tool(home.path(), "repair n1 --from-replica n2").stdout);
-    let command = told(&plan);
+    let command = suggested_arguments(&plan);
     assert!(!command.contains("--accept-loss"), "{plan}");
     let done = tool(home.path(), &command);
     assert_eq!(code(&done), 0, "{done:?}");
@@ -110,25 +109,25 @@ fn a_replica_or_a_backup_gives_everything_back() {
 }
 
 #[test]
-fn recover_leaves_the_source_alone_and_gives_an_equal_log_where_nothing_is_wrong() {
-    let home = laid(&made::healthy());
+fn recover_copies_a_healthy_log_without_changing_the_source() {
+    let home = set_up(&logs::healthy());
     let dir = home.path().join("n1");
-    let before = shape(&dir);
+    let before = file_contents(&dir);
     let output = tool(home.path(), "recover n1 --output new");
     assert_eq!(code(&output), 0, "{output:?}");
-    assert_eq!(shape(&dir), before);
+    assert_eq!(file_contents(&dir), before);
     let diff = tool(home.path(), "diff n1 new");
     assert_eq!(code(&diff), 0, "{diff:?}");
-    let says = |dir: &str| {
+    let message = |dir: &str| {
         let report = text(&tool(home.path(), &format!("verify {dir} --json")).stdout);
         let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
         let log = &report["log"];
         let keys = ["id", "first", "next", "last", "term", "vote", "commit", "slots", "mark"];
         keys.map(|key| log[key].clone())
     };
-    assert_eq!(says("n1"), says("new"));
-    assert_eq!(code(&tool(home.path(), "the output already exists")), 6, "the place is taken");
-    made::lay(&made::headless(), &home.path().join("n3"));
+    assert_eq!(message("n1"), message("new"));
+    assert_eq!(code(&tool(home.path(), "recover n1 --output new")), 6, "the output already exists");
+    logs::write_to(&logs::bad_header(), &home.path().join("n3"));
     let output = tool(home.path(), "recover n3 --output rest --json");
     let object: serde_json::Value = serde_json::from_str(&text(&output.stdout)).expect("JSON");
     assert_eq!((code(&output), &object["exit"]), (3, &serde_json::json!(3)), "{object}");
@@ -137,10 +136,10 @@ fn recover_leaves_the_source_alone_and_gives_an_equal_log_where_nothing_is_wrong
 }
 
 #[test]
-fn surgery_is_a_plan_too() {
-    let home = laid(&made::healthy());
+fn truncate_and_trim_use_plans() {
+    let home = set_up(&logs::healthy());
     let plan = text(&tool(home.path(), "truncate n1 --after 595").stdout);
-    let command = told(&plan);
+    let command = suggested_arguments(&plan);
     assert!(command.ends_with("--accept-loss 596..600"), "{plan}");
     assert_eq!(code(&tool(home.path(), &command)), 0);
     let plan = text(&tool(home.path(), "trim n1 --before 101").stdout);
@@ -153,25 +152,25 @@ fn surgery_is_a_plan_too() {
     let locked = tool(home.path(), command);
     assert_eq!(code(&locked), 5, "{locked:?}");
     log.close().expect("closes");
-    let damaged = laid(&made::rotten());
+    let damaged = set_up(&logs::bad_payload());
     assert_eq!(code(&tool(damaged.path(), "truncate n1 --after 590")), 6);
 }
 
 #[test]
-fn drills_happen_only_in_a_laboratory() {
+fn corrupt_requires_a_lab_file_and_is_deterministic() {
     let kinds =
         ["bit", "block", "head", "payload", "header", "cut", "missing", "index", "snapshot"];
     let mut alarmed = 0;
     for kind in kinds {
-        let home = laid(&made::healthy());
-        let before = shape(&home.path().join("n1"));
+        let home = set_up(&logs::healthy());
+        let before = file_contents(&home.path().join("n1"));
         let command = format!("corrupt n1 --kind {kind} --seed 3");
         assert_eq!(code(&tool(home.path(), &command)), 6, "{kind}: there is no .lab");
-        assert_eq!(shape(&home.path().join("n1")), before);
+        assert_eq!(file_contents(&home.path().join("n1")), before);
         fs::write(home.path().join("n1/.lab"), "").expect("writes");
         let output = tool(home.path(), &command);
         assert_eq!(code(&output), 0, "{kind}: {output:?}");
-        assert_ne!(shape(&home.path().join("n1")), before, "{kind}");
+        assert_ne!(file_contents(&home.path().join("n1")), before, "{kind}");
         let verdict = code(&tool(home.path(), "verify n1"));
         alarmed += u32::from(verdict == 3);
         let certain = ["head", "payload", "header", "missing", "snapshot"];
@@ -181,10 +180,14 @@ fn drills_happen_only_in_a_laboratory() {
         let object: serde_json::Value = serde_json::from_str(&text(&plan.stdout)).expect("JSON");
         assert_eq!(object["schema"], "wal-tool.plan/1", "{kind}");
         assert_eq!(object["digest"].as_str().map(str::len), Some(16), "{kind}");
-        let other = laid(&made::healthy());
+        let other = set_up(&logs::healthy());
         fs::write(other.path().join("n1/.lab"), "").expect("writes");
         tool(other.path(), &command);
-        assert_eq!(shape(&other.path().join("n1")), shape(&home.path().join("n1")), "{kind}");
+        assert_eq!(
+            file_contents(&other.path().join("n1")),
+            file_contents(&home.path().join("n1")),
+            "{kind}"
+        );
     }
     assert!(alarmed >= 5, "{alarmed}");
 }
@@ -193,9 +196,9 @@ fn drills_happen_only_in_a_laboratory() {
 /// towards the limit. Unix only, because Windows files are not sparse by default.
 #[cfg(unix)]
 #[test]
-fn a_segment_that_somebody_made_very_long_is_repaired_like_any_other() {
+fn a_very_long_sparse_segment_is_repaired() {
     const LONG: u64 = (3 << 30) + 4096;
-    let home = laid(&made::rotten());
+    let home = set_up(&logs::bad_payload());
     let newest = home.path().join("n1/00000000000000000005.wal");
     let file = fs::OpenOptions::new().write(true).open(&newest).expect("opens");
     if file.set_len(LONG).is_err() {
@@ -203,9 +206,9 @@ fn a_segment_that_somebody_made_very_long_is_repaired_like_any_other() {
         return;
     }
     let plan = tool(home.path(), "repair n1");
-    let says = text(&plan.stdout);
-    assert!(says.contains("--accept-loss 200..600"), "{says}");
-    let done = tool(home.path(), &format!("{} --backup kept", told(&says)));
+    let message = text(&plan.stdout);
+    assert!(message.contains("--accept-loss 200..600"), "{message}");
+    let done = tool(home.path(), &format!("{} --backup kept", suggested_arguments(&message)));
     assert_eq!(code(&done), 0, "{done:?}");
     assert_eq!(code(&tool(home.path(), "verify n1")), 0);
     // The copies in the backup and in quarantine are sparse too.
@@ -218,14 +221,14 @@ fn a_segment_that_somebody_made_very_long_is_repaired_like_any_other() {
 }
 
 #[test]
-fn the_backup_of_a_repair_never_lies_in_the_log() {
-    let home = laid(&made::rotten());
+fn the_backup_of_a_repair_is_never_inside_the_log() {
+    let home = set_up(&logs::bad_payload());
     let dir = home.path().join("n1");
-    let command = told(&text(&tool(&dir, "repair .").stdout));
-    let before = shape(&dir);
+    let command = suggested_arguments(&text(&tool(&dir, "repair .").stdout));
+    let before = file_contents(&dir);
     let refused = tool(&dir, &format!("{command} --backup kept"));
     assert_eq!(code(&refused), 6, "{refused:?}");
-    assert_eq!(shape(&dir), before);
+    assert_eq!(file_contents(&dir), before);
     let done = tool(&dir, &command);
     assert_eq!(code(&done), 0, "{done:?}");
     let names = |dir: &Path| -> Vec<String> {
@@ -239,13 +242,13 @@ fn the_backup_of_a_repair_never_lies_in_the_log() {
 
 /// Groups 7, 8 and 9. A batch of group 7 in the newest segment is damaged, and no marker follows
 /// it.
-fn shelf() -> SimFs {
+fn damaged_groups() -> SimFs {
     let disk = SimFs::new(3);
-    let groups = Groups::create_on(Arc::new(disk.clone()), made::options()).expect("creates");
+    let groups = Groups::create_on(Arc::new(disk.clone()), logs::options()).expect("creates");
     let mut logs = groups.add_all([7, 8, 9]).expect("adds");
     for log in &mut logs {
         log.save_hard_state(HardState { term: 5, vote: Some(1), commit: 0 }).expect("votes");
-        log.append(&made::entries(1..20, 5)).expect("appends");
+        log.append(&logs::entries(1..20, 5)).expect("appends");
         log.sync().expect("syncs");
     }
     for index in 20..24 {
@@ -265,16 +268,16 @@ fn shelf() -> SimFs {
 }
 
 #[test]
-fn a_directory_of_groups_is_repaired_and_each_group_is_told_of() {
-    let home = laid(&shelf());
+fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
+    let home = set_up(&damaged_groups());
     let dir = home.path().join("n1");
     let refused = Groups::open(&dir, Options::default());
     assert!(matches!(refused, Err(Error::Corrupt(_))), "{refused:?}");
     let plan = tool(home.path(), "repair n1");
-    let says = text(&plan.stdout);
-    assert_eq!(code(&plan), 3, "{says}");
-    assert!(says.contains("CORRUPT  1 group (7): "), "{says}");
-    let command = told(&says);
+    let message = text(&plan.stdout);
+    assert_eq!(code(&plan), 3, "{message}");
+    assert!(message.contains("CORRUPT  1 group (7): "), "{message}");
+    let command = suggested_arguments(&message);
     let done = tool(home.path(), &command);
     assert_eq!(code(&done), 0, "{done:?}");
     let (groups, report) = Groups::open(&dir, Options::default()).expect("opens");

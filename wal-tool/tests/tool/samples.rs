@@ -5,51 +5,51 @@
 
 use std::{env, fs, path::Path};
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 /// The name of each golden file, and the arguments that produce it.
 const SAMPLES: &[(&str, &str)] = &[
     ("status-healthy", "status healthy"),
-    ("status-rotten", "rotten"),
+    ("status-damaged", "damaged"),
     ("verify-healthy", "verify healthy"),
-    ("verify-rotten", "verify rotten"),
-    ("verify-headless", "verify headless"),
+    ("verify-damaged", "verify damaged"),
+    ("verify-bad-header", "verify bad-header"),
     ("verify-torn", "verify torn"),
     ("verify-gap", "verify gap"),
-    ("verify-stateless", "verify stateless"),
-    ("verify-rotten-json", "verify rotten --format ndjson"),
+    ("verify-no-snapshot", "verify no-snapshot"),
+    ("verify-damaged-json", "verify damaged --format ndjson"),
     ("dump-tail", "dump torn --tail 3"),
     ("dump-batches", "dump torn --segment 6 --batches"),
-    ("dump-headless", "dump headless 180..200"),
+    ("dump-bad-header", "dump bad-header 180..200"),
     ("explain", "explain W202"),
-    ("repair", "repair rotten"),
-    ("repair-replica", "repair rotten --from-replica healthy"),
+    ("repair", "repair damaged"),
+    ("repair-replica", "repair damaged --from-replica healthy"),
     ("repair-torn", "repair torn"),
-    ("repair-stateless", "repair stateless"),
-    ("repair-json", "repair headless --format ndjson"),
+    ("repair-no-snapshot", "repair no-snapshot"),
+    ("repair-json", "repair bad-header --format ndjson"),
     ("truncate", "truncate healthy --after 595"),
-    ("ls", "ls rotten"),
-    ("ls-snapshots", "ls rotten --snapshots"),
-    ("ls-json", "ls rotten --format ndjson"),
+    ("ls", "ls damaged"),
+    ("ls-snapshots", "ls damaged --snapshots"),
+    ("ls-json", "ls damaged --format ndjson"),
     ("get", "get healthy 310"),
-    ("get-bad", "get rotten 200 --value none"),
-    ("get-json", "get rotten 200 --json --value none"),
-    ("hex", "hex headless 2@0x8580"),
+    ("get-bad", "get damaged 200 --value none"),
+    ("get-json", "get damaged 200 --json --value none"),
+    ("hex", "hex bad-header 2@0x8580"),
     ("hex-header", "hex healthy 1 --format ndjson"),
     ("diff", "diff n1 n2 n3"),
     ("diff-json", "diff n1 n2 n3 --format ndjson"),
     ("diff-forged", "diff n1 n2 n4"),
     ("groups", "groups many"),
     ("groups-status", "many"),
-    ("groups-rotten", "verify many-rotten"),
+    ("groups-damaged", "verify many-damaged"),
     ("groups-ls", "ls many"),
-    ("groups-json", "groups many-rotten --json"),
+    ("groups-json", "groups many-damaged --json"),
     ("stats", "stats healthy"),
-    ("stats-json", "stats headless --json"),
+    ("stats-json", "stats bad-header --json"),
 ];
 
 /// Replaces the values that vary between runs: durations and free disk space.
-pub(crate) fn settled(output: &str) -> String {
+pub(crate) fn normalized(output: &str) -> String {
     // The golden files use Unix path separators.
     let output = match cfg!(windows) {
         true => output.replace(r"\\", "/").replace('\\', "/"),
@@ -89,18 +89,18 @@ pub(crate) fn settled(output: &str) -> String {
 /// Unix only, because long suggested commands are not wrapped on Windows.
 #[cfg(unix)]
 #[test]
-fn the_output_is_as_the_samples_say() {
+fn output_matches_the_golden_files() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::healthy(), &home.path().join("healthy"));
-    made::lay(&made::rotten(), &home.path().join("rotten"));
-    made::lay(&made::headless(), &home.path().join("headless"));
-    made::lay(&made::torn(), &home.path().join("torn"));
-    made::lay(&made::gap(), &home.path().join("gap"));
-    made::lay(&made::stateless(), &home.path().join("stateless"));
-    made::lay(&made::many(), &home.path().join("many"));
-    made::lay(&made::many_rotten(), &home.path().join("many-rotten"));
-    for (at, disk) in made::cluster().iter().chain([&made::forged()]).enumerate() {
-        made::lay(disk, &home.path().join(format!("n{}", at + 1)));
+    logs::write_to(&logs::healthy(), &home.path().join("healthy"));
+    logs::write_to(&logs::bad_payload(), &home.path().join("damaged"));
+    logs::write_to(&logs::bad_header(), &home.path().join("bad-header"));
+    logs::write_to(&logs::torn(), &home.path().join("torn"));
+    logs::write_to(&logs::gap(), &home.path().join("gap"));
+    logs::write_to(&logs::missing_snapshot(), &home.path().join("no-snapshot"));
+    logs::write_to(&logs::many(), &home.path().join("many"));
+    logs::write_to(&logs::many_damaged(), &home.path().join("many-damaged"));
+    for (at, disk) in logs::cluster().iter().chain([&logs::forged()]).enumerate() {
+        logs::write_to(disk, &home.path().join(format!("n{}", at + 1)));
     }
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
     let mut wrong = Vec::new();
@@ -108,7 +108,7 @@ fn the_output_is_as_the_samples_say() {
         let output = tool(home.path(), arguments);
         let run = format!(
             "$ wal-tool {arguments}\n{}$ echo $?\n{}\n",
-            settled(&text(&output.stdout)),
+            normalized(&text(&output.stdout)),
             code(&output)
         );
         // Text output must fit 80 columns. JSON output need not.
@@ -120,9 +120,9 @@ fn the_output_is_as_the_samples_say() {
         if env::var_os("UPDATE_SAMPLES").is_some() {
             fs::write(&path, &run).expect("writes");
         }
-        let kept = fs::read_to_string(&path).unwrap_or_default();
-        if kept != run {
-            wrong.push(format!("--- {name}: expected\n{kept}+++ actual\n{run}"));
+        let golden = fs::read_to_string(&path).unwrap_or_default();
+        if golden != run {
+            wrong.push(format!("--- {name}: expected\n{golden}+++ actual\n{run}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -130,13 +130,13 @@ fn the_output_is_as_the_samples_say() {
 
 /// Every single-command example in the documentation must equal a golden file.
 #[test]
-fn the_sessions_of_the_pages_are_samples() {
+fn documented_examples_match_the_golden_files() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let _guard = crate::PAGES.lock();
     let page = |name| fs::read_to_string(root.join(name)).expect("a page");
-    let readme = crate::PAGE_PATHS.map(page).concat();
+    let doc = crate::PAGE_PATHS.map(page).concat();
     let sessions: Vec<&str> =
-        readme.split("```").filter(|block| block.contains("$ wal-tool ")).collect();
+        doc.split("```").filter(|block| block.contains("$ wal-tool ")).collect();
     // The `sessions` module replays `console` and `terminal` blocks.
     let alone = |block: &&str| !block.starts_with("console") && !block.starts_with("terminal");
     let sessions: Vec<&str> = sessions.into_iter().filter(alone).collect();

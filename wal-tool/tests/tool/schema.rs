@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::{Deserializer, Value, json};
 
-use crate::{TOOL, code, directories as made, run, text};
+use crate::{TOOL, code, directories as logs, run, text};
 
 /// Returns the tool's schema, which is loaded once.
 fn schema() -> &'static Value {
@@ -23,7 +23,7 @@ fn schema() -> &'static Value {
 }
 
 /// If `arguments` request JSON output, panics unless `stdout` conforms to the schema.
-pub(crate) fn hold(arguments: &str, stdout: &[u8]) {
+pub(crate) fn validate_output(arguments: &str, stdout: &[u8]) {
     let words: Vec<&str> = arguments.split_whitespace().collect();
     let format = words.windows(2).find(|two| two[0] == "--format").map(|two| two[1]);
     let json = words.contains(&"--json") || format == Some("json");
@@ -168,7 +168,7 @@ fn pattern(value: &Value, pattern: &str, at: &str) -> Result<(), String> {
 }
 
 /// Returns all JSON objects in the golden files.
-fn kept() -> Vec<Value> {
+fn golden() -> Vec<Value> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let mut all = Vec::new();
     for dir in ["samples", "codes"] {
@@ -189,7 +189,7 @@ fn kept() -> Vec<Value> {
 }
 
 /// Returns variants of `object`, each with one field removed, replaced or added.
-fn spoilt(object: &Value) -> Vec<Value> {
+fn mutations(object: &Value) -> Vec<Value> {
     let mut all = Vec::new();
     let fields = object.as_object().expect("an object");
     for name in fields.keys() {
@@ -209,21 +209,21 @@ fn spoilt(object: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn an_object_that_says_anything_else_is_noticed() {
-    for object in kept() {
+fn the_validator_rejects_modified_objects() {
+    for object in golden() {
         assert_eq!(check(&object), Ok(()), "{object:#}");
         let mut more = object.clone();
         more["surplus"] = json!(1);
         assert!(check(&more).is_err(), "{object:#}");
         // Most variants must be rejected, although optional and nullable fields let some pass.
-        let spoilt = spoilt(&object);
-        let passed = spoilt.iter().filter(|object| check(object).is_ok()).count();
-        assert!(passed * 3 < spoilt.len(), "{passed} of {}: {object:#}", spoilt.len());
+        let mutations = mutations(&object);
+        let passed = mutations.iter().filter(|object| check(object).is_ok()).count();
+        assert!(passed * 3 < mutations.len(), "{passed} of {}: {object:#}", mutations.len());
     }
 }
 
 #[test]
-fn another_implementation_of_json_schema_says_the_same() {
+fn an_independent_validator_agrees() {
     const PYTHON: &str = "/usr/bin/python3";
     let there = Command::new(PYTHON).args(["-c", "import jsonschema"]).output();
     if !there.is_ok_and(|output| output.status.success()) {
@@ -234,18 +234,18 @@ fn another_implementation_of_json_schema_says_the_same() {
     // Use two objects of each kind, and all of their variants.
     let mut seen = std::collections::BTreeMap::new();
     let mut objects = Vec::new();
-    for object in kept() {
+    for object in golden() {
         let kind = format!("{}{}", object["schema"], object["row"]);
         let count = seen.entry(kind).or_insert(0);
         *count += 1;
         if *count <= 2 {
-            objects.extend(spoilt(&object));
+            objects.extend(mutations(&object));
             objects.push(object);
         }
     }
     let input = json!({ "schema": schema(), "objects": objects });
     let mut python = Command::new(PYTHON)
-        .args(["-c", SECOND_OPINION])
+        .args(["-c", PYTHON_VALIDATOR])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -263,7 +263,7 @@ fn another_implementation_of_json_schema_says_the_same() {
 }
 
 /// Forbids undeclared properties, as [`fits`] does, and prints whether each object is valid.
-const SECOND_OPINION: &str = r##"
+const PYTHON_VALIDATOR: &str = r##"
 import json, sys
 from jsonschema import Draft202012Validator
 given = json.load(sys.stdin)
@@ -281,11 +281,11 @@ json.dump([validator.is_valid(one) for one in given["objects"]], sys.stdout)
 
 /// Covers the objects that no other test prints.
 #[test]
-fn failures_and_the_rest_are_objects_of_the_schema_too() {
+fn errors_and_remaining_outputs_conform_to_the_schema() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    made::lay(&made::rotten(), &home.join("n1"));
-    made::lay(&made::healthy(), &home.join("n2"));
+    logs::write_to(&logs::bad_payload(), &home.join("n1"));
+    logs::write_to(&logs::healthy(), &home.join("n2"));
     fs::write(home.join("n1/.lab"), "").expect("writes");
     let cases = [
         ("verify missing --json", 4),
@@ -341,17 +341,14 @@ fn failures_and_the_rest_are_objects_of_the_schema_too() {
 }
 
 #[test]
-fn a_part_of_the_schema_stands_on_its_own() {
+fn the_schema_of_one_object_is_self_contained() {
     let home = Path::new(".");
     for name in ["verify", "wal-tool.verify/1"] {
         let output = run(home, &format!("schema {name}"));
         let part: Value = serde_json::from_slice(&output.stdout).expect("JSON");
         assert_eq!(part["$ref"], "#/$defs/verify");
         assert_eq!(part["$defs"]["log"], schema()["$defs"]["log"]);
-        assert!(
-            part["it includes an unrelated definition"]["plan"].is_null(),
-            "it holds what it does not need"
-        );
+        assert!(part["$defs"]["plan"].is_null(), "it includes an unrelated definition");
     }
     assert_eq!(code(&run(home, "schema nonsense")), 2);
 }

@@ -9,8 +9,8 @@
 use std::{env, fs, path::Path, process::Command};
 
 use crate::{
-    TOOL, directories as made,
-    samples::settled,
+    TOOL, directories as logs,
+    samples::normalized,
     terminal::{Terminal, screen_of},
     text,
 };
@@ -38,19 +38,19 @@ fn steps(block: &str) -> Vec<Step<'_>> {
 }
 
 /// Creates the logs that the sessions use, and a `wal-tool` symlink for `PATH`.
-fn laid(home: &Path) {
+fn set_up(home: &Path) {
     for name in ["healthy", "n2"] {
-        made::lay(&made::healthy(), &home.join(name));
+        logs::write_to(&logs::healthy(), &home.join(name));
     }
-    made::lay(&made::rotten(), &home.join("n1"));
-    made::lay(&made::torn(), &home.join("torn"));
+    logs::write_to(&logs::bad_payload(), &home.join("n1"));
+    logs::write_to(&logs::torn(), &home.join("torn"));
     let programs = home.join("programs");
     fs::create_dir(&programs).expect("makes");
     std::os::unix::fs::symlink(TOOL, programs.join("wal-tool")).expect("links");
 }
 
 /// Runs `command` in bash and returns its combined standard output and standard error.
-fn typed(home: &Path, command: &str) -> String {
+fn run_in_shell(home: &Path, command: &str) -> String {
     let path = format!("{}:{}", home.join("programs").display(), env::var("PATH").expect("set"));
     let output = Command::new("bash")
         .args(["-c", &format!("exec 2>&1\n{command}")])
@@ -65,37 +65,35 @@ fn typed(home: &Path, command: &str) -> String {
 }
 
 fn at_a_terminal(home: &Path, command: &str) -> String {
-    let words = command
-        .strip_prefix("a terminal block runs only wal-tool")
-        .expect("the tool alone runs at a terminal");
+    let words = command.strip_prefix("wal-tool ").expect("a terminal block runs only wal-tool");
     let mut terminal = Terminal::with(home, words, |command| {
         command.env("NO_COLOR", "1");
     });
     if words.contains("--apply") && !words.contains("--yes") {
-        terminal.await_words("Type yes:");
+        terminal.wait_for("Type yes:");
         terminal.type_in("yes\n");
     }
     screen_of(&terminal.end().1)
 }
 
 #[test]
-fn the_sessions_of_the_pages_show_what_is_shown() {
+fn documented_sessions_match_the_actual_output() {
     let jq = Command::new("jq").arg("--version").output().is_ok_and(|out| out.status.success());
     if !jq {
         assert!(env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "there is no jq");
         eprintln!("skipped: the documented commands that need jq");
     }
     let _guard = crate::PAGES.lock();
-    let commands: usize = crate::PAGE_PATHS.map(|page| show_again(page, jq)).iter().sum();
+    let commands: usize = crate::PAGE_PATHS.map(|page| replay_page(page, jq)).iter().sum();
     assert!(commands >= 12, "only {commands} commands");
 }
 
 /// Replays all sessions of a page and returns the number of commands.
-fn show_again(page: &str, jq: bool) -> usize {
+fn replay_page(page: &str, jq: bool) -> usize {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
     let old = fs::read_to_string(&path).expect("a page");
     let home = tempfile::tempdir().expect("a directory");
-    laid(home.path());
+    set_up(home.path());
     let (mut now, mut commands) = (old.clone(), 0);
     for block in old.split("\n```").filter(|block| block.contains("\n$ ")) {
         let (kind, _) = block.split_once('\n').expect("a line");
@@ -105,12 +103,12 @@ fn show_again(page: &str, jq: bool) -> usize {
         let mut shown = format!("{kind}\n");
         for step in steps(block) {
             commands += 1;
-            let says = match kind {
+            let message = match kind {
                 _ if step.command.contains("jq") && !jq => step.shows,
-                "terminal" => settled(&at_a_terminal(home.path(), step.command)),
-                _ => settled(&typed(home.path(), step.command)),
+                "terminal" => normalized(&at_a_terminal(home.path(), step.command)),
+                _ => normalized(&run_in_shell(home.path(), step.command)),
             };
-            let step = format!("$ {}\n{says}", step.command);
+            let step = format!("$ {}\n{message}", step.command);
             for line in step.lines() {
                 assert!(line.chars().count() <= 80, "{line}");
             }

@@ -4,12 +4,12 @@ use std::{fs, path::Path};
 
 use hardlog::{EntryId, Log, Options};
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 /// Writes and marks a snapshot at `index` in the log in `dir`.
-fn taken(dir: &Path, index: u64, payload: &[u8]) {
+fn take_snapshot(dir: &Path, index: u64, payload: &[u8]) {
     use std::io::Write;
-    let (mut log, _) = Log::open(dir, made::options()).expect("opens");
+    let (mut log, _) = Log::open(dir, logs::options()).expect("opens");
     let id = log.id_at(index).expect("there");
     let mut writer = log.snapshots().begin(id, b"beside it").expect("begins");
     writer.write_all(payload).expect("writes");
@@ -22,9 +22,9 @@ fn taken(dir: &Path, index: u64, payload: &[u8]) {
 fn the_files_are_listed_shown_and_verified() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    made::lay(&made::healthy(), &home.join("n1"));
-    made::lay(&made::bad_snapshot(), &home.join("bad"));
-    made::lay(&made::stateless(), &home.join("gone"));
+    logs::write_to(&logs::healthy(), &home.join("n1"));
+    logs::write_to(&logs::bad_snapshot(), &home.join("bad"));
+    logs::write_to(&logs::missing_snapshot(), &home.join("gone"));
     assert_eq!(tool(home, "snapshot ls n1").stdout, tool(home, "ls n1 --snapshots").stdout);
     let shown = text(&tool(home, "snapshot show n1").stdout);
     for word in ["up to 100 (term 5)", "9.7 KiB", "required by the log", "\"****"] {
@@ -50,21 +50,21 @@ fn the_files_are_listed_shown_and_verified() {
         assert!(text(&output.stdout).contains(word), "{command}: {output:?}");
     }
     fs::remove_dir_all(home.join("n1/snapshots")).expect("removes");
-    let said = text(&tool(home, "snapshot show n1 100").stderr);
-    assert!(said.contains("n1 has no snapshots"), "{said}");
-    let said = text(&tool(home, "snapshot show bad 7").stderr);
-    assert!(said.contains("at index 7; available: 100"), "{said}");
+    let printed = text(&tool(home, "snapshot show n1 100").stderr);
+    assert!(printed.contains("n1 has no snapshots"), "{printed}");
+    let printed = text(&tool(home, "snapshot show bad 7").stderr);
+    assert!(printed.contains("at index 7; available: 100"), "{printed}");
 }
 
 #[test]
-fn a_snapshot_that_went_through_lines_of_json_is_the_same() {
+fn snapshot_export_and_import_round_trip() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
     for (at, len) in [0, 1, 9999, 192 << 10, 700_001].into_iter().enumerate() {
         let from = format!("n{at}");
-        made::lay(&made::healthy(), &home.join(&from));
+        logs::write_to(&logs::healthy(), &home.join(&from));
         let payload: Vec<u8> = (0..len).map(|i| u8::try_from(i % 251).expect("small")).collect();
-        taken(&home.join(&from), 500, &payload);
+        take_snapshot(&home.join(&from), 500, &payload);
         let bare = tool(home, &format!("snapshot export {from} --payload"));
         assert!((code(&bare), &bare.stdout) == (0, &payload), "{len} bytes");
         let lines = tool(home, &format!("snapshot export {from} 500"));
@@ -86,16 +86,16 @@ fn a_snapshot_that_went_through_lines_of_json_is_the_same() {
 }
 
 #[test]
-fn a_log_takes_a_snapshot_of_its_own_history_and_no_other() {
+fn a_log_accepts_only_snapshots_of_its_own_history() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
     for name in ["n1", "n2", "ahead"] {
-        made::lay(&made::healthy(), &home.join(name));
+        logs::write_to(&logs::healthy(), &home.join(name));
     }
-    made::lay(&made::stateless(), &home.join("gone"));
-    made::lay(&made::bad_snapshot(), &home.join("bad"));
-    taken(&home.join("n2"), 400, b"state of 400");
-    taken(&home.join("ahead"), 595, b"state of 595");
+    logs::write_to(&logs::missing_snapshot(), &home.join("gone"));
+    logs::write_to(&logs::bad_snapshot(), &home.join("bad"));
+    take_snapshot(&home.join("n2"), 400, b"state of 400");
+    take_snapshot(&home.join("ahead"), 595, b"state of 595");
     for name in ["n1", "n2", "ahead"] {
         let lines = tool(home, &format!("snapshot export {name}")).stdout;
         fs::write(home.join(format!("{name}.ndjson")), lines).expect("writes");
@@ -119,8 +119,8 @@ fn a_log_takes_a_snapshot_of_its_own_history_and_no_other() {
     for (dir, from, exit, word) in cases {
         let output = tool(home, &format!("snapshot import {dir} {from}.ndjson"));
         assert_eq!(code(&output), exit, "{dir} {from}: {output:?}");
-        let said = text(&output.stdout) + &text(&output.stderr);
-        assert!(said.contains(word), "{dir} {from}: {said}");
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert!(printed.contains(word), "{dir} {from}: {printed}");
         assert_eq!(code(&tool(home, &format!("verify {dir}"))), 0, "{dir} {from}");
     }
     let mark = text(&tool(home, "snapshot show n1 --json").stdout);

@@ -18,7 +18,7 @@ use rustix::{
     termios::{Winsize, tcsetwinsize},
 };
 
-use crate::{TOOL, directories as made, text, tool};
+use crate::{TOOL, directories as logs, text, tool};
 
 /// The time after which the tool is considered to hang.
 const LONG: Duration = Duration::from_secs(60);
@@ -80,10 +80,10 @@ impl Terminal {
     }
 
     /// Waits until `words` are on the screen.
-    pub(crate) fn await_words(&self, words: &str) {
-        let begun = Instant::now();
+    pub(crate) fn wait_for(&self, words: &str) {
+        let start = Instant::now();
         while !self.screen().contains(words) {
-            assert!(begun.elapsed() < LONG, "no {words:?} on the screen: {}", self.screen());
+            assert!(start.elapsed() < LONG, "no {words:?} on the screen: {}", self.screen());
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -94,12 +94,12 @@ impl Terminal {
 
     /// Waits for the tool to exit, and returns its exit code and all output.
     pub(crate) fn end(mut self) -> (i32, String) {
-        let begun = Instant::now();
+        let start = Instant::now();
         let status = loop {
             if let Some(status) = self.child.try_wait().expect("waited for") {
                 break status;
             }
-            if begun.elapsed() > LONG {
+            if start.elapsed() > LONG {
                 self.child.kill().expect("killed");
                 panic!("the tool did not exit: {}", self.screen());
             }
@@ -122,7 +122,7 @@ pub(crate) fn screen_of(shown: &str) -> String {
 
 /// Returns the path and contents of every file except `LOCK`, which even a refused repair may
 /// write.
-fn shape(dir: &Path) -> Vec<(String, Vec<u8>)> {
+fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "tmp", "quarantine"] {
         for entry in fs::read_dir(dir.join(sub)).into_iter().flatten() {
@@ -137,21 +137,21 @@ fn shape(dir: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn a_plan_is_asked_about_and_done_only_for_a_yes() {
+fn a_plan_is_applied_only_if_the_answer_is_yes() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::torn(), &home.path().join("n1"));
-    let before = shape(&home.path().join("n1"));
+    logs::write_to(&logs::torn(), &home.path().join("n1"));
+    let before = file_contents(&home.path().join("n1"));
     for answer in ["no\n", "\n", "y\n", "\x04"] {
         let mut terminal = Terminal::new(home.path(), "repair n1 --apply");
-        terminal.await_words("Type yes:");
+        terminal.wait_for("Type yes:");
         terminal.type_in(answer);
         let (code, screen) = terminal.end();
         assert_eq!(code, 6, "{answer:?}: {screen}");
         assert!(screen.contains("nothing was changed"), "{screen}");
-        assert_eq!(shape(&home.path().join("n1")), before, "{answer:?}");
+        assert_eq!(file_contents(&home.path().join("n1")), before, "{answer:?}");
     }
     let mut terminal = Terminal::new(home.path(), "repair n1 --apply");
-    terminal.await_words("Type yes:");
+    terminal.wait_for("Type yes:");
     terminal.type_in("yes\n");
     let (code, screen) = terminal.end();
     assert_eq!(code, 0, "{screen}");
@@ -160,9 +160,9 @@ fn a_plan_is_asked_about_and_done_only_for_a_yes() {
 }
 
 #[test]
-fn without_a_terminal_nobody_is_asked() {
+fn apply_without_a_terminal_requires_a_digest() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::torn(), &home.path().join("n1"));
+    logs::write_to(&logs::torn(), &home.path().join("n1"));
     // A terminal on standard input is not enough, because the prompt goes to standard error.
     let quiet = |command: &mut Command| {
         command.stderr(Stdio::null());
@@ -181,45 +181,41 @@ fn without_a_terminal_nobody_is_asked() {
 }
 
 #[test]
-fn a_plan_that_a_rail_refuses_is_shown_and_not_asked_about() {
+fn a_refused_plan_is_shown_without_a_prompt() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::rotten(), &home.path().join("n1"));
-    let before = shape(&home.path().join("n1"));
+    logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
+    let before = file_contents(&home.path().join("n1"));
     for loss in ["", "--accept-loss 200..599", "--yes"] {
         let (code, screen) = Terminal::new(home.path(), &format!("repair n1 --apply {loss}")).end();
         assert_eq!((code, screen.contains("Type yes")), (6, false), "{loss}: {screen}");
         assert!(screen.contains("--accept-loss 200..600"), "{loss}: {screen}");
-        assert_eq!(shape(&home.path().join("n1")), before, "{loss}");
+        assert_eq!(file_contents(&home.path().join("n1")), before, "{loss}");
     }
 }
 
 #[test]
-fn ctrl_c_at_the_question_changes_nothing() {
+fn ctrl_c_at_the_prompt_changes_nothing() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::rotten(), &home.path().join("n1"));
-    let before = shape(&home.path().join("n1"));
+    logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
+    let before = file_contents(&home.path().join("n1"));
     let mut terminal = Terminal::new(home.path(), "repair n1 --apply --accept-loss 200..600");
-    terminal.await_words("Type yes:");
+    terminal.wait_for("Type yes:");
     terminal.type_in(CTRL_C);
     let (code, screen) = terminal.end();
     assert_eq!(code, 130, "{screen}");
-    assert_eq!(shape(&home.path().join("n1")), before);
-    assert_eq!(
-        fs::read_dir(home.path()).expect("a backup was started").count(),
-        1,
-        "a backup was begun"
-    );
+    assert_eq!(file_contents(&home.path().join("n1")), before);
+    assert_eq!(fs::read_dir(home.path()).expect("listed").count(), 1, "a backup was started");
 }
 
 /// A second Ctrl-C aborts the repair, and running it again completes it.
 #[test]
-fn a_second_ctrl_c_stops_at_once_and_the_same_command_goes_on() {
+fn a_repair_aborted_by_a_second_ctrl_c_can_be_rerun() {
     let command = "repair n1 --apply --accept-loss 200..600 --yes";
     for at in 0..6_u64 {
         let home = tempfile::tempdir().expect("a directory");
-        made::lay(&made::rotten(), &home.path().join("n1"));
+        logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
         let mut terminal = Terminal::new(home.path(), command);
-        terminal.await_words("backup, repair");
+        terminal.wait_for("backup, repair");
         thread::sleep(Duration::from_millis(at * 3));
         terminal.type_in(CTRL_C);
         terminal.type_in(CTRL_C);
@@ -237,21 +233,21 @@ fn a_second_ctrl_c_stops_at_once_and_the_same_command_goes_on() {
 
 /// Whenever Ctrl-C arrives, the plan is applied completely or not at all.
 #[test]
-fn ctrl_c_while_a_plan_is_applied_leaves_nothing_half_done() {
+fn ctrl_c_never_leaves_a_plan_partly_applied() {
     let (mut cut, mut done) = (0, 0);
     for at in 0..14_u64 {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().join("n1");
-        made::lay(&made::rotten(), &dir);
-        let before = shape(&dir);
+        logs::write_to(&logs::bad_payload(), &dir);
+        let before = file_contents(&dir);
         let mut terminal = Terminal::new(home.path(), "repair n1 --apply --accept-loss 200..600");
-        terminal.await_words("Type yes:");
+        terminal.wait_for("Type yes:");
         terminal.type_in("yes\n");
         thread::sleep(Duration::from_micros(at * at * 300));
         terminal.type_in(CTRL_C);
         let (code, screen) = terminal.end();
         let verified = crate::code(&tool(home.path(), "verify n1"));
-        if shape(&dir) == before {
+        if file_contents(&dir) == before {
             assert_eq!((code, verified), (130, 3), "{at}: {screen}");
             cut += 1;
         } else {
@@ -268,9 +264,9 @@ fn ctrl_c_while_a_plan_is_applied_leaves_nothing_half_done() {
 }
 
 #[test]
-fn ctrl_c_removes_what_was_being_made() {
+fn ctrl_c_removes_partial_output() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::healthy(), &home.path().join("n1"));
+    logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let lines = tool(home.path(), "export n1").stdout;
     // Start an import that blocks waiting for more input.
     let mut terminal = Terminal::new(home.path(), "import new");
@@ -280,9 +276,9 @@ fn ctrl_c_removes_what_was_being_made() {
             terminal.type_in(&format!("{line}\n"));
         }
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     while !home.path().join("new.partial").exists() {
-        assert!(begun.elapsed() < LONG, "{}", terminal.screen());
+        assert!(start.elapsed() < LONG, "{}", terminal.screen());
         thread::sleep(Duration::from_millis(5));
     }
     terminal.type_in(CTRL_C);
@@ -291,7 +287,7 @@ fn ctrl_c_removes_what_was_being_made() {
     assert!(!home.path().join("new.partial").exists() && !home.path().join("new").exists());
     // A read-only command exits immediately.
     let mut terminal = Terminal::new(home.path(), "dump n1 --follow");
-    terminal.await_words("key-600");
+    terminal.wait_for("key-600");
     terminal.type_in(CTRL_C);
     assert_eq!(terminal.end().0, 130);
 }
@@ -299,7 +295,7 @@ fn ctrl_c_removes_what_was_being_made() {
 #[test]
 fn progress_is_shown_on_a_terminal_and_nowhere_else() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::healthy(), &home.path().join("n1"));
+    logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let lines = tool(home.path(), "export n1").stdout;
     fs::write(home.path().join("n1.ndjson"), lines).expect("writes");
     let commands = [
@@ -336,11 +332,11 @@ fn progress_is_shown_on_a_terminal_and_nowhere_else() {
 }
 
 #[test]
-fn a_terminal_gets_colour_and_eighty_columns_hold_everything() {
+fn terminal_output_is_coloured_and_fits_eighty_columns() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::rotten(), &home.path().join("n1"));
-    for (at, disk) in made::cluster().iter().enumerate() {
-        made::lay(disk, &home.path().join(format!("r{at}")));
+    logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
+    for (at, disk) in logs::cluster().iter().enumerate() {
+        logs::write_to(disk, &home.path().join(format!("r{at}")));
     }
     let commands = [
         "verify n1",

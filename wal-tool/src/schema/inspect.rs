@@ -4,8 +4,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    Definition, alone as named, base64, count, ended, exit_code, hex, list, list_or_count, object,
-    or_null, part, span, text, verdict, word, yes_or_no,
+    Definition, base64, boolean, count, exit_code, hex, list, list_or_count, object, one_of,
+    or_null, part, span, text, top_level as named, verdict, with_exit_and_dir,
 };
 
 type Fields = Vec<(&'static str, Value)>;
@@ -24,13 +24,13 @@ pub(super) fn parts() -> Vec<Definition> {
         (
             "lock",
             object(vec![
-                ("state", word(&["free", "live", "stale", "unknown"])),
+                ("state", one_of(&["free", "live", "stale", "unknown"])),
                 ("holder", or_null(text())),
             ]),
         ),
         ("log", log()),
         ("contents", contents()),
-        ("trouble", object(vec![("kind", word(&["newer format", "i/o"])), ("message", text())])),
+        ("trouble", object(vec![("kind", one_of(&["newer format", "i/o"])), ("message", text())])),
         ("page", object(page())),
         ("a.term", object(counted("term", count()))),
         ("a.kind", object(counted("kind", text()))),
@@ -40,7 +40,7 @@ pub(super) fn parts() -> Vec<Definition> {
 }
 
 /// Definitions of top-level objects and ndjson rows.
-pub(super) fn alone() -> Vec<Definition> {
+pub(super) fn top_level() -> Vec<Definition> {
     let mut status = report();
     status.extend([("lacks", count()), ("free_bytes", or_null(count()))]);
     status.push(("quarantined", count()));
@@ -56,19 +56,25 @@ pub(super) fn alone() -> Vec<Definition> {
         named("snapshot", snapshot()),
         named("finding", finding()),
         named("group", group()),
-        named("groups", ended(vec![("verdict", verdict()), ("groups", list_or_count("a.group"))])),
+        named(
+            "groups",
+            with_exit_and_dir(vec![("verdict", verdict()), ("groups", list_or_count("a.group"))]),
+        ),
         named("snapshot.show", shown()),
         named(
             "snapshot.verify",
-            ended(vec![
-                ("verdict", word(&["clean", "heals on open", "damaged"])),
+            with_exit_and_dir(vec![
+                ("verdict", one_of(&["clean", "heals on open", "damaged"])),
                 ("snapshots", list(part("a.snapshot"))),
                 ("findings", list(part("a.finding"))),
             ]),
         ),
         named("ls", ls()),
         named("get", get()),
-        named("hex", ended(vec![("segment", count()), ("fields", list_or_count("a.field"))])),
+        named(
+            "hex",
+            with_exit_and_dir(vec![("segment", count()), ("fields", list_or_count("a.field"))]),
+        ),
         named("field", field()),
         named("stats", stats()),
         named("stats.term", counted("term", count())),
@@ -86,9 +92,9 @@ pub(super) fn alone() -> Vec<Definition> {
 
 /// The fields of `verify`, which `status` extends.
 fn report() -> Fields {
-    ended(vec![
+    with_exit_and_dir(vec![
         ("verdict", verdict()),
-        ("quick", yes_or_no()),
+        ("quick", boolean()),
         ("lock", part("lock")),
         ("log", part("log")),
         ("bytes", count()),
@@ -111,7 +117,7 @@ fn group() -> Fields {
         ("log", part("log")),
         ("bytes", count()),
         ("oldest", or_null(count())),
-        ("condition", word(&["whole", "lacking", "corrupt"])),
+        ("condition", one_of(&["whole", "lacking", "corrupt"])),
     ]
 }
 
@@ -136,12 +142,12 @@ fn segment() -> Fields {
     vec![
         ("id", count()),
         ("file", text()),
-        ("role", word(&["active", "sealed", "leftover", "unreadable"])),
+        ("role", one_of(&["active", "sealed", "leftover", "unreadable"])),
         ("bytes", count()),
         ("end", count()),
         ("created", count()),
         ("begins", or_null(count())),
-        ("indexed", yes_or_no()),
+        ("indexed", boolean()),
         ("live", or_null(span())),
         ("contents", or_null(part("contents"))),
         ("needed?", object(vec![("groups", count()), ("entries", count())])),
@@ -164,17 +170,17 @@ fn snapshot() -> Fields {
         ("id", part("entry-id")),
         ("bytes", count()),
         ("payload_bytes", or_null(count())),
-        ("marked", yes_or_no()),
-        ("sound", yes_or_no()),
+        ("marked", boolean()),
+        ("sound", boolean()),
         ("group?", count()),
     ]
 }
 
 fn shown() -> Fields {
-    ended(vec![
+    with_exit_and_dir(vec![
         ("file", text()),
         ("id", part("entry-id")),
-        ("marked", yes_or_no()),
+        ("marked", boolean()),
         ("bytes", count()),
         ("payload_bytes", or_null(count())),
         ("crc", or_null(hex())),
@@ -189,13 +195,13 @@ pub(super) fn finding() -> Fields {
     vec![
         ("code", json!({ "type": "string", "pattern": "^W[1-6][0-9][0-9]$" })),
         ("title", text()),
-        ("severity", word(&["note", "warning", "error"])),
+        ("severity", one_of(&["note", "warning", "error"])),
         ("file", text()),
         ("offset", count()),
         ("len", count()),
         ("indexes", or_null(span())),
         ("term", or_null(count())),
-        ("verdict", or_null(word(&verdicts))),
+        ("verdict", or_null(one_of(&verdicts))),
         ("evidence", or_null(text())),
         ("detail", text()),
         ("next", list(text())),
@@ -204,7 +210,7 @@ pub(super) fn finding() -> Fields {
 }
 
 fn ls() -> Fields {
-    ended(vec![
+    with_exit_and_dir(vec![
         ("verdict", verdict()),
         ("first", or_null(count())),
         ("next", or_null(count())),
@@ -216,16 +222,16 @@ fn ls() -> Fields {
 
 /// The result of `get`, which has either `id` or `missing`.
 fn get() -> Fields {
-    ended(vec![
+    with_exit_and_dir(vec![
         ("id?", part("entry-id")),
         ("segment?", count()),
         ("offset?", count()),
         ("sequence?", count()),
         ("len?", count()),
         ("crc?", object(vec![("stored", hex()), ("computed", hex())])),
-        ("sound?", yes_or_no()),
-        ("refilled?", yes_or_no()),
-        ("committed?", yes_or_no()),
+        ("sound?", boolean()),
+        ("refilled?", boolean()),
+        ("committed?", boolean()),
         ("base64?", base64()),
         ("hex?", hex()),
         ("utf8?", text()),
@@ -242,7 +248,7 @@ fn field() -> Fields {
         ("bytes", hex()),
         ("name", text()),
         ("says", text()),
-        ("good", or_null(yes_or_no())),
+        ("good", or_null(boolean())),
     ]
 }
 
@@ -255,7 +261,7 @@ fn trim() -> Fields {
 }
 
 fn stats() -> Fields {
-    ended(vec![
+    with_exit_and_dir(vec![
         ("terms", list_or_count("a.term")),
         ("older_terms", object(vec![("count", count()), ("bytes", count())])),
         ("kinds", list_or_count("a.kind")),
@@ -269,7 +275,7 @@ fn stats() -> Fields {
 fn diff() -> Fields {
     vec![
         ("exit", exit_code()),
-        ("verdict", word(&["consistent", "inconsistent"])),
+        ("verdict", one_of(&["consistent", "inconsistent"])),
         ("common", or_null(span())),
         ("compared", count()),
         ("replicas", list_or_count("a.replica")),
@@ -299,7 +305,7 @@ fn difference() -> Fields {
         ("index", count()),
         ("last", count()),
         ("terms", span()),
-        ("committed", yes_or_no()),
+        ("committed", boolean()),
         ("breaks", or_null(breaks)),
     ]
 }

@@ -27,17 +27,17 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
-use super::Shelf;
+use super::SnapshotCatalog;
 use crate::{
-    args::{Whose, number as parse},
-    exit::{CLEAN, Ended, Failure},
+    args::{GroupSelector, number as parse},
+    exit::{CLEAN, CommandResult, Failure},
     export, import, json, next, number,
     out::Out,
-    place::{Fresh, FreshFile},
+    staging::{StagedDir, StagedFile},
 };
 
 /// Size of the copy buffer, in bytes.
-const PIECE: usize = 192 << 10;
+const CHUNK_LEN: usize = 192 << 10;
 
 /// Arguments of `snapshot export`.
 #[derive(Debug, clap::Args)]
@@ -54,7 +54,7 @@ pub(super) struct ExportArgs {
     #[arg(long)]
     payload: bool,
     #[command(flatten)]
-    whose: Whose,
+    selector: GroupSelector,
 }
 
 /// Arguments of `snapshot import`.
@@ -67,21 +67,21 @@ pub(super) struct ImportArgs {
     input: PathBuf,
 }
 
-pub(super) fn export(args: &ExportArgs, out: &mut Out) -> Ended {
-    let shelf = Shelf::open(&args.dir, args.whose)?;
-    let info = shelf.find((&args.dir, args.index))?;
-    let mut reader = shelf.store.open(info.id)?;
+pub(super) fn export(args: &ExportArgs, out: &mut Out) -> CommandResult {
+    let catalog = SnapshotCatalog::open(&args.dir, args.selector)?;
+    let info = catalog.find((&args.dir, args.index))?;
+    let mut reader = catalog.store.open(info.id)?;
     match args.output {
-        Some(_) => out.busy("exporting"),
-        None => out.busy_behind("exporting"),
+        Some(_) => out.spinner("exporting"),
+        None => out.spinner_if_redirected("exporting"),
     }
-    let mut file = args.output.as_deref().map(FreshFile::new).transpose()?;
+    let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let mut to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),
     };
     if args.payload {
-        let mut piece = vec![0; PIECE];
+        let mut piece = vec![0; CHUNK_LEN];
         loop {
             match fill(&mut reader, &mut piece)? {
                 0 => break,
@@ -94,7 +94,7 @@ pub(super) fn export(args: &ExportArgs, out: &mut Out) -> Ended {
         lines(&mut reader, export::Lines::new(to))?;
     }
     if let Some(file) = file {
-        file.done()?;
+        file.commit()?;
     }
     Ok(CLEAN)
 }
@@ -107,7 +107,7 @@ fn lines(reader: &mut SnapshotReader, mut lines: export::Lines<'_>) -> Result<()
     }))?;
     let (len, meta) = (reader.len(), number::base64(reader.meta()));
     lines.object(&json!({ "row": "snapshot", "len": len, "meta": meta }))?;
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; CHUNK_LEN];
     loop {
         match fill(reader, &mut piece)? {
             0 => break,
@@ -138,7 +138,7 @@ fn fill(reader: &mut SnapshotReader, piece: &mut [u8]) -> Result<usize, Failure>
 }
 
 /// The outcome of a snapshot import.
-enum Became {
+enum ImportOutcome {
     /// The missing or damaged file of the marked snapshot was replaced.
     Replaced,
     /// The snapshot was added and marked as the log's current one.
@@ -146,20 +146,20 @@ enum Became {
     /// A new log was created that starts after the snapshot.
     New,
     /// The snapshot was already present and intact.
-    There,
+    AlreadyPresent,
 }
 
-impl Became {
+impl ImportOutcome {
     const fn word(&self) -> &'static str {
         match self {
             Self::Replaced => "replaced",
             Self::Marked => "marked",
             Self::New => "new log",
-            Self::There => "was there",
+            Self::AlreadyPresent => "was there",
         }
     }
 
-    const fn says(&self) -> &'static str {
+    const fn message(&self) -> &'static str {
         match self {
             Self::Replaced => "The snapshot file that the log requires has been restored.",
             Self::Marked => "This is now the log's current snapshot.",
@@ -167,30 +167,32 @@ impl Became {
                 "A new log was created that starts after the snapshot. It has no vote, and no \
                  other node knows it: add it to the cluster under a new id."
             }
-            Self::There => "The snapshot was already present and intact; nothing was changed.",
+            Self::AlreadyPresent => {
+                "The snapshot was already present and intact; nothing was changed."
+            }
         }
     }
 }
 
-pub(super) fn import(args: &ImportArgs, out: &mut Out) -> Ended {
+pub(super) fn import(args: &ImportArgs, out: &mut Out) -> CommandResult {
     let mut lines = import::Lines::open(&args.input)?;
     let header = lines.next()?;
     if header["schema"] != "wal-tool.snapshot.export/1" {
-        return Err(lines.wrong("not a snapshot export, or an unsupported export version"));
+        return Err(lines.invalid("not a snapshot export, or an unsupported export version"));
     }
     let id = lines.id(&header["id"])?;
-    let id = id.ok_or_else(|| lines.wrong("the header has no entry id"))?;
-    out.busy("importing");
-    let became = match is_empty(&args.dir) {
+    let id = id.ok_or_else(|| lines.invalid("the header has no entry id"))?;
+    out.spinner("importing");
+    let outcome = match is_empty(&args.dir) {
         true => new(&args.dir, id, &mut lines),
-        false => into(&args.dir, id, &mut lines),
+        false => import_into_log(&args.dir, id, &mut lines),
     };
-    out.still();
-    let became = became?;
+    out.clear_progress();
+    let outcome = outcome?;
     if out.human() {
         let (index, term) = (number::grouped(id.index), number::grouped(id.term));
-        out.line(&format!("snapshot of entry {index} (term {term}): {}", became.word()))?;
-        out.paragraph("  ", became.says())?;
+        out.line(&format!("snapshot of entry {index} (term {term}): {}", outcome.word()))?;
+        out.paragraph("  ", outcome.message())?;
         out.next(&[next::verify(&args.dir)])?;
     } else {
         out.object(&json!({
@@ -198,7 +200,7 @@ pub(super) fn import(args: &ImportArgs, out: &mut Out) -> Ended {
             "exit": CLEAN,
             "dir": args.dir.display().to_string(),
             "id": json::id(&id),
-            "became": became.word(),
+            "became": outcome.word(),
         }))?;
     }
     Ok(CLEAN)
@@ -212,44 +214,48 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 /// Creates a log that starts after the snapshot.
-fn new(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<Became, Failure> {
-    let fresh = Fresh::new(dir)?;
-    let mut log = Log::create(fresh.path(), Options::new().background(false))?;
+fn new(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<ImportOutcome, Failure> {
+    let staged = StagedDir::new(dir)?;
+    let mut log = Log::create(staged.path(), Options::new().background(false))?;
     let mark = copy(&log.snapshots(), id, lines)?;
     let hard_state = HardState { term: id.term, vote: None, commit: id.index };
     let mut batch = Batch::new();
     batch.reset(id.index + 1, Some(id)).snapshot_mark(mark).hard_state(hard_state);
     log.write(&batch)?;
     log.close()?;
-    fresh.done()?;
-    Ok(Became::New)
+    staged.commit()?;
+    Ok(ImportOutcome::New)
 }
 
 /// Imports the snapshot into an existing log.
-fn into(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<Became, Failure> {
+fn import_into_log(
+    dir: &Path,
+    id: EntryId,
+    lines: &mut import::Lines<'_>,
+) -> Result<ImportOutcome, Failure> {
     let disk = DiskFs::new(dir);
-    let shelf = Shelf::open(dir, Whose::default())?;
-    let marked = shelf.report.summary.mark.filter(|mark| mark.id == id);
+    let catalog = SnapshotCatalog::open(dir, GroupSelector::default())?;
+    let marked = catalog.report.summary.mark.filter(|mark| mark.id == id);
     if marked.is_some() {
         let lock = disk.lock().map_err(|e| locked(&disk, &e))?;
-        if shelf.store.verify(id).is_ok() {
-            return Ok(Became::There);
+        if catalog.store.verify(id).is_ok() {
+            return Ok(ImportOutcome::AlreadyPresent);
         }
         disk.make_dirs().map_err(|e| Failure::Io(format!("{}: {e}", dir.display())))?;
         // The new file need not match the checksum in the mark. Any snapshot of the same entry is
         // valid, just as when the application takes the snapshot again.
-        copy(&shelf.store, id, lines)?;
+        copy(&catalog.store, id, lines)?;
         drop(lock);
-        return Ok(Became::Replaced);
+        return Ok(ImportOutcome::Replaced);
     }
     let (mut log, _) = Log::open(dir, Options::new().background(false))?;
-    if let Some(why) = misfit(&log, id) {
+    if let Some(why) = rejection_reason(&log, id) {
         return Err(Failure::Refused(why));
     }
     let mark = copy(&log.snapshots(), id, lines)?;
     log.mark_snapshot(mark)?;
     log.close()?;
-    Ok(Became::Marked)
+    Ok(ImportOutcome::Marked)
 }
 
 fn locked(disk: &DiskFs, error: &std::io::Error) -> Failure {
@@ -261,7 +267,7 @@ fn locked(disk: &DiskFs, error: &std::io::Error) -> Failure {
 }
 
 /// Returns the reason why the log cannot accept a snapshot ending at `id`, if there is one.
-fn misfit(log: &Log, id: EntryId) -> Option<String> {
+fn rejection_reason(log: &Log, id: EntryId) -> Option<String> {
     let index = number::grouped(id.index);
     if let Some(mark) = log.snapshot_mark().filter(|mark| mark.id.index >= id.index) {
         let newer = number::grouped(mark.id.index);
@@ -296,7 +302,7 @@ fn copy(
 ) -> Result<SnapshotMark, Failure> {
     let row = lines.next()?;
     if row["row"] != "snapshot" {
-        return Err(lines.wrong("the snapshot is missing"));
+        return Err(lines.invalid("the snapshot is missing"));
     }
     let writer = import::pieces(lines, &row, (store, id))?;
     let end: Value = lines.next()?;

@@ -17,23 +17,23 @@ use hardlog::{
 };
 
 use crate::{
-    args::Whose,
-    exit::{Ended, Failure, UNREADABLE},
+    args::GroupSelector,
+    exit::{CommandResult, Failure, UNREADABLE},
     groups, next, number,
     out::Out,
     status,
 };
 
 /// Maximum number of subdirectories to search.
-const LOOKS_MAX: usize = 1000;
+const DIRS_MAX: usize = 1000;
 /// A cluster's logs are usually one or two levels below its data directory.
 const DEPTH_MAX: usize = 2;
 /// Maximum number of logs to list.
-const NAMED_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 /// Runs `status`. If `dir` is not a log, lists the logs below it instead.
-pub(crate) fn status((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
-    let ended = status::run((dir, whose), out);
+pub(crate) fn status((dir, selector): (&Path, GroupSelector), out: &mut Out) -> CommandResult {
+    let ended = status::run((dir, selector), out);
     let Err(Failure::Log(Error::NotALog { .. })) = &ended else { return ended };
     let logs = if out.human() { below(dir) } else { Vec::new() };
     if logs.is_empty() {
@@ -47,15 +47,15 @@ pub(crate) fn status((dir, whose): (&Path, Whose), out: &mut Out) -> Ended {
 fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
     let count = number::count(logs.len() as u64, "log");
     out.line(&format!("{} is not a log, but contains {count}", dir.display()))?;
-    let shown = &logs[..logs.len().min(NAMED_MAX)];
-    let width = shown.iter().map(|log| number::columns(&next::typed(log))).max().unwrap_or(0);
+    let shown = &logs[..logs.len().min(LISTED_MAX)];
+    let width = shown.iter().map(|log| number::columns(&next::shell_quote(log))).max().unwrap_or(0);
     for log in shown {
         let options = VerifyOptions::new().quick(true);
-        let says = match inspect::verify(&DiskFs::new(log), options, &mut |_| {}) {
-            Ok(report) => said(&report),
+        let message = match inspect::verify(&DiskFs::new(log), options, &mut |_| {}) {
+            Ok(report) => summary(&report),
             Err(e) => e.to_string(),
         };
-        out.line(&format!("  {:<width$}  {says}", next::typed(log)))?;
+        out.line(&format!("  {:<width$}  {message}", next::shell_quote(log)))?;
     }
     if logs.len() > shown.len() {
         out.line(&format!("  … and {} more", logs.len() - shown.len()))?;
@@ -63,7 +63,7 @@ fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
     out.next(&[next::status(&logs[0])])
 }
 
-fn said(report: &VerifyReport) -> String {
+fn summary(report: &VerifyReport) -> String {
     if !report.groups.is_empty() {
         return format!("{}  {}", groups::counted(report), report.outcome().name());
     }
@@ -79,10 +79,10 @@ fn said(report: &VerifyReport) -> String {
 pub(crate) fn hint(path: &Path) -> Option<String> {
     let inside = path.ancestors().skip(1).take(2).map(current).find(|dir| is_log(dir));
     if let Some(log) = inside {
-        return Some(format!("it is inside the log {}", next::typed(&log)));
+        return Some(format!("it is inside the log {}", next::shell_quote(&log)));
     }
     let logs = below(path);
-    let named: Vec<String> = logs.iter().take(3).map(|log| next::typed(log)).collect();
+    let named: Vec<String> = logs.iter().take(3).map(|log| next::shell_quote(log)).collect();
     let more = if logs.len() > named.len() { ", …" } else { "" };
     (!named.is_empty()).then(|| format!("but there is one in {}{more}", named.join(", ")))
 }
@@ -94,15 +94,15 @@ fn current(dir: &Path) -> PathBuf {
 
 /// Returns the logs in the subdirectories of `dir`, sorted by name.
 fn below(dir: &Path) -> Vec<PathBuf> {
-    let (mut logs, mut level, mut looks) = (Vec::new(), vec![dir.to_path_buf()], 0);
+    let (mut logs, mut level, mut visited) = (Vec::new(), vec![dir.to_path_buf()], 0);
     for _ in 0..DEPTH_MAX {
         let mut deeper = Vec::new();
         for dir in level {
             let Ok(found) = fs::read_dir(&dir) else { continue };
             // Do not follow symlinks, which could leave the tree or form a cycle.
             let dirs = found.flatten().filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir()));
-            for entry in dirs.take(LOOKS_MAX - looks) {
-                looks += 1;
+            for entry in dirs.take(DIRS_MAX - visited) {
+                visited += 1;
                 // Print `node-1` rather than `./node-1`.
                 let here = dir == Path::new(".");
                 let path = if here { entry.file_name().into() } else { entry.path() };

@@ -14,16 +14,16 @@ use hardlog::{
     layout::{index_name, segment_name, snapshot_name},
 };
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 /// The time after which a command on a small directory is considered to hang.
 const LONG: Duration = Duration::from_secs(300);
 
 #[test]
-fn names_that_stand_for_other_things_are_never_opened() {
+fn special_files_and_symlinks_are_never_opened() {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("n1");
-    made::lay(&made::healthy(), &dir);
+    logs::write_to(&logs::healthy(), &dir);
     fs::write(home.path().join("elsewhere"), vec![0; 9000]).expect("writes");
     symlink(home.path().join("elsewhere"), dir.join(segment_name(6))).expect("links");
     symlink("/dev/zero", dir.join(index_name(7))).expect("links");
@@ -35,21 +35,21 @@ fn names_that_stand_for_other_things_are_never_opened() {
     let lock = Command::new("mkfifo").arg(dir.join("LOCK")).status().expect("runs");
     assert!(lock.success());
     fs::write(dir.join("\u{fffd}name \n of nobody"), "x").expect("writes");
-    let begun = Instant::now();
+    let start = Instant::now();
     for command in ["verify", "status", "ls", "stats", "dump", "export"] {
         let output = tool(home.path(), &format!("{command} n1"));
         assert!([0, 3, 4].contains(&code(&output)), "{command}: {output:?}");
     }
     let output = text(&tool(home.path(), "verify n1").stdout);
     assert!(output.contains("not a regular file"), "{output}");
-    assert!(begun.elapsed() < LONG);
+    assert!(start.elapsed() < LONG);
 }
 
 #[test]
-fn files_of_no_length_and_of_a_terabyte_are_looked_at_in_seconds() {
+fn empty_and_terabyte_sized_files_do_not_hang_the_tool() {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("n1");
-    made::lay(&made::healthy(), &dir);
+    logs::write_to(&logs::healthy(), &dir);
     File::create(dir.join(segment_name(6))).expect("creates");
     File::create(dir.join(index_name(6))).expect("creates");
     File::create(dir.join("snapshots").join(snapshot_name(500, 6))).expect("creates");
@@ -68,7 +68,7 @@ fn files_of_no_length_and_of_a_terabyte_are_looked_at_in_seconds() {
             return;
         };
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     for command in ["status n1", "verify n1", "dump n1 --tail 1"] {
         let child = Command::new("sh")
             .args(["-c", &format!("ulimit -v 3000000; exec \"$0\" {command}")])
@@ -80,27 +80,27 @@ fn files_of_no_length_and_of_a_terabyte_are_looked_at_in_seconds() {
             .expect("runs");
         assert!([1, 3].contains(&code(&child)), "{command}: {child:?}");
     }
-    assert!(begun.elapsed() < LONG, "{:?}", begun.elapsed());
+    assert!(start.elapsed() < LONG, "{:?}", start.elapsed());
 }
 
 #[test]
-fn a_log_whose_newest_segment_was_cut_off_is_listed() {
+fn a_log_with_a_truncated_newest_segment_can_be_listed() {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("n1");
-    made::lay(&made::healthy(), &dir);
+    logs::write_to(&logs::healthy(), &dir);
     let newest = OpenOptions::new().write(true).open(dir.join(segment_name(5))).expect("opens");
     newest.set_len(8300).expect("truncates within the State batch");
     let output = tool(home.path(), "ls n1");
-    let said = text(&output.stdout);
+    let printed = text(&output.stdout);
     assert_eq!(code(&output), 3, "{output:?}");
-    assert!(said.contains("an unknown number of live entries; damaged"), "{said}");
+    assert!(printed.contains("an unknown number of live entries; damaged"), "{printed}");
 }
 
 /// The segment ids that [`mutate`] may target.
 pub(crate) const SEGMENTS: std::ops::Range<u64> = 1..9;
 
 /// Returns a random path that the engine might use, whether or not it exists.
-fn ours(dir: &Path, rng: &mut Rng) -> PathBuf {
+fn random_path(dir: &Path, rng: &mut Rng) -> PathBuf {
     let id = SEGMENTS.start + rng.below(8) as u64;
     dir.join(match rng.below(9) {
         0..=3 => segment_name(id),
@@ -125,8 +125,8 @@ fn clear(path: &Path) {
 
 /// Applies one random mutation to the log in `dir` and returns its description. Mutations that the
 /// system refuses, such as creating a device without permission, are skipped.
-pub(crate) fn befall(dir: &Path, rng: &mut Rng) -> String {
-    let (path, other) = (ours(dir, rng), ours(dir, rng));
+pub(crate) fn mutate(dir: &Path, rng: &mut Rng) -> String {
+    let (path, other) = (random_path(dir, rng), random_path(dir, rng));
     let kind = rng.below(16);
     match kind {
         0 => {

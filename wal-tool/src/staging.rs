@@ -28,14 +28,14 @@ use hardlog::{
     layout::{Classified, classify},
 };
 
-use crate::{exit::Failure, interrupt::Unfinished};
+use crate::{exit::Failure, interrupt::CleanupGuard};
 
 /// A directory that some file systems create in their root.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// Fails if `place` is inside a log directory, including through symlinks or relative paths.
 pub(crate) fn outside(place: &Path) -> Result<(), Failure> {
-    let Some(log) = log_around(place) else { return Ok(()) };
+    let Some(log) = enclosing_log(place) else { return Ok(()) };
     Err(Failure::Refused(format!(
         "{} is inside the log {} and would be lost with it; choose a path outside the log",
         place.display(),
@@ -44,22 +44,22 @@ pub(crate) fn outside(place: &Path) -> Result<(), Failure> {
 }
 
 /// Returns the log directory that contains `place`, which need not exist yet.
-fn log_around(place: &Path) -> Option<PathBuf> {
-    let typed = absolute(place).ok()?;
-    let real = typed.ancestors().find_map(|above| fs::canonicalize(above).ok());
+fn enclosing_log(place: &Path) -> Option<PathBuf> {
+    let given = absolute(place).ok()?;
+    let real = given.ancestors().find_map(|above| fs::canonicalize(above).ok());
     let real = real.into_iter().flat_map(|real| {
         let itself = usize::from(fs::metadata(place).is_ok());
         real.ancestors().skip(itself).map(Path::to_path_buf).collect::<Vec<_>>()
     });
     // Also check the unresolved path: a symlink inside a log may point elsewhere, but its target is
     // still part of the log.
-    let leads_back = typed.components().any(|part| part == Component::ParentDir);
-    let typed = typed.ancestors().skip(1).filter(|_| !leads_back).map(Path::to_path_buf);
-    real.chain(typed).find(|dir| is_of_log(dir))
+    let leads_back = given.components().any(|part| part == Component::ParentDir);
+    let given = given.ancestors().skip(1).filter(|_| !leads_back).map(Path::to_path_buf);
+    real.chain(given).find(|dir| has_log_files(dir))
 }
 
 /// Returns whether `dir` contains segment, index or snapshot files.
-fn is_of_log(dir: &Path) -> bool {
+fn has_log_files(dir: &Path) -> bool {
     let Ok(names) = fs::read_dir(dir) else { return false };
     names.flatten().any(|entry| {
         let name = entry.file_name();
@@ -71,19 +71,19 @@ fn is_of_log(dir: &Path) -> bool {
 
 /// A directory under construction. It is removed if dropped before [`StagedDir::commit`].
 #[derive(Debug)]
-pub(crate) struct Fresh {
+pub(crate) struct StagedDir {
     place: PathBuf,
     partial: PathBuf,
     /// Whether the destination already exists and must be filled in place.
-    fills: bool,
-    unfinished: Option<Unfinished>,
+    in_place: bool,
+    cleanup: Option<CleanupGuard>,
 }
 
-impl Fresh {
+impl StagedDir {
     /// Creates the staging directory for `place`, which must be missing or empty.
     pub(crate) fn new(place: &Path) -> Result<Self, Failure> {
         outside(place)?;
-        let fills = match fs::read_dir(place) {
+        let in_place = match fs::read_dir(place) {
             Ok(mut found) => {
                 if found.any(|name| name.is_ok_and(|name| name.file_name() != LOST_AND_FOUND)) {
                     let text =
@@ -95,7 +95,7 @@ impl Fresh {
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
             Err(e) => return Err(Failure::Io(format!("list {}: {e}", place.display()))),
         };
-        let partial = if fills { place.join(".partial") } else { partial(place) };
+        let partial = if in_place { place.join(".partial") } else { partial(place) };
         if let Err(e) = make_dir(&partial) {
             let text = match e.kind() {
                 io::ErrorKind::AlreadyExists => {
@@ -109,8 +109,8 @@ impl Fresh {
             };
             return Err(Failure::Io(text));
         }
-        let unfinished = Some(Unfinished::new(&partial));
-        Ok(Self { place: place.to_path_buf(), partial, fills, unfinished })
+        let cleanup = Some(CleanupGuard::new(&partial));
+        Ok(Self { place: place.to_path_buf(), partial, in_place, cleanup })
     }
 
     /// Returns the staging directory, in which the caller writes its files.
@@ -119,14 +119,14 @@ impl Fresh {
     }
 
     /// Moves the staged files into place and makes the move durable.
-    pub(crate) fn done(mut self) -> Result<(), Failure> {
+    pub(crate) fn commit(mut self) -> Result<(), Failure> {
         let failed =
             |e: io::Error| Failure::Io(format!("move the output to {}: {e}", self.place.display()));
         // DURABILITY: the caller has synced the file contents. This sync persists their directory
         // entries, and `sync_parent` below persists the rename.
         sync_dir(&self.partial).map_err(failed)?;
-        if let Some(unfinished) = self.unfinished.take() {
-            let named = unfinished.finish(|| match self.fills {
+        if let Some(cleanup) = self.cleanup.take() {
+            let named = cleanup.finish(|| match self.in_place {
                 true => move_up(&self.partial, &self.place),
                 false => fs::rename(&self.partial, &self.place),
             });
@@ -136,9 +136,9 @@ impl Fresh {
     }
 }
 
-impl Drop for Fresh {
+impl Drop for StagedDir {
     fn drop(&mut self) {
-        if self.unfinished.is_some() {
+        if self.cleanup.is_some() {
             // Ignore errors: a leftover directory is recognisable by its name.
             let _ = fs::remove_dir_all(&self.partial);
         }
@@ -212,14 +212,14 @@ fn sync_parent(place: &Path) -> io::Result<()> {
 
 /// A file under construction. It is removed if dropped before [`StagedFile::commit`].
 #[derive(Debug)]
-pub(crate) struct FreshFile {
+pub(crate) struct StagedFile {
     place: PathBuf,
     partial: PathBuf,
     to: BufWriter<fs::File>,
-    unfinished: Option<Unfinished>,
+    cleanup: Option<CleanupGuard>,
 }
 
-impl FreshFile {
+impl StagedFile {
     /// Size of the write buffer, in bytes.
     const BUFFER: usize = 256 << 10;
 
@@ -233,27 +233,27 @@ impl FreshFile {
         let partial = partial(place);
         let file = fs::File::create_new(&partial);
         let file = file.map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
-        let unfinished = Some(Unfinished::new(&partial));
+        let cleanup = Some(CleanupGuard::new(&partial));
         let to = BufWriter::with_capacity(Self::BUFFER, file);
-        Ok(Self { place: place.to_path_buf(), partial, to, unfinished })
+        Ok(Self { place: place.to_path_buf(), partial, to, cleanup })
     }
 
     /// Syncs the file and renames it into place.
-    pub(crate) fn done(mut self) -> Result<(), Failure> {
+    pub(crate) fn commit(mut self) -> Result<(), Failure> {
         let failed = |e: io::Error| Failure::Io(format!("write {}: {e}", self.place.display()));
         self.to.flush().map_err(failed)?;
         // DURABILITY: sync the contents before the rename, so that the final name never refers to a
         // partial file.
         self.to.get_ref().sync_all().map_err(failed)?;
-        if let Some(unfinished) = self.unfinished.take() {
-            let named = unfinished.finish(|| fs::rename(&self.partial, &self.place));
+        if let Some(cleanup) = self.cleanup.take() {
+            let named = cleanup.finish(|| fs::rename(&self.partial, &self.place));
             named.inspect_err(|_| drop(fs::remove_file(&self.partial))).map_err(failed)?;
         }
         sync_parent(&self.place).map_err(failed)
     }
 }
 
-impl Write for FreshFile {
+impl Write for StagedFile {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         self.to.write(buf)
     }
@@ -263,9 +263,9 @@ impl Write for FreshFile {
     }
 }
 
-impl Drop for FreshFile {
+impl Drop for StagedFile {
     fn drop(&mut self) {
-        if self.unfinished.is_some() {
+        if self.cleanup.is_some() {
             // Ignore errors: a leftover file is recognisable by its name.
             let _ = fs::remove_file(&self.partial);
         }

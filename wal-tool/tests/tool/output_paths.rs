@@ -3,7 +3,7 @@
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 /// Lists all paths under `dir`, recursively.
 fn names(dir: &Path) -> Vec<String> {
@@ -20,11 +20,11 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn nothing_is_made_inside_a_log_whatever_leads_there() {
+fn output_is_never_created_inside_a_log() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
     for name in ["n1", "n2"] {
-        made::lay(&made::healthy(), &home.join(name));
+        logs::write_to(&logs::healthy(), &home.join(name));
     }
     symlink("n1", home.join("link")).expect("links");
     // Simulate a log whose snapshots are on another disk.
@@ -58,9 +58,9 @@ fn nothing_is_made_inside_a_log_whatever_leads_there() {
     ];
     for (from, command) in cases {
         let output = tool(&home.join(from), command);
-        let said = text(&output.stderr);
+        let printed = text(&output.stderr);
         assert_eq!(code(&output), 6, "{command}: {output:?}");
-        assert!(said.contains("is inside the log"), "{command}: {said}");
+        assert!(printed.contains("is inside the log"), "{command}: {printed}");
         assert_eq!(names(home), before, "{command}");
     }
     for (from, command) in [("n1", "backup . ../beside"), ("", "backup n1 n1/../another")] {
@@ -70,11 +70,11 @@ fn nothing_is_made_inside_a_log_whatever_leads_there() {
 
 /// An empty volume is a mount point, which a rename cannot replace, and may contain `lost+found`.
 #[test]
-fn an_empty_directory_is_filled_and_stays_the_same_directory() {
+fn an_empty_directory_is_filled_in_place() {
     use std::os::unix::fs::MetadataExt;
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    made::lay(&made::healthy(), &home.join("n1"));
+    logs::write_to(&logs::healthy(), &home.join("n1"));
     assert_eq!(code(&tool(home, "backup n1 kept")), 0);
     let volume = home.join("volume");
     fs::create_dir_all(volume.join("lost+found")).expect("makes");
@@ -95,14 +95,14 @@ fn an_empty_directory_is_filled_and_stays_the_same_directory() {
 
 /// `/dev/shm` is a separate file system, so files cannot be renamed between it and the log.
 #[test]
-fn a_log_whose_snapshots_lie_on_another_disk_is_copied_whole_and_repaired() {
+fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     let (home, memory) = match tempfile::tempdir_in("/dev/shm") {
         Ok(memory) => (tempfile::tempdir().expect("a directory"), memory),
         Err(e) => return eprintln!("skipped: no /dev/shm: {e}"),
     };
     let home = home.path();
-    made::lay(&made::healthy(), &home.join("n1"));
-    made::lay(&made::healthy(), &home.join("peer"));
+    logs::write_to(&logs::healthy(), &home.join("n1"));
+    logs::write_to(&logs::healthy(), &home.join("peer"));
     let plain = names(&home.join("n1/snapshots"));
     let name = Path::new(&plain[0]).file_name().expect("named").to_owned();
     for place in ["snapshots", "quarantine"] {
@@ -124,16 +124,16 @@ fn a_log_whose_snapshots_lie_on_another_disk_is_copied_whole_and_repaired() {
     let snapshot = tool(home, "snapshot export n1").stdout;
     fs::write(home.join("snapshot.ndjson"), snapshot).expect("writes");
     let file = memory.path().join("snapshots").join(name);
-    let spoil = || {
+    let corrupt = || {
         let mut bytes = fs::read(&file).expect("read");
         bytes[5000] ^= 1;
         fs::write(&file, bytes).expect("writes");
         assert_eq!(code(&tool(home, "snapshot verify n1")), 3);
     };
-    spoil();
+    corrupt();
     assert_eq!(code(&tool(home, "snapshot import n1 snapshot.ndjson")), 0);
     assert_eq!(code(&tool(home, "snapshot verify n1")), 0);
-    spoil();
+    corrupt();
     let plan = text(&tool(home, "repair n1 --from-replica peer --json").stdout);
     let digest = plan.split("\"digest\": \"").nth(1).and_then(|rest| rest.get(..16));
     let digest = digest.unwrap_or_else(|| panic!("{plan}"));

@@ -26,8 +26,8 @@ use hardlog::{
 };
 
 use crate::{
-    directories as made,
-    hostile::{self, SEGMENTS},
+    directories as logs,
+    malformed::{self, SEGMENTS},
     text,
 };
 
@@ -59,14 +59,14 @@ const COMMANDS: [&str; 20] = [
 ];
 
 const BASES: [fn() -> SimFs; 8] = [
-    made::healthy,
-    made::healthy,
-    made::rotten,
-    made::torn,
-    made::gap,
-    made::stateless,
-    made::headless,
-    made::harmless,
+    logs::healthy,
+    logs::healthy,
+    logs::bad_payload,
+    logs::torn,
+    logs::gap,
+    logs::missing_snapshot,
+    logs::bad_header,
+    logs::obsolete_damage,
 ];
 
 fn number(name: &str, default: u64) -> u64 {
@@ -74,18 +74,18 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn whatever_stands_in_a_directory_it_is_looked_at_and_left() {
+fn randomly_mutated_directories_are_inspected_safely() {
     let (rounds, seed) = (number("HARDLOG_ROUNDS", 24), number("HARDLOG_SEED", 1));
     let bases = BASES.map(|make| make());
-    let (mut codes, mut begun) = ([0_u64; 8], Instant::now());
+    let (mut codes, mut start) = ([0_u64; 8], Instant::now());
     for seed in seed..seed + rounds {
         let mut rng = Rng::new(seed);
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().join("n1");
-        made::lay(&bases[rng.below(bases.len())], &dir);
-        made::lay(&bases[0], &home.path().join("n2"));
+        logs::write_to(&bases[rng.below(bases.len())], &dir);
+        logs::write_to(&bases[0], &home.path().join("n2"));
         let done: Vec<String> =
-            (0..=rng.below(4)).map(|_| hostile::befall(&dir, &mut rng)).collect();
+            (0..=rng.below(4)).map(|_| malformed::mutate(&dir, &mut rng)).collect();
         let what = format!("HARDLOG_ROUNDS=1 HARDLOG_SEED={seed}: {done:?}");
         let looked = catch_unwind(AssertUnwindSafe(|| look(home.path())));
         assert!(looked.is_ok(), "{what}: panicked");
@@ -96,8 +96,8 @@ fn whatever_stands_in_a_directory_it_is_looked_at_and_left() {
                 run(home.path(), command).unwrap_or_else(|e| panic!("{what}: {command}: {e}"));
             codes[code] += 1;
         }
-        assert!(begun.elapsed() < LONG, "{what}: {:?}", begun.elapsed());
-        begun = Instant::now();
+        assert!(start.elapsed() < LONG, "{what}: {:?}", start.elapsed());
+        start = Instant::now();
     }
     println!("{rounds} directories, exit codes 0 to 7: {codes:?}");
     assert!(rounds < 20 || (codes[3] > 10 && codes[0] > 0 && codes[4] > 0), "{codes:?}");
@@ -159,23 +159,23 @@ fn run(home: &Path, command: &str) -> Result<usize, String> {
         .env("NO_COLOR", "1")
         .output()
         .map_err(|e| e.to_string())?;
-    let said = text(&output.stderr);
+    let printed = text(&output.stderr);
     match output.status.code() {
-        Some(code @ (0..=4 | 6 | 7)) if !said.contains("panicked") => {
+        Some(code @ (0..=4 | 6 | 7)) if !printed.contains("panicked") => {
             usize::try_from(code).map_err(|e| e.to_string())
         }
-        other => Err(format!("{other:?} {said}")),
+        other => Err(format!("{other:?} {printed}")),
     }
 }
 
 /// A permission error is reported with the file's name, and no command panics.
 #[test]
-fn what_may_not_be_read_is_named() {
+fn unreadable_files_are_reported() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("n1");
-    made::lay(&made::healthy(), &dir);
-    made::lay(&made::healthy(), &home.path().join("n2"));
+    logs::write_to(&logs::healthy(), &dir);
+    logs::write_to(&logs::healthy(), &home.path().join("n2"));
     let mode = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("changes");
     };
@@ -196,11 +196,11 @@ fn what_may_not_be_read_is_named() {
             }
             let output = run.args(command.split_whitespace()).current_dir(home.path()).output();
             let output = output.expect("runs");
-            let (code, said) = (output.status.code(), text(&output.stderr));
-            assert!(matches!(code, Some(0..=4 | 6)), "{secret}, {command}: {code:?} {said}");
-            assert!(!said.contains("panicked"), "{secret}, {command}: {said}");
+            let (code, printed) = (output.status.code(), text(&output.stderr));
+            assert!(matches!(code, Some(0..=4 | 6)), "{secret}, {command}: {code:?} {printed}");
+            assert!(!printed.contains("panicked"), "{secret}, {command}: {printed}");
             if command == "verify n1" {
-                let both = format!("{}{said}", text(&output.stdout));
+                let both = format!("{}{printed}", text(&output.stdout));
                 assert_eq!(code, Some(4), "{secret}: {both}");
                 assert!(both.contains(&secret) && both.contains("ermission"), "{both}");
             }

@@ -14,7 +14,7 @@ use hardlog_kv_op::op::Op;
 use hardlog_raft::{payload::Payload, sessions::Request};
 use serde_json::{Deserializer, Value};
 
-use crate::{TOOL, code, directories as made, text, tool};
+use crate::{TOOL, code, directories as logs, text, tool};
 
 fn rows(output: &[u8]) -> Vec<Value> {
     let all = Deserializer::from_slice(output).into_iter::<Value>();
@@ -22,11 +22,11 @@ fn rows(output: &[u8]) -> Vec<Value> {
 }
 
 #[test]
-fn rows_of_chosen_kinds_are_exactly_those_among_all() {
+fn the_kind_filter_selects_exactly_the_matching_rows() {
     let home = tempfile::tempdir().expect("a directory");
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let all_kinds = fixtures.join("all-kinds/data");
-    made::lay(&made::headless(), &home.path().join("n1"));
+    logs::write_to(&logs::bad_header(), &home.path().join("n1"));
     let mut seen = 0;
     for dir in [all_kinds.to_str().expect("text"), "n1"] {
         let all = rows(&tool(home.path(), &format!("dump {dir} --format ndjson")).stdout);
@@ -59,9 +59,9 @@ fn rows_of_chosen_kinds_are_exactly_those_among_all() {
 }
 
 #[test]
-fn entries_of_the_key_value_server_are_decoded_and_others_are_said_to_be_none() {
+fn kv_entries_are_decoded_and_others_are_reported() {
     let home = tempfile::tempdir().expect("a directory");
-    let mut log = Log::create(home.path().join("n1"), made::options()).expect("creates");
+    let mut log = Log::create(home.path().join("n1"), logs::options()).expect("creates");
     let set = Op::Set { key: Bytes::from("greeting"), value: Bytes::from("hello\n") };
     let sent = Request::Command { client: 9, serial: 4, answered_below: 4, data: set.encode() };
     let payloads = [
@@ -74,7 +74,7 @@ fn entries_of_the_key_value_server_are_decoded_and_others_are_said_to_be_none() 
         log.append(&[Entry::new(index, 1, payload)]).expect("appends");
     }
     log.close().expect("closes");
-    let says = [
+    let message = [
         "no-op: begins a leader's term",
         r#"SET "greeting" "hello\n""#,
         r#"SET "greeting" "hello\n"  (session 9, command 4)"#,
@@ -84,48 +84,48 @@ fn entries_of_the_key_value_server_are_decoded_and_others_are_said_to_be_none() 
     let machine = tool(home.path(), "dump n1 --decode raft-kv --kind entry --format ndjson");
     let machine = rows(&machine.stdout);
     assert_eq!((human.lines().count(), machine.len()), (4, 4), "{human}");
-    for ((says, line), row) in says.iter().zip(human.lines()).zip(machine) {
-        assert!(line.contains(says), "{line}");
-        assert!(row["decoded"].as_str().expect("decoded").contains(says), "{row}");
+    for ((message, line), row) in message.iter().zip(human.lines()).zip(machine) {
+        assert!(line.contains(message), "{line}");
+        assert!(row["decoded"].as_str().expect("decoded").contains(message), "{row}");
         assert!(
             row["base64"].is_null() && row["utf8"].is_null(),
             "the raw payload was printed too: {row}"
         );
     }
     let one = text(&tool(home.path(), "get n1 2 --decode raft-kv").stdout);
-    assert!(one.contains(says[1]), "{one}");
+    assert!(one.contains(message[1]), "{one}");
     assert_eq!(code(&tool(home.path(), "dump n1 --decode nonsense")), 2);
 }
 
 #[test]
-fn a_range_that_is_not_there_says_what_is() {
+fn an_empty_result_reports_the_index_range_of_the_log() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::healthy(), &home.path().join("n1"));
+    logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let cases = [
         ("dump n1 4042", "no entry 4 042: the log holds 101..600"),
         ("dump n1 4040..4042", "no entry in 4 040..4 042: the log holds 101..600"),
         ("dump n1 601.. --format ndjson", "no entry from 601 on: the log holds 101..600"),
         ("dump n1 --term 99 --json", "no rows match the filters: the log holds 101..600"),
     ];
-    for (arguments, says) in cases {
+    for (arguments, message) in cases {
         let output = tool(home.path(), arguments);
-        assert_eq!(text(&output.stderr), format!("wal-tool: {says}\n"), "{arguments}");
+        assert_eq!(text(&output.stderr), format!("wal-tool: {message}\n"), "{arguments}");
         assert_eq!(code(&output), 0, "{arguments}");
     }
     for arguments in ["dump n1 300", "dump n1 300..", "dump n1 --kind hard-state"] {
         assert!(tool(home.path(), arguments).stderr.is_empty(), "{arguments}");
     }
     let refused = tool(home.path(), "dump n1 40,42");
-    let said = text(&refused.stderr);
-    assert!(said.contains("4042") && said.contains("40 and 42"), "{said}");
+    let printed = text(&refused.stderr);
+    assert!(printed.contains("4042") && printed.contains("40 and 42"), "{printed}");
     assert_eq!((code(&refused), refused.stdout.len()), (2, 0));
 }
 
 #[test]
-fn what_is_written_while_somebody_follows_is_shown_as_it_comes() {
+fn follow_prints_entries_as_they_are_written() {
     let home = tempfile::tempdir().expect("a directory");
-    let mut log = Log::create(home.path().join("n1"), made::options()).expect("creates");
-    log.append(&made::entries(1..21, 1)).expect("appends");
+    let mut log = Log::create(home.path().join("n1"), logs::options()).expect("creates");
+    log.append(&logs::entries(1..21, 1)).expect("appends");
     log.sync().expect("syncs");
     let mut child = Command::new(TOOL)
         .args(["dump", "n1", "--follow", "--tail", "2", "--value", "none", "--format", "ndjson"])
@@ -149,7 +149,7 @@ fn what_is_written_while_somebody_follows_is_shown_as_it_comes() {
         }
     }
     for from in (21..421).step_by(20) {
-        log.append(&made::entries(from..from + 20, 2)).expect("appends");
+        log.append(&logs::entries(from..from + 20, 2)).expect("appends");
         log.save_hard_state(HardState { term: 2, vote: None, commit: from }).expect("saves");
         log.sync().expect("syncs");
         while expected < from + 20 {
@@ -162,19 +162,19 @@ fn what_is_written_while_somebody_follows_is_shown_as_it_comes() {
     }
     // After the pipe is closed, the next row makes the tool exit silently.
     drop(lines);
-    log.append(&made::entries(421..422, 2)).expect("appends");
+    log.append(&logs::entries(421..422, 2)).expect("appends");
     log.sync().expect("syncs");
-    let mut said = String::new();
-    child.stderr.take().expect("piped").read_to_string(&mut said).expect("read");
-    assert_eq!((child.wait().expect("ends").code(), said.as_str()), (Some(0), ""));
+    let mut printed = String::new();
+    child.stderr.take().expect("piped").read_to_string(&mut printed).expect("read");
+    assert_eq!((child.wait().expect("ends").code(), printed.as_str()), (Some(0), ""));
 }
 
 #[test]
-fn whoever_reads_may_go_away_from_every_command() {
+fn every_command_tolerates_a_closed_pipe() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    made::lay(&made::rotten(), &home.join("n1"));
-    made::lay(&made::healthy(), &home.join("n2"));
+    logs::write_to(&logs::bad_payload(), &home.join("n1"));
+    logs::write_to(&logs::healthy(), &home.join("n2"));
     fs::write(home.join("n1/.lab"), "").expect("writes");
     let commands = [
         "status n1",
@@ -221,20 +221,20 @@ fn whoever_reads_may_go_away_from_every_command() {
             .expect("runs");
         drop(child.stdout.take());
         let output = child.wait_with_output().expect("ends");
-        let said = text(&output.stderr);
+        let printed = text(&output.stderr);
         // Short output may be written before the pipe closes, in which case the command exits with
         // its usual code.
         let ends = [Some(0), Some(1), Some(3)].contains(&output.status.code());
-        assert!(ends && !said.contains("panicked"), "{arguments}: {output:?}");
-        let holes = arguments == "export n1" && said.contains("is incomplete");
-        assert!(said.is_empty() || holes, "{arguments}: {said}");
+        assert!(ends && !printed.contains("panicked"), "{arguments}: {output:?}");
+        let holes = arguments == "export n1" && printed.contains("is incomplete");
+        assert!(printed.is_empty() || holes, "{arguments}: {printed}");
     }
 }
 
 #[test]
-fn options_that_nobody_knows_end_with_two_everywhere() {
+fn every_command_rejects_unknown_options_with_exit_code_2() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::healthy(), &home.path().join("n1"));
+    logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let commands = [
         "status",
         "verify",
@@ -299,12 +299,13 @@ fn options_that_nobody_knows_end_with_two_everywhere() {
 /// Uses a read-only mount, because file permissions do not restrict root.
 #[cfg(target_os = "linux")]
 #[test]
-fn looking_works_on_a_mount_that_is_read_only() {
+fn read_only_commands_work_on_a_read_only_mount() {
     let home = tempfile::tempdir().expect("a directory");
-    made::lay(&made::rotten(), &home.path().join("n1"));
+    logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     let script = |command: &str| {
         format!(
-            "mount --bind n1 n1 && mount -o remount,ro,bind n1 && ! touch n1/x 2>/dev/null && {command}"
+            "mount --bind n1 n1 && mount -o remount,ro,bind n1 && \
+             ! touch n1/x 2>/dev/null && {command}"
         )
     };
     let run = |command: &str| {

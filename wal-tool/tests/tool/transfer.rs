@@ -3,18 +3,18 @@
 
 use std::{fs, path::Path};
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
-fn lay(home: &Path, name: &str, disk: &hardlog::fs::sim::SimFs) {
-    made::lay(disk, &home.join(name));
+fn write_to(home: &Path, name: &str, disk: &hardlog::fs::sim::SimFs) {
+    logs::write_to(disk, &home.join(name));
 }
 
 #[test]
-fn the_export_of_an_import_is_the_same_text_and_the_logs_are_the_same() {
+fn export_and_import_round_trip() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    lay(home, "healthy", &made::healthy());
-    lay(home, "n1", &made::cluster()[0]);
+    write_to(home, "healthy", &logs::healthy());
+    write_to(home, "n1", &logs::cluster()[0]);
     for fixture in ["all-kinds", "reset", "trimmed", "trimmed-past-the-end", "empty"] {
         let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1").join(fixture);
         copy_dir(&data.join("data"), &home.join(fixture));
@@ -50,11 +50,11 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
-fn an_export_that_is_not_whole_becomes_no_log() {
+fn an_incomplete_or_modified_export_is_rejected() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    lay(home, "healthy", &made::healthy());
-    lay(home, "rotten", &made::rotten());
+    write_to(home, "healthy", &logs::healthy());
+    write_to(home, "rotten", &logs::bad_payload());
     let whole = tool(home, "export healthy").stdout;
     let holes = tool(home, "export rotten");
     assert_eq!(code(&holes), 3);
@@ -87,23 +87,23 @@ fn an_export_that_is_not_whole_becomes_no_log() {
 
 /// Covers the changes that editors, mail programs and Windows make to text files.
 #[test]
-fn an_export_is_taken_as_people_save_it() {
+fn import_accepts_other_encodings_and_line_endings() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    lay(home, "healthy", &made::healthy());
+    write_to(home, "healthy", &logs::healthy());
     let whole = tool(home, "export healthy").stdout;
-    let said = text(&whole);
-    let crlf = said.replace('\n', "\r\n");
+    let printed = text(&whole);
+    let crlf = printed.replace('\n', "\r\n");
     let wide = |to_bytes: fn(u16) -> [u8; 2]| {
         let signs = "\u{feff}".encode_utf16().chain(crlf.encode_utf16());
         signs.flat_map(to_bytes).collect::<Vec<u8>>()
     };
     let cases: [(&str, Vec<u8>); 7] = [
         ("as it was written", whole.clone()),
-        ("no last line end", said.trim_end().into()),
+        ("no last line end", printed.trim_end().into()),
         ("CRLF", crlf.clone().into()),
         ("a mark and CRLF", format!("\u{feff}{crlf}").into()),
-        ("blank lines", said.replace('\n', " \n\n").into()),
+        ("blank lines", printed.replace('\n', " \n\n").into()),
         ("UTF-16, little-endian", wide(u16::to_le_bytes)),
         ("UTF-16, big-endian", wide(u16::to_be_bytes)),
     ];
@@ -117,10 +117,10 @@ fn an_export_is_taken_as_people_save_it() {
 }
 
 #[test]
-fn a_backup_restores_to_the_same_bytes_and_a_changed_one_to_nothing() {
+fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    lay(home, "healthy", &made::healthy());
+    write_to(home, "healthy", &logs::healthy());
     let output = tool(home, "backup healthy kept");
     assert_eq!(code(&output), 0, "{output:?}");
     assert_eq!(code(&tool(home, "backup healthy kept")), 6, "nothing is overwritten");
@@ -154,10 +154,10 @@ fn a_backup_restores_to_the_same_bytes_and_a_changed_one_to_nothing() {
 }
 
 #[test]
-fn a_disk_is_measured_and_nothing_is_left_on_it() {
+fn bench_disk_reports_a_verdict_and_leaves_no_files() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    lay(home, "healthy", &made::healthy());
+    write_to(home, "healthy", &logs::healthy());
     for dir in [".", "healthy"] {
         let output = tool(home, &format!("bench-disk {dir} --seconds 0.1 --json"));
         assert_eq!(code(&output), 0, "{output:?}");
@@ -172,8 +172,8 @@ fn a_disk_is_measured_and_nothing_is_left_on_it() {
     match tempfile::tempdir_in("/dev/shm") {
         Ok(memory) => {
             let output = tool(memory.path(), "bench-disk . --seconds 0.1");
-            let said = text(&output.stdout);
-            assert!(said.contains("NO SYNC") && said.contains("This is tmpfs"), "{said}");
+            let printed = text(&output.stdout);
+            assert!(printed.contains("NO SYNC") && printed.contains("This is tmpfs"), "{printed}");
         }
         Err(e) => eprintln!("skipped: no /dev/shm: {e}"),
     }
@@ -190,7 +190,7 @@ fn reformatted(value: &serde_json::Value) -> String {
 fn an_export_with_reordered_keys_is_imported() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    lay(home, "healthy", &made::healthy());
+    write_to(home, "healthy", &logs::healthy());
     for kind in ["", "snapshot"] {
         let export = text(&tool(home, &format!("{kind} export healthy")).stdout);
         let rows = export.lines().map(|line| serde_json::from_str(line).expect("JSON"));

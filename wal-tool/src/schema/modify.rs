@@ -4,8 +4,8 @@
 use serde_json::Value;
 
 use super::{
-    Definition, alone as named, count, ended, exit_code, hex, list, object, or_null, part, text,
-    verdict, word,
+    Definition, count, exit_code, hex, list, object, one_of, or_null, part, text,
+    top_level as named, verdict, with_exit_and_dir,
 };
 
 type Fields = Vec<(&'static str, Value)>;
@@ -27,7 +27,7 @@ pub(super) fn parts() -> Vec<Definition> {
         (
             "a.file",
             object(vec![
-                ("dir", word(&["", "tmp", "snapshots", "quarantine"])),
+                ("dir", one_of(&["", "tmp", "snapshots", "quarantine"])),
                 ("name", text()),
                 ("len", count()),
                 ("crc", hex()),
@@ -37,7 +37,7 @@ pub(super) fn parts() -> Vec<Definition> {
             "a.group-plan",
             object(vec![
                 ("key", count()),
-                ("fate", word(&["kept", "maybe lost", "corrupt"])),
+                ("fate", one_of(&["kept", "maybe lost", "corrupt"])),
                 ("window", part("window")),
             ]),
         ),
@@ -46,7 +46,7 @@ pub(super) fn parts() -> Vec<Definition> {
 }
 
 /// Definitions of top-level objects.
-pub(super) fn alone() -> Vec<Definition> {
+pub(super) fn top_level() -> Vec<Definition> {
     let mut repaired = plan();
     repaired.push(("backup", or_null(text())));
     let mut backup = vec![("exit", exit_code()), ("dir", text()), ("to", text())];
@@ -56,12 +56,12 @@ pub(super) fn alone() -> Vec<Definition> {
         named("plan", plan()),
         named("repaired", repaired),
         named("recovered", recovered()),
-        named("import", ended(vec![("entries", count())])),
+        named("import", with_exit_and_dir(vec![("entries", count())])),
         named(
             "snapshot.import",
-            ended(vec![
+            with_exit_and_dir(vec![
                 ("id", part("entry-id")),
-                ("became", word(&["replaced", "marked", "new log", "was there"])),
+                ("became", one_of(&["replaced", "marked", "new log", "was there"])),
             ]),
         ),
         named("manifest", manifest()),
@@ -69,7 +69,7 @@ pub(super) fn alone() -> Vec<Definition> {
         named("bundle", bundle()),
         named(
             "restore",
-            ended(vec![("verdict", verdict()), ("files", count()), ("bytes", count())]),
+            with_exit_and_dir(vec![("verdict", verdict()), ("files", count()), ("bytes", count())]),
         ),
         named("corrupt", corrupt()),
         named("bench-disk", bench()),
@@ -77,8 +77,8 @@ pub(super) fn alone() -> Vec<Definition> {
 }
 
 fn plan() -> Fields {
-    let yes_or_no = super::yes_or_no;
-    ended(vec![
+    let boolean = super::boolean;
+    with_exit_and_dir(vec![
         ("verdict", verdict()),
         ("digest", text()),
         ("steps", list(text())),
@@ -91,8 +91,8 @@ fn plan() -> Fields {
         ("accept_loss", or_null(text())),
         ("unproven", or_null(count())),
         ("maybe_lost", or_null(count())),
-        ("vows_doubtful", yes_or_no()),
-        ("slots_doubtful", yes_or_no()),
+        ("vows_doubtful", boolean()),
+        ("slots_doubtful", boolean()),
         ("ways_out", list(text())),
         ("bytes", count()),
         ("findings", list(part("a.finding"))),
@@ -102,7 +102,7 @@ fn plan() -> Fields {
 }
 
 fn recovered() -> Fields {
-    ended(vec![
+    with_exit_and_dir(vec![
         ("output", text()),
         ("first", or_null(count())),
         ("next", or_null(count())),
@@ -119,11 +119,11 @@ fn manifest() -> Fields {
 
 fn bundle() -> Fields {
     let file = object(vec![("name", text()), ("len", count())]);
-    ended(vec![
+    with_exit_and_dir(vec![
         ("verdict", verdict()),
         ("file", text()),
         ("version", text()),
-        ("redacted", super::yes_or_no()),
+        ("redacted", super::boolean()),
         ("files", list(file)),
         ("left_out", list(text())),
         // The archive's size, which the copy of this object inside the archive cannot include.
@@ -142,7 +142,7 @@ fn corrupt() -> Fields {
 }
 
 fn bench() -> Fields {
-    ended(vec![
+    with_exit_and_dir(vec![
         ("bytes", count()),
         ("count", count()),
         ("p50_us", count()),
@@ -151,8 +151,8 @@ fn bench() -> Fields {
         ("sync_p50_us", count()),
         ("file_system", or_null(text())),
         ("device", or_null(text())),
-        ("rotating", or_null(super::yes_or_no())),
-        ("verdict", word(&["no sync", "fit", "slow", "unfit"])),
+        ("rotating", or_null(super::boolean())),
+        ("verdict", one_of(&["no sync", "fit", "slow", "unfit"])),
         ("says", text()),
         ("election_timeout_ms", or_null(count())),
         ("histogram", list(part("bar"))),

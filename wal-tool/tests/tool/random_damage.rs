@@ -9,9 +9,9 @@ use hardlog::{
 use crate::directories::{healthy, segments};
 
 /// A deterministic pseudo-random number generator (splitmix64).
-struct Numbers(u64);
+struct SplitMix64(u64);
 
-impl Numbers {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -42,7 +42,7 @@ fn look(disk: &SimFs, what: &str) {
 }
 
 #[test]
-fn random_bytes_over_any_file_make_no_panic() {
+fn random_damage_to_any_file_causes_no_panic() {
     let good = healthy();
     let ids = segments(&good);
     let mut names = vec![(Dir::Snapshots, snapshot_name(100, 5))];
@@ -50,7 +50,7 @@ fn random_bytes_over_any_file_make_no_panic() {
         names.extend([(Dir::Root, segment_name(*id)), (Dir::Root, index_name(*id))]);
     }
     names.retain(|(dir, name)| good.read_file(*dir, name).is_some());
-    let mut random = Numbers(1);
+    let mut random = SplitMix64(1);
     for round in 0..150 {
         let disk = good.kill_image();
         for _ in 0..=random.below(3) {
@@ -73,7 +73,7 @@ fn random_bytes_over_any_file_make_no_panic() {
 }
 
 #[test]
-fn every_cut_of_the_last_segment_is_survived() {
+fn truncating_the_last_segment_causes_no_panic() {
     let good = healthy();
     let name = segment_name(*segments(&good).last().expect("some"));
     let len = good.read_file(Dir::Root, &name).expect("there").len() as u64;

@@ -4,13 +4,13 @@ use std::fs;
 
 use hardlog::layout::segment_name;
 
-use crate::{code, directories as made, text, tool};
+use crate::{code, directories as logs, text, tool};
 
 #[test]
-fn one_file_of_a_log_can_be_looked_at_wherever_it_lies() {
+fn a_segment_can_be_inspected_outside_its_directory() {
     let home = tempfile::tempdir().expect("a directory");
-    let disk = made::rotten();
-    made::lay(&disk, &home.path().join("n1"));
+    let disk = logs::bad_payload();
+    logs::write_to(&disk, &home.path().join("n1"));
     let second = home.path().join("n1").join(segment_name(2));
     fs::copy(&second, home.path().join("evidence.bin")).expect("copies");
     // The damage is reported as in the directory, but the absent files are not.
@@ -37,7 +37,7 @@ fn one_file_of_a_log_can_be_looked_at_wherever_it_lies() {
 }
 
 #[test]
-fn a_file_that_is_no_segment_is_named_and_nothing_is_believed() {
+fn only_files_with_a_segment_name_or_magic_are_treated_as_segments() {
     let home = tempfile::tempdir().expect("a directory");
     fs::write(home.path().join("notes.txt"), vec![b'x'; 20_000]).expect("writes");
     assert_eq!(code(&tool(home.path(), "verify notes.txt")), 4);
