@@ -199,10 +199,11 @@ pub fn restore(
 
 fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
     if is_below(to.root(), from.root()) {
-        let why = io::Error::new(io::ErrorKind::InvalidInput, "the target is inside the log directory");
+        let why =
+            io::Error::new(io::ErrorKind::InvalidInput, "the target is inside the log directory");
         return Err(Error::io("back up to", to.root(), why));
     }
-    refuse_what_is_there(to)?;
+    check_target_is_empty(to)?;
     to.make_dirs().map_err(|e| Error::io("make", to.root(), e))
 }
 
@@ -251,7 +252,7 @@ fn is_below(inner: &Path, outer: &Path) -> bool {
     rest != Path::new("") && rest.components().all(|part| part != Component::ParentDir)
 }
 
-fn refuse_what_is_there(to: &dyn Fs) -> Result<()> {
+fn check_target_is_empty(to: &dyn Fs) -> Result<()> {
     let mut names = Vec::new();
     for dir in Dir::ALL {
         match to.list(dir) {

@@ -37,15 +37,15 @@ fn clean(fs: &SimFs) -> VerifyReport {
 }
 
 #[test]
-fn a_copy_of_a_closed_log_is_the_same_byte_for_byte() {
+fn a_backup_of_a_closed_log_is_byte_identical() {
     let (from, to) = (SimFs::new(1), SimFs::new(2));
     written(&from).close().expect("closes");
-    let mut heard = 0;
-    let copied = backup(&from, &to, &mut |_| heard += 1).expect("copies");
-    assert_eq!(copied.files.len(), heard);
+    let mut calls = 0;
+    let copied = backup(&from, &to, &mut |_| calls += 1).expect("copies");
+    assert_eq!(copied.files.len(), calls);
     for file in &copied.files {
-        let bytes = from.read_file(file.dir, &file.name).expect("there");
-        assert_eq!(to.read_file(file.dir, &file.name).expect("there"), bytes, "{}", file.name);
+        let bytes = from.read_file(file.dir, &file.name).expect("exists");
+        assert_eq!(to.read_file(file.dir, &file.name).expect("exists"), bytes, "{}", file.name);
         assert_eq!((bytes.len() as u64, crc32fast::hash(&bytes)), (file.len, file.crc));
     }
     assert_eq!(clean(&to).summary.window, Some((21, 200)));
@@ -54,7 +54,7 @@ fn a_copy_of_a_closed_log_is_the_same_byte_for_byte() {
 
 /// Recycled segments still hold trimmed payloads after the end of their valid data.
 #[test]
-fn a_copy_carries_nothing_that_was_trimmed_but_for_the_bytes_of_a_doubtful_end() {
+fn a_backup_omits_stale_bytes_of_recycled_segments_and_preserves_an_unproven_tail() {
     let from = SimFs::new(1);
     let options = options().reuse_files(2);
     let mut log = Log::create_on(Arc::new(from.clone()), options).expect("creates");
@@ -78,7 +78,7 @@ fn a_copy_carries_nothing_that_was_trimmed_but_for_the_bytes_of_a_doubtful_end()
     let holds = |fs: &SimFs| {
         let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
         let old = |name: &String| {
-            let bytes = fs.read_file(Dir::Root, name).expect("there");
+            let bytes = fs.read_file(Dir::Root, name).expect("exists");
             bytes.windows(7).any(|window| window == b"TRIMMED")
         };
         names.filter(old).count()
@@ -90,7 +90,7 @@ fn a_copy_carries_nothing_that_was_trimmed_but_for_the_bytes_of_a_doubtful_end()
 
     // Without its end mark the tail is unproven, and it must be unproven in the copy too.
     let newest = clean(&from).segments.into_iter().find(|s| s.role == Role::Active);
-    let (name, end) = newest.map(|s| (segment_name(s.id), s.end)).expect("there");
+    let (name, end) = newest.map(|s| (segment_name(s.id), s.end)).expect("exists");
     from.zero(Dir::Root, &name, end + 40..end + 64);
     let to = SimFs::new(3);
     backup(&from, &to, &mut |_| {}).expect("copies");
@@ -99,7 +99,7 @@ fn a_copy_carries_nothing_that_was_trimmed_but_for_the_bytes_of_a_doubtful_end()
 }
 
 #[test]
-fn a_copy_of_a_log_that_is_written_to_is_one_that_opens_clean() {
+fn a_backup_of_an_open_log_opens_with_all_entries() {
     let (from, to) = (SimFs::new(3), SimFs::new(4));
     let mut log = written(&from);
     for at in 200..230 {
@@ -117,12 +117,12 @@ fn a_copy_of_a_log_that_is_written_to_is_one_that_opens_clean() {
 }
 
 #[test]
-fn a_copy_that_a_power_cut_interrupts_never_looks_whole() {
+fn a_backup_interrupted_by_a_power_cut_returns_an_error() {
     let from = SimFs::new(5);
     written(&from).close().expect("closes");
-    let whole = SimFs::new(6);
-    backup(&from, &whole, &mut |_| {}).expect("copies");
-    for cut in (0..whole.ops()).step_by(7) {
+    let complete = SimFs::new(6);
+    backup(&from, &complete, &mut |_| {}).expect("copies");
+    for cut in (0..complete.ops()).step_by(7) {
         let to = SimFs::new(6);
         to.cut_at(cut);
         assert!(backup(&from, &to, &mut |_| {}).is_err(), "cut at {cut}");
@@ -131,7 +131,7 @@ fn a_copy_that_a_power_cut_interrupts_never_looks_whole() {
 
 /// First the source keeps its snapshots on another file system, then the target does.
 #[test]
-fn snapshots_on_another_disk_are_a_part_of_the_log() {
+fn snapshots_on_another_file_system_are_backed_up() {
     let (from, to, back) = (SimFs::new(7), SimFs::new(8), SimFs::new(9));
     from.mount(Dir::Snapshots, None);
     written(&from).close().expect("closes");
@@ -141,16 +141,16 @@ fn snapshots_on_another_disk_are_a_part_of_the_log() {
     backup(&to, &back, &mut |_| {}).expect("copies");
     for copy in [to, back] {
         let name = snapshot_name(20, 1);
-        let read = |fs: &SimFs| fs.read_file(Dir::Snapshots, &name).expect("there");
+        let read = |fs: &SimFs| fs.read_file(Dir::Snapshots, &name).expect("exists");
         assert!(read(&copy) == read(&from));
         assert_eq!(clean(&copy).summary.window, Some((21, 200)));
         let (log, _) = Log::open_on(Arc::new(copy), options()).expect("opens");
-        log.snapshots().verify(EntryId::new(20, 1)).expect("whole");
+        log.snapshots().verify(EntryId::new(20, 1)).expect("intact");
     }
 }
 
 #[test]
-fn a_copy_below_the_log_itself_is_refused_and_leaves_nothing() {
+fn a_target_inside_the_log_is_refused_and_not_created() {
     let home = tempfile::tempdir().expect("a directory");
     let log = home.path().join("log");
     Log::create(&log, options()).expect("creates").close().expect("closes");
@@ -166,7 +166,7 @@ fn a_copy_below_the_log_itself_is_refused_and_leaves_nothing() {
 }
 
 #[test]
-fn a_copy_of_many_groups_opens_with_all_of_them_and_shares_what_has_not_changed() {
+fn an_incremental_backup_holds_all_groups_and_links_unchanged_files() {
     let from = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(from.clone()), options()).expect("creates");
     let mut logs = groups.add_all([5, 6]).expect("adds");
@@ -200,8 +200,8 @@ fn a_copy_of_many_groups_opens_with_all_of_them_and_shares_what_has_not_changed(
     clean(&second);
     let (copy, _) = Groups::open_on(Arc::new(second), options()).expect("opens");
     for key in [5, 6] {
-        assert_eq!(copy.get(key).expect("lives").next_log_index(), next);
+        assert_eq!(copy.get(key).expect("the group exists").next_log_index(), next);
     }
-    let log = copy.get(6).expect("lives");
+    let log = copy.get(6).expect("the group exists");
     log.snapshots().verify(EntryId::new(101, 1)).expect("its snapshot");
 }

@@ -173,7 +173,10 @@ impl<'a> LinkableFiles<'a> {
         }
         if checksum(old).ok() != Some(recorded) {
             let file = path(old);
-            tracing::warn!(file = %file.display(), "earlier backup is corrupt; copying the file again");
+            tracing::warn!(
+                file = %file.display(),
+                "earlier backup is corrupt; copying the file again"
+            );
             return None;
         }
         (self.earlier.link)(dir, name).ok().map(|()| recorded)

@@ -35,7 +35,7 @@ use crate::{
 /// The maximum number of findings in a report. Further findings are only counted.
 const FINDINGS_MAX: usize = 10_000;
 /// The name prefix of preallocated segment files in `tmp/`.
-const SPARE: &str = "spare-";
+const PREALLOCATED_PREFIX: &str = "spare-";
 
 /// Builds a [`VerifyReport`] from the scanned segments.
 pub(crate) struct Analyzer<'a> {
@@ -50,7 +50,7 @@ pub(crate) struct Analyzer<'a> {
 }
 
 impl Analyzer<'_> {
-    fn find(&mut self, finding: Finding) {
+    fn push(&mut self, finding: Finding) {
         self.report.findings.push(finding);
     }
 
@@ -58,9 +58,9 @@ impl Analyzer<'_> {
     ///
     /// # Errors
     /// `Group` if the selected group does not exist.
-    pub(crate) fn analyze(&mut self, members: &[ScannedSegment]) -> Result<()> {
-        self.names(members);
-        let mut logs = members.first().map_or_else(BTreeMap::new, |top| self.top(top));
+    pub(crate) fn analyze(&mut self, segments: &[ScannedSegment]) -> Result<()> {
+        self.check_files(segments);
+        let mut logs = segments.first().map_or_else(BTreeMap::new, |top| self.analyze_newest(top));
         let asked = match self.group {
             None => Some(0),
             Some(key) => {
@@ -72,17 +72,19 @@ impl Analyzer<'_> {
         if let Some(log) = logs.get(&asked) {
             self.report.summary = log.summary.clone();
         }
-        self.report.segments = self.count(members, asked, &mut logs);
-        for (at, member) in members.iter().enumerate() {
-            let newer = at.checked_sub(1).and_then(|at| members.get(at));
-            self.member(member, newer, &mut logs);
+        self.report.segments = self.locate_entries(segments, asked, &mut logs);
+        for (at, scanned) in segments.iter().enumerate() {
+            let newer = at.checked_sub(1).and_then(|at| segments.get(at));
+            self.analyze_segment(scanned, newer, &mut logs);
         }
         if self.has_many() {
             for (number, log) in logs {
                 match (&log.corruption, log.missing) {
-                    (Some(harm), _) => self.report_corrupt_group(number, harm),
+                    (Some(corruption), _) => self.report_corrupt_group(number, corruption),
                     // When inspecting a single file, entries in other segments are not missing.
-                    (None, Some(hole)) if !self.fs.is_part() => self.nowhere(number, hole),
+                    (None, Some(missing)) if !self.fs.is_part() => {
+                        self.report_missing_entries(number, missing)
+                    }
                     _ => {}
                 }
                 self.report.groups.push(log.into_report(number));
@@ -97,53 +99,54 @@ impl Analyzer<'_> {
     }
 
     /// Analyzes one segment. All newer segments must have been analyzed already.
-    fn member(
+    fn analyze_segment(
         &mut self,
-        member: &ScannedSegment,
+        scanned: &ScannedSegment,
         newer: Option<&ScannedSegment>,
         logs: &mut GroupAnalyses,
     ) {
-        if let Some(tally) = &member.scan {
+        if let Some(scan) = &scanned.scan {
             let is_closed = |finding: &Finding| {
                 // A corrupt header is harmless if the segment is indexed and all of the batch's
                 // entries have been refilled.
-                let hidden = member.indexed && finding.code == Code::W201;
+                let hidden = scanned.indexed && finding.code == Code::W201;
                 let log = logs.get(finding.numbers.first().unwrap_or(&0));
                 let all = finding.indexes.filter(|_| hidden).zip(log);
                 all.is_some_and(|((a, b), log)| (a..=b).all(|i| log.refilled.contains(&i)))
             };
-            let whose = self.gap_attribution(member, tally, newer);
-            let found = tally.findings.list.iter().cloned().map(|finding| {
-                let finding = self.attribute_gap(member, finding, (&whose, logs));
+            let attribution = self.gap_attribution(scanned, scan, newer);
+            let found = scan.findings.list.iter().cloned().map(|finding| {
+                let finding = self.attribute_gap(scanned, finding, (&attribution, logs));
                 if is_closed(&finding) { finding.into_obsolete() } else { finding }
             });
             let found: Vec<Finding> = found.collect();
             self.report.findings.extend(found);
-            self.report.omitted += tally.findings.omitted;
-            self.end_of(member, tally, newer);
+            self.report.omitted += scan.findings.omitted;
+            self.check_last_seq(scanned, scan, newer);
         }
-        for (&number, brought) in &member.logs {
+        for (&number, contribution) in &scanned.logs {
             let log = logs.get_mut(&number);
             if let Some(log) = &log {
                 if log.corruption.is_none() {
-                    self.entries_end(member, newer, (number, brought));
+                    self.check_entries_end(scanned, newer, (number, contribution));
                 }
-                for (id, finding) in &brought.bad {
+                for (id, finding) in &contribution.bad {
                     let finding = finding.clone();
-                    self.find(if log.is_obsolete(id) { finding.into_obsolete() } else { finding });
+                    self.push(if log.is_obsolete(id) { finding.into_obsolete() } else { finding });
                 }
             } else {
-                let dead = brought.bad.iter().map(|(_, finding)| finding.clone().into_obsolete());
+                let dead =
+                    contribution.bad.iter().map(|(_, finding)| finding.clone().into_obsolete());
                 self.report.findings.extend(dead);
             }
             if let Some(log) = log {
-                log.apply_segment(brought);
+                log.apply_segment(contribution);
             }
         }
     }
 
     /// Derives each group's state from the newest segment, and checks that segment's tail.
-    fn top(&mut self, top: &ScannedSegment) -> GroupAnalyses {
+    fn analyze_newest(&mut self, top: &ScannedSegment) -> GroupAnalyses {
         let log_id = top.header.log_id;
         let unknown = |number| {
             let log_id = Some(log_id.of_group(number));
@@ -152,53 +155,54 @@ impl Analyzer<'_> {
                 ..GroupAnalysis::default()
             }
         };
-        let Some(tally) = &top.scan else { return GroupAnalyses::from([(0, unknown(0))]) };
-        let others = tally.hard_states.others.iter();
+        let Some(scan) = &top.scan else { return GroupAnalyses::from([(0, unknown(0))]) };
+        let others = scan.hard_states.others.iter();
         let all = others.map(|(&number, other)| {
-            let judged = GroupAnalysis { key: Some(other.created.key), ..unknown(number) };
-            (number, (judged, &other.hard_state, LogState::new(other.created.first)))
+            let analysis = GroupAnalysis { key: Some(other.created.key), ..unknown(number) };
+            (number, (analysis, &other.hard_state, LogState::new(other.created.first)))
         });
-        let own = (0, (unknown(0), &tally.hard_states.group0, LogState::default()));
-        let all = [own].into_iter().chain(all);
+        let group0 = (0, (unknown(0), &scan.hard_states.group0, LogState::default()));
+        let all = [group0].into_iter().chain(all);
         if top.header.id != self.headers.newest {
             // The newest segment is unreadable, and the state in this older one is out of date.
-            return all.map(|(number, (judged, ..))| (number, judged)).collect();
+            return all.map(|(number, (analysis, ..))| (number, analysis)).collect();
         }
         let path = segment_path(self.fs, top.header.id);
-        let torn = tally.ending.filter(|ending| ending.verdict == Verdict::Unproven);
+        let torn = scan.ending.filter(|ending| ending.verdict == Verdict::Unproven);
         if let Some(ending) = torn {
-            self.torn(top, ending);
+            self.report_unproven_tail(top, ending);
         }
-        let judged = |(number, (mut judged, promises, begun)): (
+        let analysis = |(number, (mut analysis, hard_state, begun)): (
             GroupNumber,
             (GroupAnalysis, &GroupHardState, _),
         )| {
-            let log = tally.logs.get(&number);
+            let log = scan.logs.get(&number);
             let mut state = log.map_or(begun, |log| log.current.clone());
-            promises.copy_to(&mut state);
+            hard_state.copy_to(&mut state);
             if torn.is_some() && !self.live {
                 state.mark_tail_lost();
             }
             // Keep only corruption recorded by an earlier open. This pass reports new damage.
-            let harm = tally.corrupt_groups.get(&number).copied();
-            judged.corruption = harm.filter(|harm| harm.segment != top.header.id);
+            let corruption = scan.corrupt_groups.get(&number).copied();
+            analysis.corruption =
+                corruption.filter(|corruption| corruption.segment != top.header.id);
             // A group known only from batch headers after the end of valid data is empty.
             let known =
-                log.map_or(number > 0 && !tally.may_hide_groups, |log| log.initial.is_some());
-            judged.summary = summary(&state, known, judged.summary.log_id);
-            if known && judged.corruption.is_none() && log.is_none_or(|log| !log.lost) {
-                self.meaning(number, &state, &path);
+                log.map_or(number > 0 && !scan.may_hide_groups, |log| log.initial.is_some());
+            analysis.summary = summary(&state, known, analysis.summary.log_id);
+            if known && analysis.corruption.is_none() && log.is_none_or(|log| !log.lost) {
+                self.check_consistency(number, &state, &path);
             }
-            (number, judged)
+            (number, analysis)
         };
-        all.map(judged).collect()
+        all.map(analysis).collect()
     }
 
     /// Reports an unproven tail: bytes after the last valid batch that may or may not have been
     /// durable.
-    fn torn(&mut self, top: &ScannedSegment, ending: WalkEnd) {
+    fn report_unproven_tail(&mut self, top: &ScannedSegment, ending: WalkEnd) {
         let severity = if self.live { Severity::Note } else { Severity::Warning };
-        let mut says = match ending.later_header_count {
+        let mut detail = match ending.later_header_count {
             _ if self.live => "the running process may be in the middle of a write".to_owned(),
             0 if top.header.recycled => {
                 "the segment is recycled and stale data follows its last batch; no record \
@@ -206,107 +210,117 @@ impl Analyzer<'_> {
                     .to_owned()
             }
             0 => "no later record shows that it was durable".to_owned(),
-            n => format!("no later record shows that it was durable; valid batch headers after it: {n}"),
+            n => format!(
+                "no later record shows that it was durable; valid batch headers after it: {n}"
+            ),
         };
         let path = segment_path(self.fs, top.header.id);
         // A live writer may have extended the file since its length was read.
         match ending.length.warning().filter(|_| !self.live) {
             Some(warning) if ending.length == LengthVerdict::Truncated => {
-                self.find(
+                self.push(
                     Finding::new(Code::W107, severity, &path)
                         .at(ending.valid_end, 0)
                         .with_detail(warning),
                 );
             }
-            Some(warning) => says = format!("{says}; {warning}"),
+            Some(warning) => detail = format!("{detail}; {warning}"),
             None => {}
         }
         let finding = Finding::new(Code::W101, severity, path)
             .at(ending.valid_end, ending.dropped)
             .with_verdict(ending.verdict, ending.evidence)
-            .with_detail(says);
-        self.find(finding);
+            .with_detail(detail);
+        self.push(finding);
     }
 
     /// Checks that the commit index, term and snapshot mark are consistent with the entries.
-    fn meaning(&mut self, number: GroupNumber, state: &LogState, path: &Path) {
+    fn check_consistency(&mut self, number: GroupNumber, state: &LogState, path: &Path) {
         let hs = state.hard_state;
         let finding = |code| Finding::new(code, Severity::Error, path).for_group(number);
         if hs.commit > 0 && hs.commit >= state.next {
-            let says = format!("the commit index is {} but the log ends before entry {}", hs.commit, state.next);
-            self.find(finding(Code::W403).with_detail(says));
+            let detail = format!(
+                "the commit index is {} but the log ends before entry {}",
+                hs.commit, state.next
+            );
+            self.push(finding(Code::W403).with_detail(detail));
         }
         // A term of 0 means that the embedder keeps its hard state elsewhere.
         if let Some(last) = state.last_id().filter(|last| hs.term > 0 && last.term > hs.term) {
-            let says = format!("the hard state has term {} but entry {} has term {}", hs.term, last.index, last.term);
+            let detail = format!(
+                "the hard state has term {} but entry {} has term {}",
+                hs.term, last.index, last.term
+            );
             let indexes = Some((last.index, last.index));
-            self.find(finding(Code::W404).entries(indexes, Some(last.term)).with_detail(says));
+            self.push(finding(Code::W404).entries(indexes, Some(last.term)).with_detail(detail));
         }
         if let Some(mark) = state.mark
             && mark.id.index.saturating_add(1) < state.first
         {
-            let says = format!(
+            let detail = format!(
                 "the marked snapshot ends at entry {} but the log starts at {}",
                 mark.id.index, state.first
             );
             let indexes = Some((mark.id.index + 1, state.first - 1));
-            self.find(finding(Code::W504).entries(indexes, None).with_detail(says));
+            self.push(finding(Code::W504).entries(indexes, None).with_detail(detail));
         }
     }
 
     /// Checks that a sealed segment ends with the sequence number that its successor records.
-    fn end_of(
+    fn check_last_seq(
         &mut self,
-        member: &ScannedSegment,
-        tally: &SegmentScan,
+        scanned: &ScannedSegment,
+        scan: &SegmentScan,
         newer: Option<&ScannedSegment>,
     ) {
-        let Some((sealed, ending)) = member.sealed.zip(tally.ending).filter(|_| newer.is_some())
+        let Some((sealed, ending)) = scanned.sealed.zip(scan.ending).filter(|_| newer.is_some())
         else {
             return;
         };
-        if tally.findings.list.iter().all(|f| f.severity < Severity::Error)
+        if scan.findings.list.iter().all(|f| f.severity < Severity::Error)
             && ending.seq != sealed.last_seq
         {
-            let says = format!(
+            let detail = format!(
                 "the last batch has sequence {} but the next segment records {}",
                 ending.seq, sealed.last_seq
             );
-            let path = segment_path(self.fs, member.header.id);
-            self.find(
+            let path = segment_path(self.fs, scanned.header.id);
+            self.push(
                 Finding::new(Code::W205, Severity::Error, path)
                     .at(ending.valid_end, 0)
-                    .with_detail(says),
+                    .with_detail(detail),
             );
         }
     }
 
     /// Checks that a group's entries in a scanned segment end where the next segment's begin.
-    fn entries_end(
+    fn check_entries_end(
         &mut self,
-        member: &ScannedSegment,
+        scanned: &ScannedSegment,
         newer: Option<&ScannedSegment>,
-        (number, brought): (GroupNumber, &Contribution),
+        (number, contribution): (GroupNumber, &Contribution),
     ) {
         // A multi-group index file does not record the index ranges at the start of its segment.
         let states = newer.filter(|newer| newer.scan.is_some() || !newer.header.groups);
         let begins = states.and_then(|newer| newer.logs.get(&number)?.initial_range);
         let next = begins.map(|(_, next)| next);
-        if member.scan.is_none() {
+        if scanned.scan.is_none() {
             return;
         }
-        if member.sealed.is_none() {
-            self.name_missing(newer, (number, brought), next);
+        if scanned.sealed.is_none() {
+            self.name_missing(newer, (number, contribution), next);
         } else if let Some((ended, next)) =
-            brought.next.zip(next).filter(|(ended, next)| ended != next)
+            contribution.next.zip(next).filter(|(ended, next)| ended != next)
             // A repair starts its segment with an empty log if all older entries were trimmed.
             && !(ended < next && begins == Some((next, next)))
         {
-            let says =
+            let detail =
                 format!("the entries end before {ended} but the next segment continues at {next}");
-            let path = segment_path(self.fs, member.header.id);
-            self.find(
-                Finding::new(Code::W401, Severity::Error, path).for_group(number).with_detail(says),
+            let path = segment_path(self.fs, scanned.header.id);
+            self.push(
+                Finding::new(Code::W401, Severity::Error, path)
+                    .for_group(number)
+                    .with_detail(detail),
             );
         }
     }
@@ -316,11 +330,11 @@ impl Analyzer<'_> {
     fn name_missing(
         &mut self,
         newer: Option<&ScannedSegment>,
-        (number, brought): (GroupNumber, &Contribution),
+        (number, contribution): (GroupNumber, &Contribution),
         next: Option<Index>,
     ) {
         let Some(named) = newer.and_then(|newer| newer.header.predecessor) else { return };
-        let from = brought.known_end();
+        let from = contribution.known_end();
         let Some(last) = next.and_then(|next| next.checked_sub(1)).filter(|last| from <= *last)
         else {
             return;
@@ -331,27 +345,27 @@ impl Analyzer<'_> {
     }
 
     /// Builds the segment rows, and records where each group's live entries are stored.
-    fn count(
+    fn locate_entries(
         &self,
-        members: &[ScannedSegment],
+        segments: &[ScannedSegment],
         asked: GroupNumber,
         logs: &mut GroupAnalyses,
     ) -> Vec<SegmentReport> {
-        let mut rows = self.rows(members, asked);
+        let mut rows = self.rows(segments, asked);
         for (&number, log) in logs {
-            let all = members.iter().map(|member| member.logs.get(&number));
-            let places = live_ranges(all, log.summary.window.unwrap_or((0, Index::MAX)));
-            log.set_live_ranges(&places, |place| members[place.segment_pos].header.id);
+            let all = segments.iter().map(|scanned| scanned.logs.get(&number));
+            let ranges = live_ranges(all, log.summary.window.unwrap_or((0, Index::MAX)));
+            log.set_live_ranges(&ranges, |range| segments[range.segment_pos].header.id);
             let mut last = None;
-            for LiveRange { segment_pos: member, first, next, .. } in &places {
-                let id = members[*member].header.id;
+            for LiveRange { segment_pos, first, next, .. } in &ranges {
+                let id = segments[*segment_pos].header.id;
                 let Ok(at) = rows.binary_search_by_key(&id, |row| row.id) else { continue };
                 let (row, end) = (&mut rows[at], next - 1);
                 if number == asked {
                     let live = row.live.map_or((*first, end), |(a, b)| (a.min(*first), b.max(end)));
                     row.live = Some(live);
                 }
-                row.needed.0 += usize::from(last.replace(member) != Some(member));
+                row.needed.0 += usize::from(last.replace(segment_pos) != Some(segment_pos));
                 row.needed.1 = row.needed.1.saturating_add(next - first);
             }
         }
@@ -360,7 +374,7 @@ impl Analyzer<'_> {
 
     /// Reports live entries that no segment holds. If an error already explains their loss, they
     /// are attributed to it instead.
-    fn nowhere(&mut self, number: GroupNumber, indexes: (Index, Index)) {
+    fn report_missing_entries(&mut self, number: GroupNumber, indexes: (Index, Index)) {
         let errors = || self.report.findings.iter().filter(|f| f.severity == Severity::Error);
         if errors().any(|finding| finding.numbers.contains(&number)) {
             return;
@@ -371,27 +385,28 @@ impl Analyzer<'_> {
         }
         let path = segment_path(self.fs, self.headers.newest);
         let finding = Finding::new(Code::W401, Severity::Error, path).for_group(number);
-        self.find(finding.entries(Some(indexes), None).with_detail("no segment holds them"));
+        self.push(finding.entries(Some(indexes), None).with_detail("no segment holds them"));
     }
 
     /// Reports header problems, obsolete segments, temporary files and irregular files.
-    fn names(&mut self, members: &[ScannedSegment]) {
-        let chain: BTreeSet<SegmentId> = members.iter().map(|m| m.header.id).collect();
+    fn check_files(&mut self, segments: &[ScannedSegment]) {
+        let chain: BTreeSet<SegmentId> = segments.iter().map(|m| m.header.id).collect();
         let newest = chain.last().copied().unwrap_or(0);
         let leftover = if self.live { Severity::Note } else { Severity::Warning };
         self.report.troubles.extend(self.headers.troubles.iter().cloned());
         for (id, finding) in &self.headers.findings {
-            let needed =
-                chain.contains(id) || members.iter().any(|m| names(m, *id)) || *id > newest;
+            let needed = chain.contains(id)
+                || segments.iter().any(|m| has_predecessor(m, *id))
+                || *id > newest;
             let mut finding = finding.clone();
             if !needed {
                 finding = Finding { code: Code::W103, severity: leftover, ..finding };
             }
-            self.find(finding);
+            self.push(finding);
         }
         let root = self.fs.root().to_path_buf();
-        let mut left = |name: String, says: &str| {
-            let finding = Finding::new(Code::W103, leftover, root.join(name)).with_detail(says);
+        let mut left = |name: String, detail: &str| {
+            let finding = Finding::new(Code::W103, leftover, root.join(name)).with_detail(detail);
             self.report.findings.push(finding);
         };
         for id in self.headers.valid.keys().filter(|id| !chain.contains(id)) {
@@ -399,7 +414,8 @@ impl Analyzer<'_> {
         }
         // The index file of a missing but needed segment is evidence, not an obsolete file.
         let alone = |id: &&SegmentId| {
-            !self.inventory.segments.contains_key(id) && !members.iter().any(|m| names(m, **id))
+            !self.inventory.segments.contains_key(id)
+                && !segments.iter().any(|m| has_predecessor(m, **id))
         };
         for id in self.inventory.indexes.keys().filter(alone) {
             left(index_name(*id), "an index file without its segment");
@@ -411,14 +427,14 @@ impl Analyzer<'_> {
         }
         for finding in &mut self.report.findings {
             // It is normal for a writer to keep a preallocated segment and to leave it on exit.
-            if finding.file_name().starts_with(SPARE) && finding.code == Code::W103 {
+            if finding.file_name().starts_with(PREALLOCATED_PREFIX) && finding.code == Code::W103 {
                 finding.severity = Severity::Note;
                 finding.detail = "preallocated for the next segment".to_owned();
             }
         }
         if self.inventory.segments.is_empty() {
-            let says = "the directory has log files but no segment";
-            self.find(Finding::new(Code::W301, Severity::Error, root.clone()).with_detail(says));
+            let detail = "the directory has log files but no segment";
+            self.push(Finding::new(Code::W301, Severity::Error, root.clone()).with_detail(detail));
         }
         for name in &self.inventory.irregular {
             let file = root.join(name);
@@ -429,18 +445,18 @@ impl Analyzer<'_> {
 
     /// Builds a row for each segment, without the live ranges. The counts describe the group
     /// `asked` or, if no group of a multi-group store was selected, all groups.
-    fn rows(&self, members: &[ScannedSegment], asked: GroupNumber) -> Vec<SegmentReport> {
+    fn rows(&self, segments: &[ScannedSegment], asked: GroupNumber) -> Vec<SegmentReport> {
         let of_all = self.has_many() && self.group.is_none();
         let row = |(&id, &len): (&SegmentId, &u64)| {
             let header = self.headers.valid.get(&id).map(|(header, _)| header);
-            let at = members.iter().position(|member| member.header.id == id);
-            let member = at.map(|at| &members[at]);
-            let log = member.and_then(|member| member.logs.get(&asked));
-            let tally = member.and_then(|member| member.scan.as_ref());
-            let ended = tally.and_then(|tally| tally.ending).map(|ending| ending.valid_end);
-            let sealed = member.and_then(|member| member.sealed).map(|sealed| sealed.sealed_len);
-            let contents = tally.zip(member).map(|(tally, member)| {
-                let all = || member.logs.values().map(|log| log.contents);
+            let at = segments.iter().position(|scanned| scanned.header.id == id);
+            let scanned = at.map(|at| &segments[at]);
+            let log = scanned.and_then(|scanned| scanned.logs.get(&asked));
+            let scan = scanned.and_then(|scanned| scanned.scan.as_ref());
+            let ended = scan.and_then(|scan| scan.ending).map(|ending| ending.valid_end);
+            let sealed = scanned.and_then(|scanned| scanned.sealed).map(|sealed| sealed.sealed_len);
+            let contents = scan.zip(scanned).map(|(scan, scanned)| {
+                let all = || scanned.logs.values().map(|log| log.contents);
                 let counted = if of_all {
                     let (entries, bytes) =
                         (all().map(|c| c.entries).sum(), all().map(|c| c.bytes).sum());
@@ -448,7 +464,7 @@ impl Analyzer<'_> {
                 } else {
                     log.map_or_else(Contents::default, |log| log.contents)
                 };
-                Contents { batches: tally.batches, markers: tally.markers, ..counted }
+                Contents { batches: scan.batches, markers: scan.markers, ..counted }
             });
             SegmentReport {
                 id,
@@ -465,9 +481,9 @@ impl Analyzer<'_> {
                 begins: log.and_then(|log| log.initial_range).map(|(_, next)| next),
                 live: None,
                 contents,
-                indexed: member.is_some_and(|member| member.indexed),
+                indexed: scanned.is_some_and(|scanned| scanned.indexed),
                 needed: (0, 0),
-                last_seq: member.and_then(|member| member.sealed).map(|sealed| sealed.last_seq),
+                last_seq: scanned.and_then(|scanned| scanned.sealed).map(|sealed| sealed.last_seq),
             }
         };
         self.inventory.segments.iter().map(row).collect()
@@ -519,6 +535,6 @@ fn is_of_file(finding: &Finding) -> bool {
 }
 
 /// Returns whether the segment's header names `id` as its predecessor.
-fn names(member: &ScannedSegment, id: SegmentId) -> bool {
-    member.header.predecessor.is_some_and(|named| named.id == id)
+fn has_predecessor(scanned: &ScannedSegment, id: SegmentId) -> bool {
+    scanned.header.predecessor.is_some_and(|named| named.id == id)
 }

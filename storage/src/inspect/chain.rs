@@ -101,8 +101,8 @@ impl<'a> ChainScan<'a> {
         (quick, threads): (bool, usize),
         read: &mut dyn FnMut(&Path, u64),
     ) -> Self {
-        let (members, findings, troubles) = (Vec::new(), Vec::new(), Vec::new());
-        let mut chain = Self { fs, headers, segments: members, findings, troubles };
+        let (segments, findings, troubles) = (Vec::new(), Vec::new(), Vec::new());
+        let mut chain = Self { fs, headers, segments, findings, troubles };
         let jobs = headers.expected();
         let threads = if quick { 1 } else { threads };
         with_prefetch(fs, (&jobs, quick), threads, |ahead| chain.follow(ahead, read));
@@ -115,22 +115,22 @@ impl<'a> ChainScan<'a> {
         read: &mut dyn FnMut(&Path, u64),
     ) {
         let mut next = self.headers.valid.keys().next_back().map(|&top| (top, None));
-        let mut reaches = None;
+        let mut extent = None;
         while let Some((id, sealed)) = next.take() {
             let Some(&(header, len)) = self.headers.valid.get(&id) else { return };
             let got = ahead(ScanJob { header, sealed });
             self.findings.extend(got.finding);
             self.troubles.extend(got.trouble);
-            let member = got.segment;
-            self.check_index(&member);
+            let scanned = got.segment;
+            self.check_index(&scanned);
             read(&segment_path(self.fs, id), len);
-            let reaches = reaches.get_or_insert_with(|| ChainExtent::of(&member));
-            if reaches.beyond(&member)
+            let extent = extent.get_or_insert_with(|| ChainExtent::of(&scanned));
+            if extent.beyond(&scanned)
                 && let Some(predecessor) = header.predecessor
             {
-                next = self.older(&header, predecessor, &member);
+                next = self.older(&header, predecessor, &scanned);
             }
-            self.segments.push(member);
+            self.segments.push(scanned);
         }
     }
 
@@ -149,14 +149,15 @@ impl<'a> ChainScan<'a> {
         let older = self.headers.valid.range(..header.id);
         let same =
             |(_, (found, _)): &(&SegmentId, &(SegmentHeader, u64))| found.log_id == header.log_id;
-        let stand_in = older.rev().find(same).map(|(&id, _)| (id, None));
+        let fallback = older.rev().find(same).map(|(&id, _)| (id, None));
         let Some(&(found, len)) = self.headers.valid.get(&named.id) else {
             let known = self.headers.findings.contains_key(&named.id)
                 || self.headers.troubles.iter().any(|trouble| trouble.concerns(&path));
             if !known {
-                let own = newer.group0().filter(|_| !header.groups);
-                let last =
-                    own.and_then(|own| own.initial_range).and_then(|(_, next)| next.checked_sub(1));
+                let group0 = newer.group0().filter(|_| !header.groups);
+                let last = group0
+                    .and_then(|group0| group0.initial_range)
+                    .and_then(|(_, next)| next.checked_sub(1));
                 let finding = Finding::new(Code::W301, Severity::Error, path).with_detail(format!(
                     "segment {} names it as its predecessor and needs it{}",
                     header.id,
@@ -164,52 +165,53 @@ impl<'a> ChainScan<'a> {
                 ));
                 self.findings.push(finding);
             }
-            return stand_in;
+            return fallback;
         };
         if found.log_id != header.log_id {
-            let says = format!("found log {}, expected {}", found.log_id, header.log_id);
-            self.findings.push(Finding::new(Code::W303, Severity::Error, path).with_detail(says));
-            return stand_in;
+            let detail = format!("found log {}, expected {}", found.log_id, header.log_id);
+            self.findings.push(Finding::new(Code::W303, Severity::Error, path).with_detail(detail));
+            return fallback;
         }
         if found.salt != named.salt || named.id >= header.id {
-            let says = format!("not the file that segment {} names as its predecessor", header.id);
-            self.findings.push(Finding::new(Code::W302, Severity::Error, path).with_detail(says));
-            return stand_in.filter(|_| named.id < header.id);
+            let detail =
+                format!("not the file that segment {} names as its predecessor", header.id);
+            self.findings.push(Finding::new(Code::W302, Severity::Error, path).with_detail(detail));
+            return fallback.filter(|_| named.id < header.id);
         }
         if len < named.sealed_len {
-            let says = format!(
+            let detail = format!(
                 "the file has {len} bytes, but segment {} records that {} were durable",
                 header.id, named.sealed_len
             );
             let finding = Finding::new(Code::W302, Severity::Error, path);
-            self.findings.push(finding.at(len, named.sealed_len - len).with_detail(says));
+            self.findings.push(finding.at(len, named.sealed_len - len).with_detail(detail));
         }
         Some((named.id, Some(named)))
     }
 
-    /// Checks a segment's index file. Problems are warnings, because an open rebuilds the file.
-    fn check_index(&mut self, member: &ScannedSegment) {
-        let id = member.header.id;
+    /// Checks a segment's index file. A missing or corrupt one is rebuilt by the next open.
+    fn check_index(&mut self, scanned: &ScannedSegment) {
+        let id = scanned.header.id;
         let path = self.fs.root().join(index_name(id));
         let there = self.fs.open(Dir::Root, &index_name(id), Access::Read).is_ok();
-        let says = match (member.sealed.is_some(), member.indexed, there) {
+        let detail = match (scanned.sealed.is_some(), scanned.indexed, there) {
             (true, true, _) | (false, _, false) => return,
-            (true, false, true) if says_damaged(self.fs, member) => return,
+            (true, false, true) if is_flagged_damaged(self.fs, scanned) => return,
             (true, false, true) => "it is corrupt or describes another segment",
             (true, false, false) => "it is missing",
             (false, ..) if id != self.headers.newest => return,
-            (false, _, true) => return self.check_sealed_top(member, &path),
+            (false, _, true) => return self.check_sealed_top(scanned, &path),
         };
         let finding = Finding::new(Code::W104, Severity::Warning, path)
-            .with_detail(format!("{says}: the next open rebuilds it from the segment"));
+            .with_detail(format!("{detail}: the next open rebuilds it from the segment"));
         self.findings.push(finding);
     }
 
     /// Checks an index file of the newest segment. Only sealed segments have one, so a matching
     /// index file shows that the successor is missing.
-    fn check_sealed_top(&mut self, member: &ScannedSegment, path: &Path) {
-        let id = member.header.id;
-        let finding = if indexed_end(self.fs, &member.header).is_some() {
+    fn check_sealed_top(&mut self, scanned: &ScannedSegment, path: &Path) {
+        let id = scanned.header.id;
+        let finding = if indexed_end(self.fs, &scanned.header).is_some() {
             let successor = segment_path(self.fs, id.saturating_add(1));
             Finding::new(Code::W301, Severity::Error, successor).with_detail(format!(
                 "the index file {} shows that segment {id} was sealed, so a newer one existed",
@@ -224,10 +226,10 @@ impl<'a> ChainScan<'a> {
 }
 
 /// Returns whether the index file flags its segment as damaged, which forces a full scan.
-fn says_damaged(fs: &dyn Fs, member: &ScannedSegment) -> bool {
-    let sealed = member.sealed.map(|sealed| (sealed.sealed_len, sealed.last_seq));
-    let identity = sealed.map(|sealed| SegmentIdentity::of(&member.header, sealed).damaged());
-    identity.is_some() && identity_of(fs, &member.header) == identity
+fn is_flagged_damaged(fs: &dyn Fs, scanned: &ScannedSegment) -> bool {
+    let sealed = scanned.sealed.map(|sealed| (sealed.sealed_len, sealed.last_seq));
+    let identity = sealed.map(|sealed| SegmentIdentity::of(&scanned.header, sealed).damaged());
+    identity.is_some() && identity_of(fs, &scanned.header) == identity
 }
 
 /// Returns the sealed length and last sequence number from the segment's index file. If no
@@ -251,22 +253,25 @@ enum ChainExtent {
 
 impl ChainExtent {
     fn of(top: &ScannedSegment) -> Self {
-        let tally = top.scan.as_ref();
+        let scan = top.scan.as_ref();
         if top.header.groups {
-            return Self::Segment(tally.map_or(0, |tally| tally.hard_states.shared.oldest_segment));
+            return Self::Segment(scan.map_or(0, |scan| scan.hard_states.shared.oldest_segment));
         }
-        let own = tally.and_then(|tally| tally.logs.get(&0)).filter(|own| own.initial.is_some());
-        Self::Entry(own.map(|own| own.current.first))
+        let group0 =
+            scan.and_then(|scan| scan.logs.get(&0)).filter(|group0| group0.initial.is_some());
+        Self::Entry(group0.map(|group0| group0.current.first))
     }
 
     /// Returns whether the chain includes a segment older than this one.
-    fn beyond(self, member: &ScannedSegment) -> bool {
-        let own = member.group0();
-        match (self, own.and_then(Contribution::older_end)) {
-            (Self::Segment(oldest), _) => member.header.id > oldest,
-            (Self::Entry(Some(first)), Some(older)) => {
-                retention::needs_older(older, first, own.and_then(|own| own.lowest_truncation))
-            }
+    fn beyond(self, scanned: &ScannedSegment) -> bool {
+        let group0 = scanned.group0();
+        match (self, group0.and_then(Contribution::older_end)) {
+            (Self::Segment(oldest), _) => scanned.header.id > oldest,
+            (Self::Entry(Some(first)), Some(older)) => retention::needs_older(
+                older,
+                first,
+                group0.and_then(|group0| group0.lowest_truncation),
+            ),
             (Self::Entry(_), _) => true,
         }
     }

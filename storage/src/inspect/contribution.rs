@@ -46,8 +46,8 @@ impl Contribution {
 
     /// Returns whether the segment changed none of the group's entries.
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { lowest_truncation: cut, refills, rewritten: carried, contents, bad, .. } = self;
-        let nothing = refills.is_empty() && carried.is_empty() && bad.is_empty();
+        let Self { lowest_truncation: cut, refills, rewritten, contents, bad, .. } = self;
+        let nothing = refills.is_empty() && rewritten.is_empty() && bad.is_empty();
         nothing && cut.is_none() && contents.entries == 0
     }
 
@@ -92,66 +92,60 @@ pub(crate) fn live_ranges<'a>(
     // `clip` is the lowest index that a newer segment truncated. `begins` is the index at which the
     // next newer segment starts, and so where this segment's entries end.
     let (mut clip, mut begins) = (next, None);
-    for (member, brought) in all.enumerate() {
-        let Some(brought) = brought else { continue };
-        for &RewrittenRun { first: id, next, offset, bytes } in &brought.rewritten {
+    for (segment_pos, contribution) in all.enumerate() {
+        let Some(contribution) = contribution else { continue };
+        for &RewrittenRun { first: id, next, offset, bytes } in &contribution.rewritten {
             let (low, high) = (id.index.max(first), next.min(clip));
-            let carried = Some(u64::from(offset));
+            let rewritten = Some(u64::from(offset));
             put(
                 &mut taken,
-                LiveRange {
-                    segment_pos: member,
-                    rewritten: carried,
-                    first: low,
-                    next: high,
-                    bytes: bytes.into(),
-                },
+                LiveRange { segment_pos, rewritten, first: low, next: high, bytes: bytes.into() },
             );
         }
-        let ends = begins.or(brought.next).unwrap_or(next);
-        if let Some(low) = brought.low() {
+        let ends = begins.or(contribution.next).unwrap_or(next);
+        if let Some(low) = contribution.low() {
             let (low, high) = (low.max(first), ends.min(clip));
-            let bytes = brought.bytes_of(high.saturating_sub(low));
+            let bytes = contribution.bytes_of(high.saturating_sub(low));
             put(
                 &mut taken,
-                LiveRange { segment_pos: member, rewritten: None, first: low, next: high, bytes },
+                LiveRange { segment_pos, rewritten: None, first: low, next: high, bytes },
             );
         }
-        begins = brought.initial_range.map(|(_, next)| next);
-        clip = clip.min(brought.lowest_truncation.unwrap_or(Index::MAX));
+        begins = contribution.initial_range.map(|(_, next)| next);
+        clip = clip.min(contribution.lowest_truncation.unwrap_or(Index::MAX));
     }
     taken.into_values().collect()
 }
 
 /// Inserts the parts of a range that no newer segment already covers.
-fn put(taken: &mut BTreeMap<Index, LiveRange>, place: LiveRange) {
-    let (mut from, all) = (place.first, place.next.saturating_sub(place.first).max(1));
-    while from < place.next {
+fn put(taken: &mut BTreeMap<Index, LiveRange>, range: LiveRange) {
+    let (mut from, all) = (range.first, range.next.saturating_sub(range.first).max(1));
+    while from < range.next {
         let before = taken.range(..=from).next_back().map_or(0, |(_, newer)| newer.next);
         if before > from {
             from = before;
             continue;
         }
-        let behind = taken.range(from..).next().map_or(place.next, |(&begins, _)| begins);
-        let next = behind.min(place.next);
-        let bytes = u128::from(place.bytes) * u128::from(next - from) / u128::from(all);
+        let following = taken.range(from..).next().map_or(range.next, |(&begins, _)| begins);
+        let next = following.min(range.next);
+        let bytes = u128::from(range.bytes) * u128::from(next - from) / u128::from(all);
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        taken.insert(from, LiveRange { first: from, next, bytes, ..place });
+        taken.insert(from, LiveRange { first: from, next, bytes, ..range });
         from = next;
     }
 }
 
 /// Returns the first and last index of the first gap that the ranges leave in `first..next`.
 pub(crate) fn first_missing_range(
-    places: &[LiveRange],
+    ranges: &[LiveRange],
     (first, next): (Index, Index),
 ) -> Option<(Index, Index)> {
     let mut at = first;
-    for place in places {
-        if place.first > at {
-            return Some((at, place.first - 1));
+    for range in ranges {
+        if range.first > at {
+            return Some((at, range.first - 1));
         }
-        at = place.next;
+        at = range.next;
     }
     (at < next).then(|| (at, next - 1))
 }
@@ -160,7 +154,7 @@ pub(crate) fn first_missing_range(
 mod tests {
     use super::*;
 
-    fn brought(begins: u64, next: u64, cut: Option<u64>) -> Contribution {
+    fn contribution(begins: u64, next: u64, cut: Option<u64>) -> Contribution {
         let contents = Contents { entries: 40, bytes: 400, ..Contents::default() };
         let begins = Some((1, begins));
         Contribution {
@@ -177,15 +171,15 @@ mod tests {
     }
 
     fn found(all: &[Contribution], window: (u64, u64)) -> Vec<(usize, bool, u64, u64)> {
-        let places = live_ranges(all.iter().map(Some), window);
-        places.iter().map(|p| (p.segment_pos, p.rewritten.is_some(), p.first, p.next)).collect()
+        let ranges = live_ranges(all.iter().map(Some), window);
+        ranges.iter().map(|p| (p.segment_pos, p.rewritten.is_some(), p.first, p.next)).collect()
     }
 
     #[test]
-    fn the_newest_place_of_an_entry_counts() {
-        let mut newest = brought(91, 131, None);
+    fn the_newest_copy_of_an_entry_is_the_live_one() {
+        let mut newest = contribution(91, 131, None);
         newest.rewritten = vec![moved(1, 21), moved(50, 60)];
-        let all = [newest, brought(41, 91, None), brought(1, 41, None)];
+        let all = [newest, contribution(41, 91, None), contribution(1, 41, None)];
         let wanted = [
             (0, true, 5, 21),
             (2, false, 21, 41),
@@ -196,13 +190,13 @@ mod tests {
         ];
         assert_eq!(found(&all, (5, 131)), wanted);
         assert_eq!(found(&all[..2], (5, 131))[0], (0, true, 5, 21));
-        let places = live_ranges(all[..2].iter().map(Some), (5, 131));
-        assert_eq!(first_missing_range(&places, (5, 131)), Some((21, 40)));
+        let ranges = live_ranges(all[..2].iter().map(Some), (5, 131));
+        assert_eq!(first_missing_range(&ranges, (5, 131)), Some((21, 40)));
     }
 
     #[test]
-    fn what_was_truncated_is_nowhere_and_what_is_whole_has_no_hole() {
-        let all = [brought(91, 80, Some(70)), brought(41, 91, None)];
+    fn truncated_entries_are_excluded_and_only_real_gaps_are_missing() {
+        let all = [contribution(91, 80, Some(70)), contribution(41, 91, None)];
         assert_eq!(found(&all, (41, 80)), [(1, false, 41, 70), (0, false, 70, 80)]);
         assert_eq!(
             first_missing_range(&live_ranges(all.iter().map(Some), (41, 80)), (41, 80)),

@@ -35,8 +35,8 @@ use crate::{
 /// The maximum number of replicas in one comparison.
 pub const REPLICAS_MAX: usize = 16;
 /// The number of entries per channel message, and the capacity of each channel in messages.
-const PIECE: usize = 1024;
-const PIECES: usize = 4;
+const CHUNK_LEN: usize = 1024;
+const CHUNKS_MAX: usize = 4;
 
 /// One replica in a comparison.
 #[derive(Clone, Debug)]
@@ -139,7 +139,7 @@ pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> 
     thread::scope(|scope| {
         let (mut streams, mut readers) = (Vec::new(), Vec::new());
         for (fs, window) in all.iter().zip(&windows) {
-            let (to, from) = sync_channel(PIECES);
+            let (to, from) = sync_channel(CHUNKS_MAX);
             readers.push(scope.spawn(move || read(*fs, window, &to)));
             streams.push(from.into_iter().flatten().peekable());
         }
@@ -165,25 +165,25 @@ struct ComparedEntry {
 
 /// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
 fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
-    let (mut piece, mut missing) = (Vec::with_capacity(PIECE), 0_u64);
+    let (mut chunk, mut missing) = (Vec::with_capacity(CHUNK_LEN), 0_u64);
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             Live::Entry(entry) => {
                 let sum = Some((entry.payload.len() as u64, entry.crc));
-                piece.push(ComparedEntry { id: entry.id, sum });
+                chunk.push(ComparedEntry { id: entry.id, sum });
             }
             Live::Missing((first, last), _) => missing += last - first + 1,
         }
-        if piece.len() < PIECE {
+        if chunk.len() < CHUNK_LEN {
             return ControlFlow::Continue(());
         }
-        match to.send(std::mem::replace(&mut piece, Vec::with_capacity(PIECE))) {
+        match to.send(std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_LEN))) {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         }
     })?;
     // Sending fails only if the comparison has already ended.
-    let _ = to.send(piece);
+    let _ = to.send(chunk);
     Ok(missing)
 }
 
@@ -193,7 +193,7 @@ type EntryStream = Peekable<Flatten<mpsc::IntoIter<Vec<ComparedEntry>>>>;
 struct Comparison {
     replicas: Vec<Replica>,
     /// For each replica, whether it is undamaged.
-    whole: Vec<bool>,
+    undamaged: Vec<bool>,
     /// For each replica, the ids known without a payload: `prev` and the snapshot mark.
     extras: Vec<BTreeMap<Index, ComparedEntry>>,
     differences: BTreeMap<(usize, usize), Difference>,
@@ -214,10 +214,11 @@ impl Comparison {
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
             known.map(|id| (id.index, ComparedEntry { id, sum: None })).collect()
         });
-        let is_whole = |window: &Window| window.report().outcome().code() <= Outcome::Heals.code();
+        let is_undamaged =
+            |window: &Window| window.report().outcome().code() <= Outcome::Heals.code();
         Self {
             replicas: windows.iter().map(replica).collect(),
-            whole: windows.iter().map(is_whole).collect(),
+            undamaged: windows.iter().map(is_undamaged).collect(),
             extras: extras.collect(),
             differences: BTreeMap::new(),
             compared: 0,
@@ -268,15 +269,16 @@ impl Comparison {
     ) {
         let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
         let other_bytes = left.sum.zip(right.sum).is_some_and(|(left, right)| left != right);
-        let are_whole = self.whole[replicas.0] && self.whole[replicas.1];
+        let are_undamaged = self.undamaged[replicas.0] && self.undamaged[replicas.1];
         if same_id && !other_bytes {
-            if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_whole) {
+            if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
+            {
                 difference.breaks.get_or_insert(Broken::Behind(index));
             }
             return;
         }
         let commit = |at: usize| self.replicas[at].report.summary.hard_state.commit;
-        let committed = are_whole && index <= commit(replicas.0).min(commit(replicas.1));
+        let committed = are_undamaged && index <= commit(replicas.0).min(commit(replicas.1));
         let difference = self.differences.entry(replicas).or_insert(Difference {
             replicas,
             index,
@@ -294,7 +296,7 @@ impl Comparison {
     }
 
     fn report(self, all: &[&dyn Fs]) -> DiffReport {
-        let Self { replicas, whole, differences, compared, lowest, .. } = self;
+        let Self { replicas, undamaged, differences, compared, lowest, .. } = self;
         let differences: Vec<Difference> = differences.into_values().collect();
         let ends = replicas.iter().filter_map(|replica| replica.span).map(|(_, last)| last);
         let first_bad = differences.iter().map(|difference| difference.index).min();
@@ -307,7 +309,7 @@ impl Comparison {
         let findings = differences.iter().map(|difference| {
             let name = |at: usize| all[at].root().display().to_string();
             let (a, b) = difference.replicas;
-            finding(difference, whole[a] && whole[b], all[b].root().to_path_buf(), &name)
+            finding(difference, undamaged[a] && undamaged[b], all[b].root().to_path_buf(), &name)
         });
         let findings = findings.collect();
         DiffReport { replicas, common, compared, differences, findings }
@@ -317,7 +319,7 @@ impl Comparison {
 /// Converts a difference into a finding on the second replica of the pair.
 fn finding(
     difference: &Difference,
-    are_whole: bool,
+    are_undamaged: bool,
     file: PathBuf,
     name: &dyn Fn(usize) -> String,
 ) -> Finding {
@@ -326,8 +328,8 @@ fn finding(
     let code = if difference.committed { Code::W601 } else { Code::W602 };
     let severity = if difference.breaks.is_some() { Severity::Error } else { Severity::Note };
     let terms = format!("term {} in {}, term {} in {}", left.term, name(a), right.term, name(b));
-    let says = match difference.breaks {
-        None if are_whole => {
+    let detail = match difference.breaks {
+        None if are_undamaged => {
             format!("{terms}: not committed by both, so the next leader will resolve it")
         }
         None => format!("{terms}: one log is damaged, which may hide what replaced these entries"),
@@ -335,7 +337,7 @@ fn finding(
     };
     Finding::new(code, severity, file)
         .entries(Some((difference.index, difference.last)), Some(right.term))
-        .with_detail(says)
+        .with_detail(detail)
 }
 
 impl std::fmt::Display for Broken {
@@ -352,7 +354,10 @@ impl std::fmt::Display for Broken {
                  differ before it"
             ),
             Self::Committed(index) => {
-                write!(f, "State Machine Safety is broken: both logs record entry {index} as committed")
+                write!(
+                    f,
+                    "State Machine Safety is broken: both logs record entry {index} as committed"
+                )
             }
         }
     }

@@ -206,7 +206,7 @@ fn dump_to(
     }
     let whole_files: Vec<_> = report.findings.iter().filter(|f| is_of_file(f)).cloned().collect();
     let mut whole_files = whole_files.into_iter().peekable();
-    let (mut met, mut troubles) = (Vec::new(), Vec::new());
+    let (mut damage, mut troubles) = (Vec::new(), Vec::new());
     let mut flow = ControlFlow::Continue(());
     for segment in chosen(&report, &options) {
         while flow.is_continue()
@@ -219,13 +219,13 @@ fn dump_to(
         }
         let live = report.lock.may_be_live();
         let (options, id) = (&options, segment.id);
-        let mut show =
-            RowEmitter { options, group, segment: id, fs, each, findings: &mut met, live };
-        match show.segment(segment) {
+        let mut emitter =
+            RowEmitter { options, group, segment: id, fs, each, findings: &mut damage, live };
+        match emitter.segment(segment) {
             Ok((next, stopped)) => (flow, position) = (next, stopped),
             Err(e) => troubles.push(Trouble::new(segment.file.clone(), e)),
         }
-        met.truncate(KEPT_MAX);
+        damage.truncate(KEPT_MAX);
     }
     while flow.is_continue()
         && let Some(finding) = whole_files.next()
@@ -234,7 +234,7 @@ fn dump_to(
     }
     report.troubles.extend(troubles);
     let known = std::mem::take(&mut report.findings);
-    let new = met.into_iter().filter(|finding| !known.iter().any(|old| old.is_same(finding)));
+    let new = damage.into_iter().filter(|finding| !known.iter().any(|old| old.is_same(finding)));
     report.findings = new.collect();
     report.findings.extend(known);
     Ok((report, position.filter(|_| flow.is_continue())))
@@ -291,16 +291,16 @@ impl RowEmitter<'_, '_> {
             other => SegmentFile { last_seq: row.last_seq, ..other? },
         };
         let sealed = (row.role == Role::Sealed).then_some(row.end);
-        let frame = found.read_context(sealed);
+        let context = found.read_context(sealed);
         let mut flow = ControlFlow::Continue(());
-        let (ending, _) = found.walk(sealed, true, |met| {
-            flow = self.on_event((&found.path, &frame), met);
+        let (ending, _) = found.walk(sealed, true, |event| {
+            flow = self.on_event((&found.path, &context), event);
             flow
         })?;
         let stopped = ResumePoint { segment: row.id, offset: ending.valid_end, seq: ending.seq };
         if flow.is_continue() && ending.verdict == Verdict::Unproven {
             let severity = if self.live { Severity::Note } else { Severity::Warning };
-            let says = if found.header.recycled && ending.dropped == 0 {
+            let detail = if found.header.recycled && ending.dropped == 0 {
                 "the segment is recycled: stale data follows its last batch"
             } else {
                 "no later record shows that it was durable"
@@ -308,7 +308,7 @@ impl RowEmitter<'_, '_> {
             let finding = Finding::new(Code::W101, severity, found.path)
                 .at(ending.valid_end, ending.dropped)
                 .with_verdict(ending.verdict, ending.evidence)
-                .with_detail(says);
+                .with_detail(detail);
             return Ok((self.damage(finding), Some(stopped)));
         }
         Ok((flow, Some(stopped)))
@@ -321,40 +321,40 @@ impl RowEmitter<'_, '_> {
 
     fn on_event(
         &mut self,
-        (path, frame): (&Path, &ReadContext),
-        met: WalkEvent<'_>,
+        (path, context): (&Path, &ReadContext),
+        event: WalkEvent<'_>,
     ) -> ControlFlow<()> {
-        match met {
+        match event {
             WalkEvent::State(at, stated) => {
                 let row = stated.rows.into_iter().find(|row| row.number == self.group);
                 let Some(row) = row else { return ControlFlow::Continue(()) };
                 self.batch(at)?;
                 self.state(at, &row.state)
             }
-            WalkEvent::Batch(_, _, deeds) if !concerns(&deeds, self.group) => {
+            WalkEvent::Batch(_, _, group_changes) if !concerns(&group_changes, self.group) => {
                 ControlFlow::Continue(())
             }
             WalkEvent::Batch(at, bytes, _) => {
                 self.batch(at)?;
-                self.sections(frame, (at, bytes), &[])
+                self.sections(context, (at, bytes), &[])
             }
             WalkEvent::BadBody(BadBody {
                 at,
                 bytes,
                 payloads,
-                only_payloads_bad: is_known,
+                only_payloads_bad,
                 evidence,
                 ..
             }) => {
                 let ours = payloads.iter().filter(|payload| payload.number == self.group);
                 let bad: Vec<EntryId> =
-                    ours.filter(|_| is_known).map(|payload| payload.id).collect();
-                if is_known && bad.is_empty() && !payloads.is_empty() {
+                    ours.filter(|_| only_payloads_bad).map(|payload| payload.id).collect();
+                if only_payloads_bad && bad.is_empty() && !payloads.is_empty() {
                     // The corrupt payloads belong to other groups.
-                    return self.sections(frame, (at, bytes), &[]);
+                    return self.sections(context, (at, bytes), &[]);
                 }
                 self.batch(at)?;
-                self.sections(frame, (at, bytes), &bad)?;
+                self.sections(context, (at, bytes), &bad)?;
                 let ends = bad.first().zip(bad.last());
                 let code = if ends.is_some() { Code::W202 } else { Code::W201 };
                 let finding = Finding::new(code, Severity::Error, path)
@@ -409,12 +409,12 @@ impl RowEmitter<'_, '_> {
 
     fn sections(
         &mut self,
-        frame: &ReadContext,
+        context: &ReadContext,
         (at, bytes): (&FoundBatch, &[u8]),
         bad: &[EntryId],
     ) -> ControlFlow<()> {
-        for what in sections(frame, self.group, (&at.header, bytes)) {
-            let section = match what {
+        for content in sections(context, self.group, (&at.header, bytes)) {
+            let section = match content {
                 SectionBody::Log(section) => section,
                 SectionBody::Create(NewGroup { first, .. }) => {
                     self.change(at, ChangeRow::Created(first))?;

@@ -157,7 +157,7 @@ impl Finding {
 
     /// Returns a finding for a durable region that holds no valid batch.
     pub(crate) fn gap(file: impl Into<PathBuf>, gap: &Gap) -> Self {
-        let (code, says) = match gap.cause {
+        let (code, detail) = match gap.cause {
             GapCause::Malformed => {
                 (Code::W204, "a batch has a valid checksum but malformed contents".to_owned())
             }
@@ -178,7 +178,7 @@ impl Finding {
         Self::new(code, Severity::Error, file)
             .at(gap.from, gap.to - gap.from)
             .with_verdict(Verdict::Corrupt, gap.evidence)
-            .with_detail(says)
+            .with_detail(detail)
     }
 
     /// Returns a finding for a region in which only markers are missing.

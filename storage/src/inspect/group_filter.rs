@@ -16,47 +16,51 @@ use crate::{
 
 /// Returns the sections of `group`, in order. `bytes` is a complete batch with a verified header.
 pub(super) fn sections<'a>(
-    frame: &ReadContext,
+    context: &ReadContext,
     group: GroupNumber,
-    (head, bytes): (&BatchHeader, &'a [u8]),
+    (header, bytes): (&BatchHeader, &'a [u8]),
 ) -> Box<dyn Iterator<Item = SectionBody<'a>> + 'a> {
-    if frame.groups {
-        let all = GroupSections::of(head, bytes).map_while(Result::ok);
-        return Box::new(all.filter(move |told| told.number == group).map(|told| told.body));
+    if context.groups {
+        let all = GroupSections::of(header, bytes).map_while(Result::ok);
+        return Box::new(
+            all.filter(move |section| section.number == group).map(|section| section.body),
+        );
     }
-    let own =
-        (group == 0).then(|| Sections::of(head, bytes).map_while(Result::ok).map(SectionBody::Log));
-    Box::new(own.into_iter().flatten())
+    let single_log = (group == 0)
+        .then(|| Sections::of(header, bytes).map_while(Result::ok).map(SectionBody::Log));
+    Box::new(single_log.into_iter().flatten())
 }
 
 /// Decodes the state of `group` from a State batch.
 pub(super) fn state(
-    frame: &ReadContext,
+    context: &ReadContext,
     group: GroupNumber,
-    (head, bytes): (&BatchHeader, &[u8]),
+    (header, bytes): (&BatchHeader, &[u8]),
 ) -> Option<LogState> {
-    if frame.groups {
-        let (all, _) = rows::decode(head, bytes).ok()?;
+    if context.groups {
+        let (all, _) = rows::decode(header, bytes).ok()?;
         return all.into_iter().find(|row| row.number == group).map(|row| row.state);
     }
-    decode_state(head, bytes).ok().flatten().filter(|_| group == 0)
+    decode_state(header, bytes).ok().flatten().filter(|_| group == 0)
 }
 
 /// Like [`concerns`], for a batch that has not been decoded yet.
 pub(super) fn bytes_concern(
-    frame: &ReadContext,
+    context: &ReadContext,
     group: GroupNumber,
-    (head, bytes): (&BatchHeader, &[u8]),
+    (header, bytes): (&BatchHeader, &[u8]),
 ) -> bool {
-    !frame.groups || head.is_marker() || sections(frame, group, (head, bytes)).next().is_some()
+    !context.groups
+        || header.is_marker()
+        || sections(context, group, (header, bytes)).next().is_some()
 }
 
 /// Returns whether a batch changes `group` or is a marker, which applies to all groups.
-pub(super) fn concerns(deeds: &GroupChanges, group: GroupNumber) -> bool {
-    match deeds {
-        GroupChanges::One(done) => done.number == group,
-        GroupChanges::Many(all) => all.iter().any(|done| done.number == group),
-        GroupChanges::Rewritten(all) => all.iter().any(|carried| carried.number() == group),
+pub(super) fn concerns(group_changes: &GroupChanges, group: GroupNumber) -> bool {
+    match group_changes {
+        GroupChanges::One(change) => change.number == group,
+        GroupChanges::Many(all) => all.iter().any(|change| change.number == group),
+        GroupChanges::Rewritten(all) => all.iter().any(|record| record.number() == group),
         GroupChanges::Marker(_) => true,
     }
 }

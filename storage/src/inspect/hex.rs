@@ -89,14 +89,14 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
         return batch::fields(&*file, None, offset).map_err(io("read"));
     };
     let mut at = offset & !7;
-    found.walk(None, true, |met| {
-        let (WalkEvent::State(head, _) | WalkEvent::Batch(head, ..)) = &met else {
+    found.walk(None, true, |event| {
+        let (WalkEvent::State(batch, _) | WalkEvent::Batch(batch, ..)) = &event else {
             return std::ops::ControlFlow::Continue(());
         };
-        if (head.offset..head.end()).contains(&offset) {
-            at = head.offset;
+        if (batch.offset..batch.end()).contains(&offset) {
+            at = batch.offset;
         }
-        if head.offset > offset {
+        if batch.offset > offset {
             std::ops::ControlFlow::Break(())
         } else {
             std::ops::ControlFlow::Continue(())

@@ -40,20 +40,20 @@ impl IndexFileContents {
 }
 
 /// Reads a segment's index file. Returns `None` unless it is valid and matches the sealed length.
-/// If `whole`, the rows of all groups are verified too; an open loads those lazily.
+/// If `verify_rows`, the rows of all groups are verified too; an open loads those lazily.
 pub(crate) fn read_indexed(
     fs: &dyn Fs,
     header: &SegmentHeader,
     sealed: &Predecessor,
-    whole: bool,
+    verify_rows: bool,
 ) -> Option<IndexFileContents> {
     let identity = SegmentIdentity::of(header, (sealed.sealed_len, sealed.last_seq));
     if header.groups {
-        let front = read_prefix(fs, header.id).filter(|front| front.identity == identity)?;
-        let fits = !whole || rows_check(fs, header, &front);
+        let prefix = read_prefix(fs, header.id).filter(|prefix| prefix.identity == identity)?;
+        let fits = !verify_rows || rows_check(fs, header, &prefix);
         let logs =
-            front.groups.into_iter().map(|listed| (listed.number, Contribution::listed(listed)));
-        return fits.then(|| IndexFileContents { logs: logs.collect(), last: front.last });
+            prefix.groups.into_iter().map(|listed| (listed.number, Contribution::listed(listed)));
+        return fits.then(|| IndexFileContents { logs: logs.collect(), last: prefix.last });
     }
     let (_, summary) = read_index(fs, header.id).filter(|(found, _)| *found == identity)?;
     let last = summary.rows.last().map_or(0, |row| row.offset.into());
@@ -63,12 +63,12 @@ pub(crate) fn read_indexed(
 /// Returns the identity of the segment that the index file describes, if the file is valid.
 pub(crate) fn identity_of(fs: &dyn Fs, header: &SegmentHeader) -> Option<SegmentIdentity> {
     if header.groups {
-        return read_prefix(fs, header.id).map(|front| front.identity);
+        return read_prefix(fs, header.id).map(|prefix| prefix.identity);
     }
     read_index(fs, header.id).map(|(identity, _)| identity)
 }
 
-fn rows_check(fs: &dyn Fs, header: &SegmentHeader, front: &IndexPrefix) -> bool {
+fn rows_check(fs: &dyn Fs, header: &SegmentHeader, prefix: &IndexPrefix) -> bool {
     let read = || {
         let file = fs.open(Dir::Root, &index_name(header.id), Access::Read).ok()?;
         // `read_prefix` has already validated the file length, so this allocation is bounded.
@@ -78,7 +78,7 @@ fn rows_check(fs: &dyn Fs, header: &SegmentHeader, front: &IndexPrefix) -> bool 
         Some(bytes)
     };
     let Some(bytes) = read() else { return false };
-    front.groups.iter().all(|listed| {
+    prefix.groups.iter().all(|listed| {
         let place = listed.rows.byte_range();
         let place = usize::try_from(place.start).ok().zip(usize::try_from(place.end).ok());
         let rows = place.and_then(|(from, to)| bytes.get(from..to));

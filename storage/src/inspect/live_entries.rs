@@ -88,7 +88,7 @@ struct LiveSegment {
     cuts: bool,
     /// The offset of the batch to which the entries were rewritten, or `None` if they were
     /// appended.
-    carried: Option<u64>,
+    rewritten_at: Option<u64>,
 }
 
 /// The segment and offset of a refill batch.
@@ -120,21 +120,23 @@ impl Window {
     /// As [`Window::look`]; `Group` if the group does not exist.
     pub fn of_group(fs: &dyn Fs, key: Option<u64>) -> Result<Self> {
         let quick = VerifyOptions::new().quick(true).group(key);
-        let (report, members) = verify_with_segments(fs, quick, &mut |_| {})?;
+        let (report, segments) = verify_with_segments(fs, quick, &mut |_| {})?;
         let group = report.number_of(key);
-        let logs = || members.iter().map(|member| member.logs.get(&group));
-        let window = report.summary.window.or_else(|| estimate(&members, group));
+        let logs = || segments.iter().map(|scanned| scanned.logs.get(&group));
+        let window = report.summary.window.or_else(|| estimate(&segments, group));
         let mut refills = BTreeMap::new();
-        for (member, brought) in members.iter().zip(logs()).rev() {
-            for (index, offset) in brought.into_iter().flat_map(|brought| &brought.refills) {
+        for (scanned, contribution) in segments.iter().zip(logs()).rev() {
+            for (index, offset) in
+                contribution.into_iter().flat_map(|contribution| &contribution.refills)
+            {
                 if refills.len() < REFILLS_MAX {
-                    refills.insert(*index, (member.header.id, *offset));
+                    refills.insert(*index, (scanned.header.id, *offset));
                 }
             }
         }
         let places = live_ranges(logs(), window.unwrap_or((0, Index::MAX)));
         let parts =
-            places.iter().map(|place| LiveSegment::new(&members[place.segment_pos], group, place));
+            places.iter().map(|place| LiveSegment::new(&segments[place.segment_pos], group, place));
         let parts = parts.collect();
         let span = window.filter(|(first, next)| first < next).map(|(a, b)| (a, b - 1));
         Ok(Self { report, group, span, parts, refills })
@@ -169,39 +171,39 @@ impl Window {
             return Ok(());
         }
         let (group, refills) = (self.group, &self.refills);
-        let mut show = EntryEmitter { fs, group, refills, each, want: low, high, why: None };
+        let mut emitter = EntryEmitter { fs, group, refills, each, want: low, high, why: None };
         for part in self.parts.iter().filter(|part| part.span.1 >= low && part.span.0 <= high) {
-            if show.part(part)?.is_break() {
+            if emitter.part(part)?.is_break() {
                 return Ok(());
             }
         }
-        let _ = show.missing_before(high.saturating_add(1));
+        let _ = emitter.missing_before(high.saturating_add(1));
         Ok(())
     }
 }
 
 impl LiveSegment {
-    fn new(member: &ScannedSegment, group: GroupNumber, place: &LiveRange) -> Self {
-        let sealed = member.sealed.map(|sealed| sealed.sealed_len);
+    fn new(scanned: &ScannedSegment, group: GroupNumber, place: &LiveRange) -> Self {
+        let sealed = scanned.sealed.map(|sealed| sealed.sealed_len);
         let ended =
-            member.scan.as_ref().and_then(|tally| tally.ending).map(|ending| ending.valid_end);
+            scanned.scan.as_ref().and_then(|scan| scan.ending).map(|ending| ending.valid_end);
         Self {
-            header: member.header,
+            header: scanned.header,
             sealed,
             end: sealed.or(ended).unwrap_or(u64::MAX),
             span: (place.first, place.next - 1),
-            cuts: member
+            cuts: scanned
                 .logs
                 .get(&group)
-                .is_some_and(|brought| brought.lowest_truncation.is_some()),
-            carried: place.rewritten,
+                .is_some_and(|contribution| contribution.lowest_truncation.is_some()),
+            rewritten_at: place.rewritten,
         }
     }
 }
 
 /// Estimates the index range from the readable segments, for when the newest State is unreadable.
-fn estimate(members: &[ScannedSegment], group: GroupNumber) -> Option<(Index, Index)> {
-    let logs = || members.iter().filter_map(|member| member.logs.get(&group));
+fn estimate(segments: &[ScannedSegment], group: GroupNumber) -> Option<(Index, Index)> {
+    let logs = || segments.iter().filter_map(|scanned| scanned.logs.get(&group));
     let first = logs().filter_map(|log| log.initial_range).map(|(first, _)| first).max()?;
     let next = logs().map(|log| log.known_end()).max()?;
     Some((first, next.max(first)))
@@ -232,14 +234,14 @@ impl EntryEmitter<'_, '_> {
             Err(e) if e.is_not_found() => return Ok(ControlFlow::Continue(())),
             Err(e) => return Err(e),
         };
-        if let Some(offset) = part.carried {
-            return self.carried(&segment, part, offset);
+        if let Some(offset) = part.rewritten_at {
+            return self.emit_rewritten(&segment, part, offset);
         }
-        let (path, frame) = (&segment.path, segment.read_context(part.sealed));
+        let (path, context) = (&segment.path, segment.read_context(part.sealed));
         let cuts = if part.cuts { cuts(&segment, part, self.group)? } else { Vec::new() };
         let mut flow = ControlFlow::Continue(());
-        segment.walk(part.sealed, true, |met| {
-            let (at, bytes, bad) = match met {
+        segment.walk(part.sealed, true, |event| {
+            let (at, bytes, bad) = match event {
                 WalkEvent::Batch(at, ..) if at.offset >= part.end => return ControlFlow::Break(()),
                 WalkEvent::Batch(at, bytes, _) => (at, bytes, Vec::new()),
                 WalkEvent::BadBody(bad) if bad.only_payloads_bad => {
@@ -264,7 +266,7 @@ impl EntryEmitter<'_, '_> {
                     return ControlFlow::Continue(());
                 }
             };
-            flow = self.batch((part, &frame), (at, bytes), &bad, &cuts);
+            flow = self.batch((part, &context), (at, bytes), &bad, &cuts);
             flow
         })?;
         Ok(flow)
@@ -272,15 +274,15 @@ impl EntryEmitter<'_, '_> {
 
     fn batch(
         &mut self,
-        (part, frame): (&LiveSegment, &ReadContext),
+        (part, context): (&LiveSegment, &ReadContext),
         (at, bytes): (&FoundBatch, &[u8]),
         bad: &[EntryId],
         cuts: &[TruncationPoint],
     ) -> ControlFlow<()> {
-        for (number, what) in sections(frame, self.group, (&at.header, bytes)).enumerate() {
-            let SectionBody::Log(Section::Entries(run)) = what else { continue };
-            let behind = cuts.partition_point(|(place, _)| *place <= (at.offset, number));
-            let dropped_from = cuts.get(behind).map_or(Index::MAX, |(_, from)| *from);
+        for (number, content) in sections(context, self.group, (&at.header, bytes)).enumerate() {
+            let SectionBody::Log(Section::Entries(run)) = content else { continue };
+            let later = cuts.partition_point(|(place, _)| *place <= (at.offset, number));
+            let dropped_from = cuts.get(later).map_or(Index::MAX, |(_, from)| *from);
             if dropped_from > 0 {
                 self.run((part, dropped_from - 1), (at, bytes), &run, Some(bad))?;
             }
@@ -326,25 +328,26 @@ impl EntryEmitter<'_, '_> {
     }
 
     /// Emits the entries of the rewrite batch at `offset`.
-    fn carried(
+    fn emit_rewritten(
         &mut self,
         segment: &SegmentFile,
         part: &LiveSegment,
         offset: u64,
     ) -> Result<ControlFlow<()>> {
-        let frame = segment.read_context(part.sealed);
-        let mut source = BufferedReader::new(&*segment.file, frame.end);
-        let found = batch_at(&mut source, &frame, offset).map_err(|e| segment.io(e))?;
+        let context = segment.read_context(part.sealed);
+        let mut source = BufferedReader::new(&*segment.file, context.end);
+        let found = batch_at(&mut source, &context, offset).map_err(|e| segment.io(e))?;
         let Some(at) = found else {
             let finding = Finding::new(Code::W201, Severity::Error, &segment.path);
-            self.why =
-                Some(finding.at(offset, 0).with_detail("cannot read the batch they were rewritten to"));
+            self.why = Some(
+                finding.at(offset, 0).with_detail("cannot read the batch they were rewritten to"),
+            );
             return Ok(ControlFlow::Continue(()));
         };
         let bytes = source.get(offset, at.header.len()).map_err(|e| segment.io(e))?;
         let mut flow = ControlFlow::Continue(());
-        for what in sections(&frame, self.group, (&at.header, bytes)) {
-            if let (SectionBody::Rewrite(run), ControlFlow::Continue(())) = (what, flow) {
+        for content in sections(&context, self.group, (&at.header, bytes)) {
+            if let (SectionBody::Rewrite(run), ControlFlow::Continue(())) = (content, flow) {
                 flow = self.run((part, Index::MAX), (&at, bytes), &run, None);
             }
         }
@@ -388,17 +391,17 @@ fn cuts(
     part: &LiveSegment,
     group: GroupNumber,
 ) -> Result<Vec<TruncationPoint>> {
-    let (mut cuts, frame): (Vec<TruncationPoint>, _) =
+    let (mut cuts, context): (Vec<TruncationPoint>, _) =
         (Vec::new(), segment.read_context(part.sealed));
-    segment.walk(part.sealed, true, |met| {
-        let (at, bytes) = match met {
+    segment.walk(part.sealed, true, |event| {
+        let (at, bytes) = match event {
             WalkEvent::Batch(at, ..) if at.offset >= part.end => return ControlFlow::Break(()),
             WalkEvent::Batch(at, bytes, _) => (at, bytes),
             WalkEvent::BadBody(bad) if bad.only_payloads_bad => (bad.at, bad.bytes),
             _ => return ControlFlow::Continue(()),
         };
-        for (number, what) in sections(&frame, group, (&at.header, bytes)).enumerate() {
-            match what {
+        for (number, content) in sections(&context, group, (&at.header, bytes)).enumerate() {
+            match content {
                 SectionBody::Log(Section::TruncateFrom(from)) => {
                     cuts.push(((at.offset, number), from))
                 }
@@ -425,16 +428,17 @@ fn refill(
     id: EntryId,
 ) -> Option<(u64, u32, Vec<u8>)> {
     let segment = SegmentFile::open_any(fs, segment).ok()?;
-    let frame = segment.read_context(None);
-    let mut source = BufferedReader::new(&*segment.file, frame.end);
-    let found = batch_at(&mut source, &frame, offset).ok()??;
+    let context = segment.read_context(None);
+    let mut source = BufferedReader::new(&*segment.file, context.end);
+    let found = batch_at(&mut source, &context, offset).ok()??;
     let bytes = source.get(offset, found.header.len()).ok()?;
-    let bodies = sections(&frame, group, (&found.header, bytes)).filter_map(|what| match what {
-        SectionBody::Log(Section::Refill { id: refilled, crc, body }) if refilled == id => {
-            Some((crc, body))
-        }
-        _ => None,
-    });
+    let bodies =
+        sections(&context, group, (&found.header, bytes)).filter_map(|content| match content {
+            SectionBody::Log(Section::Refill { id: refilled, crc, body }) if refilled == id => {
+                Some((crc, body))
+            }
+            _ => None,
+        });
     let (crc, body) = bodies.last()?;
     Some((found.header.seq, crc, bytes.get(body)?.to_vec()))
 }

@@ -100,7 +100,7 @@ fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
     let ScanJob { header, sealed } = job;
     let path = segment_path(fs, header.id);
     let indexed = sealed.and_then(|sealed| read_indexed(fs, &header, &sealed, !quick));
-    let mut member = ScannedSegment {
+    let mut scanned = ScannedSegment {
         header,
         sealed,
         logs: BTreeMap::new(),
@@ -108,10 +108,10 @@ fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
         indexed: indexed.is_some(),
     };
     let (mut finding, mut trouble) = (None, None);
-    let believed = indexed.filter(|indexed| {
+    let trusted = indexed.filter(|indexed| {
         quick && sealed.is_some_and(|sealed| indexed.reaches_sealed_end(fs, &sealed))
     });
-    match fill(fs, &mut member, believed) {
+    match fill(fs, &mut scanned, trusted) {
         Ok(()) => {}
         Err(Error::Corrupt(damage)) if damage.reason == Reason::State => {
             let found = Finding::new(Code::W201, Severity::Error, path)
@@ -124,32 +124,32 @@ fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
         Err(e) if e.is_not_found() => {}
         Err(e) => trouble = Some(Trouble::new(path, e)),
     }
-    ScanResult { segment: member, finding, trouble }
+    ScanResult { segment: scanned, finding, trouble }
 }
 
 fn fill(
     fs: &dyn Fs,
-    member: &mut ScannedSegment,
+    scanned: &mut ScannedSegment,
     indexed: Option<IndexFileContents>,
 ) -> crate::Result<()> {
-    let segment = SegmentFile::open_any(fs, member.header.id)?.sealed_by(member.sealed);
-    let sealed = member.sealed.map(|sealed| sealed.sealed_len);
+    let segment = SegmentFile::open_any(fs, scanned.header.id)?.sealed_by(scanned.sealed);
+    let sealed = scanned.sealed.map(|sealed| sealed.sealed_len);
     if let Some(indexed) = indexed {
-        member.logs = indexed.logs;
-        if !member.header.groups {
-            // Only a single log needs the initial range; multi-group index files supply their own.
+        scanned.logs = indexed.logs;
+        if !scanned.header.groups {
+            // Read State for the initial range. A multi-group store needs it only when scanning.
             let state = segment.state(sealed)?;
-            let own = member.logs.entry(0).or_default();
-            own.initial_range = Some((state.first, state.next));
+            let group0 = scanned.logs.entry(0).or_default();
+            group0.initial_range = Some((state.first, state.next));
         }
         return Ok(());
     }
-    let mut tally = scan_segment(&segment, sealed)?;
-    member.logs = tally.contributions();
+    let mut scan = scan_segment(&segment, sealed)?;
+    scanned.logs = scan.contributions();
     if sealed.is_some() {
         // Per-group state is needed only for the newest segment, so free it.
-        tally.logs.clear();
+        scan.logs.clear();
     }
-    member.scan = Some(tally);
+    scanned.scan = Some(scan);
     Ok(())
 }

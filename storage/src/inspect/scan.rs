@@ -64,33 +64,33 @@ pub(crate) struct SegmentScan {
 /// `Io`.
 pub(crate) fn scan_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentScan> {
     let logs = BTreeMap::from([(0, GroupScan::unknown(0))]);
-    let mut tally = SegmentScan { logs, many: segment.header.groups, ..SegmentScan::default() };
-    tally.attribution.begin_segment();
-    let (ending, heard) = segment.walk(sealed, true, |met| {
-        met.report_to(segment.header.id, &mut tally.attribution);
-        tally.met(&segment.path, met);
+    let mut scan = SegmentScan { logs, many: segment.header.groups, ..SegmentScan::default() };
+    scan.attribution.begin_segment();
+    let (ending, latest) = segment.walk(sealed, true, |event| {
+        event.report_to(segment.header.id, &mut scan.attribution);
+        scan.on_event(&segment.path, event);
         ControlFlow::Continue(())
     })?;
-    (tally.ending, tally.hard_states) = (Some(ending), heard);
-    Ok(tally)
+    (scan.ending, scan.hard_states) = (Some(ending), latest);
+    Ok(scan)
 }
 
 impl SegmentScan {
     /// Returns the segment's contribution to each group it changed, and always to group 0.
     pub(crate) fn contributions(&mut self) -> BTreeMap<GroupNumber, Contribution> {
         let all = self.logs.iter_mut().map(|(&number, log)| (number, log.take_contribution()));
-        all.filter(|(number, brought)| *number == 0 || !brought.is_empty()).collect()
+        all.filter(|(number, contribution)| *number == 0 || !contribution.is_empty()).collect()
     }
 
-    fn met(&mut self, path: &Path, met: WalkEvent<'_>) {
-        match met {
+    fn on_event(&mut self, path: &Path, event: WalkEvent<'_>) {
+        match event {
             WalkEvent::State(_, stated) => self.state(stated),
-            WalkEvent::Batch(at, _, deeds) => {
+            WalkEvent::Batch(at, _, group_changes) => {
                 if at.header.is_marker() {
                     self.markers += 1;
                 } else {
                     self.batches += 1;
-                    self.replay((path, at.offset), &deeds);
+                    self.replay((path, at.offset), &group_changes);
                 }
             }
             WalkEvent::BadBody(bad) => self.bad_body(path, bad),
@@ -106,7 +106,7 @@ impl SegmentScan {
 
     fn state(&mut self, stated: DecodedState) {
         for row in stated.rows {
-            self.corrupt_groups.extend(row.corruption.map(|harm| (row.number, harm)));
+            self.corrupt_groups.extend(row.corruption.map(|corruption| (row.number, corruption)));
             self.logs.insert(row.number, GroupScan::from_state(row.number, row.state));
         }
     }
@@ -120,12 +120,12 @@ impl SegmentScan {
         self.logs.get_mut(&number)
     }
 
-    fn replay(&mut self, place: (&Path, u64), deeds: &GroupChanges) {
+    fn replay(&mut self, place: (&Path, u64), group_changes: &GroupChanges) {
         let mut found = std::mem::take(&mut self.findings);
-        if let GroupChanges::Rewritten(all) = deeds {
-            for carried in all {
-                let Some(log) = self.log(carried.number()) else { continue };
-                match carried {
+        if let GroupChanges::Rewritten(all) = group_changes {
+            for record in all {
+                let Some(log) = self.log(record.number()) else { continue };
+                match record {
                     RewriteRecord::Entries(_, run) => log.record_rewrite(run, place.1, &mut found),
                     RewriteRecord::Lost(_, id, _) => {
                         let damage = Finding::new(Code::W202, Severity::Error, place.0);
@@ -134,15 +134,16 @@ impl SegmentScan {
                 }
             }
         }
-        for GroupChange { number, created, changes, is_destroyed, .. } in deeds.per_group() {
+        for GroupChange { number, created, changes, is_destroyed, .. } in group_changes.per_group()
+        {
             if let Some(created) = created {
                 let begun = || GroupScan::from_state(*number, LogState::new(created.first));
                 self.logs.entry(*number).or_insert_with(begun);
             }
             // The copied tail of the previous segment can hold batches of a group destroyed since.
-            let is_stopped = self.corrupt_groups.contains_key(number);
+            let is_corrupt = self.corrupt_groups.contains_key(number);
             let Some(log) = self.log(*number) else { continue };
-            if !is_stopped {
+            if !is_corrupt {
                 log.replay(place, changes, &mut found);
             }
             if *is_destroyed {
@@ -169,9 +170,9 @@ impl SegmentScan {
     fn bad_body(&mut self, path: &Path, bad: BadBody<'_>) {
         let BadBody {
             at,
-            changes: deeds,
+            changes: group_changes,
             payloads,
-            only_payloads_bad: is_known,
+            only_payloads_bad,
             slots,
             evidence,
             ..
@@ -181,9 +182,9 @@ impl SegmentScan {
                 .at(at.offset, at.end() - at.offset)
                 .with_verdict(Verdict::Corrupt, evidence)
         };
-        if !is_known {
-            let says = "checksum mismatch in a metadata value";
-            let mut finding = damage(Code::W201, Severity::Error).with_detail(says);
+        if !only_payloads_bad {
+            let detail = "checksum mismatch in a metadata value";
+            let mut finding = damage(Code::W201, Severity::Error).with_detail(detail);
             finding.numbers.clone_from(&slots);
             if self.many && at.header.is_marker() {
                 // A marker only repeats data that is also stored elsewhere.
@@ -200,15 +201,16 @@ impl SegmentScan {
             }
         }
         self.batches += u64::from(!at.header.is_marker());
-        self.replay((path, at.offset), &deeds);
-        if payloads.is_empty() && is_known {
+        self.replay((path, at.offset), &group_changes);
+        if payloads.is_empty() && only_payloads_bad {
             // All payloads are valid, so the damage is in the padding, which holds no data.
-            let says = "only the padding is damaged";
-            self.findings.push(damage(Code::W105, Severity::Warning).with_detail(says));
+            let detail = "only the padding is damaged";
+            self.findings.push(damage(Code::W105, Severity::Warning).with_detail(detail));
         }
         for bad in payloads {
-            let done = deeds.per_group().iter().find(|done| done.number == bad.number);
-            let mut changes = done.iter().flat_map(|done| done.changes.iter());
+            let change_set =
+                group_changes.per_group().iter().find(|change_set| change_set.number == bad.number);
+            let mut changes = change_set.iter().flat_map(|change_set| change_set.changes.iter());
             let refill = changes.any(|change| matches!(change, Change::Refill(_)));
             if let Some(log) = self.logs.get_mut(&bad.number) {
                 let damage = damage(Code::W202, Severity::Error);

@@ -25,15 +25,15 @@ pub(crate) fn check(
     quick: bool,
     read: &mut dyn FnMut(&str, u64),
 ) {
-    let own = found.snapshots.iter().map(|(&(index, term), &len)| ((0, index, term), len));
-    let others = found.group_snapshots.iter().map(|(&place, &len)| (place, len));
-    for (place, file_len) in own.chain(others) {
-        let Some(log) = log_of(all, place.0) else {
-            gone(fs, place, file_len, all);
+    let group0 = found.snapshots.iter().map(|(&(index, term), &len)| ((0, index, term), len));
+    let others = found.group_snapshots.iter().map(|(&key, &len)| (key, len));
+    for (key, file_len) in group0.chain(others) {
+        let Some(log) = log_of(all, key.0) else {
+            report_orphan(fs, key, file_len, all);
             continue;
         };
-        one(fs, &log, (place, file_len), all, quick);
-        read(&group_snapshot_name(place.0, place.1, place.2), file_len);
+        check_file(fs, &log, (key, file_len), all, quick);
+        read(&group_snapshot_name(key.0, key.1, key.2), file_len);
     }
     let mut marks: Vec<_> = all.groups.iter().map(|group| (group.number, group.log.mark)).collect();
     if marks.is_empty() {
@@ -41,15 +41,15 @@ pub(crate) fn check(
     }
     for (number, mark) in marks {
         let Some(mark) = mark.filter(|_| !fs.is_part()) else { continue };
-        let place = (number, mark.id.index, mark.id.term);
-        let is_there = match number {
-            0 => found.snapshots.contains_key(&(place.1, place.2)),
-            _ => found.group_snapshots.contains_key(&place),
+        let key = (number, mark.id.index, mark.id.term);
+        let exists = match number {
+            0 => found.snapshots.contains_key(&(key.1, key.2)),
+            _ => found.group_snapshots.contains_key(&key),
         };
-        if !is_there {
-            let says = "the log requires this snapshot and cannot be opened without it";
-            let finding = Finding::new(Code::W502, Severity::Error, path(fs, &name(place)));
-            all.findings.push(finding.for_group(number).with_detail(says));
+        if !exists {
+            let detail = "the log requires this snapshot and cannot be opened without it";
+            let finding = Finding::new(Code::W502, Severity::Error, path(fs, &name(key)));
+            all.findings.push(finding.for_group(number).with_detail(detail));
         }
     }
 }
@@ -86,24 +86,25 @@ fn path(fs: &dyn Fs, name: &str) -> PathBuf {
     fs.root().join(Dir::Snapshots.name()).join(name)
 }
 
-fn gone(fs: &dyn Fs, place: SnapshotKey, file_len: u64, all: &mut VerifyReport) {
-    let name = name(place);
-    let says = "its group was removed; the file will be deleted automatically";
-    all.findings.push(Finding::new(Code::W103, Severity::Note, path(fs, &name)).with_detail(says));
-    let id = EntryId::new(place.1, place.2);
+fn report_orphan(fs: &dyn Fs, key: SnapshotKey, file_len: u64, all: &mut VerifyReport) {
+    let name = name(key);
+    let detail = "its group was removed; the file will be deleted automatically";
+    all.findings
+        .push(Finding::new(Code::W103, Severity::Note, path(fs, &name)).with_detail(detail));
+    let id = EntryId::new(key.1, key.2);
     let (group, len, marked, sound) = (None, None, false, false);
     all.snapshots.push(SnapshotReport { name, group, id, file_len, len, marked, sound });
 }
 
-fn one(
+fn check_file(
     fs: &dyn Fs,
     log: &GroupSnapshots,
-    (place, file_len): (SnapshotKey, u64),
+    (key, file_len): (SnapshotKey, u64),
     all: &mut VerifyReport,
     quick: bool,
 ) {
-    let (number, index, term) = place;
-    let name = name(place);
+    let (number, index, term) = key;
+    let name = name(key);
     let marked = log.newest == Some((index, term));
     let mut report = SnapshotReport {
         name: name.clone(),
@@ -130,9 +131,9 @@ fn one(
         Err(e) => all.troubles.push(Trouble::new(path(fs, &name), e)),
     }
     if !marked && log.newest.is_none_or(|newest| newest < (index, term)) && report.sound {
-        let says = "newer than the marked snapshot: its creation or installation did not finish";
+        let detail = "newer than the marked snapshot: its creation or installation did not finish";
         let finding = Finding::new(Code::W103, Severity::Note, path(fs, &name));
-        all.findings.push(finding.for_group(number).with_detail(says));
+        all.findings.push(finding.for_group(number).with_detail(detail));
     }
     all.snapshots.push(report);
 }
@@ -143,8 +144,11 @@ fn damaged(damage: &Damage, has_trailer: bool, marked: bool) -> Finding {
         _ if !has_trailer && damage.offset > HEADER_LEN as u64 => Code::W503,
         _ => Code::W501,
     };
-    let (severity, counts) =
-        if marked { (Severity::Error, "requires") } else { (Severity::Warning, "does not require") };
-    let says = format!("{}; the log {counts} this snapshot", damage.reason);
-    Finding::new(code, severity, &damage.file).at(damage.offset, 0).with_detail(says)
+    let (severity, requires) = if marked {
+        (Severity::Error, "requires")
+    } else {
+        (Severity::Warning, "does not require")
+    };
+    let detail = format!("{}; the log {requires} this snapshot", damage.reason);
+    Finding::new(code, severity, &damage.file).at(damage.offset, 0).with_detail(detail)
 }

@@ -52,8 +52,8 @@ fn codes(report: &VerifyReport) -> Vec<(Code, Severity)> {
 fn a_healthy_log_is_clean_and_its_rows_add_up() {
     let fs = healthy(1);
     let before = fs.digest();
-    let mut heard = Vec::new();
-    let report = verify(&fs, VerifyOptions::new(), &mut |at| heard.push((at.done, at.total)))
+    let mut calls = Vec::new();
+    let report = verify(&fs, VerifyOptions::new(), &mut |at| calls.push((at.done, at.total)))
         .expect("a log");
     assert_eq!(report.outcome(), Outcome::Clean, "{report}\n{:?}", report.findings);
     assert_eq!(report.summary.window, Some((1, 401)));
@@ -68,13 +68,13 @@ fn a_healthy_log_is_clean_and_its_rows_add_up() {
     let roles: Vec<Role> = report.segments.iter().map(|s| s.role).collect();
     assert_eq!(roles.iter().filter(|role| **role == Role::Active).count(), 1);
     assert_eq!(roles.last(), Some(&Role::Active));
-    assert_eq!(heard.len(), report.segments.len());
-    assert!(heard.iter().all(|(done, total)| done <= total));
-    assert_eq!(fs.digest(), before, "looking changed something");
+    assert_eq!(calls.len(), report.segments.len());
+    assert!(calls.iter().all(|(done, total)| done <= total));
+    assert_eq!(fs.digest(), before, "verification modified the files");
 }
 
 #[test]
-fn a_quick_look_agrees_and_reads_less() {
+fn quick_verification_agrees_with_full_and_scans_only_the_newest_segment() {
     let fs = healthy(2);
     let quick = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
     let full = look_at(&fs);
@@ -86,7 +86,7 @@ fn a_quick_look_agrees_and_reads_less() {
 }
 
 #[test]
-fn an_open_log_is_live_and_a_dead_one_is_not() {
+fn the_lock_is_reported_as_held_only_while_the_log_is_open() {
     let fs = SimFs::new(3);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
     log.append(&entries(1..4, 1)).expect("appends");
@@ -99,7 +99,7 @@ fn an_open_log_is_live_and_a_dead_one_is_not() {
 }
 
 #[test]
-fn what_is_no_log_is_said_to_be_none() {
+fn a_directory_without_log_files_is_not_a_log() {
     let nothing = SimFs::new(4);
     assert!(matches!(look(&nothing), Err(crate::Error::NotALog { .. })));
     nothing.make_dirs().expect("makes");
@@ -108,7 +108,7 @@ fn what_is_no_log_is_said_to_be_none() {
 }
 
 #[test]
-fn every_code_has_a_name_that_finds_it_again() {
+fn every_code_parses_from_its_name() {
     let mut names: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
     for &code in Code::ALL {
         assert_eq!(Code::parse(&code.name().to_lowercase()), Some(code));

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The maximum number of passes over a log that is in use.
-const LOOKS: usize = 5;
+const PASSES_MAX: usize = 5;
 /// The cap on the default number of reader threads.
 const THREADS_MAX: usize = 8;
 
@@ -132,20 +132,20 @@ pub(crate) fn verify_with_segments(
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<(VerifyReport, Vec<ScannedSegment>)> {
     let started = Instant::now();
-    let (mut report, mut members) = look_once(fs, options, progress)?;
-    for _ in 1..LOOKS {
-        if !report.lock.may_be_live() || !is_alarming(&report) {
+    let (mut report, mut segments) = verify_once(fs, options, progress)?;
+    for _ in 1..PASSES_MAX {
+        if !report.lock.may_be_live() || !has_errors(&report) {
             break;
         }
         // The writer creates, extends and deletes files during a pass, so errors must be confirmed.
-        let (again, seen) = look_once(fs, options, progress)?;
-        (report, members) = (confirmed(&report, again), seen);
+        let (again, seen) = verify_once(fs, options, progress)?;
+        (report, segments) = (confirmed(&report, again), seen);
     }
     report.took = started.elapsed();
-    Ok((report, members))
+    Ok((report, segments))
 }
 
-fn is_alarming(report: &VerifyReport) -> bool {
+fn has_errors(report: &VerifyReport) -> bool {
     report.count(Severity::Error) > 0 || !report.troubles.is_empty()
 }
 
@@ -162,7 +162,7 @@ fn confirmed(before: &VerifyReport, mut again: VerifyReport) -> VerifyReport {
     again
 }
 
-fn look_once(
+fn verify_once(
     fs: &dyn Fs,
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress<'_>),
@@ -176,7 +176,7 @@ fn look_once(
     };
     let headers = SegmentHeaders::read(fs, &found);
     let how = (options.quick, options.thread_count());
-    let ChainScan { segments: members, findings, troubles, .. } =
+    let ChainScan { segments, findings, troubles, .. } =
         ChainScan::walk(fs, &headers, how, &mut |path, len| {
             read(&path.file_name().unwrap_or_default().to_string_lossy(), len);
         });
@@ -197,14 +197,14 @@ fn look_once(
         took: Duration::ZERO,
     };
     let group = options.group;
-    let mut judge = Analyzer { fs, live, inventory: &found, headers: &headers, group, report };
-    judge.analyze(&members)?;
+    let mut analyzer = Analyzer { fs, live, inventory: &found, headers: &headers, group, report };
+    analyzer.analyze(&segments)?;
     let ends_only = options.quick && !options.whole_snapshots;
-    snapshots::check(fs, &found, &mut judge.report, ends_only, &mut read);
-    let mut report = judge.finish();
+    snapshots::check(fs, &found, &mut analyzer.report, ends_only, &mut read);
+    let mut report = analyzer.finish();
     let after = fs.lock_state();
     if after.may_be_live() {
         report.lock = after;
     }
-    Ok((report, members))
+    Ok((report, segments))
 }

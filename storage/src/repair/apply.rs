@@ -89,7 +89,7 @@ pub fn apply(
     // Probe the lock first, to fail before the slow planning if the log is in use.
     drop(directory::lock(&**fs)?);
     let plan = plan(&**fs, ask)?;
-    rails(&plan, how)?;
+    check_preconditions(&plan, how)?;
     let lock = directory::lock(&**fs)?;
     let found = look(&**fs)?;
     let Some(work) = plan.work.as_deref().filter(|_| !plan.is_empty()) else {
@@ -138,7 +138,7 @@ pub(crate) fn execute(
 }
 
 /// Checks that the digest matches, that repair is possible and that any loss was accepted.
-fn rails(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
+fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
     if let Some(given) = how.digest.filter(|given| **given != *plan.digest) {
         let (given, now) = (given.to_owned(), plan.digest.clone());
         return Err(Refusal::PlanChanged { given, now });
@@ -219,36 +219,37 @@ pub(crate) fn write_segments(
     let mut names = Vec::new();
     let last = write.sources.last().map(|source| source.last);
     while names.is_empty() || last.is_some_and(|last| next <= last) {
-        let begins = state.clone();
+        let initial = state.clone();
         let log = (work.local.log_id, work.batch_max());
         let groups = work.local.groups.as_deref();
-        let alone = || InitialState { state: vec![encode_state(&begins)], last_write_seqs: None };
-        let all = groups.map_or_else(alone, |groups| groups.initial_state(id, &begins));
-        let mut draft = SegmentWriter::begin(to, log, (id, predecessor), all)?;
+        let single_log =
+            || InitialState { state: vec![encode_state(&initial)], last_write_seqs: None };
+        let all = groups.map_or_else(single_log, |groups| groups.initial_state(id, &initial));
+        let mut writer = SegmentWriter::begin(to, log, (id, predecessor), all)?;
         if let Some(groups) = groups {
-            groups.copy(from, &mut draft, write.copies_group0)?;
+            groups.copy(from, &mut writer, write.copies_group0)?;
         }
         if let Some(from) = write.truncate.filter(|_| names.is_empty()) {
-            draft.truncate(from)?;
+            writer.truncate(from)?;
         }
         for source in write.sources.iter().filter(|source| source.last >= next) {
             let rest = Source { first: source.first.max(next), ..*source };
             work.read(from, ask, &rest, &mut |entry| {
                 (state.next, state.last) = (entry.id.index + 1, Some(entry.id));
-                draft.entry(entry)?;
-                Ok(if draft.len() > size {
+                writer.entry(entry)?;
+                Ok(if writer.len() > size {
                     ControlFlow::Break(())
                 } else {
                     ControlFlow::Continue(())
                 })
             })?;
-            if draft.len() > size {
+            if writer.len() > size {
                 break;
             }
         }
-        predecessor = Some(draft.finish(|seq, wrote| match groups {
-            None => encode(&hard_state_ops(&begins), u64::MAX),
-            Some(groups) => Ok(groups.marker(id, &begins, (seq, wrote))),
+        predecessor = Some(writer.finish(|seq, last_writes| match groups {
+            None => encode(&hard_state_ops(&initial), u64::MAX),
+            Some(groups) => Ok(groups.marker(id, &initial, (seq, last_writes))),
         })?);
         names.push(segment_name(id));
         (next, id) = (state.next, id + 1);

@@ -55,11 +55,11 @@ pub(crate) fn backup(
 
 /// Refuses the repair unless `needed` bytes plus a safety margin are free.
 pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
-    const SPARE: u64 = 4 << 20;
+    const MARGIN: u64 = 4 << 20;
     let free = fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))?;
-    if free < needed.saturating_add(SPARE) {
+    if free < needed.saturating_add(MARGIN) {
         let place = fs.root().display().to_string();
-        return Err(Refusal::NoRoom { place, needed: needed.saturating_add(SPARE), free }.into());
+        return Err(Refusal::NoRoom { place, needed: needed.saturating_add(MARGIN), free }.into());
     }
     Ok(())
 }

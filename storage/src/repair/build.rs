@@ -30,7 +30,7 @@ const BATCH_ENTRIES: usize = 4096;
 /// An upper bound on the encoding overhead per entry, including its share of the batch header.
 const OVERHEAD: u64 = 128;
 /// Batches are buffered and written once they reach this many bytes.
-const AT_ONCE: usize = 256 << 10;
+const WRITE_BUFFER_LEN: usize = 256 << 10;
 
 /// The State with which a new segment starts.
 pub(crate) struct InitialState {
@@ -44,7 +44,7 @@ pub(crate) struct InitialState {
 /// Writes a segment in `tmp/`. The caller renames it after [`SegmentWriter::finish`] has synced it.
 pub(crate) struct SegmentWriter<'a> {
     new: NewSegment<'a>,
-    wrote: Option<BTreeMap<GroupNumber, u64>>,
+    last_writes: Option<BTreeMap<GroupNumber, u64>>,
     /// Batches that have been assigned an offset but not yet written. They start at offset `at`.
     ready: Vec<u8>,
     at: u64,
@@ -57,7 +57,7 @@ impl<'a> SegmentWriter<'a> {
         fs: &'a dyn Fs,
         (log_id, batch_max): (LogId, u64),
         (id, predecessor): (SegmentId, Option<Predecessor>),
-        InitialState { state, last_write_seqs: wrote }: InitialState,
+        InitialState { state, last_write_seqs: last_writes }: InitialState,
     ) -> Result<Self> {
         let name = segment_name(id);
         let path = fs.root().join(Dir::Tmp.name()).join(&name);
@@ -72,7 +72,7 @@ impl<'a> SegmentWriter<'a> {
             predecessor,
             initial_synced_len: 0,
             recycled: false,
-            groups: wrote.is_some(),
+            groups: last_writes.is_some(),
         };
         let seq = predecessor.map_or(0, |p| p.last_seq);
         let mut state = state.into_iter();
@@ -80,9 +80,9 @@ impl<'a> SegmentWriter<'a> {
         let new = NewSegment::begin(fs, (&blank, path), header, begins)?;
         let at = new.end();
         let (ready, batch) = (Vec::new(), Vec::new());
-        let mut draft = Self { new, wrote, ready, at, batch, bytes: 0 };
-        state.try_for_each(|batch| draft.place(&batch, seq))?;
-        Ok(draft)
+        let mut writer = Self { new, last_writes, ready, at, batch, bytes: 0 };
+        state.try_for_each(|batch| writer.place(&batch, seq))?;
+        Ok(writer)
     }
 
     /// Writes a truncation that drops the earlier segments' entries from index `from` on.
@@ -119,14 +119,14 @@ impl<'a> SegmentWriter<'a> {
     /// wrote it, and is empty for a batch of rewritten entries.
     pub(crate) fn copy(&mut self, mut batch: Vec<u8>, groups: &[GroupNumber]) -> Result<()> {
         let seq = self.new.seq() + 1;
-        if let Some(wrote) = &mut self.wrote {
+        if let Some(last_writes) = &mut self.last_writes {
             if !groups.is_empty() {
-                relink(&mut batch, |number| match wrote.get(&number) {
+                relink(&mut batch, |number| match last_writes.get(&number) {
                     None | Some(0) => 0,
-                    Some(&wrote) => seq_distance(seq, wrote),
+                    Some(&last) => seq_distance(seq, last),
                 });
             }
-            wrote.extend(groups.iter().map(|&number| (number, seq)));
+            last_writes.extend(groups.iter().map(|&number| (number, seq)));
         }
         self.place(&batch, seq)
     }
@@ -139,7 +139,7 @@ impl<'a> SegmentWriter<'a> {
         let from = self.ready.len();
         self.ready.extend_from_slice(batch);
         self.new.assign_offset(&mut self.ready[from..], seq);
-        if self.ready.len() < AT_ONCE { Ok(()) } else { self.write_ready() }
+        if self.ready.len() < WRITE_BUFFER_LEN { Ok(()) } else { self.write_ready() }
     }
 
     fn write_ready(&mut self) -> Result<()> {
@@ -164,7 +164,7 @@ impl<'a> SegmentWriter<'a> {
         self.flush()?;
         self.write_ready()?;
         let last_seq = self.new.seq();
-        let marker = marker(last_seq, &self.wrote.unwrap_or_default())?;
+        let marker = marker(last_seq, &self.last_writes.unwrap_or_default())?;
         let BuiltSegment { header, file, path, .. } = self.new.finish(marker, |end| end)?;
         // DURABILITY: the initial synced length must be durable before the file is renamed.
         file.sync().map_err(|e| Error::io("sync", path, e))?;

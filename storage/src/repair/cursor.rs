@@ -36,33 +36,34 @@ pub(crate) fn read(
     (first, last): (Index, Index),
     each: EntryVisitor<'_>,
 ) -> Result<()> {
-    for piece in log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
-        let wanted = (piece.first.max(first), piece.last.min(last));
-        let EntryStatus::Intact { spot, .. } = piece.status else {
+    for range in log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
+        let wanted = (range.first.max(first), range.last.min(last));
+        let EntryStatus::Intact { location, .. } = range.status else {
             let path = fs.root();
             return Err(Error::corrupt(path, 0, Reason::Payload, Evidence::Chain));
         };
-        if read_piece((fs, log), (piece, spot), wanted, each)?.is_break() {
+        if read_range((fs, log), (range, location), wanted, each)?.is_break() {
             break;
         }
     }
     Ok(())
 }
 
-fn read_piece(
+fn read_range(
     (fs, log): (&dyn Fs, &Salvage),
-    (piece, spot): (&EntryRange, EntryLocation),
+    (range, location): (&EntryRange, EntryLocation),
     (mut next, last): (Index, Index),
     each: EntryVisitor<'_>,
 ) -> Result<ControlFlow<()>> {
-    let segment = SegmentFile::open_any(fs, spot.segment)?;
-    let frame = segment.read_context(Some(log.end_of(spot.segment)));
+    let segment = SegmentFile::open_any(fs, location.segment)?;
+    let context = segment.read_context(Some(log.end_of(location.segment)));
     let lost = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
-    let mut head = [0; BATCH_HEADER_LEN];
-    read_full(&*segment.file, &mut head, spot.offset).map_err(|e| segment.io(e))?;
+    let mut header = [0; BATCH_HEADER_LEN];
+    read_full(&*segment.file, &mut header, location.offset).map_err(|e| segment.io(e))?;
     // Accept the first batch's sequence number as is. Only later batches must be consecutive.
-    let seq = BatchHeader::peek(&head, frame.salt, spot.offset).map_or(0, |head| head.seq);
-    let mut scan = Scan::new(&*segment.file, frame, spot.offset, seq.wrapping_sub(1));
+    let seq =
+        BatchHeader::peek(&header, context.salt, location.offset).map_or(0, |header| header.seq);
+    let mut scan = Scan::new(&*segment.file, context, location.offset, seq.wrapping_sub(1));
     while next <= last {
         let here = scan.offset;
         let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
@@ -72,8 +73,8 @@ fn read_piece(
         let batch = Bytes::copy_from_slice(bytes);
         scan.skip_to(at.end(), at.header.seq);
         while next <= last
-            && let Some(id) = piece.status.id(next)
-            && let Some((body, crc)) = find(&at.header, &batch, id, spot.origin)
+            && let Some(id) = range.status.id(next)
+            && let Some((body, crc)) = find(&at.header, &batch, id, location.origin)
         {
             let payload = batch.slice(body);
             if crc32fast::hash(&payload) != crc {
@@ -84,7 +85,7 @@ fn read_piece(
             }
             next += 1;
         }
-        if spot.origin != Origin::Append && next <= last {
+        if location.origin != Origin::Append && next <= last {
             return Err(lost(at.offset, Reason::BatchHead));
         }
     }
@@ -94,16 +95,16 @@ fn read_piece(
 /// Returns the byte range and CRC of the payload of `wanted`. If several sections of the batch hold
 /// the entry, the last one wins.
 fn find(
-    head: &BatchHeader,
+    header: &BatchHeader,
     batch: &Bytes,
     wanted: EntryId,
-    by: Origin,
+    origin: Origin,
 ) -> Option<(Range<usize>, u32)> {
     let mut found = None;
     // The multi-group decoder also reads single-log batches, as sections of group 0.
-    for told in GroupSections::of(head, batch) {
-        let GroupSection { number: 0, body: what, .. } = told.ok()? else { continue };
-        let run = match (what, by) {
+    for section in GroupSections::of(header, batch) {
+        let GroupSection { number: 0, body: content, .. } = section.ok()? else { continue };
+        let run = match (content, origin) {
             (SectionBody::Log(Section::Entries(run)), Origin::Append)
             | (SectionBody::Rewrite(run), Origin::Rewrite) => run,
             (SectionBody::Log(Section::Refill { id, crc, body }), Origin::Refill)

@@ -77,7 +77,7 @@ pub struct Patient {
     found: Salvage,
     /// The salvaged ledger, updated with the entries received from peers.
     ours: Ledger,
-    given: Option<Log>,
+    staged: Option<Log>,
     /// The log needs a snapshot that is missing or corrupt.
     lacks_snapshot: bool,
     /// The entry that the cluster committed in place of the anchor, if any.
@@ -96,21 +96,21 @@ impl Log {
     /// `NotALog`, `Locked`, `NewerFormat`, `Io`, `Full`. `Corrupt` if no segment header is
     /// readable, or if a multi-group store fails to open.
     pub fn examine(dir: impl AsRef<Path>, options: Options) -> Result<Examined> {
-        let aside = DiskFs::new(dir.as_ref().join(PEER_REPAIR_DIR));
-        Self::examine_on(Arc::new(DiskFs::new(dir.as_ref())), Arc::new(aside), options)
+        let staging = DiskFs::new(dir.as_ref().join(PEER_REPAIR_DIR));
+        Self::examine_on(Arc::new(DiskFs::new(dir.as_ref())), Arc::new(staging), options)
     }
 
-    /// Like [`Log::examine`], on any file system. `aside` is a separate directory in which data
+    /// Like [`Log::examine`], on any file system. `staging` is a separate directory in which data
     /// from peers is staged.
     ///
     /// # Errors
     /// As [`Log::examine`].
-    pub fn examine_on(fs: Arc<dyn Fs>, aside: Arc<dyn Fs>, options: Options) -> Result<Examined> {
+    pub fn examine_on(fs: Arc<dyn Fs>, staging: Arc<dyn Fs>, options: Options) -> Result<Examined> {
         let mut options = options.on_damage(OnDamage::Faulty);
         options.needs_snapshot = false;
         match Self::open_on(Arc::clone(&fs), options.clone()) {
             Ok((log, report)) => {
-                clear(&*aside)?;
+                clear(&*staging)?;
                 Ok(Examined::Open(log, Box::new(report)))
             }
             Err(why @ Error::Corrupt(_)) => {
@@ -130,18 +130,18 @@ impl Log {
                 let mut patient = Patient {
                     disk,
                     fs,
-                    staging: aside,
+                    staging,
                     options,
                     lock,
                     why,
                     newest,
                     found,
                     ours,
-                    given: None,
+                    staged: None,
                     lacks_snapshot: false,
                     committed: None,
                 };
-                patient.look_for_snapshot();
+                patient.check_snapshot();
                 patient.resume()?;
                 Ok(Examined::Patient(Box::new(patient)))
             }
@@ -196,16 +196,16 @@ impl Patient {
         let last =
             self.ours.state.next.checked_sub(1).filter(|last| *last >= self.ours.state.first);
         let is_held = |last| {
-            let known = self.ours.range_at(last).map(|piece| piece.status);
+            let known = self.ours.range_at(last).map(|range| range.status);
             !self.ours.may_be_replaced(last) && !matches!(known, None | Some(EntryStatus::Missing))
         };
-        let is_given = |last| self.given.as_ref().is_some_and(|log| log.next_log_index() > last);
+        let is_staged = |last| self.staged.as_ref().is_some_and(|log| log.next_log_index() > last);
         // The damage may also have destroyed an unproven tail. A commit index past the end shows
         // that committed entries were lost earlier.
         let committed = self.found.commit_seen;
-        let is_short = committed >= self.ours.state.next && !is_given(committed);
+        let is_short = committed >= self.ours.state.next && !is_staged(committed);
         let is_open = self.ours.lost || self.found.unproven.is_some() || is_short;
-        is_open || last.is_some_and(|last| !is_held(last) && !is_given(last))
+        is_open || last.is_some_and(|last| !is_held(last) && !is_staged(last))
     }
 
     /// Returns what to request from peers next. `None` means that nothing more can be requested,
@@ -216,7 +216,7 @@ impl Patient {
             let reaches = self.ours.state.first.saturating_sub(1);
             return Some(Want::Snapshot { reaches });
         }
-        let from = self.given.as_ref().map_or(0, Log::next_log_index);
+        let from = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(anchor) = self.committed.filter(|id| id.index >= from) {
             let from = if from == 0 { self.ours.state.next } else { from };
             return Some(if from == anchor.index {
@@ -241,7 +241,7 @@ impl Patient {
     }
 
     /// Checks whether the snapshot that the log needs is usable, and sets `lacks_snapshot`.
-    fn look_for_snapshot(&mut self) {
+    fn check_snapshot(&mut self) {
         let state = &self.found.ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
         let is_usable = |id| self.snapshots().usable(id, state.first).is_ok();
@@ -271,19 +271,19 @@ impl Patient {
             if !fits {
                 return Err(Error::Invalid(Misfit::NotFaulty(id.index)));
             }
-            self.copy_own(id.index)?;
-            self.given(id.index)?.append(std::slice::from_ref(entry))?;
+            self.stage_local_entries(id.index)?;
+            self.staging_log(id.index)?.append(std::slice::from_ref(entry))?;
             accept_entry(&mut self.ours, id);
         }
-        let next = self.given.as_ref().map_or(0, Log::next_log_index);
+        let next = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(committed) = self.committed.take_if(|id| id.index < next) {
-            self.given(next)?.save_commit(committed.index)?;
-        } else if self.is_whole(next) {
+            self.staging_log(next)?.save_commit(committed.index)?;
+        } else if self.is_intact(next) {
             // Stage the anchor too, because it confirms the entries before it.
-            self.copy_own(next + 1)?;
+            self.stage_local_entries(next + 1)?;
         }
         // DURABILITY: after a restart, the repair resumes from the synced entries.
-        self.given.as_ref().map_or(Ok(()), Log::sync)
+        self.staged.as_ref().map_or(Ok(()), Log::sync)
     }
 
     /// Reports that no peer holds the requested anchor, and that a peer has *committed* this entry
@@ -293,17 +293,17 @@ impl Patient {
     /// # Errors
     /// `Io` if the entries staged for the old anchor cannot be deleted.
     pub fn replace(&mut self, committed: EntryId) -> Result<()> {
-        if let Some(log) = self.given.take() {
+        if let Some(log) = self.staged.take() {
             drop(log);
             clear(&*self.staging)?;
         }
-        self.go_back(committed);
+        self.roll_back_for(committed);
         Ok(())
     }
 
     /// Drops the uncommitted and unusable entries, and makes `committed` the anchor. A peer that
     /// holds it can supply all entries before it.
-    fn go_back(&mut self, committed: EntryId) {
+    fn roll_back_for(&mut self, committed: EntryId) {
         self.ours = self.found.ledger.clone();
         let sure = self.found.safe_commit().saturating_add(1).min(self.ours.first_unusable());
         truncate(&mut self.ours, sure);
@@ -322,7 +322,7 @@ impl Patient {
             Some(Want::Entry(lack)) => lack.id.index,
             _ => self.ours.state.first,
         };
-        self.given(from)?.snapshots().receive(offer)
+        self.staging_log(from)?.snapshots().receive(offer)
     }
 
     /// Installs a fully received snapshot. The entries that it covers are trimmed and no longer
@@ -333,7 +333,7 @@ impl Patient {
     pub fn install(&mut self, received: SnapshotReceiver) -> Result<()> {
         let mark = received.commit()?;
         let (next, mut batch) = (mark.id.index.saturating_add(1), Batch::new());
-        let log = self.given(next)?;
+        let log = self.staging_log(next)?;
         log.write(batch.reset(next, Some(mark.id)).mark_snapshot(mark))?;
         // DURABILITY: after a restart, the repair resumes from the installed snapshot.
         log.sync()?;
@@ -373,11 +373,11 @@ impl Patient {
             return refuse("cannot repair from peers: some data has not been received yet");
         }
         let loses_end = self.lost_end();
-        let Self { disk, fs, staging: aside, options, lock, given, .. } = self;
+        let Self { disk, fs, staging, options, lock, staged, .. } = self;
         // Verification assumes that a locked log has a live writer and would read it repeatedly.
         drop(lock);
-        let replica = given.is_some().then_some(&*aside);
-        given.map_or(Ok(()), Log::close)?;
+        let replica = staged.is_some().then_some(&*staging);
+        staged.map_or(Ok(()), Log::close)?;
         let ask = Ask { replica, ..Ask::default() };
         let plan =
             plan_for(&*fs, &ask, PlanMode { rewrite_all: false, peer_slots: Some(promises) })?;
@@ -397,7 +397,7 @@ impl Patient {
         }
         drop(lock);
         let opened = Log::open_on(disk, options)?;
-        clear(&*aside)?;
+        clear(&*staging)?;
         Ok(opened)
     }
 
@@ -408,14 +408,14 @@ impl Patient {
         if !directory::is_log(&*self.staging)? {
             return Ok(());
         }
-        let opened = Log::open_on(Arc::clone(&self.staging), self.small());
+        let opened = Log::open_on(Arc::clone(&self.staging), self.staging_options());
         match opened {
-            Ok((log, _)) if log.meta(DAMAGE).as_deref() == Some(&self.damage()) => {
+            Ok((log, _)) if log.meta(DAMAGE).as_deref() == Some(&self.damage_id()) => {
                 self.lacks_snapshot &= log.snapshot_mark().is_none();
                 if let Some(committed) = log.meta(COMMITTED).as_deref().and_then(id_of) {
-                    self.go_back(committed);
+                    self.roll_back_for(committed);
                 }
-                self.given = Some(log);
+                self.staged = Some(log);
                 if let Some(theirs) = salvage(&*self.staging, &look(&*self.staging)?)? {
                     accept(&mut self.ours, &theirs.readable()?.ledger);
                 }
@@ -430,13 +430,13 @@ impl Patient {
     }
 
     /// Returns the options for the staging log, which has no background worker.
-    fn small(&self) -> Options {
+    fn staging_options(&self) -> Options {
         self.options.clone().background(false).on_damage(OnDamage::Refuse).reuse_files(0)
     }
 
     /// Identifies the damaged log state by the id and salt of its newest segment. These change with
     /// every successful open, and therefore with every repair.
-    fn damage(&self) -> [u8; 16] {
+    fn damage_id(&self) -> [u8; 16] {
         let header = self.found.segments.last().map(|part| part.header);
         let (id, salt) = header.map_or((0, 0), |header| (header.id, header.salt));
         let mut name = [0; 16];
@@ -446,25 +446,25 @@ impl Patient {
     }
 
     /// Returns the staging log, creating it with the first index `first` if necessary.
-    fn given(&mut self, first: Index) -> Result<&mut Log> {
-        if self.given.is_none() {
-            let options = self.small().first_index(first);
+    fn staging_log(&mut self, first: Index) -> Result<&mut Log> {
+        if self.staged.is_none() {
+            let options = self.staging_options().first_index(first);
             let mut log = Log::create_on(Arc::clone(&self.staging), options)?;
             let mut batch = Batch::new();
-            batch.save_meta(DAMAGE, Class::Ordered, self.damage().to_vec());
+            batch.save_meta(DAMAGE, Class::Ordered, self.damage_id().to_vec());
             if let Some(id) = self.committed {
                 let id = [id.index, id.term, id.tag].map(u64::to_le_bytes);
                 batch.save_meta(COMMITTED, Class::Ordered, id.concat());
             }
             log.write(&batch)?;
-            self.given = Some(log);
+            self.staged = Some(log);
         }
-        Ok(self.given.as_mut().expect("made above"))
+        Ok(self.staged.as_mut().expect("made above"))
     }
 
     /// Copies intact entries from the damaged log until the staging log's next index is `to`.
-    fn copy_own(&mut self, to: Index) -> Result<()> {
-        let Some(log) = &mut self.given else { return Ok(()) };
+    fn stage_local_entries(&mut self, to: Index) -> Result<()> {
+        let Some(log) = &mut self.staged else { return Ok(()) };
         while log.next_log_index() < to {
             let (mut entries, mut bytes) = (Vec::new(), 0);
             let range = (log.next_log_index(), to - 1);
@@ -483,16 +483,16 @@ impl Patient {
     }
 
     /// Returns whether the damaged log's entry at `index` is intact and not suspect.
-    fn is_whole(&self, index: Index) -> bool {
-        let piece = self.ours.range_at(index);
-        piece.is_some_and(super::ledger::EntryRange::is_intact) && !self.ours.may_be_replaced(index)
+    fn is_intact(&self, index: Index) -> bool {
+        let range = self.ours.range_at(index);
+        range.is_some_and(super::ledger::EntryRange::is_intact) && !self.ours.may_be_replaced(index)
     }
 
     /// Returns the term of the entry before `index`, or 0 if it is unknown.
     fn last_term(&self, index: Index) -> u64 {
-        let given = self.given.as_ref().and_then(Log::last_id);
+        let staged = self.staged.as_ref().and_then(Log::last_id);
         let before = index.checked_sub(1).and_then(|before| self.ours.id(before));
-        given.filter(|id| id.index + 1 == index).or(before).map_or(0, |id| id.term)
+        staged.filter(|id| id.index + 1 == index).or(before).map_or(0, |id| id.term)
     }
 }
 
@@ -505,18 +505,18 @@ fn id_of(bytes: &[u8]) -> Option<EntryId> {
 }
 
 /// Deletes the files of a staging log that is no longer needed.
-fn clear(aside: &dyn Fs) -> Result<()> {
+fn clear(staging: &dyn Fs) -> Result<()> {
     for dir in [Dir::Snapshots, Dir::Tmp, Dir::Quarantine, Dir::Root] {
-        let found = match directory::list(aside, dir) {
+        let found = match directory::list(staging, dir) {
             Err(e) if e.is_not_found() => continue,
             found => found?,
         };
         for file in found.iter().filter(|file| file.kind == crate::fs::Kind::File) {
             // DURABILITY: no directory sync. A staging log that reappears after a crash belongs to
             // other damage and is deleted again.
-            aside
+            staging
                 .unlink(dir, &file.name)
-                .map_err(|e| Error::io("remove", aside.root().join(&file.name), e))?;
+                .map_err(|e| Error::io("remove", staging.root().join(&file.name), e))?;
         }
     }
     Ok(())

@@ -117,12 +117,12 @@ pub(crate) struct SalvagedGroups {
 impl SalvagedGroups {
     /// Returns the plan for each added group, ordered by key.
     pub(crate) fn plans(&self, report: &VerifyReport) -> Vec<GroupPlan> {
-        let stopped = self.stopped(report);
+        let corrupted = self.corrupted_by_open(report);
         let added = self.groups.iter().filter(|(number, _)| **number != 0);
-        let plan = |(number, member): (&GroupNumber, &SalvagedGroup)| GroupPlan {
-            key: member.key,
-            fate: if stopped.contains(number) { Fate::Corrupt } else { member.fate() },
-            window: (member.current.first, member.current.next),
+        let plan = |(number, group): (&GroupNumber, &SalvagedGroup)| GroupPlan {
+            key: group.key,
+            fate: if corrupted.contains(number) { Fate::Corrupt } else { group.fate() },
+            window: (group.current.first, group.current.next),
         };
         let mut plans: Vec<GroupPlan> = added.map(plan).collect();
         plans.sort_unstable_by_key(|plan| plan.key);
@@ -130,13 +130,13 @@ impl SalvagedGroups {
     }
 
     /// Returns the groups that an open marks corrupt because they need data lost in older segments.
-    fn stopped(&self, report: &VerifyReport) -> BTreeSet<GroupNumber> {
+    fn corrupted_by_open(&self, report: &VerifyReport) -> BTreeSet<GroupNumber> {
         let oldest = report.groups.iter().filter_map(|group| Some((group.number, group.oldest?)));
         let oldest: BTreeMap<GroupNumber, SegmentId> = oldest.collect();
         let needs = |(number, segment): &(&GroupNumber, &SegmentId)| {
             oldest.get(number).is_some_and(|oldest| oldest <= segment)
         };
-        let hit = self.lost_in_older.iter().filter(needs).map(|(number, _)| *number);
+        let affected = self.lost_in_older.iter().filter(needs).map(|(number, _)| *number);
         // Add groups with entries, appended or rewritten, in a lost file or in no segment at all.
         let newest = segment_name(self.header.id);
         let gone = |f: &&Finding| {
@@ -145,7 +145,7 @@ impl SalvagedGroups {
                     || (f.code == Code::W401 && f.file_name() == newest))
         };
         let gone = report.findings.iter().filter(gone).flat_map(|f| f.numbers.clone());
-        hit.chain(gone).collect()
+        affected.chain(gone).collect()
     }
 
     /// Returns whether an open would repair something or newly mark a group as corrupt.
@@ -154,42 +154,47 @@ impl SalvagedGroups {
             f.severity == Severity::Warning
                 && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
         };
-        let stopped = self.stopped(report);
-        let is_new = |(number, member): (&GroupNumber, &SalvagedGroup)| {
-            let is_hit = member.corruption.is_some() || stopped.contains(number);
-            *number != 0 && is_hit && !member.is_marked_corrupt
+        let corrupted = self.corrupted_by_open(report);
+        let is_new = |(number, group): (&GroupNumber, &SalvagedGroup)| {
+            let is_affected = group.corruption.is_some() || corrupted.contains(number);
+            *number != 0 && is_affected && !group.is_marked_corrupt
         };
         report.findings.iter().any(heals) || self.groups.iter().any(is_new)
     }
 
-    /// Encodes the State of the new segment `id`. `own` is the state of group 0.
-    pub(crate) fn initial_state(&self, id: SegmentId, own: &LogState) -> InitialState {
-        let state = |(number, member): (&GroupNumber, &SalvagedGroup)| {
-            if *number == 0 { own.clone() } else { member.row() }
+    /// Encodes the State of the new segment `id`. `group0` is the state of group 0.
+    pub(crate) fn initial_state(&self, id: SegmentId, group0: &LogState) -> InitialState {
+        let state = |(number, group): (&GroupNumber, &SalvagedGroup)| {
+            if *number == 0 { group0.clone() } else { group.row() }
         };
         let states: Vec<LogState> = self.groups.iter().map(state).collect();
-        let row = |((&number, member), state): ((&GroupNumber, &SalvagedGroup), _)| {
-            let SalvagedGroup { key, initial: (_, wrote), corruption: harm, .. } = *member;
+        let row = |((&number, group), state): ((&GroupNumber, &SalvagedGroup), _)| {
+            let SalvagedGroup { key, initial: (_, last_write), corruption, .. } = *group;
             // Group 0 is being repaired, so its corruption record is dropped.
             StateRow {
                 number,
                 key,
-                last_write_seq: wrote,
-                corruption: harm.filter(|_| number != 0),
+                last_write_seq: last_write,
+                corruption: corruption.filter(|_| number != 0),
                 state,
             }
         };
         let state = rows::encode(self.groups.iter().zip(&states).map(row), self.shared(id));
-        let wrote = self.groups.iter().map(|(&number, member)| (number, member.initial.1));
-        InitialState { state, last_write_seqs: Some(wrote.collect()) }
+        let last_write = self.groups.iter().map(|(&number, group)| (number, group.initial.1));
+        InitialState { state, last_write_seqs: Some(last_write.collect()) }
     }
 
-    /// Copies the batches of all groups that are not corrupt. Group 0 is copied only if `own`.
-    pub(crate) fn copy(&self, fs: &dyn Fs, draft: &mut SegmentWriter<'_>, own: bool) -> Result<()> {
+    /// Copies the batches of all groups that are not corrupt. Group 0 is copied only if `group0`.
+    pub(crate) fn copy(
+        &self,
+        fs: &dyn Fs,
+        writer: &mut SegmentWriter<'_>,
+        group0: bool,
+    ) -> Result<()> {
         let segment = SegmentFile::open_any(fs, self.header.id)?;
-        copy::copy((&segment, self.sealed), draft, |number| match number {
-            0 => own,
-            _ => self.groups.get(&number).is_some_and(|member| member.corruption.is_none()),
+        copy::copy((&segment, self.sealed), writer, |number| match number {
+            0 => group0,
+            _ => self.groups.get(&number).is_some_and(|group| group.corruption.is_none()),
         })
     }
 
@@ -198,24 +203,24 @@ impl SalvagedGroups {
     pub(crate) fn marker(
         &self,
         id: SegmentId,
-        own: &LogState,
-        (seq, wrote): (u64, &BTreeMap<GroupNumber, u64>),
+        group0: &LogState,
+        (seq, last_write): (u64, &BTreeMap<GroupNumber, u64>),
     ) -> Vec<u8> {
         let added = self.groups.iter().filter(|(number, _)| **number != 0);
-        let created = |(&number, member): (&GroupNumber, &SalvagedGroup)| {
-            (number, NewGroup { key: member.key, first: member.current.first })
+        let created = |(&number, group): (&GroupNumber, &SalvagedGroup)| {
+            (number, NewGroup { key: group.key, first: group.current.first })
         };
-        let others = added.clone().map(|(&number, member)| (number, &member.current));
+        let others = added.clone().map(|(&number, group)| (number, &group.current));
         summary::encode(&MarkerSummary {
             since: None,
             shared: self.shared(id),
-            writers: wrote
+            writers: last_write
                 .iter()
-                .map(|(&number, &wrote)| (number, seq_distance(seq, wrote)))
+                .map(|(&number, &last_write)| (number, seq_distance(seq, last_write)))
                 .collect(),
             created: added.map(created).collect(),
             destroyed: Vec::new(),
-            hard_states: [(0, own)].into_iter().chain(others).collect(),
+            hard_states: [(0, group0)].into_iter().chain(others).collect(),
         })
     }
 

@@ -49,7 +49,7 @@ pub(crate) enum Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryStatus {
     /// The ids are known and the payloads are readable.
-    Intact { term: Term, tag: u64, spot: EntryLocation },
+    Intact { term: Term, tag: u64, location: EntryLocation },
     /// A single entry whose id and checksum are known, but whose payload is corrupt.
     BadPayload { term: Term, tag: u64, crc: u32 },
     /// The entries existed, but nothing else is known about them.
@@ -94,13 +94,13 @@ pub(crate) struct Ledger {
     /// The index range, hard state, slots and snapshot mark.
     pub(crate) state: LogState,
     pub(crate) ranges: Vec<EntryRange>,
-    doubts: Vec<SuspectRange>,
+    suspects: Vec<SuspectRange>,
     /// Batches were lost, and no later record has yet shown the next index.
     pub(crate) lost: bool,
     /// The first index is not known yet.
     pub(crate) start_unknown: bool,
     /// The next append must start a new range instead of extending the last one.
-    broken: bool,
+    start_new_range: bool,
     /// The commit index just before the first gap, if there was a gap.
     pub(crate) before_gap: Option<Index>,
 }
@@ -119,8 +119,8 @@ impl Ledger {
 
     /// Returns the range that contains `index`.
     pub(crate) fn range_at(&self, index: Index) -> Option<&EntryRange> {
-        let at = self.ranges.partition_point(|piece| piece.last < index);
-        self.ranges.get(at).filter(|piece| piece.first <= index)
+        let at = self.ranges.partition_point(|range| range.last < index);
+        self.ranges.get(at).filter(|range| range.first <= index)
     }
 
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
@@ -140,7 +140,7 @@ impl Ledger {
                 }
                 Change::Truncate(from) => {
                     if std::mem::take(&mut self.lost) {
-                        self.meet(*from);
+                        self.move_end_to(*from);
                     }
                     self.truncate(*from);
                     continue;
@@ -151,13 +151,13 @@ impl Ledger {
                 }
                 Change::Reset(..) => {
                     self.ranges.clear();
-                    self.doubts.clear();
+                    self.suspects.clear();
                     (self.lost, self.start_unknown) = (false, false);
                 }
                 Change::Refill(id) => {
-                    let spot = EntryLocation { segment, offset, origin: Origin::Refill };
-                    let known = EntryStatus::Intact { term: id.term, tag: id.tag, spot };
-                    fits &= self.replace(*id, known);
+                    let location = EntryLocation { segment, offset, origin: Origin::Refill };
+                    let status = EntryStatus::Intact { term: id.term, tag: id.tag, location };
+                    fits &= self.replace(*id, status);
                 }
                 Change::HardState(hs) => self.confirm_term(hs.term),
                 Change::Meta(..) | Change::Mark(_) | Change::AcknowledgeLoss => {}
@@ -172,7 +172,7 @@ impl Ledger {
         let _ = self.replace(id, EntryStatus::BadPayload { term: id.term, tag: id.tag, crc });
     }
 
-    fn append(&mut self, run: &AppendedRun, spot: EntryLocation) -> bool {
+    fn append(&mut self, run: &AppendedRun, location: EntryLocation) -> bool {
         let from = run.first.index;
         let mut fits = true;
         if std::mem::take(&mut self.start_unknown) {
@@ -183,22 +183,22 @@ impl Ledger {
             if !fits {
                 self.add_gap();
             }
-            self.meet(from);
+            self.move_end_to(from);
         }
         self.lost = false;
         self.confirm_term(run.first.term);
         let (term, tag) = (run.first.term, run.first.tag);
         let last = run.last();
-        let goes_on = !std::mem::take(&mut self.broken)
+        let extends_last = !std::mem::take(&mut self.start_new_range)
             && matches!(self.ranges.last(), Some(EntryRange {
-                last, status: EntryStatus::Intact { term: t, tag: g, spot: s }, ..
+                last, status: EntryStatus::Intact { term: t, tag: g, location: s }, ..
             }) if (*last + 1, *t, *g, s.segment, s.origin)
-                == (from, term, tag, spot.segment, Origin::Append));
-        match self.ranges.last_mut().filter(|_| goes_on) {
-            Some(piece) => piece.last = last.index,
+                == (from, term, tag, location.segment, Origin::Append));
+        match self.ranges.last_mut().filter(|_| extends_last) {
+            Some(range) => range.last = last.index,
             None => {
-                let known = EntryStatus::Intact { term, tag, spot };
-                self.ranges.push(EntryRange { first: from, last: last.index, status: known });
+                let status = EntryStatus::Intact { term, tag, location };
+                self.ranges.push(EntryRange { first: from, last: last.index, status });
             }
         }
         self.state.apply(&Change::Entries(*run), None);
@@ -207,7 +207,7 @@ impl Ledger {
 
     /// Moves the end of the log to `next`. If that is higher, the entries in between are missing.
     /// If it is lower, a lost batch truncated the log.
-    fn meet(&mut self, next: Index) {
+    fn move_end_to(&mut self, next: Index) {
         if next < self.state.next {
             self.truncate(next);
         } else if next > self.state.next {
@@ -216,52 +216,52 @@ impl Ledger {
             self.state.next = next;
             self.state.last = None;
         }
-        self.broken = true;
+        self.start_new_range = true;
     }
 
     fn truncate(&mut self, from: Index) {
-        self.broken = true;
+        self.start_new_range = true;
         if from >= self.state.next {
             return;
         }
-        self.ranges.retain(|piece| piece.first < from);
-        if let Some(piece) = self.ranges.last_mut() {
-            piece.last = piece.last.min(from.saturating_sub(1));
+        self.ranges.retain(|range| range.first < from);
+        if let Some(range) = self.ranges.last_mut() {
+            range.last = range.last.min(from.saturating_sub(1));
         }
         let from = from.max(self.state.first);
         let last = from.checked_sub(1).and_then(|index| self.id(index));
         self.state.apply(&Change::Truncate(from), last);
-        self.settle();
+        self.prune_suspects();
     }
 
     fn trim(&mut self, to: Index) {
-        self.ranges.retain(|piece| piece.last >= to);
-        if let Some(piece) = self.ranges.first_mut() {
-            piece.first = piece.first.max(to);
+        self.ranges.retain(|range| range.last >= to);
+        if let Some(range) = self.ranges.first_mut() {
+            range.first = range.first.max(to);
         }
-        self.doubts.iter_mut().for_each(|doubt| doubt.low = doubt.low.max(to));
+        self.suspects.iter_mut().for_each(|suspect| suspect.low = suspect.low.max(to));
         self.start_unknown = false;
-        self.settle();
+        self.prune_suspects();
     }
 
     /// Clamps the suspect ranges to the end of the log and drops the empty ones.
-    fn settle(&mut self) {
+    fn prune_suspects(&mut self) {
         let next = self.state.next;
-        self.doubts.retain_mut(|doubt| {
-            doubt.high = doubt.high.min(next);
-            doubt.low < doubt.high
+        self.suspects.retain_mut(|suspect| {
+            suspect.high = suspect.high.min(next);
+            suspect.low < suspect.high
         });
     }
 
     /// Sets the status of the entry `id`. Returns false if its index is out of range or holds a
     /// different entry.
-    fn replace(&mut self, id: EntryId, known: EntryStatus) -> bool {
-        self.broken = true;
+    fn replace(&mut self, id: EntryId, status: EntryStatus) -> bool {
+        self.start_new_range = true;
         let at = self.range_at(id.index);
-        if at.is_none_or(|piece| piece.status.id(id.index).is_some_and(|found| found != id)) {
+        if at.is_none_or(|range| range.status.id(id.index).is_some_and(|found| found != id)) {
             return false;
         }
-        self.put(EntryRange { first: id.index, last: id.index, status: known });
+        self.put(EntryRange { first: id.index, last: id.index, status });
         true
     }
 
@@ -270,51 +270,51 @@ impl Ledger {
         let LogState { first, next, .. } = self.state;
         let (from, to) = (run.first.index.max(first), run.last().index.min(next.saturating_sub(1)));
         if from <= to && first < next {
-            self.broken = true;
+            self.start_new_range = true;
             let (term, tag) = (run.first.term, run.first.tag);
-            let known = EntryStatus::Intact {
+            let status = EntryStatus::Intact {
                 term,
                 tag,
-                spot: EntryLocation { segment, offset, origin: Origin::Rewrite },
+                location: EntryLocation { segment, offset, origin: Origin::Rewrite },
             };
-            self.put(EntryRange { first: from, last: to, status: known });
+            self.put(EntryRange { first: from, last: to, status });
         }
     }
 
     /// Inserts `new`, splitting the ranges it overlaps. It must lie within the log's index range.
     fn put(&mut self, new: EntryRange) {
-        let from = self.ranges.partition_point(|piece| piece.last < new.first);
-        let to = self.ranges.partition_point(|piece| piece.first <= new.last);
-        let before = self.ranges.get(from).filter(|piece| piece.first < new.first);
-        let before = before.map(|piece| EntryRange { last: new.first - 1, ..*piece });
+        let from = self.ranges.partition_point(|range| range.last < new.first);
+        let to = self.ranges.partition_point(|range| range.first <= new.last);
+        let before = self.ranges.get(from).filter(|range| range.first < new.first);
+        let before = before.map(|range| EntryRange { last: new.first - 1, ..*range });
         let after = to.checked_sub(1).and_then(|last| self.ranges.get(last));
-        let after = after.filter(|piece| piece.last > new.last);
-        let after = after.map(|piece| EntryRange { first: new.last + 1, ..*piece });
+        let after = after.filter(|range| range.last > new.last);
+        let after = after.map(|range| EntryRange { first: new.last + 1, ..*range });
         let parts = before.into_iter().chain([new]).chain(after);
         self.ranges.splice(from..to.max(from), parts.collect::<Vec<_>>());
     }
 
     /// Records that batches were lost at this point, which makes all uncommitted entries suspect.
     pub(crate) fn add_gap(&mut self) {
-        (self.lost, self.broken) = (true, true);
+        (self.lost, self.start_new_range) = (true, true);
         self.before_gap.get_or_insert(self.state.hard_state.commit);
         let (low, high) = (self.state.first_uncommitted(), self.state.next);
-        self.doubts.push(SuspectRange { low, high });
-        self.settle();
+        self.suspects.push(SuspectRange { low, high });
+        self.prune_suspects();
     }
 
     /// Starts a new range at the next append, after skipping bytes that held no changes.
     pub(crate) fn end_range(&mut self) {
-        self.broken = true;
+        self.start_new_range = true;
     }
 
     /// Records later evidence that the log still held `id`, which confirms all entries up to it.
     fn confirm(&mut self, id: EntryId) {
         if self.id(id.index) == Some(id) {
-            for doubt in self.doubts.iter_mut().filter(|doubt| id.index < doubt.high) {
-                doubt.low = doubt.low.max(id.index + 1);
+            for suspect in self.suspects.iter_mut().filter(|suspect| id.index < suspect.high) {
+                suspect.low = suspect.low.max(id.index + 1);
             }
-            self.settle();
+            self.prune_suspects();
         }
         self.confirm_term(id.term);
     }
@@ -324,76 +324,76 @@ impl Ledger {
         if term == 0 {
             return;
         }
-        for at in 0..self.doubts.len() {
-            let SuspectRange { low, high } = self.doubts[at];
-            let newest = self.ranges.iter().rev().find_map(|piece| {
-                let last = piece.last.min(high - 1);
-                let inside = piece.first < high && last >= low;
-                let same = piece.status.id(last).is_some_and(|id| id.term == term);
+        for at in 0..self.suspects.len() {
+            let SuspectRange { low, high } = self.suspects[at];
+            let newest = self.ranges.iter().rev().find_map(|range| {
+                let last = range.last.min(high - 1);
+                let inside = range.first < high && last >= low;
+                let same = range.status.id(last).is_some_and(|id| id.term == term);
                 (inside && same).then_some(last)
             });
             if let Some(last) = newest {
-                self.doubts[at].low = last + 1;
+                self.suspects[at].low = last + 1;
             }
         }
-        self.settle();
+        self.prune_suspects();
     }
 
     /// Reconciles the ledger with the State batch at the start of a segment, and adopts that state.
     /// Returns false if the two differ and no earlier damage explains the difference.
-    pub(crate) fn reconcile(&mut self, said: &LogState) -> bool {
+    pub(crate) fn reconcile(&mut self, recorded: &LogState) -> bool {
         let mut fits = true;
-        let other = said.first < self.state.first || said.first >= self.state.next;
+        let other = recorded.first < self.state.first || recorded.first >= self.state.next;
         if std::mem::take(&mut self.start_unknown) || other {
             fits = self.lost || self.ranges.is_empty();
             self.ranges.clear();
-            self.doubts.clear();
-            (self.state.first, self.state.next) = (said.first, said.first);
+            self.suspects.clear();
+            (self.state.first, self.state.next) = (recorded.first, recorded.first);
             self.lost |= fits;
         }
-        self.trim(said.first);
-        if said.next != self.state.next {
+        self.trim(recorded.first);
+        if recorded.next != self.state.next {
             fits &= self.lost;
-            self.meet(said.next);
+            self.move_end_to(recorded.next);
         }
-        if let Some(last) = said.last {
+        if let Some(last) = recorded.last {
             self.confirm(last);
         }
-        self.confirm_term(said.hard_state.term);
-        self.state = said.clone();
+        self.confirm_term(recorded.hard_state.term);
+        self.state = recorded.clone();
         self.lost = false;
-        self.settle();
+        self.prune_suspects();
         fits
     }
 
     /// Returns whether the damage goes beyond corrupt payloads of individual entries.
     pub(crate) fn is_broken(&self) -> bool {
-        let misses = |piece: &EntryRange| matches!(piece.status, EntryStatus::Missing);
-        self.lost || !self.doubts.is_empty() || self.ranges.iter().any(misses)
+        let misses = |range: &EntryRange| matches!(range.status, EntryStatus::Missing);
+        self.lost || !self.suspects.is_empty() || self.ranges.iter().any(misses)
     }
 
     /// Returns whether a lost batch may have replaced the entry at `index`.
     pub(crate) fn may_be_replaced(&self, index: Index) -> bool {
-        self.doubts.iter().any(|doubt| (doubt.low..doubt.high).contains(&index))
+        self.suspects.iter().any(|suspect| (suspect.low..suspect.high).contains(&index))
     }
 
     /// Returns the last index before the next boundary of an entry range or a suspect range.
     pub(crate) fn same_status_until(&self, at: Index) -> Index {
-        let piece = self.ranges.partition_point(|piece| piece.last < at);
-        let end = match self.ranges.get(piece) {
-            Some(piece) if piece.first <= at => piece.last,
-            Some(piece) => piece.first - 1,
+        let range = self.ranges.partition_point(|range| range.last < at);
+        let end = match self.ranges.get(range) {
+            Some(range) if range.first <= at => range.last,
+            Some(range) => range.first - 1,
             None => Index::MAX - 1,
         };
-        let edges = self.doubts.iter().flat_map(|doubt| [doubt.low, doubt.high]);
+        let edges = self.suspects.iter().flat_map(|suspect| [suspect.low, suspect.high]);
         edges.filter(|&edge| edge > at).fold(end, |end, edge| end.min(edge - 1))
     }
 
     /// Returns the first index that is corrupt, missing or suspect, or `next` if there is none.
     pub(crate) fn first_unusable(&self) -> Index {
-        let bad = self.ranges.iter().find(|piece| !piece.is_intact());
-        let bad = bad.map_or(self.state.next, |piece| piece.first);
-        self.doubts.iter().fold(bad, |low, doubt| low.min(doubt.low))
+        let bad = self.ranges.iter().find(|range| !range.is_intact());
+        let bad = bad.map_or(self.state.next, |range| range.first);
+        self.suspects.iter().fold(bad, |low, suspect| low.min(suspect.low))
     }
 }
 

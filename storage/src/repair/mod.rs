@@ -148,7 +148,11 @@ impl fmt::Display for Step {
                 id.index, id.term
             ),
             Self::FallBack(Some(id)) => {
-                write!(f, "fall back to the older snapshot of entry {} (term {})", id.index, id.term)
+                write!(
+                    f,
+                    "fall back to the older snapshot of entry {} (term {})",
+                    id.index, id.term
+                )
             }
             Self::FallBack(None) => {
                 f.write_str("use no snapshot: the log is replayed from its first entry")
@@ -247,8 +251,8 @@ impl Plan {
     pub fn ways_out(&self) -> Vec<&'static str> {
         let corrupt = self.groups.iter().any(|group| group.fate == Fate::Corrupt);
         let group = corrupt.then_some(
-            "each corrupt group: remove it, add it again under its key, and let it join its peers as a new member; \
-             under its old identity it must not vote",
+            "each corrupt group: remove it, add it again under its key, and let it join its peers \
+             as a new member; under its old identity it must not vote",
         );
         if self.loss.is_none() && self.hopeless.is_none() && !self.vows_doubtful {
             return group.into_iter().collect();
@@ -262,12 +266,13 @@ impl Plan {
              DIR; this does not repair added groups"
         });
         ways.extend([
-            "rebuild the node under a new id: remove it from the cluster, empty the directory, add it again",
+            "rebuild the node under a new id: remove it from the cluster, empty the directory, \
+             add it again",
         ]);
         if self.hopeless.is_none() {
             ways.push(
-                "accept the loss: only safe while every committed entry is on a majority without this node; \
-                 until it has caught up it must neither vote nor be counted",
+                "accept the loss: only safe while every committed entry is on a majority without \
+                 this node; until it has caught up it must neither vote nor be counted",
             );
         }
         ways

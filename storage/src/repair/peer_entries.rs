@@ -44,7 +44,7 @@ pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
     let mut at = from.max(ours.state.first);
     while at < ours.state.next {
         let is_sure = !ours.may_be_replaced(at);
-        match ours.range_at(at).map(|piece| piece.status) {
+        match ours.range_at(at).map(|range| range.status) {
             Some(EntryStatus::Intact { .. }) if is_sure => at = ours.same_status_until(at) + 1,
             Some(EntryStatus::BadPayload { crc, .. }) if is_sure => {
                 return ours.id(at).map(|id| Want::Entry(Lack::new(id, Some(crc))));

@@ -89,17 +89,17 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<
     if report.troubles.is_empty() {
         ours = ours.map(Salvage::readable).transpose()?;
     }
-    let mut plan = blank(&report, ours.as_ref());
+    let mut plan = empty_plan(&report, ours.as_ref());
     let groups = ours.as_ref().and_then(|ours| ours.groups.as_deref());
     plan.groups = groups.map(|groups| groups.plans(&report)).unwrap_or_default();
     if groups.is_some() && how.rewrite_all {
-        let why = "cannot recover a multi-group store into a new directory; use `repair`, which backs \
-             it up and repairs it in place";
+        let why = "cannot recover a multi-group store into a new directory; use `repair`, which \
+                   backs it up and repairs it in place";
         return Err(Refusal::Hopeless(why.to_owned()).into());
     }
-    let surgery = ask.is_manual_edit();
-    plan.hopeless = no_way(&report, ours.as_ref(), surgery)?;
-    let as_is = !surgery && !how.rewrite_all;
+    let is_manual_edit = ask.is_manual_edit();
+    plan.hopeless = unrepairable_reason(&report, ours.as_ref(), is_manual_edit)?;
+    let as_is = !is_manual_edit && !how.rewrite_all;
     let idle = report.troubles.is_empty() && report.omitted == 0;
     let idle = idle && report.findings.iter().all(Finding::is_not_zero);
     let nothing_to_do = (report.outcome() == Outcome::Clean || idle) && as_is;
@@ -120,7 +120,7 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<
             let newest = found.segments.keys().next_back().copied();
             plan.work = Some(Box::new(RepairWork { local: ours, newest, ..RepairWork::default() }));
         } else {
-            let mut planning = RepairPlanner {
+            let mut planner = RepairPlanner {
                 fs,
                 request: ask,
                 report,
@@ -129,16 +129,16 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<
                 plan,
                 mode: how,
             };
-            planning.rewrite()?;
-            plan = planning.plan;
+            planner.rewrite()?;
+            plan = planner.plan;
         }
     }
     plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
-    plan.seal(&found);
+    plan.compute_digest(&found);
     Ok(plan)
 }
 
-fn blank(report: &VerifyReport, ours: Option<&Salvage>) -> Plan {
+fn empty_plan(report: &VerifyReport, ours: Option<&Salvage>) -> Plan {
     let window = ours.map(|ours| (ours.ledger.state.first, ours.ledger.state.next));
     Plan {
         log_id: ours.map(|ours| ours.log_id),
@@ -165,10 +165,10 @@ fn blank(report: &VerifyReport, ours: Option<&Salvage>) -> Plan {
 }
 
 /// Returns the reason why repair is impossible, if there is one.
-fn no_way(
+fn unrepairable_reason(
     report: &VerifyReport,
     ours: Option<&Salvage>,
-    surgery: bool,
+    is_manual_edit: bool,
 ) -> Result<Option<String>, RepairError> {
     if let Some(trouble) = report.troubles.first() {
         if let Trouble::NewerFormat { file, found, supported } = trouble {
@@ -181,7 +181,7 @@ fn no_way(
         let why = "no segment has a readable header, so no data in this log can be validated";
         return Ok(Some(why.to_owned()));
     }
-    if surgery && report.count(Severity::Error) > 0 {
+    if is_manual_edit && report.count(Severity::Error) > 0 {
         let why = "the log is damaged: repair it first, then trim or truncate it";
         return Err(Refusal::Hopeless(why.to_owned()).into());
     }
@@ -205,35 +205,35 @@ impl RepairPlanner<'_> {
             self.finish(write, theirs, None);
             return Ok(());
         }
-        let mut given = 0;
+        let mut staged_end = 0;
         if let Some(theirs) = theirs.as_ref().filter(|_| self.mode.peer_slots.is_some()) {
             accept(&mut self.local.ledger, &theirs.ledger);
-            given = theirs.ledger.state.next;
+            staged_end = theirs.ledger.state.next;
         }
         let ledger = &self.local.ledger;
         let commit = ledger.state.hard_state.commit;
         let known = ledger.state.next.max(if ledger.lost { 0 } else { commit.saturating_add(1) });
-        let end = if given == 0 { known } else { ledger.state.next.max(given) };
-        let whole = ledger.first_unusable();
-        let mut healed = match (&theirs, self.request.replica) {
+        let end = if staged_end == 0 { known } else { ledger.state.next.max(staged_end) };
+        let first_unusable = ledger.first_unusable();
+        let mut merged = match (&theirs, self.request.replica) {
             (Some(theirs), Some(peer)) => merge((&self.local, self.fs), (theirs, peer), end)?,
-            _ => MergedEntries { end: whole, ..MergedEntries::default() },
+            _ => MergedEntries { end: first_unusable, ..MergedEntries::default() },
         };
         if self.mode.peer_slots.is_some() {
             // Each entry from a peer was already confirmed by an anchor (Log Matching).
-            healed.unproven = ledger.lost.then_some(healed.end);
+            merged.unproven = ledger.lost.then_some(merged.end);
         }
-        let cut = self.cut(&healed, end)?;
+        let cut = self.cut(&merged, end)?;
         let first = self.first(cut)?;
-        let mut state = self.state((first, cut), &healed, theirs.as_ref());
+        let mut state = self.state((first, cut), &merged, theirs.as_ref());
         let fetch = self.choose_snapshot(&mut state, theirs.as_ref())?;
         if self.plan.hopeless.is_some() {
             return Ok(());
         }
         let mut sources =
-            vec![Source { first, last: whole.min(cut).saturating_sub(1), theirs: false }];
-        sources.retain(|source| source.first <= source.last && whole > first);
-        sources.extend(healed.sources.iter().filter(|source| source.first < cut).copied());
+            vec![Source { first, last: first_unusable.min(cut).saturating_sub(1), theirs: false }];
+        sources.retain(|source| source.first <= source.last && first_unusable > first);
+        sources.extend(merged.sources.iter().filter(|source| source.first < cut).copied());
         for source in &mut sources {
             source.last = source.last.min(cut.saturating_sub(1));
         }
@@ -258,10 +258,10 @@ impl RepairPlanner<'_> {
     }
 
     /// Returns one past the last index to keep, and records the resulting loss in the plan.
-    fn cut(&mut self, healed: &MergedEntries, end: Index) -> Result<Index, RepairError> {
+    fn cut(&mut self, merged: &MergedEntries, end: Index) -> Result<Index, RepairError> {
         let ledger = &self.local.ledger;
         let (first, next) = (ledger.state.first, ledger.state.next);
-        let mut cut = healed.end.max(first);
+        let mut cut = merged.end.max(first);
         if let Some(to) = self.request.keep_to {
             self.check_reachable(to)?;
             if to.saturating_add(1) < first || to >= next {
@@ -276,7 +276,7 @@ impl RepairPlanner<'_> {
             self.plan.loss = Some(Loss {
                 first: cut,
                 last: if ledger.lost { None } else { Some(end - 1) },
-                complete: held(ledger, cut, Index::MAX),
+                complete: count_intact(ledger, cut, Index::MAX),
                 committed: self
                     .plan
                     .commit
@@ -293,23 +293,24 @@ impl RepairPlanner<'_> {
         let ledger = &self.local.ledger;
         let first = ledger.state.first;
         let Some(from) = self.request.keep_from else { return Ok(first) };
-        let reach = ledger.state.mark.map_or(Index::MAX, |mark| mark.id.index.saturating_add(1));
+        let trim_limit =
+            ledger.state.mark.map_or(Index::MAX, |mark| mark.id.index.saturating_add(1));
         let why = if from < first || from > cut {
             format!(
                 "entry {from} is not in the log, which holds {first}..{}",
                 cut.saturating_sub(1)
             )
-        } else if from > reach {
+        } else if from > trim_limit {
             format!(
                 "the newest snapshot ends with entry {}: later entries are still needed",
-                reach - 1
+                trim_limit - 1
             )
         } else {
             if from > first {
                 self.plan.trimmed = Some(Loss {
                     first,
                     last: Some(from - 1),
-                    complete: held(ledger, first, from - 1),
+                    complete: count_intact(ledger, first, from - 1),
                     committed: self.plan.commit.saturating_add(1).min(from).saturating_sub(first),
                 });
             }
@@ -322,7 +323,7 @@ impl RepairPlanner<'_> {
     fn state(
         &mut self,
         (first, cut): (Index, Index),
-        healed: &MergedEntries,
+        merged: &MergedEntries,
         theirs: Option<&Salvage>,
     ) -> LogState {
         let ours = &self.local;
@@ -334,29 +335,32 @@ impl RepairPlanner<'_> {
         let hs = &mut state.hard_state;
         hs.commit = hs.commit.min(state.next.saturating_sub(1));
         let taken =
-            |index| healed.sources.iter().any(|s| s.theirs && (s.first..=s.last).contains(&index));
+            |index| merged.sources.iter().any(|s| s.theirs && (s.first..=s.last).contains(&index));
         let last = state.next.checked_sub(1).and_then(|index| match theirs {
             Some(theirs) if taken(index) => theirs.ledger.id(index),
             _ => ours.ledger.id(index),
         });
-        let (mut vows, slots) = (ours.hidden.any, ours.slots_doubtful);
+        let (mut hard_state_lost, slots) = (ours.hidden.any, ours.slots_doubtful);
         if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
             // A node that holds an entry of some term must have seen that term.
             (hs.term, hs.vote) = (last.term, None);
-            vows = true;
+            hard_state_lost = true;
         }
         let lost = self.plan.loss.map(|loss| loss.first);
-        let unproven = [ours.unproven, healed.unproven].into_iter().flatten().min();
+        let unproven = [ours.unproven, merged.unproven].into_iter().flatten().min();
         // A lost State may have recorded an earlier `maybe_lost`.
-        let may_be_unsaid =
-            if self.mode.peer_slots.is_some() { ours.is_stateless } else { vows || slots };
-        let unsaid = may_be_unsaid.then(|| hs.commit.saturating_add(1).max(first));
-        let all = [state.maybe_lost, lost, unproven, unsaid];
+        let may_be_unrecorded = if self.mode.peer_slots.is_some() {
+            ours.is_stateless
+        } else {
+            hard_state_lost || slots
+        };
+        let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1).max(first));
+        let all = [state.maybe_lost, lost, unproven, unrecorded];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(first));
         self.plan.unproven = unproven;
-        (self.plan.vows_doubtful, self.plan.slots_doubtful) = (vows, slots);
+        (self.plan.vows_doubtful, self.plan.slots_doubtful) = (hard_state_lost, slots);
         if ours.hidden.vote {
-            doubt_vote(&mut state);
+            mark_vote_in_doubt(&mut state);
         }
         for (key, value) in self.mode.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot { class: Class::Promise, value: value.clone() });
@@ -375,9 +379,10 @@ impl RepairPlanner<'_> {
                 && oldest.is_some_and(|before| f.file_name() == segment_name(before.id))
         };
         let is_broken = self.report.findings.iter().any(is_bad);
-        let spare = self.local.segments.iter().filter(|_| !is_broken);
-        let spare = spare.take_while(|part| part.is_intact && part.sealed.is_some());
-        let kept = spare.filter(|part| part.after.next > first && part.after.last.is_some()).last();
+        let retainable = self.local.segments.iter().filter(|_| !is_broken);
+        let retainable = retainable.take_while(|part| part.is_intact && part.sealed.is_some());
+        let kept =
+            retainable.filter(|part| part.after.next > first && part.after.last.is_some()).last();
         let id = self.new_id();
         let kept = kept
             .map(|part| (part, self.kept_to(part, &sources, cut)))
@@ -420,12 +425,12 @@ impl RepairPlanner<'_> {
     /// Returns one past the last index that can stay in `part` and the segments before it.
     fn kept_to(&self, part: &SalvagedSegment, sources: &[Source], cut: Index) -> Index {
         let id = part.header.id;
-        let elsewhere = self.local.ledger.ranges.iter().find(|piece| match piece.status {
-            EntryStatus::Intact { spot, .. } => spot.segment > id,
+        let elsewhere = self.local.ledger.ranges.iter().find(|range| match range.status {
+            EntryStatus::Intact { location, .. } => location.segment > id,
             EntryStatus::BadPayload { .. } | EntryStatus::Missing => true,
         });
         let fetched = sources.iter().find(|source| source.theirs).map(|source| source.first);
-        let moved = elsewhere.map_or(cut, |piece| piece.first);
+        let moved = elsewhere.map_or(cut, |range| range.first);
         part.after.next.min(cut).min(moved).min(fetched.unwrap_or(cut))
     }
 
@@ -504,15 +509,15 @@ impl RepairPlanner<'_> {
     /// file lengths), plus 64 bytes for each fetched entry.
     fn bytes_of(&self, write: &SegmentSpec, kept: &BTreeSet<SegmentId>) -> u64 {
         let replaced = self.local.segments.iter().filter(|part| !kept.contains(&part.header.id));
-        let held = replaced.map(|part| part.end);
+        let intact = replaced.map(|part| part.end);
         let fetched = write.sources.iter().filter(|s| s.theirs).map(|s| s.last - s.first + 1);
-        held.sum::<u64>() + fetched.sum::<u64>().saturating_mul(64)
+        intact.sum::<u64>() + fetched.sum::<u64>().saturating_mul(64)
     }
 }
 
 /// Records in a `hardlog-raft` log that a vote may have been lost, so that the node never votes
 /// again. Logs of other applications lack the identifying slots and are left unchanged.
-fn doubt_vote(state: &mut LogState) {
+fn mark_vote_in_doubt(state: &mut LogState) {
     let slot = |key| state.slots.get(&key).map(|slot| slot.class);
     let is_raft = slot(FIRST_MEMBERS_SLOT) == Some(Class::Ordered);
     let is_free = slot(ABSTAIN_SLOT).is_none_or(|class| class == Class::Promise);
@@ -523,14 +528,14 @@ fn doubt_vote(state: &mut LogState) {
 }
 
 /// Counts the intact entries in `first..=last`.
-fn held(ledger: &Ledger, first: Index, last: Index) -> u64 {
-    let held = ledger.ranges.iter().filter(|piece| piece.is_intact());
-    held.map(|held| (held.last.min(last) + 1).saturating_sub(held.first.max(first))).sum()
+fn count_intact(ledger: &Ledger, first: Index, last: Index) -> u64 {
+    let intact = ledger.ranges.iter().filter(|range| range.is_intact());
+    intact.map(|intact| (intact.last.min(last) + 1).saturating_sub(intact.first.max(first))).sum()
 }
 
 impl Plan {
     /// Computes the digest from the plan's contents and the ids and lengths of the input files.
-    fn seal(&mut self, found: &Inventory) {
+    fn compute_digest(&mut self, found: &Inventory) {
         let mut hash = Fnv::default();
         let Self { log_id, before, after, commit, loss, trimmed, unproven, maybe_lost, .. } = self;
         hash.add(&(log_id, before, after, commit, loss, trimmed, unproven, maybe_lost));

@@ -52,18 +52,18 @@ pub(crate) fn reader(fs: &dyn Fs, log: &Salvage, options: &Options) -> Result<Lo
     while at < ledger.state.next {
         let last = ledger.same_status_until(at);
         let known =
-            ledger.range_at(at).map(|piece| piece.status).filter(|_| !ledger.may_be_replaced(at));
+            ledger.range_at(at).map(|range| range.status).filter(|_| !ledger.may_be_replaced(at));
         let id = known.and_then(|known| known.id(at));
         runs.push(id.map_or(TermRun::unknown(at), |id| TermRun {
             first: at,
             term: id.term,
             tag: id.tag,
         }));
-        if let Some(EntryStatus::Intact { spot, .. }) = known {
+        if let Some(EntryStatus::Intact { location, .. }) = known {
             // Batch offsets fit in 32 bits in any segment that can be opened.
-            let offset = u32::try_from(spot.offset).unwrap_or(u32::MAX);
-            let segment = open(spot.segment)?;
-            if spot.origin == Origin::Refill {
+            let offset = u32::try_from(location.offset).unwrap_or(u32::MAX);
+            let segment = open(location.segment)?;
+            if location.origin == Origin::Refill {
                 refills.insert(at, (segment, offset));
             } else {
                 held.push((segment, IndexRow::truncated(at, offset), last + 1));

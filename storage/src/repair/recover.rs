@@ -61,12 +61,12 @@ pub fn recover(
     if let Some(found) = directory::occupied(&**to)? {
         return Err(Refusal::PlaceTaken(format!("{} ({found})", to.root().display())).into());
     }
-    let mut aside = 0_u64;
+    let mut quarantine_len = 0_u64;
     for (dir, name) in &work.quarantine {
-        aside = aside.saturating_add(open((from, *dir, name))?.1);
+        quarantine_len = quarantine_len.saturating_add(open((from, *dir, name))?.1);
     }
     let snapshots = look(from)?.snapshots.values().sum();
-    check_free_space(&**to, plan.bytes.saturating_add(aside).saturating_add(snapshots))?;
+    check_free_space(&**to, plan.bytes.saturating_add(quarantine_len).saturating_add(snapshots))?;
     let mut quarantined = Vec::new();
     for (dir, name) in &work.quarantine {
         copy((from, *dir, name), (&**to, Dir::Quarantine, name), None)?;

@@ -25,7 +25,7 @@ use crate::{
 /// How many entries before the first unusable one are also compared by checksum.
 const NEIGHBOURS: u64 = 64;
 /// How many checksums are compared in one step, to bound memory use.
-const AT_ONCE: u64 = 1 << 16;
+const COMPARE_STEP: u64 = 1 << 16;
 
 /// A salvaged log and the file system that holds it.
 type LogSource<'a> = (&'a Salvage, &'a dyn Fs);
@@ -59,13 +59,13 @@ pub(crate) fn merge(
     (theirs, peer): LogSource<'_>,
     known_end: Index,
 ) -> Result<MergedEntries, RepairError> {
-    let whole = ours.ledger.first_unusable();
-    same_ids(&ours.ledger, &theirs.ledger)?;
-    same_sums(ours, (theirs, peer), fs)?;
+    let first_unusable = ours.ledger.first_unusable();
+    check_ids(&ours.ledger, &theirs.ledger)?;
+    check_checksums(ours, (theirs, peer), fs)?;
     let trusted = theirs.ledger.first_unusable();
     let limit = if ours.ledger.lost { known_end.max(trusted) } else { known_end };
-    let mut healed = MergedEntries { end: whole, ..MergedEntries::default() };
-    let mut at = whole;
+    let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
+    let mut at = first_unusable;
     while at < limit {
         let own = ours
             .ledger
@@ -73,67 +73,67 @@ pub(crate) fn merge(
             .filter(|own| own.is_intact() && !ours.ledger.may_be_replaced(at));
         let other = theirs.ledger.range_at(at).filter(|other| other.is_intact() && at < trusted);
         let source = match (own, other) {
-            (Some(piece), _) => {
+            (Some(range), _) => {
                 // A suspect range may start in the middle of this range.
-                let last = ours.ledger.same_status_until(at).min(piece.last);
+                let last = ours.ledger.same_status_until(at).min(range.last);
                 Source { first: at, last, theirs: false }
             }
-            (None, Some(piece)) => {
-                let last = ours.ledger.same_status_until(at).min(piece.last).min(trusted - 1);
+            (None, Some(range)) => {
+                let last = ours.ledger.same_status_until(at).min(range.last).min(trusted - 1);
                 Source { first: at, last: last.min(limit - 1), theirs: true }
             }
             (None, None) => break,
         };
         at = source.last + 1;
-        healed.sources.push(source);
+        merged.sources.push(source);
     }
-    healed.end = at;
-    healed.unproven = unproven(ours, theirs, &healed);
-    Ok(healed)
+    merged.end = at;
+    merged.unproven = unproven(ours, theirs, &merged);
+    Ok(merged)
 }
 
 /// Returns the first index that neither the replica's commit index nor Log Matching confirms, among
 /// the copied entries and, if the local tail is lost, the indexes after them.
-fn unproven(ours: &Salvage, theirs: &Salvage, healed: &MergedEntries) -> Option<Index> {
+fn unproven(ours: &Salvage, theirs: &Salvage, merged: &MergedEntries) -> Option<Index> {
     let committed = theirs.ledger.state.hard_state.commit;
-    let matched = healed.sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
+    let matched = merged.sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
         let last = source.last.min(theirs.ledger.state.next.checked_sub(1)?);
         (last >= source.first && theirs.ledger.id(last) == ours.ledger.id(last)).then_some(last)
     });
-    let vouched = matched.map_or(committed, |last| last.max(committed));
+    let confirmed = matched.map_or(committed, |last| last.max(committed));
     let of_theirs =
-        |source: &&Source| source.theirs && source.last > vouched && !ours.states(source);
-    let taken = healed.sources.iter().find(of_theirs).map(|source| source.first.max(vouched + 1));
-    let beyond = ours.ledger.lost.then(|| healed.end.min(vouched.saturating_add(1)));
+        |source: &&Source| source.theirs && source.last > confirmed && !ours.has_header_for(source);
+    let taken = merged.sources.iter().find(of_theirs).map(|source| source.first.max(confirmed + 1));
+    let beyond = ours.ledger.lost.then(|| merged.end.min(confirmed.saturating_add(1)));
     taken.into_iter().chain(beyond).min()
 }
 
 impl Salvage {
     /// Returns whether a local batch header records the id and checksum of the entry in `source`.
-    fn states(&self, source: &Source) -> bool {
+    fn has_header_for(&self, source: &Source) -> bool {
         let index = source.first;
-        let piece = self.ledger.range_at(index);
+        let range = self.ledger.range_at(index);
         let is_bad =
-            piece.is_some_and(|piece| matches!(piece.status, EntryStatus::BadPayload { .. }));
+            range.is_some_and(|range| matches!(range.status, EntryStatus::BadPayload { .. }));
         index == source.last && is_bad && !self.ledger.may_be_replaced(index)
     }
 }
 
 /// Checks that the logs agree on the id of every entry that both know.
-fn same_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
-    for piece in &ours.ranges {
-        let mut at = piece.first;
-        while at <= piece.last {
+fn check_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
+    for range in &ours.ranges {
+        let mut at = range.first;
+        while at <= range.last {
             let last = theirs.same_status_until(at).min(ours.same_status_until(at));
             let known = !ours.may_be_replaced(at) && !theirs.may_be_replaced(at);
             if let Some((own, other)) = ours.id(at).zip(theirs.id(at)).filter(|_| known)
                 && own != other
             {
-                let says = |id: EntryId| format!("of term {}", id.term);
-                let (ours, theirs) = (says(own), says(other));
+                let describe = |id: EntryId| format!("of term {}", id.term);
+                let (ours, theirs) = (describe(own), describe(other));
                 return Err(Refusal::ReplicaConflicts { index: at, ours, theirs });
             }
-            at = last.min(piece.last) + 1;
+            at = last.min(range.last) + 1;
         }
     }
     Ok(())
@@ -141,28 +141,28 @@ fn same_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
 
 /// Checks that the logs agree on payload checksums, from shortly before the first unusable entry.
 /// For a corrupt local payload, the checksum in its batch header is compared.
-fn same_sums(
+fn check_checksums(
     ours: &Salvage,
     (theirs, peer): LogSource<'_>,
     fs: &dyn Fs,
 ) -> Result<(), RepairError> {
     let from = ours.ledger.first_unusable().saturating_sub(NEIGHBOURS);
-    for piece in ours.ledger.ranges.iter().filter(|piece| piece.last >= from) {
-        let mut at = piece.first.max(from);
-        while at <= piece.last {
+    for range in ours.ledger.ranges.iter().filter(|range| range.last >= from) {
+        let mut at = range.first.max(from);
+        while at <= range.last {
             let last = theirs.ledger.same_status_until(at).min(ours.ledger.same_status_until(at));
-            let last = last.min(piece.last).min(at.saturating_add(AT_ONCE));
+            let last = last.min(range.last).min(at.saturating_add(COMPARE_STEP));
             let there = theirs.ledger.range_at(at).is_some_and(EntryRange::is_intact);
             if there && !ours.ledger.may_be_replaced(at) && !theirs.ledger.may_be_replaced(at) {
-                let own = match piece.status {
+                let own = match range.status {
                     EntryStatus::BadPayload { crc, .. } => vec![crc],
-                    EntryStatus::Intact { .. } => sums((ours, fs), (at, last))?,
+                    EntryStatus::Intact { .. } => checksums((ours, fs), (at, last))?,
                     EntryStatus::Missing => Vec::new(),
                 };
-                let others = sums((theirs, peer), (at, last))?;
+                let others = checksums((theirs, peer), (at, last))?;
                 if let Some(i) = own.iter().zip(&others).position(|(a, b)| a != b) {
-                    let says = |crc: u32| format!("of checksum {crc:08x}");
-                    let (ours, theirs) = (says(own[i]), says(others[i]));
+                    let describe = |crc: u32| format!("of checksum {crc:08x}");
+                    let (ours, theirs) = (describe(own[i]), describe(others[i]));
                     let index = at + i as u64;
                     return Err(Refusal::ReplicaConflicts { index, ours, theirs }.into());
                 }
@@ -174,11 +174,11 @@ fn same_sums(
 }
 
 /// Computes the payload checksums of the entries in the inclusive `range`.
-fn sums((log, fs): LogSource<'_>, range: (Index, Index)) -> Result<Vec<u32>> {
-    let mut sums = Vec::new();
+fn checksums((log, fs): LogSource<'_>, range: (Index, Index)) -> Result<Vec<u32>> {
+    let mut crcs = Vec::new();
     cursor::read((fs, log), range, &mut |entry| {
-        sums.push(crc32fast::hash(&entry.payload));
+        crcs.push(crc32fast::hash(&entry.payload));
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok(sums)
+    Ok(crcs)
 }

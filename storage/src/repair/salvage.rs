@@ -117,7 +117,7 @@ impl HiddenHardState {
 
     /// Clears the flags that a later batch resolves. A marker repeats the entire hard state; a hard
     /// state section repeats only the term and vote.
-    fn hear(&mut self, changes: &[Change], is_marker: bool) {
+    fn observe(&mut self, changes: &[Change], is_marker: bool) {
         if is_marker {
             *self = Self::default();
         } else if changes.iter().any(|change| matches!(change, Change::HardState(_))) {
@@ -136,22 +136,22 @@ pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>>
     let found = Salvage { log_id: top.log_id, ledger, trouble, ..Salvage::default() };
     if top.groups {
         let is_newest = top.id == headers.newest;
-        let mut own = groups::salvage(fs, found, (&chain.segments, is_newest))?;
-        own.find_prev();
-        return Ok(Some(own));
+        let mut salvaged = groups::salvage(fs, found, (&chain.segments, is_newest))?;
+        salvaged.find_prev();
+        return Ok(Some(salvaged));
     }
     let mut replay = SalvageReplay {
         fs,
         found,
         header: *top,
         is_intact: true,
-        begun: false,
+        state_handled: false,
         joined: false,
-        stated: false,
+        state_read: false,
         hidden: HiddenHardState::default(),
     };
-    for member in chain.segments.iter().rev() {
-        replay.part(member, member.header.id == top.id, headers.newest)?;
+    for scanned in chain.segments.iter().rev() {
+        replay.replay_segment(scanned, scanned.header.id == top.id, headers.newest)?;
     }
     let mut salvaged = replay.found;
     if salvaged.ledger.start_unknown {
@@ -172,52 +172,62 @@ struct SalvageReplay<'a> {
     /// No damage has been found in this segment so far.
     is_intact: bool,
     /// This segment's State has been read, or has been found unreadable.
-    begun: bool,
+    state_handled: bool,
     /// The previous segment was read up to the sealed length that this segment records.
     joined: bool,
     /// This segment's State has been read.
-    stated: bool,
+    state_read: bool,
     /// The hard state updates that damage in this segment may hide.
     hidden: HiddenHardState,
 }
 
 impl SalvageReplay<'_> {
-    fn part(&mut self, member: &ScannedSegment, is_top: bool, newest: SegmentId) -> Result<()> {
-        let ScannedSegment { header, sealed: stated, .. } = *member;
+    fn replay_segment(
+        &mut self,
+        scanned: &ScannedSegment,
+        is_top: bool,
+        newest: SegmentId,
+    ) -> Result<()> {
+        let ScannedSegment { header, sealed: stated, .. } = *scanned;
         let is_newest = is_top && header.id == newest;
-        let gone = indexed_end(self.fs, &header).filter(|_| is_newest);
-        let sealed = stated.or(gone);
+        let sealed_by_index = indexed_end(self.fs, &header).filter(|_| is_newest);
+        let sealed = stated.or(sealed_by_index);
         let segment = SegmentFile::open(self.fs, header.id)?.sealed_by(sealed);
-        (self.header, self.is_intact, self.begun) = (header, segment.copies == [true; 2], false);
-        (self.hidden, self.stated) = (HiddenHardState::default(), false);
-        let (ending, heard) =
-            segment.walk(sealed.map(|sealed| sealed.sealed_len), true, |met| {
-                self.met(met);
+        (self.header, self.is_intact, self.state_handled) =
+            (header, segment.copies == [true; 2], false);
+        (self.hidden, self.state_read) = (HiddenHardState::default(), false);
+        let (ending, latest) =
+            segment.walk(sealed.map(|sealed| sealed.sealed_len), true, |event| {
+                self.on_event(event);
                 ControlFlow::Continue(())
             })?;
         let found = &mut self.found;
         found.batch_max = found.batch_max.max(header.batch_max);
         found.last_seq = found.last_seq.max(ending.seq);
-        let whole = sealed.is_some_and(|s| ending.seq == s.last_seq && segment.len >= s.sealed_len);
+        let is_complete =
+            sealed.is_some_and(|s| ending.seq == s.last_seq && segment.len >= s.sealed_len);
         let unread = ending.verdict == Verdict::Corrupt;
         let joins = found.segments.last().is_none_or(|part| part.sealed.is_some());
-        let mut sound = self.is_intact && self.begun && joins;
-        if (sealed.is_some() && !whole) || gone.is_some() || (!is_top && sealed.is_none()) || unread
+        let mut intact = self.is_intact && self.state_handled && joins;
+        if (sealed.is_some() && !is_complete)
+            || sealed_by_index.is_some()
+            || (!is_top && sealed.is_none())
+            || unread
         {
             found.ledger.add_gap();
             found.slots_doubtful = true;
-            sound = false;
+            intact = false;
         }
         if is_top {
             (found.hard_state, found.valid_end) =
-                (heard.group0, ending.valid_end.max(header.initial_synced_len));
+                (latest.group0, ending.valid_end.max(header.initial_synced_len));
             found.hidden = if ending.length == LengthVerdict::Truncated {
                 HiddenHardState::ALL
             } else {
                 self.hidden
             };
-            found.is_stateless = !self.stated;
-            if gone.is_some() || !is_newest {
+            found.is_stateless = !self.state_read;
+            if sealed_by_index.is_some() || !is_newest {
                 // The newest segment is missing or unreadable, so its updates are lost.
                 found.ledger.add_gap();
                 (found.hidden, found.slots_doubtful) = (HiddenHardState::ALL, true);
@@ -226,32 +236,32 @@ impl SalvageReplay<'_> {
                 found.unproven = Some(found.ledger.state.first_uncommitted());
             }
         }
-        self.joined = whole && !unread;
+        self.joined = is_complete && !unread;
         let (end, after) = (ending.valid_end, found.ledger.state.clone());
         found.segments.push(SalvagedSegment {
             header,
             sealed: stated,
-            is_intact: sound,
+            is_intact: intact,
             end,
             after,
         });
         Ok(())
     }
 
-    fn met(&mut self, met: WalkEvent<'_>) {
-        match met {
+    fn on_event(&mut self, event: WalkEvent<'_>) {
+        match event {
             WalkEvent::State(_, stated) => {
                 let state = stated.group0();
-                (self.begun, self.stated) = (true, true);
+                (self.state_handled, self.state_read) = (true, true);
                 self.found.commit_seen = self.found.commit_seen.max(state.hard_state.commit);
                 self.is_intact &= self.found.ledger.reconcile(&state);
             }
-            WalkEvent::Batch(at, _, deeds) => {
-                let changes = deeds.group0_changes();
-                if !self.begun {
+            WalkEvent::Batch(at, _, group_changes) => {
+                let changes = group_changes.group0_changes();
+                if !self.state_handled {
                     self.without_state();
                 }
-                self.hidden.hear(changes, at.header.is_marker());
+                self.hidden.observe(changes, at.header.is_marker());
                 if at.header.is_marker() {
                     self.marker(changes);
                 } else {
@@ -287,7 +297,7 @@ impl SalvageReplay<'_> {
     /// Applies a State batch with corrupt slot values. All its other fields are covered by the
     /// header checksum and are valid. Corrupt slots keep their values from the previous segment.
     fn state_without_slots(&mut self, mut state: LogState) {
-        (self.begun, self.stated, self.is_intact) = (true, true, false);
+        (self.state_handled, self.state_read, self.is_intact) = (true, true, false);
         for (key, slot) in self.found.ledger.state.slots.iter() {
             if !state.slots.contains_key(key) {
                 state.set_slot(*key, slot.clone());
@@ -302,7 +312,7 @@ impl SalvageReplay<'_> {
     /// Handles an unreadable State. The log keeps its state from the end of the previous segment.
     /// If there is none, the log starts at the first entry found.
     fn without_state(&mut self) {
-        self.begun = true;
+        self.state_handled = true;
         self.is_intact = false;
         let first_of_all = self.found.segments.is_empty() && self.header.predecessor.is_none();
         if !self.joined && !first_of_all {
@@ -336,12 +346,12 @@ impl SalvageReplay<'_> {
                 None => self.without_state(),
             };
         }
-        if !self.begun {
+        if !self.state_handled {
             self.without_state();
         }
         let changes = bad.changes.group0_changes();
         // Slot values may be corrupt, but the header checksum covers the term and vote.
-        self.hidden.hear(changes, bad.at.header.is_marker() && bad.only_payloads_bad);
+        self.hidden.observe(changes, bad.at.header.is_marker() && bad.only_payloads_bad);
         if bad.at.header.is_marker() {
             return self.marker(changes);
         }
@@ -384,13 +394,13 @@ impl Salvage {
             return;
         }
         let before = state.first - 1;
-        let reaches = found.snapshots.keys().rev().take_while(|(index, _)| *index >= before);
-        let sound = reaches.filter_map(|&(index, term)| {
+        let candidates = found.snapshots.keys().rev().take_while(|(index, _)| *index >= before);
+        let intact = candidates.filter_map(|&(index, term)| {
             let name = snapshot_name(index, term);
             let mut reader = SnapshotReader::open(fs, self.log_id, &name).ok()?;
             reader.verify().ok().map(|()| reader.mark())
         });
-        if let Some(mark) = { sound }.next() {
+        if let Some(mark) = { intact }.next() {
             accept_snapshot(&mut self.ledger, mark);
         }
     }

@@ -16,7 +16,7 @@ fn options() -> Options {
 
 /// Which record to corrupt.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Harm {
+enum Target {
     Vote,
     Marker,
     Both,
@@ -24,7 +24,7 @@ enum Harm {
 
 /// Writes a vote between two entries, followed by whatever `then` writes. Then corrupts the vote,
 /// its marker, or both.
-fn harmed(harm: Harm, is_raft: bool, then: fn(&mut Log)) -> SimFs {
+fn corrupted(target: Target, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     if is_raft {
@@ -43,8 +43,8 @@ fn harmed(harm: Harm, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     log.append_commands(3, ["last"]).unwrap();
     log.sync().unwrap();
     let fs = fs.kill_image();
-    for (which, offset) in [(Harm::Vote, vote), (Harm::Marker, marker)] {
-        if harm == which || harm == Harm::Both {
+    for (which, offset) in [(Target::Vote, vote), (Target::Marker, marker)] {
+        if target == which || target == Target::Both {
             fs.flip_bit(Dir::Root, FILE, offset + 20, 3);
         }
     }
@@ -63,26 +63,27 @@ fn repaired(fs: &SimFs) -> (bool, Option<Vec<u8>>) {
 }
 
 #[test]
-fn a_vote_is_in_doubt_where_neither_it_nor_its_marker_is_left_and_nothing_states_it_again() {
+fn a_vote_is_in_doubt_only_if_every_copy_of_it_is_lost() {
     let never = Some(vec![2]);
     let nothing = |_: &mut Log| {};
     let commit = |log: &mut Log| assert!(log.save_commit(1).is_ok());
     let marker = |log: &mut Log| assert!(log.marker_now().unwrap());
-    for (harm, then, wanted) in [
-        (Harm::Vote, nothing as fn(&mut Log), (false, None)),
-        (Harm::Marker, nothing, (false, None)),
-        (Harm::Both, nothing, (true, never)),
+    for (target, then, wanted) in [
+        (Target::Vote, nothing as fn(&mut Log), (false, None)),
+        (Target::Marker, nothing, (false, None)),
+        (Target::Both, nothing, (true, never)),
         // A later hard state repeats the vote, but not the `Class::Promise` slots.
-        (Harm::Both, commit, (true, None)),
-        (Harm::Both, marker, (false, None)),
+        (Target::Both, commit, (true, None)),
+        (Target::Both, marker, (false, None)),
     ] {
-        assert_eq!(repaired(&harmed(harm, true, then)), wanted, "{harm:?}");
+        assert_eq!(repaired(&corrupted(target, true, then)), wanted, "{target:?}");
     }
-    let others = repaired(&harmed(Harm::Both, false, nothing));
-    assert_eq!(others, (true, None), "nobody but hardlog-raft has such a slot");
+    let others = repaired(&corrupted(Target::Both, false, nothing));
+    assert_eq!(others, (true, None), "only hardlog-raft logs get the abstain slot");
 }
 
-/// Entries `first..=30` with snapshots of 10 and 20. With `many`, another group has a snapshot of 8.
+/// Entries `first..=30` with snapshots of 10 and 20. With `many`, another group has a snapshot
+/// of 8.
 fn with_snapshots(first: Index, many: bool) -> Arc<dyn Fs> {
     let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
     let groups = crate::Groups::create_on(Arc::clone(&fs), options().snapshots_kept(2)).unwrap();

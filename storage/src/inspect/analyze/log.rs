@@ -42,12 +42,12 @@ impl GroupAnalysis {
     /// Records where the live entries are stored. `id` maps a range to its segment.
     pub(super) fn set_live_ranges(
         &mut self,
-        places: &[LiveRange],
+        ranges: &[LiveRange],
         id: impl Fn(&LiveRange) -> SegmentId,
     ) {
-        self.oldest = places.iter().map(id).min();
-        self.missing = self.summary.window.and_then(|window| first_missing_range(places, window));
-        self.bytes = places.iter().map(|place| place.bytes).sum();
+        self.oldest = ranges.iter().map(id).min();
+        self.missing = self.summary.window.and_then(|window| first_missing_range(ranges, window));
+        self.bytes = ranges.iter().map(|range| range.bytes).sum();
     }
 
     /// Returns whether damage in `segment` can affect the group's live entries.
@@ -58,27 +58,26 @@ impl GroupAnalysis {
 
     /// Returns whether an older segment's payload for `id` is no longer needed.
     pub(super) fn is_obsolete(&self, id: &EntryId) -> bool {
-        let Self { summary, dropped_from, refilled, rewritten: carried, corruption: harm, .. } =
-            self;
-        harm.is_some()
+        let Self { summary, dropped_from, refilled, rewritten, corruption, .. } = self;
+        corruption.is_some()
             || summary.window.is_some_and(|(first, next)| !(first..next).contains(&id.index))
             || dropped_from.is_some_and(|from| id.index >= from)
             || refilled.contains(&id.index)
-            || carried.iter().any(|(first, next)| (*first..*next).contains(&id.index))
+            || rewritten.iter().any(|(first, next)| (*first..*next).contains(&id.index))
     }
 
     /// Records a segment's truncations, refills and rewrites before older segments are visited.
-    pub(super) fn apply_segment(&mut self, brought: &Contribution) {
-        let Contribution { lowest_truncation: cut, refills, rewritten: carried, .. } = brought;
+    pub(super) fn apply_segment(&mut self, contribution: &Contribution) {
+        let Contribution { lowest_truncation: cut, refills, rewritten, .. } = contribution;
         self.dropped_from = self.dropped_from.into_iter().chain(*cut).min();
         self.refilled.extend(refills.iter().map(|(index, _)| *index));
-        self.rewritten.extend(carried.iter().map(|moved| (moved.first.index, moved.next)));
+        self.rewritten.extend(rewritten.iter().map(|moved| (moved.first.index, moved.next)));
     }
 
     /// Converts the analysis into its public summary.
     pub(super) fn into_report(self, number: GroupNumber) -> GroupSummary {
-        let Self { key, summary: log, oldest, bytes, corruption: harm, .. } = self;
-        let condition = harm.map_or(Condition::Whole, |_| Condition::Corrupt);
+        let Self { key, summary: log, oldest, bytes, corruption, .. } = self;
+        let condition = corruption.map_or(Condition::Whole, |_| Condition::Corrupt);
         GroupSummary { key, number, log, bytes, oldest, condition }
     }
 }

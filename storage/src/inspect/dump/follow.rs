@@ -71,39 +71,39 @@ fn step(
         }
         Err(e) => return Err(e),
     };
-    let frame = segment.read_context(next.as_ref().and_then(|next| next.sealed));
-    let mut met = Vec::new();
-    let mut show = RowEmitter {
+    let context = segment.read_context(next.as_ref().and_then(|next| next.sealed));
+    let mut damage = Vec::new();
+    let mut emitter = RowEmitter {
         options,
         group,
         segment: from.segment,
         fs,
         each,
-        findings: &mut met,
+        findings: &mut damage,
         live: true,
     };
     let mut at = from;
-    let mut scan = Scan::new(&*segment.file, frame, at.offset, at.seq);
+    let mut scan = Scan::new(&*segment.file, context, at.offset, at.seq);
     loop {
         let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
         // Anything other than a valid batch is a write in progress or the end of the data.
-        let ScanStep::Batch(head) = step else { break };
+        let ScanStep::Batch(batch) = step else { break };
         let mut flow = ControlFlow::Continue(());
-        if head.state {
-            if let Some(state) = state(&frame, group, (&head.header, bytes)) {
-                flow = show.batch(&head);
-                flow = if flow.is_continue() { show.state(&head, &state) } else { flow };
+        if batch.state {
+            if let Some(state) = state(&context, group, (&batch.header, bytes)) {
+                flow = emitter.batch(&batch);
+                flow = if flow.is_continue() { emitter.state(&batch, &state) } else { flow };
             }
-        } else if bytes_concern(&frame, group, (&head.header, bytes)) {
-            flow = show.batch(&head);
+        } else if bytes_concern(&context, group, (&batch.header, bytes)) {
+            flow = emitter.batch(&batch);
             if flow.is_continue() {
-                flow = show.sections(&frame, (&head, bytes), &[]);
+                flow = emitter.sections(&context, (&batch, bytes), &[]);
             }
         }
         if flow.is_break() {
             return Ok(FollowStep::Enough);
         }
-        at = ResumePoint { offset: head.end(), seq: head.header.seq, ..at };
+        at = ResumePoint { offset: batch.end(), seq: batch.header.seq, ..at };
     }
     let ended = next.filter(|next| next.sealed.is_none_or(|end| at.offset >= end));
     Ok(match ended {

@@ -19,13 +19,13 @@ const ENTRIES_MAX: u64 = 1000;
 /// Interprets the bytes at `offset` as a batch.
 pub(super) fn fields(
     file: &dyn File,
-    frame: Option<ReadContext>,
+    context: Option<ReadContext>,
     offset: u64,
 ) -> io::Result<Vec<Field>> {
     let bytes = read(file, offset, READ_MAX)?;
-    let salt = frame.map(|frame| frame.salt);
-    let groups = frame.is_some_and(|frame| frame.groups);
-    let head = BatchHeader::peek_any(&bytes);
+    let salt = context.map(|context| context.salt);
+    let groups = context.is_some_and(|context| context.groups);
+    let header = BatchHeader::peek_any(&bytes);
     let mut at = FieldCollector { bytes: &bytes, offset, out: Vec::new() };
     at.out.push(Field::title(offset, "batch"));
     if is_zero(bytes.get(..BATCH_HEADER_LEN).unwrap_or_default()) {
@@ -40,7 +40,7 @@ pub(super) fn fields(
         Some(_) => ("invalid for a batch at this offset".to_owned(), Good::No),
         None => ("cannot be checked without a header".to_owned(), Good::Unknown),
     });
-    let sums = head.zip(salt).and_then(|(head, salt)| head.checksums(&bytes, salt, offset));
+    let sums = header.zip(salt).and_then(|(header, salt)| header.checksums(&bytes, salt, offset));
     at.crc("head CRC", sums.map(|(_, computed)| computed));
     let sections_len = at.number(4, "sections, bytes");
     let bodies_len = at.number(4, "bodies, bytes");
@@ -51,7 +51,7 @@ pub(super) fn fields(
         1 => ("1: a marker".to_owned(), Good::Yes),
         other => (format!("{other:#x}: unknown flags"), Good::No),
     });
-    let limit = frame.map_or(u64::MAX, |frame| frame.len_max(at.bytes));
+    let limit = context.map_or(u64::MAX, |context| context.len_max(at.bytes));
     let total = pad8(BATCH_HEADER_LEN) as u64 + sections_len + bodies_len;
     if total > limit {
         let says = format!("{total} bytes, above this segment's limit of {limit}");

@@ -61,7 +61,7 @@ pub(crate) struct GroupScan {
     cut: Option<Index>,
     /// Each refilled entry, with the offset of the last batch that refilled it.
     refills: BTreeMap<EntryId, u64>,
-    carried: Vec<RewrittenRun>,
+    rewritten: Vec<RewrittenRun>,
     /// Corrupt payloads. Whether they are still live is known only after analyzing newer segments.
     bad: Vec<(EntryId, Finding)>,
     runs: Vec<TermRun>,
@@ -90,7 +90,7 @@ impl GroupScan {
             lowest_truncation: self.cut,
             next: (!self.lost).then_some(self.current.next),
             refills: self.refills.iter().map(|(id, offset)| (id.index, *offset)).collect(),
-            rewritten: std::mem::take(&mut self.carried),
+            rewritten: std::mem::take(&mut self.rewritten),
             contents: self.contents,
             bad: std::mem::take(&mut self.bad),
         }
@@ -134,7 +134,7 @@ impl GroupScan {
     ) {
         let moved = RewrittenRun::of(run, offset);
         self.drop_bad(found, |id| (moved.first.index..moved.next).contains(&id.index));
-        self.carried.push(moved);
+        self.rewritten.push(moved);
     }
 
     /// Records the rewrite of an entry whose payload was already unreadable.
@@ -147,8 +147,8 @@ impl GroupScan {
         self.record_rewrite(&AppendedRun { first: id, count: 1, bytes: 0 }, damage.offset, found);
         let finding =
             damage.for_group(self.number).entries(Some((id.index, id.index)), Some(id.term));
-        let says = "the payload was already unreadable when the entry was rewritten";
-        self.bad.push((id, finding.with_detail(says)));
+        let detail = "the payload was already unreadable when the entry was rewritten";
+        self.bad.push((id, finding.with_detail(detail)));
     }
 
     /// Applies the changes of one batch and checks that they are consistent with the log so far.
@@ -165,7 +165,7 @@ impl GroupScan {
                 Change::Truncate(from) => {
                     self.cut = Some(self.cut.map_or(*from, |cut| cut.min(*from)));
                     self.drop_bad(found, |id| id.index >= *from);
-                    self.drop_carried(*from);
+                    self.truncate_rewritten(*from);
                     self.runs.truncate(self.runs.partition_point(|run| run.first < *from));
                     let last = from.checked_sub(1).filter(|_| *from > self.current.first);
                     before = last.and_then(|index| self.id(index));
@@ -177,7 +177,7 @@ impl GroupScan {
                 Change::Reset(..) => {
                     self.cut = Some(0);
                     self.drop_bad(found, |_| true);
-                    self.drop_carried(0);
+                    self.truncate_rewritten(0);
                     self.runs.clear();
                     self.lost = false;
                 }
@@ -203,7 +203,7 @@ impl GroupScan {
         found: &mut FindingList,
     ) {
         let (first, last) = (run.first, run.last());
-        let misfit = |code| {
+        let inconsistency = |code| {
             Finding::new(code, Severity::Error, path)
                 .for_group(self.number)
                 .at(offset, 0)
@@ -219,13 +219,14 @@ impl GroupScan {
             self.current.next = first.index;
             self.current.last = None;
         } else if first.index != self.current.next {
-            let says = format!("found entry {}, expected {}", first.index, self.current.next);
-            found.push(misfit(Code::W401).with_detail(says));
+            let detail = format!("found entry {}, expected {}", first.index, self.current.next);
+            found.push(inconsistency(Code::W401).with_detail(detail));
         }
         let before = self.current.last_term();
         if before > first.term {
             found.push(
-                misfit(Code::W402).with_detail(format!("term {} after term {before}", first.term)),
+                inconsistency(Code::W402)
+                    .with_detail(format!("term {} after term {before}", first.term)),
             );
         }
         let (term, tag) = (first.term, first.tag);
@@ -257,9 +258,9 @@ impl GroupScan {
         dead.for_each(|(_, finding)| found.push(finding.into_obsolete()));
     }
 
-    fn drop_carried(&mut self, from: Index) {
-        self.carried.retain(|moved| moved.first.index < from);
-        self.carried.iter_mut().for_each(|moved| moved.next = moved.next.min(from));
+    fn truncate_rewritten(&mut self, from: Index) {
+        self.rewritten.retain(|moved| moved.first.index < from);
+        self.rewritten.iter_mut().for_each(|moved| moved.next = moved.next.min(from));
     }
 }
 

@@ -23,7 +23,7 @@ fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
             let found = quick.findings.iter().filter(|f| f.severity == Severity::Error);
             let strict: Vec<_> =
                 found.filter(|f| !matches!(f.code, Code::W403 | Code::W404 | Code::W504)).collect();
-            assert!(strict.is_empty(), "an open finds nothing: {strict:?} {}", details());
+            assert!(strict.is_empty(), "open succeeds despite errors: {strict:?} {}", details());
             assert_eq!(report.summary.window, Some(opened.window), "{}", details());
             assert_eq!(report.summary.maybe_lost, opened.maybe_lost, "{}", details());
             assert_eq!(report.summary.log_id, Some(opened.log_id), "{}", details());
@@ -70,7 +70,7 @@ fn history(fs: &SimFs) -> crate::Result<()> {
 }
 
 #[test]
-fn after_a_power_cut_nothing_is_called_damaged_and_both_see_the_same_window() {
+fn after_a_power_cut_verify_finds_no_damage_and_agrees_with_open() {
     let mut count = 0;
     let mut torn = 0;
     for (seed, model) in [(40, Model::Journal), (41, Model::Strict)] {
@@ -80,7 +80,7 @@ fn after_a_power_cut_nothing_is_called_damaged_and_both_see_the_same_window() {
         for cut in (ops / 3..ops).step_by(3) {
             let fs = SimFs::new(seed);
             fs.cut_at(cut);
-            assert!(history(&fs).is_err(), "the power went");
+            assert!(history(&fs).is_err(), "the power was cut");
             let mut rng = Rng::new(cut);
             for image in fs.crash_images(model, 6, &mut rng) {
                 if image.harmed.is_some() || look(&image.fs).is_err() {
@@ -97,7 +97,7 @@ fn after_a_power_cut_nothing_is_called_damaged_and_both_see_the_same_window() {
 }
 
 #[test]
-fn whatever_rots_the_two_do_not_contradict_each_other() {
+fn verify_and_open_agree_under_random_corruption() {
     let good = healthy(42);
     let names = good.names(Dir::Root);
     let mut damaged = 0;
@@ -126,7 +126,7 @@ fn whatever_rots_the_two_do_not_contradict_each_other() {
 /// Zeroes markers one at a time, in the newest and in sealed segments. Open and verification must
 /// report the same location and evidence.
 #[test]
-fn an_open_tells_of_each_missing_marker_what_inspection_tells() {
+fn verify_and_open_report_the_same_missing_markers() {
     let good = SimFs::new(44);
     let mut log = Log::create_on(Arc::new(good.clone()), options()).expect("creates");
     for term in 1..200 {

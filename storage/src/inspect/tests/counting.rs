@@ -23,18 +23,18 @@ fn append(log: &mut Log, range: std::ops::Range<u64>, term: u64) {
 }
 
 /// Flips a bit in the first copy of the payload of `index` in segment 1.
-fn rot(fs: &SimFs, index: u64) {
+fn corrupt_payload(fs: &SimFs, index: u64) {
     let name = segment_name(1);
-    let bytes = fs.read_file(Dir::Root, &name).expect("there");
+    let bytes = fs.read_file(Dir::Root, &name).expect("exists");
     let needle = format!("{index:0>300}");
     let at = bytes.windows(300).position(|window| window == needle.as_bytes());
     fs.flip_bit(Dir::Root, &name, at.expect("found") as u64 + 9, 2);
 }
 
 /// Corrupts entry `index` in a copy of the log and returns the resulting code and severity.
-fn of_rot(fs: &SimFs, index: u64) -> (Code, Severity) {
+fn finding_for(fs: &SimFs, index: u64) -> (Code, Severity) {
     let fs = fs.kill_image();
-    rot(&fs, index);
+    corrupt_payload(&fs, index);
     let report = look_at(&fs);
     let about = |finding: &&Finding| finding.indexes == Some((index, index));
     let found: Vec<&Finding> = report.findings.iter().filter(about).collect();
@@ -42,19 +42,19 @@ fn of_rot(fs: &SimFs, index: u64) -> (Code, Severity) {
     (found[0].code, found[0].severity)
 }
 
-const COUNTS: (Code, Severity) = (Code::W202, Severity::Error);
+const LIVE: (Code, Severity) = (Code::W202, Severity::Error);
 const DROPPED: (Code, Severity) = (Code::W105, Severity::Warning);
 
 #[test]
-fn rot_counts_only_where_the_entry_does() {
-    let truncated_where_it_stands = written(|log| {
+fn a_corrupt_payload_is_an_error_only_if_the_entry_is_live() {
+    let truncated_in_same_segment = written(|log| {
         append(log, 1..21, 1);
         log.trim_tail(15).expect("truncates");
         append(log, 15..18, 2);
     });
-    assert_eq!(of_rot(&truncated_where_it_stands, 14), COUNTS);
-    assert_eq!(of_rot(&truncated_where_it_stands, 15), DROPPED);
-    assert_eq!(of_rot(&truncated_where_it_stands, 20), DROPPED);
+    assert_eq!(finding_for(&truncated_in_same_segment, 14), LIVE);
+    assert_eq!(finding_for(&truncated_in_same_segment, 15), DROPPED);
+    assert_eq!(finding_for(&truncated_in_same_segment, 20), DROPPED);
 
     let truncated_by_a_newer_segment = written(|log| {
         append(log, 1..21, 1);
@@ -62,8 +62,8 @@ fn rot_counts_only_where_the_entry_does() {
         log.trim_tail(15).expect("truncates");
         append(log, 15..31, 2);
     });
-    assert_eq!(of_rot(&truncated_by_a_newer_segment, 14), COUNTS);
-    assert_eq!(of_rot(&truncated_by_a_newer_segment, 15), DROPPED);
+    assert_eq!(finding_for(&truncated_by_a_newer_segment, 14), LIVE);
+    assert_eq!(finding_for(&truncated_by_a_newer_segment, 15), DROPPED);
 
     let trimmed_by_a_newer_segment = written(|log| {
         append(log, 1..21, 1);
@@ -71,15 +71,15 @@ fn rot_counts_only_where_the_entry_does() {
         log.trim_prefix(10).expect("trims");
         append(log, 21..23, 1);
     });
-    assert_eq!(of_rot(&trimmed_by_a_newer_segment, 10), COUNTS);
-    assert_eq!(of_rot(&trimmed_by_a_newer_segment, 9), DROPPED);
+    assert_eq!(finding_for(&trimmed_by_a_newer_segment, 10), LIVE);
+    assert_eq!(finding_for(&trimmed_by_a_newer_segment, 9), DROPPED);
 }
 
 #[test]
-fn rot_of_an_entry_that_was_refilled_does_not_count() {
+fn a_corrupt_payload_is_only_a_warning_after_a_refill() {
     let fs = written(|log| append(log, 1..21, 1));
-    rot(&fs, 7);
-    assert_eq!(codes(&look_at(&fs)), [COUNTS]);
+    corrupt_payload(&fs, 7);
+    assert_eq!(codes(&look_at(&fs)), [LIVE]);
     let faulty = options().on_damage(OnDamage::Faulty);
     let (mut log, _) = Log::open_on(Arc::new(fs.clone()), faulty).expect("opens");
     log.refill(&entries(7..8, 1)[0]).expect("refills");
@@ -98,13 +98,13 @@ fn the_entry_at_the_commit_index_was_acknowledged_and_the_next_one_was_not() {
     });
     for (index, acknowledged) in [(11, 1), (12, 1), (13, 0)] {
         let fs = fs.kill_image();
-        rot(&fs, index);
+        corrupt_payload(&fs, index);
         assert_eq!(look_at(&fs).acknowledged().count(), acknowledged, "{index}");
     }
 }
 
 #[test]
-fn a_snapshot_that_the_log_counts_on_is_damage_and_another_is_a_warning() {
+fn a_corrupt_snapshot_is_an_error_if_marked_and_a_warning_otherwise() {
     let fs = written(|log| {
         append(log, 1..21, 1);
         let snapshot = |index| {
@@ -138,7 +138,7 @@ fn a_snapshot_that_the_log_counts_on_is_damage_and_another_is_a_warning() {
 }
 
 #[test]
-fn what_the_chain_does_not_need_is_a_leftover_and_no_damage() {
+fn files_outside_the_chain_are_reported_as_obsolete() {
     let fs = written(|log| {
         append(log, 1..21, 1);
         log.rotate_now().expect("rotates");
@@ -149,7 +149,7 @@ fn what_the_chain_does_not_need_is_a_leftover_and_no_damage() {
     let mut log = Log::create_on(Arc::new(old.clone()), options()).expect("creates");
     append(&mut log, 1..3, 1);
     log.close().expect("closes");
-    let bytes = old.read_file(Dir::Root, &segment_name(1)).expect("there");
+    let bytes = old.read_file(Dir::Root, &segment_name(1)).expect("exists");
     fs.write_file(Dir::Root, &segment_name(1), &bytes);
     fs.write_file(Dir::Root, &index_name(77), b"of nothing");
     let report = look_at(&fs);
@@ -182,7 +182,7 @@ fn shown(fs: &SimFs, options: &DumpOptions) -> Vec<u64> {
 }
 
 #[test]
-fn a_dump_shows_what_was_asked_for_and_its_verdict_knows_what_it_met() {
+fn a_dump_applies_its_filters_and_reports_the_damage_it_finds() {
     let fs = healthy(62);
     let asked = |change: &dyn Fn(&mut DumpOptions)| {
         let mut options = DumpOptions::default();
@@ -198,7 +198,7 @@ fn a_dump_shows_what_was_asked_for_and_its_verdict_knows_what_it_met() {
     let one = asked(&|options| options.segment = Some(2));
     assert!(!one.is_empty() && one.len() < 200 && one[0] > 1, "{one:?}");
 
-    rot(&fs, 5);
+    corrupt_payload(&fs, 5);
     let (mut bad, mut rows) = (Vec::new(), 0);
     let report = dump(&fs, &DumpOptions::default(), &mut |row| {
         match row {
@@ -213,7 +213,7 @@ fn a_dump_shows_what_was_asked_for_and_its_verdict_knows_what_it_met() {
 }
 
 #[test]
-fn a_window_says_what_is_missing_at_its_end_too() {
+fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
     let fs = healthy(63);
     let ids: Vec<u64> = look(&fs).expect("a log").segments.into_keys().collect();
     let window = Window::look(&fs).expect("a log");

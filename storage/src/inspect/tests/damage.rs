@@ -9,7 +9,7 @@ fn segments(fs: &SimFs) -> Vec<u64> {
 
 /// Returns the offset of the first occurrence of `needle` in a segment, at or after `from`.
 fn find(fs: &SimFs, id: u64, needle: &[u8], from: usize) -> u64 {
-    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("there");
+    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("exists");
     let at = bytes[from..].windows(needle.len()).position(|window| window == needle);
     (from + at.expect("found")) as u64
 }
@@ -24,7 +24,7 @@ fn opens(fs: &SimFs) -> Result<(), String> {
 }
 
 #[test]
-fn rot_of_a_payload_names_the_entry_and_the_rest_is_still_read() {
+fn a_corrupt_payload_names_its_entry_and_the_scan_continues() {
     let fs = healthy(10);
     let sealed = segments(&fs)[1];
     let report = look_at(&fs);
@@ -42,12 +42,12 @@ fn rot_of_a_payload_names_the_entry_and_the_rest_is_still_read() {
     assert!(finding.detail.starts_with("stored "), "{}", finding.detail);
     assert_eq!(report.acknowledged().count(), 1);
     let entries: u64 = report.segments.iter().map(|s| s.contents.expect("read").entries).sum();
-    assert_eq!(entries, 400, "the walk went on behind it");
+    assert_eq!(entries, 400, "the scan continued after the damage");
     assert_eq!(report.summary.window, Some((1, 401)));
 }
 
 #[test]
-fn rot_of_a_head_says_which_entries_lie_under_it() {
+fn a_corrupt_batch_header_names_the_lost_entries() {
     let fs = healthy(11);
     let sealed = segments(&fs)[1];
     let report = look_at(&fs);
@@ -90,7 +90,7 @@ fn a_torn_last_batch_is_no_damage_and_the_open_agrees() {
 }
 
 #[test]
-fn a_missing_segment_is_named_and_what_is_older_is_still_read() {
+fn a_missing_segment_is_reported_and_older_segments_are_still_read() {
     let fs = healthy(13);
     let all = segments(&fs);
     fs.remove_file(Dir::Root, &segment_name(all[1]));
@@ -104,7 +104,7 @@ fn a_missing_segment_is_named_and_what_is_older_is_still_read() {
 }
 
 #[test]
-fn a_missing_last_segment_is_known_by_the_index_file_of_the_one_before() {
+fn a_missing_newest_segment_is_detected_by_its_predecessors_index_file() {
     let fs = healthy(14);
     let all = segments(&fs);
     fs.remove_file(Dir::Root, &segment_name(*all.last().expect("some")));
@@ -127,7 +127,7 @@ fn a_bad_or_missing_index_file_heals() {
 }
 
 #[test]
-fn files_of_nobody_are_listed_and_leftovers_go_at_the_next_open() {
+fn foreign_files_are_listed_and_temporary_files_are_deleted_on_open() {
     let fs = healthy(16);
     fs.write_file(Dir::Root, "notes.txt", b"remember the milk");
     fs.write_file(Dir::Tmp, "0-half.snap", b"half");
@@ -143,7 +143,7 @@ fn files_of_nobody_are_listed_and_leftovers_go_at_the_next_open() {
 fn a_newer_format_is_named_and_not_called_damage() {
     let fs = healthy(17);
     let last = segment_name(*segments(&fs).last().expect("some"));
-    let mut bytes = fs.read_file(Dir::Root, &last).expect("there");
+    let mut bytes = fs.read_file(Dir::Root, &last).expect("exists");
     for at in [0, 4096] {
         bytes[at + 8] = 2;
         let crc = crc32fast::hash(&bytes[at..at + 128]);
@@ -161,7 +161,7 @@ fn one_bad_copy_of_a_header_is_a_warning_and_two_are_damage() {
     let id = *segments(&fs).last().expect("some");
     flip(&fs, id, 60);
     assert_eq!(codes(&look_at(&fs)), [(Code::W304, Severity::Warning)]);
-    opens(&fs.kill_image()).expect("the other copy serves");
+    opens(&fs.kill_image()).expect("the other copy is used");
     flip(&fs, id, 4096 + 60);
     let report = look_at(&fs);
     assert!(codes(&report).contains(&(Code::W304, Severity::Error)), "{:?}", report.findings);
@@ -170,7 +170,7 @@ fn one_bad_copy_of_a_header_is_a_warning_and_two_are_damage() {
 }
 
 #[test]
-fn a_rotten_state_batch_is_damage_and_the_batches_behind_it_are_still_seen() {
+fn a_corrupt_state_batch_is_an_error_and_later_batches_are_still_read() {
     let fs = healthy(19);
     let id = *segments(&fs).last().expect("some");
     flip(&fs, id, BATCHES_OFFSET + 20);
@@ -182,7 +182,7 @@ fn a_rotten_state_batch_is_damage_and_the_batches_behind_it_are_still_seen() {
 }
 
 #[test]
-fn an_unreadable_sector_is_trouble_and_not_damage() {
+fn an_unreadable_sector_is_reported_as_an_io_error() {
     let fs = healthy(20);
     let name = segment_name(segments(&fs)[0]);
     fs.make_unreadable(Dir::Root, &name, 20_000 / 512);
@@ -196,10 +196,10 @@ fn an_unreadable_sector_is_trouble_and_not_damage() {
 
 /// The padding before a marker and after each copy of the segment header is always zero.
 #[test]
-fn bytes_where_only_zeros_are_written_are_no_clean_log() {
+fn non_zero_padding_is_a_warning() {
     let fs = healthy(23);
     let top = *segments(&fs).last().expect("one");
-    let bytes = fs.read_file(Dir::Root, &segment_name(top)).expect("there");
+    let bytes = fs.read_file(Dir::Root, &segment_name(top)).expect("exists");
     // State ends before offset 12,288, where its marker starts.
     let behind_state = 12_288 - 100;
     for offset in [2000, 6000, behind_state] {
@@ -214,5 +214,5 @@ fn bytes_where_only_zeros_are_written_are_no_clean_log() {
     }
     assert_eq!(look_at(&fs).outcome(), Outcome::Clean);
     flip(&fs, top, behind_state);
-    opens(&fs).expect("an open does not care");
+    opens(&fs).expect("open ignores padding");
 }

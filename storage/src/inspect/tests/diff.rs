@@ -26,7 +26,7 @@ fn compare(all: &[&SimFs]) -> DiffReport {
 }
 
 #[test]
-fn one_that_trails_is_consistent_and_so_are_tails_that_no_majority_took() {
+fn lagging_replicas_and_divergent_uncommitted_tails_are_consistent() {
     let a = replica(1, &[1, 1, 1, 2, 2, 3, 3, 3], 6);
     let b = replica(2, &[1, 1, 1, 2, 2, 3], 6);
     let c = replica(3, &[1, 1, 1, 2, 2, 2, 2], 5);
@@ -54,7 +54,7 @@ fn a_forged_payload_breaks_log_matching() {
 }
 
 #[test]
-fn a_forged_term_is_seen_by_what_agrees_behind_it() {
+fn a_forged_term_is_detected_by_a_later_matching_entry() {
     // Nothing is committed, so only Log Matching reveals the violation.
     let a = replica(6, &[1, 2, 2, 4, 4], 0);
     let b = replica(7, &[1, 2, 3, 4, 4], 0);
@@ -70,7 +70,7 @@ fn a_forged_term_is_seen_by_what_agrees_behind_it() {
 }
 
 #[test]
-fn different_entries_that_both_call_committed_are_the_end_of_it() {
+fn different_committed_entries_break_state_machine_safety() {
     let a = replica(8, &[1, 1, 2, 2], 4);
     let b = replica(9, &[1, 1, 2, 3], 4);
     let report = compare(&[&a, &b]);
@@ -79,7 +79,7 @@ fn different_entries_that_both_call_committed_are_the_end_of_it() {
 }
 
 #[test]
-fn a_trimmed_log_is_compared_by_what_it_remembers_of_the_entry_before() {
+fn a_trimmed_log_is_compared_by_the_id_before_its_first_entry() {
     let a = replica(10, &[1, 1, 2, 2, 2], 5);
     let fresh = |prev_term| {
         let fs = SimFs::new(11);
@@ -99,7 +99,7 @@ fn a_trimmed_log_is_compared_by_what_it_remembers_of_the_entry_before() {
 }
 
 #[test]
-fn damage_is_left_out_of_the_comparison_and_said() {
+fn damaged_entries_are_skipped_and_counted_as_missing() {
     let (a, b) = (healthy(12), healthy(12));
     fs_garble(&b);
     let report = compare(&[&a, &b]);

@@ -26,7 +26,7 @@ fn history(seed: u64) -> (SimFs, Model) {
         // Group 8 writes only at the start, so its entries pin old segments.
         let key = [7, 0, 900, if round < 40 { 8 } else { 7 }][rng.below(4)];
         let (log, (first, held)) =
-            (logs.get_mut(&key).expect("lives"), model.get_mut(&key).expect("too"));
+            (logs.get_mut(&key).expect("the group exists"), model.get_mut(&key).expect("too"));
         let next = *first + held.len() as u64;
         match rng.below(24) {
             0 => {
@@ -44,7 +44,7 @@ fn history(seed: u64) -> (SimFs, Model) {
                 let voted = HardState { term: round, vote: Some(key), commit: 0 };
                 log.save_hard_state(voted).expect("votes");
             }
-            3 if round % 5 == 0 => groups.carry_now().expect("carries"),
+            3 if round % 5 == 0 => groups.carry_now().expect("rewrites"),
             _ => {
                 let term = 1 + round / 100;
                 let text = payload(key, next, term);
@@ -80,7 +80,7 @@ fn window(fs: &SimFs, key: u64) -> (u64, Vec<(u64, String)>) {
 }
 
 #[test]
-fn every_group_is_whole_and_holds_what_was_written() {
+fn every_group_is_healthy_and_holds_the_written_entries() {
     let mut gone = 0;
     for seed in 0..12 {
         let (fs, model) = history(seed);
@@ -106,16 +106,16 @@ fn every_group_is_whole_and_holds_what_was_written() {
         }
         let oldest = full.segments.first().expect("some").id;
         let needed = full.groups.iter().filter_map(|group| group.oldest).min();
-        assert!(needed >= Some(oldest), "what counts stands in a file");
+        assert!(needed >= Some(oldest), "live entries are in existing segments");
         gone += u64::from(oldest > 1);
         let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).expect("opens");
         assert_eq!(groups.list().len(), model.len());
     }
-    assert!(gone > 3, "files went in {gone} histories");
+    assert!(gone > 3, "segments were deleted in only {gone} histories");
 }
 
 #[test]
-fn a_bad_payload_is_that_of_its_group_alone() {
+fn a_corrupt_payload_affects_only_its_group() {
     let (good, model) = history(3);
     let (_, held) = &model[&900];
     let needle = &held.last().expect("some").1;
@@ -124,7 +124,7 @@ fn a_bad_payload_is_that_of_its_group_alone() {
         let at = bytes.windows(needle.len()).rposition(|window| window == needle.as_bytes())?;
         Some((name, at as u64))
     });
-    let (name, at) = places.next_back().expect("it stands somewhere");
+    let (name, at) = places.next_back().expect("the payload is in a segment");
     good.flip_bit(Dir::Root, &name, at, 3);
     let report = look_at(&good);
     assert_eq!(report.outcome(), Outcome::Damaged);
@@ -180,7 +180,7 @@ fn opened(fs: &SimFs) -> Option<BTreeMap<Option<u64>, bool>> {
 }
 
 /// Damages a random file and returns a description of the damage.
-fn befall(fs: &SimFs, round: u64) -> String {
+fn damage_randomly(fs: &SimFs, round: u64) -> String {
     let mut rng = Rng::new(round);
     let names = fs.names(Dir::Root);
     let name = &names[rng.below(names.len())];
@@ -201,13 +201,13 @@ fn befall(fs: &SimFs, round: u64) -> String {
 
 /// Set `HARDLOG_ROUNDS=N` to run more rounds.
 #[test]
-fn damage_is_that_of_the_groups_that_an_open_stops() {
+fn verify_and_open_agree_on_which_groups_are_corrupt() {
     let rounds = std::env::var("HARDLOG_ROUNDS").map_or(60, |n| n.parse().expect("a number"));
     let (mut stopped, mut refused, mut well) = (0, 0, 0);
     let good: Vec<SimFs> = (0..4).map(|seed| history(seed).0).collect();
     for round in 0..rounds {
         let fs = good[usize::try_from(round % 4).expect("small")].kill_image();
-        let what = befall(&fs, round);
+        let what = damage_randomly(&fs, round);
         let report = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
         let told = || format!("{what}: {report}\n{:#?}", report.findings);
         let Some(opened) = opened(&fs) else {
@@ -219,17 +219,18 @@ fn damage_is_that_of_the_groups_that_an_open_stops() {
         assert_eq!(corrupt.collect::<BTreeMap<_, _>>(), opened, "{}", told());
         *if opened.values().any(|stopped| *stopped) { &mut stopped } else { &mut well } += 1;
     }
-    println!("{rounds} rounds: {well} well, {stopped} with stopped groups, {refused} refused");
+    println!("{rounds} rounds: {well} healthy, {stopped} with corrupt groups, {refused} refused");
     assert!(stopped > rounds / 20 && well > rounds / 4, "{stopped} and {well} of {rounds}");
 }
 
 /// Once an open has marked the group corrupt, the store no longer verifies as damaged.
 #[test]
-fn a_group_that_an_open_has_stopped_is_a_note() {
+fn a_group_already_marked_corrupt_is_reported_as_a_note() {
     let (fs, _) = history(3);
     let groups = |fs: &SimFs| Groups::open_on(Arc::new(fs.clone()), options()).expect("opens").0;
     let open = groups(&fs);
-    let mut logs = [open.get(7).expect("lives"), open.get(900).expect("lives")];
+    let mut logs =
+        [open.get(7).expect("the group exists"), open.get(900).expect("the group exists")];
     for round in 0..6 {
         let log = &mut logs[round % 2];
         let next = log.next_log_index();

@@ -33,7 +33,7 @@ fn opened(fs: &SimFs) -> Vec<Entry> {
 }
 
 #[test]
-fn whatever_a_log_went_through_its_window_is_what_an_open_hands_out() {
+fn a_window_matches_the_opened_log_after_random_operations() {
     for seed in 0..40 {
         let fs = SimFs::new(900 + seed);
         let small = options().segment_size(32 << 10);
@@ -80,28 +80,28 @@ fn whatever_a_log_went_through_its_window_is_what_an_open_hands_out() {
 }
 
 #[test]
-fn a_bad_payload_is_named_and_once_refilled_it_is_whole() {
+fn a_corrupt_payload_is_flagged_until_it_is_refilled() {
     let fs = healthy(90);
     let whole = opened(&fs);
     let report = look_at(&fs);
     let id = report.segments[1].id;
     let index = report.segments[1].live.expect("it holds entries").0 + 3;
-    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("there");
+    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("exists");
     let needle = format!("{index:0>300}");
-    let at = bytes.windows(300).position(|w| w == needle.as_bytes()).expect("there");
+    let at = bytes.windows(300).position(|w| w == needle.as_bytes()).expect("exists");
     fs.flip_bit(Dir::Root, &segment_name(id), at as u64 + 5, 1);
     assert_eq!(rows(&fs).1, [(index, index)]);
 
     let options = options().on_damage(OnDamage::Faulty);
     let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options).expect("opens");
-    let entry = whole.iter().find(|entry| entry.id.index == index).expect("there");
+    let entry = whole.iter().find(|entry| entry.id.index == index).expect("exists");
     log.refill(entry).expect("refills");
     log.close().expect("closes");
     assert_eq!(rows(&fs), (whole, Vec::new()));
 }
 
 #[test]
-fn what_a_missing_segment_held_is_named_and_nothing_else() {
+fn only_the_entries_of_a_missing_segment_are_reported_missing() {
     let fs = healthy(91);
     let report = look_at(&fs);
     let gone = &report.segments[1];
@@ -113,7 +113,7 @@ fn what_a_missing_segment_held_is_named_and_nothing_else() {
 }
 
 #[test]
-fn live_spans_cover_the_window_once() {
+fn live_ranges_cover_each_index_exactly_once() {
     let fs = healthy(92);
     let mut log = Log::open_on(Arc::new(fs.clone()), options()).expect("opens").0;
     log.trim_tail(391).expect("truncates");

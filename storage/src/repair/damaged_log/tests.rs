@@ -42,12 +42,12 @@ fn open(fs: &SimFs) -> Log {
     Log::open_on(Arc::new(fs.clone()), options()).unwrap().0
 }
 
-fn examine(fs: &SimFs, aside: &SimFs) -> Examined {
-    Log::examine_on(Arc::new(fs.clone()), Arc::new(aside.clone()), options()).unwrap()
+fn examine(fs: &SimFs, staging: &SimFs) -> Examined {
+    Log::examine_on(Arc::new(fs.clone()), Arc::new(staging.clone()), options()).unwrap()
 }
 
-fn patient(fs: &SimFs, aside: &SimFs) -> Box<Patient> {
-    match examine(fs, aside) {
+fn patient(fs: &SimFs, staging: &SimFs) -> Box<Patient> {
+    match examine(fs, staging) {
         Examined::Patient(patient) => patient,
         Examined::Open(_, report) => panic!("it opens: {report}"),
     }
@@ -69,15 +69,15 @@ fn give(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
 }
 
 /// Fetches from `peer` until nothing more is needed, optionally restarting after each reply.
-fn heal(fs: &SimFs, aside: &SimFs, peer: &LogReader, stumbles: bool) -> Box<Patient> {
-    let mut patient = patient(fs, aside);
+fn heal(fs: &SimFs, staging: &SimFs, peer: &LogReader, restarts: bool) -> Box<Patient> {
+    let mut patient = patient(fs, staging);
     while let Some(want) = patient.wants() {
         let given = give(peer, want, 4);
         assert!(!given.is_empty(), "{want:?}");
         patient.take(&given).unwrap();
-        if stumbles {
+        if restarts {
             drop(patient);
-            patient = self::patient(fs, aside);
+            patient = self::patient(fs, staging);
         }
     }
     patient
@@ -100,7 +100,7 @@ fn place(fs: &SimFs, index: Index) -> (String, u64) {
 }
 
 /// Corrupts the header of the batch that holds the entry, and deletes the segment's index file.
-fn spoil_head(fs: &SimFs, index: Index) {
+fn corrupt_header(fs: &SimFs, index: Index) {
     let (name, at) = place(fs, index);
     fs.flip_bit(Dir::Root, &name, at - 1, 0);
     let _ = fs.names(Dir::Root).contains(&name.replace(".wal", ".idx")) && {
@@ -109,20 +109,22 @@ fn spoil_head(fs: &SimFs, index: Index) {
     };
 }
 
-type Harm = fn(&SimFs);
+type DamageFn = fn(&SimFs);
 
 /// Returns kinds of damage that each destroy the ids of some entries.
-fn harms() -> Vec<(&'static str, Harm)> {
+fn damage_cases() -> Vec<(&'static str, DamageFn)> {
     vec![
-        ("a head in a sealed segment", |fs| spoil_head(fs, 14)),
-        ("heads in two segments", |fs| [8, 31].into_iter().for_each(|index| spoil_head(fs, index))),
+        ("a batch header in a sealed segment", |fs| corrupt_header(fs, 14)),
+        ("batch headers in two segments", |fs| {
+            [8, 31].into_iter().for_each(|index| corrupt_header(fs, index))
+        }),
         ("a sealed segment is missing", |fs| fs.remove_file(Dir::Root, &segments(fs)[1])),
-        ("both headers of one", |fs| {
+        ("both header copies of a segment", |fs| {
             let name = &segments(fs)[2];
             fs.zero(Dir::Root, name, 0..8192);
         }),
-        ("a head, and payloads around it", |fs| {
-            spoil_head(fs, 20);
+        ("a batch header, and payloads around it", |fs| {
+            corrupt_header(fs, 20);
             for index in [18, 22, 45] {
                 let (name, at) = place(fs, index);
                 fs.flip_bit(Dir::Root, &name, at + 9, 3);
@@ -139,47 +141,47 @@ fn check(log: &Log, what: &str) {
 }
 
 #[test]
-fn what_a_gap_hid_comes_from_a_member_and_then_the_log_is_as_it_was() {
+fn repair_from_a_peer_restores_the_entries_lost_in_a_gap() {
     let peer = open(&healthy(7));
-    for (what, harm) in harms() {
-        for stumbles in [false, true] {
-            let (fs, aside) = (healthy(1), SimFs::new(2));
-            harm(&fs);
+    for (what, damage) in damage_cases() {
+        for restarts in [false, true] {
+            let (fs, staging) = (healthy(1), SimFs::new(2));
+            damage(&fs);
             let before = fs.digest();
-            let patient = heal(&fs, &aside, &peer.reader(), stumbles);
+            let patient = heal(&fs, &staging, &peer.reader(), restarts);
             assert!(!patient.lost_end() && !patient.vote_in_doubt(), "{what}");
-            assert_eq!(fs.digest(), before, "{what}: changed before the mend");
+            assert_eq!(fs.digest(), before, "{what}: modified before the repair");
             let (log, _) = patient.mend(&[(8, Bytes::from_static(b"x"))]).unwrap();
             check(&log, what);
             assert_eq!(log.meta(8).as_deref(), Some(&b"x"[..]), "{what}");
-            assert!(aside.names(Dir::Root).iter().all(|name| name == "LOCK"), "{what}");
+            assert!(staging.names(Dir::Root).iter().all(|name| name == "LOCK"), "{what}");
             log.close().unwrap();
             assert!(
-                matches!(examine(&fs, &aside), Examined::Open(log, _) if log.lacks().is_empty())
+                matches!(examine(&fs, &staging), Examined::Open(log, _) if log.lacks().is_empty())
             );
         }
     }
 }
 
 #[test]
-fn a_mend_that_is_cut_off_is_done_again_and_ends_the_same() {
+fn a_repair_interrupted_by_a_power_cut_is_redone_with_the_same_result() {
     let peer = open(&healthy(7));
-    let (fs, aside) = (healthy(1), SimFs::new(2));
-    spoil_head(&fs, 14);
-    drop(heal(&fs, &aside, &peer.reader(), false));
-    let (damaged, given) = (fs.kill_image(), aside.kill_image());
+    let (fs, staging) = (healthy(1), SimFs::new(2));
+    corrupt_header(&fs, 14);
+    drop(heal(&fs, &staging, &peer.reader(), false));
+    let (damaged, given) = (fs.kill_image(), staging.kill_image());
     let start = fs.ops();
-    drop(patient(&fs, &aside).mend(&[]).unwrap());
+    drop(patient(&fs, &staging).mend(&[]).unwrap());
     let end = fs.ops();
     let mut rng = Rng::new(1);
     for cut in start..end {
-        let (fs, aside) = (damaged.kill_image(), given.kill_image());
-        let patient = patient(&fs, &aside);
+        let (fs, staging) = (damaged.kill_image(), given.kill_image());
+        let patient = patient(&fs, &staging);
         fs.cut_at(fs.ops() + cut - start);
         let _ = patient.mend(&[]);
         for image in fs.crash_images(Model::Strict, 12, &mut rng) {
-            let aside = aside.kill_image();
-            let log = match examine(&image.fs, &aside) {
+            let staging = staging.kill_image();
+            let log = match examine(&image.fs, &staging) {
                 Examined::Open(log, _) => log,
                 Examined::Patient(patient) => {
                     assert_eq!(patient.wants(), None, "it has everything");
@@ -192,7 +194,7 @@ fn a_mend_that_is_cut_off_is_done_again_and_ends_the_same() {
 }
 
 #[test]
-fn a_patient_gives_what_is_sound_and_nothing_else() {
+fn a_damaged_log_serves_only_intact_entries() {
     let fs = healthy(1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
     let patient = patient(&fs, &SimFs::new(2));
@@ -207,11 +209,11 @@ fn a_patient_gives_what_is_sound_and_nothing_else() {
         }
     }
     assert_eq!(reader.hard_state().commit, patient.hard_state().commit);
-    assert!(reader.hard_state().commit < from, "a later one may count replaced entries");
+    assert!(reader.hard_state().commit < from, "a later commit index may cover replaced entries");
 }
 
 #[test]
-fn a_lost_end_is_left_out_and_the_log_says_so() {
+fn a_lost_tail_is_dropped_and_recorded_as_maybe_lost() {
     let fs = healthy(1);
     let (name, at) = place(&fs, COUNT);
     fs.flip_bit(Dir::Root, &name, at - 1, 0);
@@ -224,7 +226,7 @@ fn a_lost_end_is_left_out_and_the_log_says_so() {
 }
 
 #[test]
-fn committed_entries_replace_what_stands_behind_a_gap() {
+fn committed_entries_replace_the_entries_after_a_gap() {
     let mut log = open(&healthy(7));
     // The peers diverged after entry 57, the last committed one.
     log.truncate_from(58).unwrap();
@@ -232,10 +234,10 @@ fn committed_entries_replace_what_stands_behind_a_gap() {
     log.append(&others).unwrap();
     log.save_commit(63).unwrap();
     // The replacement must also survive a restart after each reply.
-    for stumbles in [false, true] {
-        let (fs, aside) = (healthy(1), SimFs::new(2));
-        spoil_head(&fs, 59);
-        let mut patient = patient(&fs, &aside);
+    for restarts in [false, true] {
+        let (fs, staging) = (healthy(1), SimFs::new(2));
+        corrupt_header(&fs, 59);
+        let mut patient = patient(&fs, &staging);
         let Some(want @ Want::Between { from: 59, anchor }) = patient.wants() else {
             panic!("{:?}", patient.wants())
         };
@@ -243,15 +245,15 @@ fn committed_entries_replace_what_stands_behind_a_gap() {
         patient.replace(log.id_at(60).unwrap()).unwrap();
         while let Some(want) = patient.wants() {
             patient.take(&give(&log.reader(), want, 1)).unwrap();
-            if stumbles {
+            if restarts {
                 drop(patient);
-                patient = self::patient(&fs, &aside);
+                patient = self::patient(&fs, &staging);
             }
         }
-        let (mended, _) = patient.mend(&[]).unwrap();
-        assert_eq!((mended.last_log_index(), mended.maybe_lost()), (Some(60), None));
-        assert_eq!(mended.at(57).unwrap(), entry(57));
-        assert_eq!(mended.at(60).unwrap(), others[2]);
+        let (repaired, _) = patient.mend(&[]).unwrap();
+        assert_eq!((repaired.last_log_index(), repaired.maybe_lost()), (Some(60), None));
+        assert_eq!(repaired.at(57).unwrap(), entry(57));
+        assert_eq!(repaired.at(60).unwrap(), others[2]);
     }
 }
 
@@ -278,17 +280,17 @@ fn with_replaced(seed: u64) -> SimFs {
 }
 
 #[test]
-fn what_a_missing_file_had_replaced_stays_so_though_a_hole_stands_before_it() {
+fn entries_replaced_in_a_missing_segment_stay_replaced_after_an_earlier_bad_payload() {
     let (peer, fs) = (open(&with_replaced(7)), with_replaced(1));
     let bytes = fs.read_file(Dir::Root, &segments(&fs)[0]).unwrap();
     let hole = bytes.windows(12).position(|window| window == b"entry 3 of 1").unwrap();
     fs.flip_bit(Dir::Root, &segments(&fs)[0], hole as u64, 1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
-    let (mended, _) = heal(&fs, &SimFs::new(2), &peer.reader(), false).mend(&[]).unwrap();
+    let (repaired, _) = heal(&fs, &SimFs::new(2), &peer.reader(), false).mend(&[]).unwrap();
     let all = |log: &Log| -> Vec<Entry> {
         log.entries(1..u64::MAX, u64::MAX).collect::<Result<_>>().unwrap()
     };
-    assert_eq!(all(&mended), all(&peer));
+    assert_eq!(all(&repaired), all(&peer));
 }
 
 /// Returns a log that was trimmed up to a snapshot at `index`.
@@ -315,13 +317,13 @@ fn give_snapshot(patient: &mut Patient, peer: &Log) {
 }
 
 #[test]
-fn a_snapshot_serves_where_members_have_trimmed_the_entries() {
+fn a_snapshot_is_used_if_peers_have_trimmed_the_entries() {
     // The snapshot ends inside the gap, after the gap, and at the end of the log.
     for last in [16, 40, COUNT] {
         let peer = open(&trimmed(7, last));
-        let (fs, aside) = (healthy(1), SimFs::new(2));
+        let (fs, staging) = (healthy(1), SimFs::new(2));
         fs.remove_file(Dir::Root, &segments(&fs)[1]);
-        let mut patient = patient(&fs, &aside);
+        let mut patient = patient(&fs, &staging);
         give_snapshot(&mut patient, &peer);
         while let Some(want) = patient.wants() {
             patient.take(&give(&peer.reader(), want, 9)).unwrap();
@@ -338,33 +340,35 @@ fn a_snapshot_serves_where_members_have_trimmed_the_entries() {
 }
 
 #[test]
-fn a_log_opens_without_its_snapshot_and_says_so() {
+fn a_log_opens_without_its_snapshot_and_reports_it() {
     let fs = trimmed(1, 40);
     let name = fs.names(Dir::Snapshots).pop().unwrap();
     fs.remove_file(Dir::Snapshots, &name);
     assert!(matches!(Log::open_on(Arc::new(fs.clone()), options()), Err(Error::Corrupt(_))));
-    let Examined::Open(log, report) = examine(&fs, &SimFs::new(2)) else { panic!("it is whole") };
+    let Examined::Open(log, report) = examine(&fs, &SimFs::new(2)) else {
+        panic!("the segments are intact")
+    };
     assert_eq!(report.lost_snapshot, Some(entry(40).id));
     assert_eq!(log.at(41).unwrap(), entry(41));
 }
 
 #[test]
-fn a_mend_in_which_any_call_fails_can_be_done_again() {
+fn a_repair_can_be_retried_after_any_failed_call() {
     let peer = open(&healthy(7));
-    let (fs, aside) = (healthy(1), SimFs::new(2));
-    spoil_head(&fs, 14);
-    drop(heal(&fs, &aside, &peer.reader(), false));
-    let (damaged, given) = (fs.kill_image(), aside.kill_image());
-    let healed = patient(&fs, &aside);
+    let (fs, staging) = (healthy(1), SimFs::new(2));
+    corrupt_header(&fs, 14);
+    drop(heal(&fs, &staging, &peer.reader(), false));
+    let (damaged, given) = (fs.kill_image(), staging.kill_image());
+    let healed = patient(&fs, &staging);
     let start = fs.calls();
     drop(healed.mend(&[]).unwrap());
     for call in 0..fs.calls() - start {
-        let (fs, aside) = (damaged.kill_image(), given.kill_image());
-        let patient = patient(&fs, &aside);
+        let (fs, staging) = (damaged.kill_image(), given.kill_image());
+        let patient = patient(&fs, &staging);
         fs.inject(Fault::once(When::Any(fs.calls() + call), Effect::Fail(EIO)));
         drop(patient.mend(&[]));
         fs.clear_faults();
-        let log = match examine(&fs, &aside) {
+        let log = match examine(&fs, &staging) {
             Examined::Open(log, _) => log,
             Examined::Patient(patient) => patient.mend(&[]).unwrap().0,
         };
@@ -373,7 +377,7 @@ fn a_mend_in_which_any_call_fails_can_be_done_again() {
 }
 
 #[test]
-fn a_real_directory_heals_and_nothing_of_it_is_left() {
+fn repair_on_a_real_directory_leaves_no_staging_files() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("n1");
     let mut log = Log::create(&dir, options()).unwrap();
@@ -430,7 +434,7 @@ fn an_empty_log_whose_state_is_damaged_opens_again() {
 }
 
 #[test]
-fn what_stood_in_a_missing_first_file_is_wanted_also_if_what_follows_was_replaced() {
+fn a_missing_first_segment_is_fetched_even_if_later_entries_were_replaced() {
     let logs = [(7, 2), (1, 1)].map(|(seed, term)| {
         let fs = SimFs::new(seed);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -450,15 +454,15 @@ fn what_stood_in_a_missing_first_file_is_wanted_also_if_what_follows_was_replace
     while let Some(want) = patient.wants() {
         patient.take(&give(&peer.reader(), want, 9)).unwrap();
     }
-    let (mended, _) = patient.mend(&[]).unwrap();
-    assert_eq!(mended.last_log_index(), Some(6));
+    let (repaired, _) = patient.mend(&[]).unwrap();
+    assert_eq!(repaired.last_log_index(), Some(6));
     for index in 1..=6 {
-        assert_eq!(mended.at(index).unwrap(), peer.at(index).unwrap());
+        assert_eq!(repaired.at(index).unwrap(), peer.at(index).unwrap());
     }
 }
 
 #[test]
-fn a_piece_of_a_snapshot_makes_no_log_whole() {
+fn a_partial_snapshot_does_not_count_as_progress() {
     let peer = open(&trimmed(7, 40));
     let fs = healthy(1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
@@ -472,7 +476,7 @@ fn a_piece_of_a_snapshot_makes_no_log_whole() {
 }
 
 #[test]
-fn a_missing_file_counts_also_if_its_entries_stand_elsewhere_by_now() {
+fn a_missing_segment_needs_repair_even_if_its_entries_were_refilled() {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     for index in 1..=2 {
@@ -489,35 +493,35 @@ fn a_missing_file_counts_also_if_its_entries_stand_elsewhere_by_now() {
     log.rotate_now().unwrap();
     log.append(&[entry(3)]).unwrap();
     log.close().unwrap();
-    let harms: [fn(&SimFs, &str); 2] =
+    let cases: [fn(&SimFs, &str); 2] =
         [|fs, name| fs.remove_file(Dir::Root, name), |fs, name| fs.zero(Dir::Root, name, 0..8192)];
-    for harm in harms {
+    for damage in cases {
         let fs = fs.kill_image();
-        harm(&fs, &name);
+        damage(&fs, &name);
         let patient = patient(&fs, &SimFs::new(2));
         assert_eq!((patient.wants(), patient.lost_end()), (None, false));
-        let (mended, _) = patient.mend(&[]).unwrap();
-        (1..=3).for_each(|index| assert_eq!(mended.at(index).unwrap(), entry(index)));
+        let (repaired, _) = patient.mend(&[]).unwrap();
+        (1..=3).for_each(|index| assert_eq!(repaired.at(index).unwrap(), entry(index)));
     }
 }
 
 #[test]
-fn a_log_with_a_gap_and_an_end_that_nothing_proves_has_lost_it() {
+fn a_gap_with_an_unproven_tail_counts_as_a_lost_tail() {
     let fs = healthy(1);
     let mut log = open(&fs);
     log.append(&[entry(COUNT + 1)]).unwrap();
     log.sync().unwrap();
     let fs = fs.kill_image();
     drop(log);
-    spoil_head(&fs, COUNT + 1);
+    corrupt_header(&fs, COUNT + 1);
     assert!(matches!(examine(&fs.kill_image(), &SimFs::new(2)), Examined::Open(..)));
-    spoil_head(&fs, 14);
+    corrupt_header(&fs, 14);
     let peer = open(&healthy(7));
     assert!(heal(&fs, &SimFs::new(2), &peer.reader(), false).lost_end());
 }
 
 #[test]
-fn a_snapshot_is_found_where_the_state_that_named_it_is_lost() {
+fn the_snapshot_is_found_if_the_state_that_named_it_is_lost() {
     let fs = trimmed(1, COUNT);
     let mut log = open(&fs);
     log.rotate_now().unwrap();
@@ -537,7 +541,7 @@ fn a_snapshot_is_found_where_the_state_that_named_it_is_lost() {
 }
 
 #[test]
-fn a_log_whose_state_is_lost_begins_behind_an_entry_that_is_known() {
+fn a_log_whose_state_is_lost_starts_after_a_known_entry() {
     let fs = trimmed(1, COUNT);
     let mut log = open(&fs);
     log.rotate_now().unwrap();

@@ -26,12 +26,12 @@ use crate::{
 /// repaired from a peer.
 pub(super) fn copy(
     (segment, sealed): (&SegmentFile, Option<u64>),
-    draft: &mut SegmentWriter<'_>,
+    writer: &mut SegmentWriter<'_>,
     wanted: impl Fn(GroupNumber) -> bool,
 ) -> Result<()> {
     let mut copied = Ok(());
-    segment.walk(sealed, true, |met| {
-        let bytes = match met {
+    segment.walk(sealed, true, |event| {
+        let bytes = match event {
             WalkEvent::Batch(at, bytes, _) if !at.header.is_marker() => bytes,
             WalkEvent::BadBody(bad) if bad.only_payloads_bad && !bad.at.header.is_marker() => {
                 bad.bytes
@@ -39,7 +39,7 @@ pub(super) fn copy(
             _ => return ControlFlow::Continue(()),
         };
         if let Some((batch, groups)) = pick(bytes, &wanted) {
-            copied = draft.copy(batch, &groups);
+            copied = writer.copy(batch, &groups);
         }
         if copied.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
@@ -50,22 +50,22 @@ pub(super) fn copy(
 /// sections. Only the length fields of the new header are set. Returns the batch and the groups
 /// that wrote to it, or `None` if no section is wanted.
 fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
-    let head = BatchHeader::peek_any(bytes)?;
+    let header = BatchHeader::peek_any(bytes)?;
     let (mut batch, mut bodies) = (vec![0; BATCH_HEADER_LEN], Vec::new());
     let mut groups: Vec<GroupNumber> = Vec::new();
-    let mut all = GroupSections::of(&head, bytes);
+    let mut all = GroupSections::of(&header, bytes);
     loop {
-        let from = head.metadata_len() - all.remaining_len();
-        let Some(Ok(GroupSection { number, body: what, .. })) = all.next() else { break };
+        let from = header.metadata_len() - all.remaining_len();
+        let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
         // The new State holds the final `maybe_lost`, which an old acknowledgement must not clear.
-        if !wanted(number) || matches!(what, SectionBody::Log(Section::AcknowledgeLoss)) {
+        if !wanted(number) || matches!(content, SectionBody::Log(Section::AcknowledgeLoss)) {
             continue;
         }
-        batch.extend_from_slice(&bytes[from..head.metadata_len() - all.remaining_len()]);
-        bodies.extend(body(&what));
+        batch.extend_from_slice(&bytes[from..header.metadata_len() - all.remaining_len()]);
+        bodies.extend(body(&content));
         // A rewrite does not count as a write by the group.
-        let carries = matches!(what, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..));
-        if !carries && groups.last() != Some(&number) {
+        let is_rewrite = matches!(content, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..));
+        if !is_rewrite && groups.last() != Some(&number) {
             groups.push(number);
         }
     }
@@ -80,8 +80,8 @@ fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, 
 }
 
 /// Returns the byte range of a section's payloads or slot value within its batch.
-fn body(what: &SectionBody<'_>) -> Option<Range<usize>> {
-    match what {
+fn body(content: &SectionBody<'_>) -> Option<Range<usize>> {
+    match content {
         SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
             Some(run.payload(0).0.start..run.payload(run.count - 1).0.end)
         }

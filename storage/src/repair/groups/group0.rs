@@ -37,27 +37,31 @@ use crate::{
 pub(crate) fn salvage(
     fs: &dyn Fs,
     found: Salvage,
-    (members, is_newest): (&[ScannedSegment], bool),
+    (segments, is_newest): (&[ScannedSegment], bool),
 ) -> Result<Salvage> {
-    let Some(top) = members.first() else { return Ok(found) };
+    let Some(top) = segments.first() else { return Ok(found) };
     // If an index file records a sealed length, the segment had a successor, which is now lost.
     let gone = indexed_end(fs, &top.header).filter(|_| is_newest);
-    let mut own =
-        Group0Salvager { found, groups: false, wrote: None, whose: GapAttribution::default() };
-    for (at, member) in members.iter().enumerate().rev() {
-        let newer = at.checked_sub(1).map(|at| members[at].header);
+    let mut group0 = Group0Salvager {
+        found,
+        groups: false,
+        last_write: None,
+        attribution: GapAttribution::default(),
+    };
+    for (at, scanned) in segments.iter().enumerate().rev() {
+        let newer = at.checked_sub(1).map(|at| segments[at].header);
         let named = newer.and_then(|newer| newer.predecessor);
-        let sealed = member.sealed.or(gone.filter(|gone| gone.id == member.header.id));
-        own.part(fs, (member.header, sealed), named)?;
+        let sealed = scanned.sealed.or(gone.filter(|gone| gone.id == scanned.header.id));
+        group0.replay_segment(fs, (scanned.header, sealed), named)?;
     }
     let is_newest = is_newest && gone.is_none();
     let mut groups = read(fs, top.header, (gone.map(|gone| gone.sealed_len), is_newest))?;
-    let believed = members[1..].iter().filter(|member| is_believed(fs, member));
-    let believed: BTreeSet<SegmentId> = believed.map(|member| member.header.id).collect();
-    let is_read = |id| id != top.header.id && !believed.contains(&id);
-    let hits = own.whose.affected_groups().iter().filter(|(_, gap)| is_read(gap.segment));
+    let trusted = segments[1..].iter().filter(|scanned| is_index_trusted(fs, scanned));
+    let trusted: BTreeSet<SegmentId> = trusted.map(|scanned| scanned.header.id).collect();
+    let is_read = |id| id != top.header.id && !trusted.contains(&id);
+    let hits = group0.attribution.affected_groups().iter().filter(|(_, gap)| is_read(gap.segment));
     groups.lost_in_older = hits.map(|(&number, gap)| (number, gap.segment)).collect();
-    let mut found = own.found;
+    let mut found = group0.found;
     if let Some(group) = groups.groups.get(&0) {
         let ledger = &mut found.ledger;
         if group.corruption.is_some() && group.tail_may_be_lost {
@@ -81,11 +85,11 @@ pub(crate) fn salvage(
 }
 
 /// Returns whether an open would trust this sealed segment's index file instead of scanning it.
-fn is_believed(fs: &dyn Fs, member: &ScannedSegment) -> bool {
-    let Some(sealed) = member.sealed.filter(|_| member.indexed) else { return false };
-    let last = read_prefix(fs, sealed.id).map_or(0, |front| front.last).max(BATCHES_OFFSET);
-    let is_whole = |segment: &SegmentFile| !ends_early(segment, last, &sealed).unwrap_or(false);
-    !member.header.groups || SegmentFile::open_any(fs, sealed.id).is_ok_and(|s| is_whole(&s))
+fn is_index_trusted(fs: &dyn Fs, scanned: &ScannedSegment) -> bool {
+    let Some(sealed) = scanned.sealed.filter(|_| scanned.indexed) else { return false };
+    let last = read_prefix(fs, sealed.id).map_or(0, |prefix| prefix.last).max(BATCHES_OFFSET);
+    let is_complete = |segment: &SegmentFile| !ends_early(segment, last, &sealed).unwrap_or(false);
+    !scanned.header.groups || SegmentFile::open_any(fs, sealed.id).is_ok_and(|s| is_complete(&s))
 }
 
 struct Group0Salvager {
@@ -93,31 +97,31 @@ struct Group0Salvager {
     /// The segment being replayed uses the multi-group format.
     groups: bool,
     /// The sequence number of group 0's last batch, or `None` before the group's first record.
-    wrote: Option<u64>,
-    whose: GapAttribution,
+    last_write: Option<u64>,
+    attribution: GapAttribution,
 }
 
 impl Group0Salvager {
     /// Replays one segment. `named` is the predecessor that the next newer segment records. It may
     /// be a different, missing segment.
-    fn part(
+    fn replay_segment(
         &mut self,
         fs: &dyn Fs,
         (header, sealed): (SegmentHeader, Option<Predecessor>),
         named: Option<Predecessor>,
     ) -> Result<()> {
         let segment = SegmentFile::open_any(fs, header.id)?.sealed_by(sealed);
-        self.whose.begin_segment();
+        self.attribution.begin_segment();
         self.groups = header.groups;
         self.found.ledger.end_range();
-        let (ending, _) = segment.walk(sealed.map(|sealed| sealed.sealed_len), true, |met| {
-            met.report_to(header.id, &mut self.whose);
-            self.met(header.id, met);
+        let (ending, _) = segment.walk(sealed.map(|sealed| sealed.sealed_len), true, |event| {
+            event.report_to(header.id, &mut self.attribution);
+            self.on_event(header.id, event);
             ControlFlow::Continue(())
         })?;
         if let Some(named) = named.filter(|named| named.last_seq != ending.seq) {
             let (from, before) = (ending.valid_end, Some(ending.seq));
-            self.whose.add_gap(LostRange {
+            self.attribution.add_gap(LostRange {
                 segment: named.id,
                 from,
                 to: named.sealed_len,
@@ -133,8 +137,8 @@ impl Group0Salvager {
         Ok(())
     }
 
-    fn met(&mut self, segment: u64, met: WalkEvent<'_>) {
-        match met {
+    fn on_event(&mut self, segment: u64, event: WalkEvent<'_>) {
+        match event {
             WalkEvent::State(_, stated) => {
                 let Some(row) = stated.rows.into_iter().find(|row| row.number == 0) else { return };
                 self.compare(row.last_write_seq);
@@ -147,7 +151,9 @@ impl Group0Salvager {
                 }
                 self.see_commit(row.state.hard_state.commit);
             }
-            WalkEvent::Batch(at, _, deeds) => self.batch((segment, at), &deeds, |_| true),
+            WalkEvent::Batch(at, _, group_changes) => {
+                self.batch((segment, at), &group_changes, |_| true)
+            }
             WalkEvent::BadBody(bad) => self.bad_body(segment, &bad),
             WalkEvent::Gap(gap) => self.gap(&gap),
             WalkEvent::MarkersMissing { .. } => self.found.ledger.end_range(),
@@ -161,8 +167,8 @@ impl Group0Salvager {
 
     /// Records the sequence number that a later record gives for the group's last batch. If it
     /// differs from that of the last batch read, a batch was lost.
-    fn compare(&mut self, wrote: u64) {
-        if self.wrote.replace(wrote).is_some_and(|before| before != wrote) {
+    fn compare(&mut self, last_write: u64) {
+        if self.last_write.replace(last_write).is_some_and(|before| before != last_write) {
             self.found.ledger.add_gap();
             self.found.slots_doubtful = true;
         }
@@ -171,25 +177,27 @@ impl Group0Salvager {
     fn batch(
         &mut self,
         (segment, at): (u64, &FoundBatch),
-        deeds: &GroupChanges,
-        counts: impl Fn(&Change) -> bool,
+        group_changes: &GroupChanges,
+        is_valid: impl Fn(&Change) -> bool,
     ) {
         let seq = at.header.seq;
-        match deeds {
+        match group_changes {
             GroupChanges::Marker(summary) => {
                 if let Some((_, back)) = summary.writers.iter().find(|(number, _)| *number == 0) {
-                    let wrote =
-                        self.wrote.filter(|wrote| seq_distance(seq, seq.min(*wrote)) == *back);
-                    self.compare(wrote.unwrap_or_else(|| seq.saturating_sub((*back).into())));
+                    let last_write = self
+                        .last_write
+                        .filter(|last_write| seq_distance(seq, seq.min(*last_write)) == *back);
+                    self.compare(last_write.unwrap_or_else(|| seq.saturating_sub((*back).into())));
                 }
-                let own = summary.hard_states.iter().find(|(number, _)| *number == 0);
-                if let Some((term, _)) = own.and_then(|(_, promises)| promises.term_and_vote) {
+                let group0 = summary.hard_states.iter().find(|(number, _)| *number == 0);
+                if let Some((term, _)) = group0.and_then(|(_, hard_state)| hard_state.term_and_vote)
+                {
                     self.found.ledger.confirm_term(term);
                 }
             }
             GroupChanges::Rewritten(all) => {
-                for carried in all {
-                    match carried {
+                for record in all {
+                    match record {
                         RewriteRecord::Entries(0, run) => {
                             self.found.ledger.record_rewrite(run, segment, at.offset);
                         }
@@ -201,21 +209,22 @@ impl Group0Salvager {
                 }
             }
             GroupChanges::One(_) | GroupChanges::Many(_) => {
-                let Some(own) = deeds.per_group().iter().find(|done| done.number == 0) else {
+                let Some(group0) = group_changes.per_group().iter().find(|done| done.number == 0)
+                else {
                     return;
                 };
                 if at.header.is_marker() {
                     return;
                 }
-                let before = self.wrote.filter(|wrote| *wrote < seq);
-                if own.link != 0
-                    && before.is_some_and(|before| seq_distance(seq, before) != own.link)
+                let before = self.last_write.filter(|last_write| *last_write < seq);
+                if group0.link != 0
+                    && before.is_some_and(|before| seq_distance(seq, before) != group0.link)
                 {
-                    self.compare(seq.saturating_sub(own.link.into()));
+                    self.compare(seq.saturating_sub(group0.link.into()));
                 }
-                self.wrote = Some(seq);
+                self.last_write = Some(seq);
                 let changes: Vec<Change> =
-                    own.changes.iter().filter(|change| counts(change)).cloned().collect();
+                    group0.changes.iter().filter(|change| is_valid(change)).cloned().collect();
                 let _ = self.found.ledger.replay(&changes, segment, at.offset);
                 self.see_commit(self.found.ledger.state.hard_state.commit);
             }

@@ -19,24 +19,25 @@ impl SalvagedGroups {
     /// Returns whether opening is not enough: the whole store is refused, group 0 is corrupt, or
     /// group 0 has unusable entries that a replica could supply.
     pub(crate) fn needs_repair(&self, ours: &Salvage, has_replica: bool) -> bool {
-        let lacks = ours.ledger.first_unusable() < ours.ledger.state.next;
-        self.is_refused || self.is_own_harmed(ours) || (has_replica && lacks)
+        let has_unusable = ours.ledger.first_unusable() < ours.ledger.state.next;
+        self.is_refused || self.is_group0_corrupt(ours) || (has_replica && has_unusable)
     }
 
-    fn is_own_harmed(&self, ours: &Salvage) -> bool {
-        ours.ledger.is_broken() || self.groups.get(&0).is_none_or(|own| own.corruption.is_some())
+    fn is_group0_corrupt(&self, ours: &Salvage) -> bool {
+        ours.ledger.is_broken()
+            || self.groups.get(&0).is_none_or(|group0| group0.corruption.is_some())
     }
 }
 
 impl RepairPlanner<'_> {
     /// Plans a segment that copies the batches of all groups, including group 0. Returns `None` for
     /// a single log, if group 0 is corrupt, or if the caller requests changes to group 0.
-    pub(crate) fn copy_groups(&mut self, mends_own: bool) -> Option<SegmentSpec> {
+    pub(crate) fn copy_groups(&mut self, repairs_group0: bool) -> Option<SegmentSpec> {
         let groups = self.local.groups.as_deref()?;
-        let mends_own = mends_own || groups.is_own_harmed(&self.local);
-        let own = groups.groups.get(&0).filter(|_| !mends_own)?;
-        let (state, predecessor) = (own.row(), groups.header.predecessor);
-        self.plan.maybe_lost = own.current.maybe_lost;
+        let repairs_group0 = repairs_group0 || groups.is_group0_corrupt(&self.local);
+        let group0 = groups.groups.get(&0).filter(|_| !repairs_group0)?;
+        let (state, predecessor) = (group0.row(), groups.header.predecessor);
+        self.plan.maybe_lost = group0.current.maybe_lost;
         self.plan.unproven = self.local.unproven;
         let id = self.new_id();
         Some(SegmentSpec {

@@ -45,40 +45,40 @@ pub(super) fn read(
     (sealed, is_newest): (Option<u64>, bool),
 ) -> Result<SalvagedGroups> {
     let segment = SegmentFile::open_any(fs, header.id)?;
-    let (whose, members, hides) = (GapAttribution::default(), BTreeMap::new(), None);
-    let mut reading = GroupsReader { header, members, whose, hides };
-    reading.whose.begin_segment();
-    let (ending, heard) = segment.walk(sealed, true, |met| {
-        met.report_to(header.id, &mut reading.whose);
-        reading.met(met);
+    let (attribution, groups, hides) = (GapAttribution::default(), BTreeMap::new(), None);
+    let mut reader = GroupsReader { header, groups, attribution, hides };
+    reader.attribution.begin_segment();
+    let (ending, latest) = segment.walk(sealed, true, |event| {
+        event.report_to(header.id, &mut reader.attribution);
+        reader.on_event(event);
         ControlFlow::Continue(())
     })?;
-    let mut shared = heard.shared;
+    let mut shared = latest.shared;
     if !is_newest {
         let (from, before) = (ending.valid_end, Some(ending.seq));
-        reading.whose.add_gap(LostRange {
+        reader.attribution.add_gap(LostRange {
             segment: header.id,
             from,
             to: u64::MAX,
             prev_seq: before,
         });
-        reading.hides = Some(from);
+        reader.hides = Some(from);
         shared.next_group = shared.next_group.saturating_add(NUMBERS_LOST);
     }
-    reading.settle(&ending, &heard);
-    let is_refused = reading.whose.first_unattributed().is_some();
-    let (members, hits) = (reading.members, BTreeMap::new());
-    Ok(SalvagedGroups { header, sealed, shared, groups: members, lost_in_older: hits, is_refused })
+    reader.finish(&ending, &latest);
+    let is_refused = reader.attribution.first_unattributed().is_some();
+    let (groups, lost_in_older) = (reader.groups, BTreeMap::new());
+    Ok(SalvagedGroups { header, sealed, shared, groups, lost_in_older, is_refused })
 }
 
 impl SalvagedGroup {
     /// Returns a newly created, empty group.
     fn new(NewGroup { key, first }: NewGroup) -> Self {
-        let now = LogState::new(first);
+        let current = LogState::new(first);
         Self {
             key,
-            initial: (now.clone(), 0),
-            current: now,
+            initial: (current.clone(), 0),
+            current,
             corruption: None,
             is_marked_corrupt: false,
             may_hide_hard_state: false,
@@ -86,42 +86,42 @@ impl SalvagedGroup {
         }
     }
 
-    /// Applies `changes`. If `is_again`, the batch was copied from the previous segment's tail and
+    /// Applies `changes`. If `is_copied`, the batch was copied from the previous segment's tail and
     /// predates State, so the newer hard state from State is kept.
-    fn apply(&mut self, changes: &[Change], is_again: bool) {
-        let promises = is_again.then(|| GroupHardState::of(&self.current));
+    fn apply(&mut self, changes: &[Change], is_copied: bool) {
+        let hard_state = is_copied.then(|| GroupHardState::of(&self.current));
         for change in changes {
             let before = if let Change::Trim(_, prev) = change { *prev } else { None };
             self.current.apply(change, before);
         }
-        if let Some(promises) = promises {
-            promises.copy_to(&mut self.current);
+        if let Some(hard_state) = hard_state {
+            hard_state.copy_to(&mut self.current);
         }
     }
 }
 
 struct GroupsReader {
     header: SegmentHeader,
-    members: BTreeMap<GroupNumber, SalvagedGroup>,
-    whose: GapAttribution,
+    groups: BTreeMap<GroupNumber, SalvagedGroup>,
+    attribution: GapAttribution,
     /// The start offset of the last gap that may hide a hard state update.
     hides: Option<u64>,
 }
 
 impl GroupsReader {
-    fn met(&mut self, met: WalkEvent<'_>) {
-        match met {
+    fn on_event(&mut self, event: WalkEvent<'_>) {
+        match event {
             WalkEvent::State(_, stated) => stated.rows.into_iter().for_each(|row| self.row(row)),
-            WalkEvent::Batch(at, _, deeds) => self.batch(at, &deeds),
+            WalkEvent::Batch(at, _, group_changes) => self.batch(at, &group_changes),
             WalkEvent::BadBody(bad) => {
                 self.batch(bad.at, &bad.changes);
                 // A slot value is corrupt, and the slot may have been part of the hard state.
                 let (segment, offset) = (self.header.id, bad.at.offset);
-                let harm = GroupCorruption { segment, offset, reason: Reason::Meaning };
+                let corruption = GroupCorruption { segment, offset, reason: Reason::Meaning };
                 for number in bad.slots.iter().filter(|_| !bad.at.header.is_marker()) {
-                    if let Some(member) = self.members.get_mut(number) {
-                        member.corruption.get_or_insert(harm);
-                        member.may_hide_hard_state = true;
+                    if let Some(group) = self.groups.get_mut(number) {
+                        group.corruption.get_or_insert(corruption);
+                        group.may_hide_hard_state = true;
                     }
                 }
             }
@@ -132,43 +132,41 @@ impl GroupsReader {
 
     fn row(
         &mut self,
-        StateRow { number, key, last_write_seq: wrote, corruption: harm, state }: StateRow<
-            LogState,
-        >,
+        StateRow { number, key, last_write_seq, corruption, state }: StateRow<LogState>,
     ) {
-        let begins = (state.clone(), wrote);
+        let initial = (state.clone(), last_write_seq);
         // The corruption record does not say whether hard state was lost, so assume that it was.
-        let (is_noted, hides_promise) = (harm.is_some(), harm.is_some());
-        let (now, is_doubtful) = (state, false);
+        let (is_marked_corrupt, may_hide_hard_state) = (corruption.is_some(), corruption.is_some());
+        let (current, tail_may_be_lost) = (state, false);
         let row = SalvagedGroup {
             key,
-            initial: begins,
-            current: now,
-            corruption: harm,
-            is_marked_corrupt: is_noted,
-            may_hide_hard_state: hides_promise,
-            tail_may_be_lost: is_doubtful,
+            initial,
+            current,
+            corruption,
+            is_marked_corrupt,
+            may_hide_hard_state,
+            tail_may_be_lost,
         };
-        self.members.insert(number, row);
+        self.groups.insert(number, row);
     }
 
-    fn batch(&mut self, at: &FoundBatch, deeds: &GroupChanges) {
-        if let GroupChanges::Marker(summary) = deeds {
+    fn batch(&mut self, at: &FoundBatch, group_changes: &GroupChanges) {
+        if let GroupChanges::Marker(summary) = group_changes {
             for &(number, created) in &summary.created {
                 // The group's State row, or the batch that created it, may be lost.
-                self.members.entry(number).or_insert_with(|| SalvagedGroup::new(created));
+                self.groups.entry(number).or_insert_with(|| SalvagedGroup::new(created));
             }
         }
-        let is_again = at.end() <= self.header.initial_synced_len;
-        for GroupChange { number, created, changes, .. } in deeds.per_group() {
+        let is_copied = at.end() <= self.header.initial_synced_len;
+        for GroupChange { number, created, changes, .. } in group_changes.per_group() {
             if let Some(created) = created {
-                self.members.entry(*number).or_insert_with(|| SalvagedGroup::new(**created));
+                self.groups.entry(*number).or_insert_with(|| SalvagedGroup::new(**created));
             }
             // The copied tail of the previous segment can hold batches of a group destroyed since.
-            let is_hit = self.whose.affected_groups().contains_key(number);
-            let member = self.members.get_mut(number).filter(|member| member.corruption.is_none());
-            if let Some(member) = member.filter(|_| !is_hit) {
-                member.apply(changes, is_again);
+            let is_affected = self.attribution.affected_groups().contains_key(number);
+            let group = self.groups.get_mut(number).filter(|group| group.corruption.is_none());
+            if let Some(group) = group.filter(|_| !is_affected) {
+                group.apply(changes, is_copied);
             }
         }
     }
@@ -184,46 +182,48 @@ impl GroupsReader {
     }
 
     /// Determines each group's final hard state and corruption after the whole segment is read.
-    fn settle(&mut self, ending: &WalkEnd, heard: &LatestHardStates) {
-        for (&number, hard_states::LiveGroup { created, .. }) in &heard.others {
-            self.members.entry(number).or_insert_with(|| {
+    fn finish(&mut self, ending: &WalkEnd, latest: &LatestHardStates) {
+        for (&number, hard_states::LiveGroup { created, .. }) in &latest.others {
+            self.groups.entry(number).or_insert_with(|| {
                 // The group appears only after the end of valid data, so its log is empty.
-                let mut member = SalvagedGroup::new(*created);
-                member.current.mark_tail_lost();
-                SalvagedGroup { tail_may_be_lost: true, ..member }
+                let mut group = SalvagedGroup::new(*created);
+                group.current.mark_tail_lost();
+                SalvagedGroup { tail_may_be_lost: true, ..group }
             });
         }
         // Drop destroyed groups, unless the damage hides which groups exist.
-        let is_told = self.whose.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some());
-        self.members
-            .retain(|number, _| *number == 0 || !is_told || heard.others.contains_key(number));
+        let are_groups_known =
+            self.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some());
+        self.groups.retain(|number, _| {
+            *number == 0 || !are_groups_known || latest.others.contains_key(number)
+        });
         // Group 0 always exists.
-        let own = || SalvagedGroup::new(NewGroup { key: 0, first: 1 });
-        self.members.entry(0).or_insert_with(own);
-        let untold = self.whose.first_unattributed();
-        for (number, member) in &mut self.members {
-            let other = heard.others.get(number).map(|other| &other.hard_state);
-            if let Some(newest) = if *number == 0 { Some(&heard.group0) } else { other } {
-                newest.copy_to(&mut member.current);
+        let new_group0 = || SalvagedGroup::new(NewGroup { key: 0, first: 1 });
+        self.groups.entry(0).or_insert_with(new_group0);
+        let unattributed = self.attribution.first_unattributed();
+        for (number, group) in &mut self.groups {
+            let other = latest.others.get(number).map(|other| &other.hard_state);
+            if let Some(newest) = if *number == 0 { Some(&latest.group0) } else { other } {
+                newest.copy_to(&mut group.current);
             }
             // If a later marker or State attributes the gap, it also repeats the hard state.
             let hides = |gap: &LostRange| {
-                let is_untold = untold.is_some_and(|first| first.from <= gap.from);
-                is_untold && self.hides.is_some_and(|from| from >= gap.from)
+                let is_unattributed = unattributed.is_some_and(|first| first.from <= gap.from);
+                is_unattributed && self.hides.is_some_and(|from| from >= gap.from)
             };
-            let fate = self.whose.impact_on(*number);
-            if matches!(fate, GapImpact::Unknown(_)) || ending.verdict == Verdict::Unproven {
-                member.current.mark_tail_lost();
-                member.tail_may_be_lost = true;
+            let impact = self.attribution.impact_on(*number);
+            if matches!(impact, GapImpact::Unknown(_)) || ending.verdict == Verdict::Unproven {
+                group.current.mark_tail_lost();
+                group.tail_may_be_lost = true;
             }
-            let lost = match fate {
+            let lost = match impact {
                 GapImpact::Affected(gap) => Some(gap),
                 GapImpact::Unknown(gap) => Some(gap).filter(hides),
                 GapImpact::Unaffected => None,
             };
             if let Some(gap) = lost {
-                member.corruption.get_or_insert(GroupCorruption::of_gap(&gap));
-                member.may_hide_hard_state |= hides(&gap);
+                group.corruption.get_or_insert(GroupCorruption::of_gap(&gap));
+                group.may_hide_hard_state |= hides(&gap);
             }
         }
     }

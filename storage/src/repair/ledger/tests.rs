@@ -12,7 +12,7 @@ fn hard(term: Term, commit: Index) -> Change {
 }
 
 /// Entries 1..=4 of term 1, 5..=8 of term 2, commit 3; then batches are lost.
-fn broken() -> Ledger {
+fn with_gap() -> Ledger {
     let mut ledger = Ledger::unknown();
     assert!(ledger.reconcile(&LogState::new(1)));
     assert!(ledger.replay(&[hard(2, 3), run(1, 4, 1), run(5, 4, 2)], 1, 8192));
@@ -22,8 +22,8 @@ fn broken() -> Ledger {
 }
 
 #[test]
-fn what_is_committed_is_kept_and_the_rest_is_doubtful() {
-    let ledger = broken();
+fn a_gap_makes_only_uncommitted_entries_suspect() {
+    let ledger = with_gap();
     assert_eq!((ledger.first_unusable(), ledger.lost), (4, true));
     assert!(
         ledger.may_be_replaced(4)
@@ -34,8 +34,8 @@ fn what_is_committed_is_kept_and_the_rest_is_doubtful() {
 }
 
 #[test]
-fn a_later_entry_of_the_same_term_vouches_for_all_before_it() {
-    let mut ledger = broken();
+fn a_later_entry_of_the_same_term_confirms_all_before_it() {
+    let mut ledger = with_gap();
     assert!(ledger.replay(&[run(12, 2, 2)], 1, 20_000));
     // Entries 9..=11 were in the lost batches. The entries before them were not truncated.
     assert_eq!((ledger.first_unusable(), ledger.state.next, ledger.lost), (9, 14, false));
@@ -44,8 +44,8 @@ fn a_later_entry_of_the_same_term_vouches_for_all_before_it() {
 }
 
 #[test]
-fn a_later_entry_of_a_newer_term_vouches_for_nothing() {
-    let mut ledger = broken();
+fn a_later_entry_of_a_newer_term_confirms_nothing() {
+    let mut ledger = with_gap();
     assert!(ledger.replay(&[run(9, 2, 3)], 1, 20_000));
     assert_eq!(ledger.first_unusable(), 4);
     // Another entry of that term reveals nothing about the lost batches either.
@@ -54,8 +54,8 @@ fn a_later_entry_of_a_newer_term_vouches_for_nothing() {
 }
 
 #[test]
-fn a_term_that_has_not_changed_vouches_and_a_newer_one_does_not() {
-    let mut ledger = broken();
+fn an_unchanged_term_confirms_entries_and_a_newer_one_does_not() {
+    let mut ledger = with_gap();
     ledger.confirm_term(3);
     assert_eq!(ledger.first_unusable(), 4);
     ledger.confirm_term(0);
@@ -65,31 +65,31 @@ fn a_term_that_has_not_changed_vouches_and_a_newer_one_does_not() {
 }
 
 #[test]
-fn entries_that_begin_lower_show_a_truncation_that_was_lost() {
-    let mut ledger = broken();
+fn an_append_at_a_lower_index_reveals_a_lost_truncation() {
+    let mut ledger = with_gap();
     assert!(ledger.replay(&[run(6, 1, 3)], 1, 20_000));
     assert_eq!((ledger.state.next, ledger.first_unusable()), (7, 4));
     assert_eq!((ledger.id(5), ledger.id(6)), (Some(EntryId::new(5, 2)), Some(EntryId::new(6, 3))));
 }
 
 #[test]
-fn the_state_of_the_next_segment_says_where_the_log_stood() {
-    let mut ledger = broken();
-    let mut said = LogState { first: 1, next: 12, ..LogState::new(1) };
-    said.last = Some(EntryId::new(11, 3));
-    said.hard_state.term = 3;
-    assert!(ledger.reconcile(&said));
+fn the_next_segments_state_determines_the_end_of_the_log() {
+    let mut ledger = with_gap();
+    let mut recorded = LogState { first: 1, next: 12, ..LogState::new(1) };
+    recorded.last = Some(EntryId::new(11, 3));
+    recorded.hard_state.term = 3;
+    assert!(ledger.reconcile(&recorded));
     assert_eq!((ledger.first_unusable(), ledger.state.next), (4, 12));
     // If State names the same last entry, nothing was truncated.
-    let mut ledger = broken();
+    let mut ledger = with_gap();
     let same = LogState { next: 9, last: Some(EntryId::new(8, 2)), ..LogState::new(1) };
     assert!(ledger.reconcile(&same));
     assert_eq!(ledger.first_unusable(), 9);
 }
 
 #[test]
-fn each_lost_stretch_is_doubted_on_its_own() {
-    let mut ledger = broken();
+fn each_gap_has_a_separate_suspect_range() {
+    let mut ledger = with_gap();
     assert!(ledger.replay(&[run(9, 2, 3)], 1, 20_000));
     ledger.add_gap();
     // Term 3 confirms the entries between the two gaps, but not those before the first.
@@ -111,13 +111,13 @@ fn a_bad_payload_is_named_and_a_refill_replaces_it() {
 }
 
 #[test]
-fn the_pieces_cover_the_window_whatever_is_dropped() {
+fn the_ranges_cover_the_log_after_truncation_trim_and_reset() {
     let mut ledger = Ledger::unknown();
     assert!(ledger.reconcile(&LogState::new(1)));
     assert!(ledger.replay(&[run(1, 9, 1)], 1, 8192));
     let changes = [Change::Truncate(6), run(6, 3, 2), Change::Trim(4, None)];
     assert!(ledger.replay(&changes, 1, 9000));
-    let spans: Vec<_> = ledger.ranges.iter().map(|piece| (piece.first, piece.last)).collect();
+    let spans: Vec<_> = ledger.ranges.iter().map(|range| (range.first, range.last)).collect();
     assert_eq!(spans, [(4, 5), (6, 8)]);
     assert_eq!(ledger.state.prev, Some(EntryId::new(3, 1)));
     assert!(ledger.replay(&[Change::Reset(20, None)], 1, 9500));
@@ -125,21 +125,21 @@ fn the_pieces_cover_the_window_whatever_is_dropped() {
 }
 
 #[test]
-fn carried_entries_count_where_they_stand_now() {
+fn rewritten_entries_are_located_at_their_new_position() {
     let mut ledger = Ledger::unknown();
     // Entries 1..=8 were in segments that have been deleted.
-    let said = LogState { next: 9, last: Some(EntryId::new(8, 2)), ..LogState::new(1) };
-    assert!(ledger.reconcile(&said));
+    let recorded = LogState { next: 9, last: Some(EntryId::new(8, 2)), ..LogState::new(1) };
+    assert!(ledger.reconcile(&recorded));
     assert!(ledger.replay(&[run(9, 4, 2)], 5, 8192));
     assert_eq!(ledger.first_unusable(), 1);
-    let carried = |first, count| AppendedRun { first: EntryId::new(first, 2), count, bytes: 0 };
-    ledger.record_rewrite(&carried(5, 6), 6, 9000);
-    ledger.record_rewrite(&carried(1, 4), 6, 9100);
+    let rewritten = |first, count| AppendedRun { first: EntryId::new(first, 2), count, bytes: 0 };
+    ledger.record_rewrite(&rewritten(5, 6), 6, 9000);
+    ledger.record_rewrite(&rewritten(1, 4), 6, 9100);
     assert_eq!((ledger.first_unusable(), ledger.ranges.len()), (13, 3));
-    let place = |index| match ledger.range_at(index).map(|piece| piece.status) {
+    let place = |index| match ledger.range_at(index).map(|range| range.status) {
         Some(EntryStatus::Intact {
-            spot: EntryLocation { segment, offset, origin: by }, ..
-        }) => (segment, offset, by),
+            location: EntryLocation { segment, offset, origin }, ..
+        }) => (segment, offset, origin),
         other => panic!("{index}: {other:?}"),
     };
     assert_eq!([place(1), place(4)], [(6, 9100, Origin::Rewrite); 2]);
@@ -147,6 +147,6 @@ fn carried_entries_count_where_they_stand_now() {
     assert_eq!([place(11), place(12)], [(5, 8192, Origin::Append); 2]);
     // A rewrite does not restore entries outside the index range.
     assert!(ledger.replay(&[Change::Truncate(11), Change::Trim(3, None)], 6, 9500));
-    ledger.record_rewrite(&carried(1, 12), 7, 8192);
+    ledger.record_rewrite(&rewritten(1, 12), 7, 8192);
     assert_eq!((ledger.ranges[0].first, ledger.ranges[0].last, ledger.ranges.len()), (3, 10, 1));
 }

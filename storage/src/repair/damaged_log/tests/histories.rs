@@ -126,7 +126,7 @@ impl History {
     }
 
     /// Damages some of the sealed segments.
-    fn harm(&mut self) {
+    fn damage(&mut self) {
         let (fs, rng) = (&self.fs, &mut self.rng);
         for _ in 0..1 + rng.below(3) {
             let names = segments(fs);
@@ -156,13 +156,13 @@ impl History {
         let mut all = entries(0, &self.own);
         let mut peer = Log::create_on(Arc::new(SimFs::new(7)), options()).unwrap();
         peer.append(&all).unwrap();
-        let aside = SimFs::new(2);
-        let (mut log, mended, loses) = match examine(&self.fs, &aside) {
+        let staging = SimFs::new(2);
+        let (mut log, repaired, loses) = match examine(&self.fs, &staging) {
             Examined::Open(log, _) => (log, false, false),
             Examined::Patient(patient) => {
                 drop(patient);
-                let stumbles = self.rng.below(4) == 0;
-                let patient = heal(&self.fs, &aside, &peer.reader(), stumbles);
+                let restarts = self.rng.below(4) == 0;
+                let patient = heal(&self.fs, &staging, &peer.reader(), restarts);
                 assert!(!patient.vote_in_doubt());
                 let loses = patient.lost_end();
                 (patient.mend(&[]).unwrap().0, true, loses)
@@ -177,7 +177,7 @@ impl History {
         let held: Vec<_> = (1..log.next_log_index()).map(|at| log.id_at(at).unwrap()).collect();
         assert_eq!(held, ids(&all));
         for entry in &all {
-            if !mended && log.at(entry.id.index).is_err() {
+            if !repaired && log.at(entry.id.index).is_err() {
                 log.refill(entry).unwrap();
             }
             assert_eq!(log.at(entry.id.index).unwrap(), *entry);
@@ -186,39 +186,39 @@ impl History {
         if loses {
             log.write(Batch::new().acknowledge_loss()).unwrap();
         }
-        (log, mended)
+        (log, repaired)
     }
 }
 
 /// Runs three rounds of writes, damage and repair. Returns how many rounds needed a repair.
 fn rounds(seed: u64) -> u32 {
     let mut history = History::new(seed);
-    let (mut log, mut mended) = (history.open(), 0);
+    let (mut log, mut repaired) = (history.open(), 0);
     for _ in 0..3 {
         history.play(log);
-        history.harm();
+        history.damage();
         let healed = history.heal();
-        mended += u32::from(healed.1);
+        repaired += u32::from(healed.1);
         log = healed.0;
     }
-    mended
+    repaired
 }
 
 /// Set `HARDLOG_MENDS=A..B` to run other seeds.
 #[test]
-fn a_mended_log_holds_what_stood_there_and_nothing_that_was_replaced() {
+fn a_repaired_log_holds_its_original_entries_and_no_replaced_ones() {
     let seeds = std::env::var("HARDLOG_MENDS").ok().map(|text| {
         let (from, to) = text.split_once("..").expect("A..B");
         from.parse().expect("a number")..to.parse().expect("a number")
     });
     let seeds: std::ops::Range<u64> = seeds.unwrap_or(0..400);
-    let (count, mut mended, mut failed) = (seeds.end - seeds.start, 0, Vec::new());
+    let (count, mut repaired, mut failed) = (seeds.end - seeds.start, 0, Vec::new());
     for seed in seeds {
         match std::panic::catch_unwind(|| rounds(seed)) {
-            Ok(more) => mended += u64::from(more),
+            Ok(more) => repaired += u64::from(more),
             Err(_) => failed.push(seed),
         }
     }
     assert!(failed.is_empty(), "seeds {failed:?}");
-    assert!(mended >= count, "only {mended} logs were mended");
+    assert!(repaired >= count, "only {repaired} logs were repaired");
 }

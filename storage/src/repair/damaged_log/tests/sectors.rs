@@ -7,9 +7,9 @@ use crate::{
 };
 
 /// Makes a sector unreadable: one inside the payload of `index`, or the last of its batch header.
-fn lose_sector(fs: &SimFs, index: Index, is_head: bool) -> (String, u64) {
+fn lose_sector(fs: &SimFs, index: Index, in_header: bool) -> (String, u64) {
     let (name, at) = place(fs, index);
-    let sector = if is_head { (at - 1) / 512 } else { at / 512 + 1 };
+    let sector = if in_header { (at - 1) / 512 } else { at / 512 + 1 };
     fs.make_unreadable(Dir::Root, &name, sector);
     (name, sector * 512)
 }
@@ -52,7 +52,7 @@ fn an_entry_in_an_unreadable_sector_is_fetched() {
         assert_eq!(fs.digest(), before);
         for start in 0..2 {
             let Examined::Open(log, report) = examine(&fs, &SimFs::new(2)) else {
-                panic!("its head names it")
+                panic!("the batch header identifies the entry")
             };
             assert_eq!(report.faulty, [entry(index).id], "start {start}: {report}");
             assert_eq!(log.lacks().len(), 1);
@@ -66,7 +66,7 @@ fn an_entry_in_an_unreadable_sector_is_fetched() {
 
 /// Peers may have replaced the entry, so the node must not acknowledge it based on its id alone.
 #[test]
-fn an_entry_that_is_not_committed_is_asked_for_until_its_fate_is_known() {
+fn an_unreadable_uncommitted_entry_is_reported_as_faulty_on_open() {
     let fs = healthy(1);
     lose_sector(&fs, COUNT - 1, false);
     let Examined::Open(log, report) = examine(&fs, &SimFs::new(2)) else { panic!("it opens") };
@@ -74,7 +74,7 @@ fn an_entry_that_is_not_committed_is_asked_for_until_its_fate_is_known() {
 }
 
 #[test]
-fn a_repair_takes_what_an_unreadable_sector_hid_from_a_replica() {
+fn repair_copies_entries_lost_to_an_unreadable_sector_from_a_replica() {
     let (fs, peer) = (grown(1), grown(7));
     lose_sector(&fs, COUNT + 2, true);
     let ask = Ask { replica: Some(&peer), ..Ask::default() };
@@ -92,23 +92,23 @@ fn a_repair_takes_what_an_unreadable_sector_hid_from_a_replica() {
 }
 
 #[test]
-fn what_an_unreadable_sector_hides_is_mended() {
+fn entries_lost_to_an_unreadable_sector_are_repaired_from_a_peer() {
     let peer = open(&grown(7));
     for index in [14, COUNT + 2] {
-        let (fs, aside) = (grown(1), SimFs::new(2));
+        let (fs, staging) = (grown(1), SimFs::new(2));
         let (name, _) = lose_sector(&fs, index, true);
         let index_file = name.replace(".wal", ".idx");
         if fs.names(Dir::Root).contains(&index_file) {
             fs.remove_file(Dir::Root, &index_file);
         }
-        let patient = heal(&fs, &aside, &peer.reader(), false);
+        let patient = heal(&fs, &staging, &peer.reader(), false);
         assert!(!patient.lost_end() && !patient.vote_in_doubt(), "{index}");
         check_grown(&patient.mend(&[]).unwrap().0);
     }
 }
 
 #[test]
-fn a_read_that_fails_once_harms_no_open() {
+fn open_survives_any_single_failed_read() {
     let fs = healthy(1);
     let image = fs.kill_image();
     open(&image);
