@@ -1,23 +1,23 @@
-//! The file system of a Unix: with `map`, all system calls of the engine.
+//! The Unix backend. Together with `map`, it contains all of the engine's system calls.
 //!
-//! Above: everything, through the traits of [`super`]. Below: `dirs`, `file` and `lock`, and libc,
-//! through rustix and std, so that injectors that sit in front of libc see each call.
+//! All calls go through libc, by way of rustix and std, so that fault injectors that interpose on
+//! libc see every one.
 //!
-//! - What differs by system stands in one file for each: `linux`, `apple`, `bsd`. They have the same
-//!   functions, and nothing else here asks where it runs.
+//! - Platform differences are confined to `linux`, `apple` and `bsd`, which export the same
+//!   functions.
 //! - Every name is resolved relative to a handle of the root that is opened once (`dirs`), so
-//!   nothing that happens to its path meanwhile leads a running log elsewhere.
-//! - Only regular files are ever opened: the name is looked at before, the handle after the open.
-//!   New files are mode 0600, directories 0700; a wider root that exists is reported, not refused.
-//! - An open log that rests has three descriptors: of its directory, of `LOCK`, and of the segment that
-//!   is written next. That one is never closed, so a process that has run out of descriptors goes on
-//!   writing.
-//! - A `DiskFs` is for one life of the directory.
+//!   renaming or replacing the root's path does not redirect a running log.
+//! - Only regular files are opened. The type is checked by name before the open and by handle after
+//!   it. New files have mode 0600 and directories 0700. An existing root with wider permissions
+//!   causes a warning.
+//! - An idle log holds three descriptors: the directory, `LOCK` and the active segment. The last is
+//!   never closed, so a process that has run out of descriptors can still write.
+//! - A `DiskFs` must not be reused after its directory has been deleted and recreated.
 //!
-//! What it does not do: cache, buffer, or retry on the caller's behalf. It also leaves signals
-//! alone: where a file size limit (RLIMIT_FSIZE) is set, writing past it raises SIGXFSZ, which Rust
-//! programs do not ignore by default and which then ends the process like a kill -9 would (nothing
-//! durable is lost). A program that ignores SIGXFSZ gets EFBIG instead, which counts as a full disk.
+//! This module does not cache, buffer or retry on the caller's behalf, and it installs no signal
+//! handlers. Writing past a file size limit (`RLIMIT_FSIZE`) raises `SIGXFSZ`, which by default
+//! kills the process like `kill -9`. No durable data is lost. A program that ignores `SIGXFSZ` gets
+//! `EFBIG` instead, which is treated as a full disk.
 
 #[cfg(target_vendor = "apple")]
 mod apple;
@@ -63,10 +63,10 @@ use self::{
 use super::{Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people};
 use crate::batch::{BLOCK_MAX, PAGE};
 
-/// Mode of each file the engine creates: entries are stored in clear.
+/// Mode of new files. Owner-only, because entries are stored unencrypted.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
-/// Whether an error of a read says that the disk cannot give these bytes, and nothing else.
+/// Returns whether a read error means that the device cannot read the requested sectors.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::IO.raw_os_error())
 }
@@ -78,7 +78,7 @@ pub struct DiskFs {
 }
 
 impl DiskFs {
-    /// A file system rooted at `root`, which need not exist yet. Touches nothing.
+    /// Creates a backend for the directory `root`, which need not exist yet. Does no I/O.
     #[must_use]
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { disk: Arc::new(Disk::new(Dirs::new(root.into()))) }
@@ -88,7 +88,7 @@ impl DiskFs {
         &self.disk.dirs
     }
 
-    /// Whether the name is that of a sub-directory, which may be a symlink, and leads to one.
+    /// Returns whether `name` is one of the log's subdirectories and resolves to a directory.
     fn is_sub_dir(&self, name: &std::ffi::CStr) -> bool {
         let named = |dir: &Dir| *dir != Dir::Root && dir.name().as_bytes() == name.to_bytes();
         Dir::ALL.into_iter().find(named).is_some_and(|dir| self.dirs().get(dir).is_ok())
@@ -115,14 +115,14 @@ impl Fs for DiskFs {
         let root = rustix::fs::fstat(self.dirs().get(Dir::Root)?)?;
         if root.st_mode & 0o077 != 0 {
             let mode = format!("{:o}", root.st_mode & 0o7777);
-            tracing::warn!(path = %path.display(), mode, "others can look into the log");
+            tracing::warn!(path = %path.display(), mode, "the log directory is accessible to other users");
         }
         if self.dirs().make_subs()? {
-            // DURABILITY: the sub-directories' names; a file in one of them can be no more durable.
+            // DURABILITY: a file is durable only if the entry of its subdirectory is.
             self.sync_dir(Dir::Root)?;
         }
-        // DURABILITY: the names of the root and of each ancestor made here, from the bottom up. The
-        // root's own also when it was found: whoever made it may have been cut off before this line.
+        // DURABILITY: sync the entries of the root and of each new ancestor, bottom up. Sync that
+        // of an existing root too, because its creator may have crashed before this point.
         for path in missing.iter().chain(missing.is_empty().then_some(&path)) {
             self.dirs().sync_parent(path, !missing.is_empty())?;
         }
@@ -190,7 +190,7 @@ impl Fs for DiskFs {
             stat.map(|stat| FileType::from_raw_mode(stat.st_mode))
         };
         match rustix::fs::unlinkat(dir, name, AtFlags::empty()) {
-            // Of a directory only Linux says what it is.
+            // Only Linux returns `EISDIR` for a directory.
             Err(Errno::PERM) if kind() == Ok(FileType::Directory) => Err(Errno::ISDIR.into()),
             other => Ok(other?),
         }
@@ -198,13 +198,13 @@ impl Fs for DiskFs {
 
     fn check_sync(&self, weak: bool) -> io::Result<()> {
         self.dirs().syncs.allow_weak(weak);
-        // One that is not there yet is synced when it is made.
+        // A root that does not exist yet is checked by the sync that follows its creation.
         let root = self.dirs().get(Dir::Root).ok();
         root.map_or(Ok(()), |root| self.dirs().syncs.check(&root))
     }
 
     fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        // DURABILITY: one sync of the directory, on behalf of whoever renamed, made or removed there.
+        // DURABILITY: covers the caller's renames, creations and deletions in `dir`.
         self.dirs().sync(dir)
     }
 
@@ -241,8 +241,8 @@ impl Fs for DiskFs {
     }
 
     fn block(&self) -> u64 {
-        // What is written at once at least: a block, or a page of memory where that is larger. Network
-        // drives name a megabyte.
+        // The unit of writeback is a block or a memory page, whichever is larger. Clamp it, because
+        // network file systems report a megabyte.
         let stat = self.dirs().get(Dir::Root).and_then(|root| Ok(rustix::fs::fstat(root)?));
         let named = stat.ok().and_then(|stat| u64::try_from(stat.st_blksize).ok());
         let page = rustix::param::page_size() as u64;

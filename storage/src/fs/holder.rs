@@ -1,9 +1,9 @@
-//! What the holder of the log's lock wrote into `LOCK` about itself. Pure.
+//! Parses and formats the holder's description in `LOCK`.
 //!
-//! Above: [`disk`](super::disk), which reads `LOCK`. Below: nothing.
+//! Used by [`disk`](super::disk). Does no I/O.
 
-/// The holder of a lock, as [`LockState`](super::LockState) names it, with a date that people read:
-/// `process 12 on host, since 2023-11-14 22:13:20 UTC`.
+/// Formats the holder text of a [`LockState`](super::LockState) for display, for example `process
+/// 12 on host, since 2023-11-14 22:13:20 UTC`. Unrecognized text is returned unchanged.
 #[must_use]
 pub fn holder_for_people(text: &str) -> String {
     match portrait(text) {
@@ -12,11 +12,11 @@ pub fn holder_for_people(text: &str) -> String {
     }
 }
 
-/// Seconds since 1970 as a date, UTC.
+/// Formats a Unix time as a UTC date.
 fn date(seconds: u64) -> String {
     let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Years are counted from March here, so that a leap day is the last of its year. 400 years have
-    // 146,097 days, and 719,468 lie between 1 March of the year 0 and 1970.
+    // Years start in March here, so that a leap day is the last day of its year. 400 years have
+    // 146,097 days, and there are 719,468 days from 1 March of year 0 to the Unix epoch.
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
@@ -29,16 +29,16 @@ fn date(seconds: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
-/// What a holder wrote into `LOCK`.
+/// The parsed description of a lock's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Portrait<'a> {
     pub(super) pid: u32,
     pub(super) host: &'a str,
-    /// Seconds since 1970.
+    /// The Unix time at which the lock was acquired.
     pub(super) since: u64,
 }
 
-/// Reads `process 12 on host, since 1700000000 (…)`.
+/// Parses `process 12 on host, since 1700000000 (…)`.
 pub(super) fn portrait(text: &str) -> Option<Portrait<'_>> {
     let (pid, rest) = text.strip_prefix("process ")?.split_once(" on ")?;
     let (host, rest) = rest.rsplit_once(", since ")?;

@@ -1,22 +1,21 @@
-//! Mapping a file that no longer changes: one of two places of the engine with unsafe code.
+//! Memory-maps immutable files.
 //!
-//! Above: [`super::disk`], which asks for a map of sealed segments and snapshot files only, and of
-//! those only once every byte was read with positioned reads in this process, so that a sector the
-//! disk cannot read has already shown itself as an error instead of a signal.
+//! [`super::disk`] maps only sealed segments and snapshot files, and only after this process has
+//! read every byte with positioned reads. An unreadable sector has then already surfaced as an
+//! error instead of a signal.
 //!
-//! What it does not do: survive a page that cannot be read again, or a file that somebody cuts short.
-//! Touching such a page kills this process with SIGBUS, so nothing is mapped unless the embedder chose
-//! `ReadMode::Mapped`.
+//! A page that becomes unreadable later, or an external truncation of the file, still kills the
+//! process with `SIGBUS`. Files are therefore mapped only with `ReadMode::Mapped`.
 
 use std::{fs::File, io, sync::Arc};
 
 use bytes::Bytes;
 use memmap2::Mmap;
 
-/// Shared by a file's handle and all maps made through it: its count tells whether one is left.
+/// Shared by a file handle and its mappings. The reference count shows whether a mapping remains.
 pub(super) type Maps = Arc<()>;
 
-/// A map, and what shows that it is there. Unmapped first, then no longer counted.
+/// A mapping and its reference. The field order ensures that it is unmapped before the count drops.
 struct Mapped {
     map: Mmap,
     _counted: Maps,
@@ -30,18 +29,18 @@ impl AsRef<[u8]> for Mapped {
 
 /// Maps all of `file` for reading.
 ///
-/// The mapping lives, and is counted in `maps`, as long as any clone or slice of the returned bytes,
-/// also after the file's name is gone.
+/// The mapping stays alive, and counted in `maps`, as long as any clone or slice of the returned
+/// bytes exists, even after the file is unlinked.
 ///
 /// # Errors
-/// What mmap says: no memory, or a file system that does not map.
-#[expect(unsafe_code, reason = "a map cannot be had without it; the argument stands at the block")]
+/// Any `mmap` error, such as lack of memory or an unsupported file system.
+#[expect(unsafe_code, reason = "mmap has no safe wrapper; see the SAFETY comment")]
 pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Bytes> {
-    // SAFETY: `Mmap` is unsound if the bytes change or the file shrinks while it lives. The trait's
-    // contract is that a mapped file never changes again; the engine maps only files that it has
-    // sealed or renamed into place, unlinks them (which leaves the mapped inode as it is) or writes
-    // over them only when `is_sole` said that no map is left and it alone holds the handle, and holds
-    // the directory's lock meanwhile, so no second engine can.
+    // SAFETY: `Mmap` is unsound if the file changes or shrinks while it is mapped, which the
+    // contract of `File::map` forbids. The engine maps only files that it has sealed or renamed
+    // into place. Unlinking leaves the mapped inode intact. It overwrites a file only if it holds
+    // the only handle and `is_sole` reports that no mapping remains. The directory lock excludes
+    // other writers.
     let map = unsafe { Mmap::map(file) }?;
     Ok(Bytes::from_owner(Mapped { map, _counted: Maps::clone(maps) }))
 }

@@ -1,16 +1,16 @@
-//! The file system as the engine sees it: two small traits, each method with its durability contract.
+//! The file system abstraction: two traits whose methods each state their durability contract.
 //!
-//! Above: every part of the engine that touches a file. Below: [`disk`] (the operating system, one
-//! module for Unix and one for Windows) and
-//! [`sim`] (a seeded disk in memory that can lose, tear, reorder, rot and fail).
+//! All file access in the engine goes through these traits. [`disk`] implements them for Unix and
+//! Windows. [`sim`] is a deterministic in-memory disk that can lose, tear, reorder and corrupt
+//! writes, and fail any call.
 //!
-//! What is assumed of a disk: a 512-byte sector is written whole or keeps its old bytes, and a failed
-//! or torn write harms no other sector (but a failed *writeback* may harm the whole [`Fs::block`]).
-//! Nothing else: not the order of sectors, not more than one sector at once, not a name without a
-//! sync of its directory.
+//! The engine assumes only that a 512-byte sector is written atomically, and that a failed or torn
+//! write affects no other sector. (A failed *writeback* may corrupt a whole [`Fs::block`].) It does
+//! not assume that sectors are written in order, that larger writes are atomic, or that a directory
+//! entry is durable before its directory is synced.
 //!
-//! Names are a directory of the fixed set [`Dir`] and a file name made by `layout`, so no path can
-//! lead out of a log's directory.
+//! A file is addressed by one of the fixed directories in [`Dir`] and a plain file name, so no path
+//! can escape the log's directory.
 
 #[cfg(unix)]
 pub mod disk;
@@ -46,21 +46,21 @@ pub use self::holder::holder_for_people;
 #[cfg(all(windows, feature = "sim"))]
 use self::windows::Errno;
 
-/// The directories a log consists of.
+/// The directories of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dir {
-    /// The log's own directory: LOCK, segments, index files.
+    /// The log's root directory, with `LOCK`, the segments and the index files.
     Root,
-    /// `tmp/`: anything unfinished.
+    /// `tmp/`: temporary and preallocated files.
     Tmp,
     /// `snapshots/`.
     Snapshots,
-    /// `quarantine/`: bytes that repair set aside.
+    /// `quarantine/`: damaged files preserved by recovery or repair.
     Quarantine,
 }
 
 impl Dir {
-    /// All of them, the root first.
+    /// All directories, starting with the root.
     pub const ALL: [Self; 4] = [Self::Root, Self::Tmp, Self::Snapshots, Self::Quarantine];
 
     /// Name relative to the root; empty for the root itself.
@@ -75,8 +75,8 @@ impl Dir {
     }
 }
 
-/// What kind of thing a name stands for. Symlinks are not followed: they are `Other`. Only where one
-/// of the log's own sub-directories is a symlink to a directory, it is a `Directory`.
+/// The type of a directory entry. A symlink is `Other`, except that a symlink to a directory in
+/// place of one of the log's subdirectories is a `Directory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A regular file.
@@ -87,33 +87,34 @@ pub enum Kind {
     Other,
 }
 
-/// One name found by [`Fs::list`].
+/// A directory entry returned by [`Fs::list`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The name; bytes that are not UTF-8 are replaced, which makes it foreign.
+    /// The file name. Invalid UTF-8 is replaced, so such a name never matches a file of the log.
     pub name: String,
-    /// What it is.
+    /// The type of the entry.
     pub kind: Kind,
     /// Length in bytes; 0 for anything but a file.
     pub len: u64,
 }
 
-/// What can be told of a lock without taking it. The text is what the holder wrote into it;
-/// [`holder_for_people`] gives it a date.
+/// The state of a log's lock, determined without acquiring it. The string is the holder's
+/// description from `LOCK`, which [`holder_for_people`] formats for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockState {
-    /// Nobody holds it.
+    /// The lock is not held.
     Free,
-    /// A live process holds it.
+    /// A running process holds the lock.
     Held(String),
-    /// The process that held it is gone: it was killed, or the machine stopped.
+    /// The holder exited without releasing the lock, because it was killed or the machine crashed.
     Stale(String),
-    /// Whether somebody holds it is not known: a process on another host or in another container.
+    /// The state cannot be determined, for example because the holder is on another host or in
+    /// another container.
     Unknown(String),
 }
 
 impl LockState {
-    /// Whether files may change while they are looked at.
+    /// Returns whether a writer may be modifying the files.
     #[must_use]
     pub const fn may_be_live(&self) -> bool {
         matches!(self, Self::Held(_) | Self::Unknown(_))
@@ -129,93 +130,97 @@ pub enum Access {
     ReadWrite,
 }
 
-/// A directory of a log on some storage.
+/// A storage backend for one log directory.
 ///
-/// Names become visible at once, and *durable* only by [`Fs::sync_dir`] of each directory involved.
+/// Changes to directory entries are visible immediately, but *durable* only after [`Fs::sync_dir`]
+/// of each directory involved.
 pub trait Fs: Send + Sync + fmt::Debug {
-    /// Where this is, for messages.
+    /// Returns the path of the root directory, for messages.
     fn root(&self) -> &Path;
 
-    /// Whether this is only a part of a log, so that a file which is not here may well exist.
+    /// Returns whether this is a partial view of a log, in which a missing file may exist
+    /// elsewhere.
     fn is_part(&self) -> bool {
         false
     }
 
-    /// Makes the root and its sub-directories where they are missing (mode 0700) and syncs the
-    /// parent of the root, so that the log's directory itself survives a power cut.
+    /// Creates the root and its subdirectories (mode 0700) if they are missing. Also syncs the
+    /// parent of the root, so that the root itself survives a power failure.
     ///
     /// # Errors
-    /// Whatever the file system says; a part of the directories may exist then.
+    /// Any file system error. Some of the directories may have been created.
     fn make_dirs(&self) -> io::Result<()>;
 
-    /// All names in `dir`, in no particular order, `.` and `..` left out.
+    /// Lists the entries of `dir` in arbitrary order, without `.` and `..`.
     ///
     /// # Errors
-    /// `NotFound` where the directory does not exist.
+    /// `NotFound` if the directory does not exist.
     fn list(&self, dir: Dir) -> io::Result<Vec<Found>>;
 
     /// Opens an existing regular file.
     ///
     /// # Errors
-    /// `NotFound`; `InvalidInput` for a symlink, device or anything that is no regular file.
+    /// `NotFound`, or `InvalidInput` for a symlink, a device or any other non-regular file.
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>>;
 
-    /// Creates a new, empty file (mode 0600) for reading and writing. The name is not durable.
+    /// Creates an empty file (mode 0600) for reading and writing. The directory entry is not
+    /// durable.
     ///
     /// # Errors
-    /// `AlreadyExists`, and what the file system says.
+    /// `AlreadyExists`, or any file system error.
     fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>>;
 
-    /// Renames, replacing what stands at `to`. Atomic when seen from outside; durable only after
-    /// both directories are synced. After an error either name may be in force.
+    /// Atomically renames a file, replacing any file at `to`. The rename is durable only after both
+    /// directories are synced. After an error, the file may have either name.
     ///
     /// # Errors
-    /// `CrossesDevices` between two disks: `snapshots/` and `quarantine/` may each lie on one of their
-    /// own. What the file system says.
+    /// `CrossesDevices` if the directories are on different file systems, as `snapshots/` and
+    /// `quarantine/` may be. Any other file system error.
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>;
 
-    /// Gives a file a second name. Only for files that nobody writes to any more.
+    /// Creates a hard link. Use it only for files that are no longer written.
     ///
     /// # Errors
-    /// `AlreadyExists`; `Unsupported` where there are no hard links; what the file system says.
+    /// `AlreadyExists`, `Unsupported` if there are no hard links, or any file system error.
     fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         let _ = (from, to);
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Removes a name. Open handles of the file stay valid.
+    /// Removes a directory entry. Open handles of the file stay valid.
     ///
     /// # Errors
-    /// `NotFound`, and what the file system says.
+    /// `NotFound`, or any file system error.
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()>;
 
-    /// Makes all changes of names in `dir` up to now durable.
+    /// Makes all previous changes to the entries of `dir` durable.
     ///
     /// # Errors
-    /// Nothing is known about the names then.
+    /// Any file system error. It is then unknown which changes are durable.
     fn sync_dir(&self, dir: Dir) -> io::Result<()>;
 
-    /// Asked before a log is opened: whether a sync empties the cache of the drive. Where it does not, that
-    /// is an error, unless `weak` allows it: then syncs from now on do what they can.
+    /// Checks that a sync flushes the drive's write cache. Called before a log is opened. If `weak`
+    /// is set, a file system that cannot do so is accepted, and later syncs are best effort.
     ///
     /// # Errors
-    /// `Unsupported`, as each sync says then.
+    /// `Unsupported` if syncs cannot flush the cache and `weak` is false. Every sync then fails in
+    /// the same way.
     fn check_sync(&self, weak: bool) -> io::Result<()> {
         let _ = weak;
         Ok(())
     }
 
-    /// Takes the exclusive lock of the directory (`LOCK`, which then tells the holder's process,
-    /// host and start time). It is held as long as the returned value lives, and dies with the process.
+    /// Acquires the directory's exclusive lock and writes the process ID, host and current time to
+    /// `LOCK`. The lock is released when the returned guard is dropped or the process dies.
     ///
     /// # Errors
-    /// `WouldBlock` when somebody holds it.
+    /// `WouldBlock` if the lock is already held.
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
 
-    /// Who holds the lock, for people, if anybody said so.
+    /// Returns a description of the lock's holder for display, if one was recorded.
     fn lock_holder(&self) -> Option<String>;
 
-    /// Whether somebody holds the lock, found out without taking it: for those who only look.
+    /// Returns the state of the lock without acquiring it. Intended for read-only tools.
     fn lock_state(&self) -> LockState {
         self.lock_holder().map_or(LockState::Free, LockState::Held)
     }
@@ -241,65 +246,65 @@ pub trait Fs: Send + Sync + fmt::Debug {
         false
     }
 
-    /// Closes files [at rest](File::rest) that nobody used since the last call. A storage may do nothing,
-    /// as here.
+    /// Closes [read-only files](File::rest) that have not been used since the previous call. Does
+    /// nothing by default.
     fn close_idle(&self) {}
 
-    /// Bytes free for this process, on the disk of the log's own directory.
+    /// Returns the bytes available to this process on the file system of the root directory.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any file system error.
     fn free_space(&self) -> io::Result<u64>;
 
-    /// Bytes free for this process on the disk where `dir` lies.
+    /// Returns the bytes available to this process on the file system of `dir`.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any file system error.
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
         let _ = dir;
         self.free_space()
     }
 
-    /// Bytes that a failed writeback may harm where one of them was written: a block of the file system,
-    /// or a page of memory, whichever is larger. A power of two from 4 KiB to 64 KiB.
+    /// Returns the size of the unit that a failed writeback may corrupt: the file system block or
+    /// the memory page, whichever is larger. A power of two from 4 KiB to 64 KiB.
     fn block(&self) -> u64 {
         4096
     }
 
-    /// 64 random bits: salts and log ids come from here and nowhere else.
+    /// Returns 64 random bits. This is the only source of salts and log IDs.
     ///
     /// # Errors
-    /// When the system has no randomness to give.
+    /// If the system's random number generator fails.
     fn random(&self) -> io::Result<u64>;
 
-    /// Wall clock since 1970, for the creation time in headers. Nothing depends on it.
+    /// Returns the time since the Unix epoch. It is stored in headers for information only.
     fn now(&self) -> Duration;
 
-    /// Waits before the disk is asked again for what it failed to give. On a simulated disk no time passes.
+    /// Sleeps before a failed read is retried. A simulated disk only advances its clock.
     fn wait(&self, pause: Duration) {
         std::thread::sleep(pause);
     }
 }
 
-/// An open file. All methods take positions; there is no cursor, and any thread may call any method.
-#[expect(clippy::len_without_is_empty, reason = "nobody asks a file whether it is empty")]
+/// An open file. All I/O is positioned, and any thread may call any method.
+#[expect(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
 pub trait File: Send + Sync + fmt::Debug {
-    /// Reads at `offset`; fewer bytes than asked for only at the end of the file. Retries EINTR.
+    /// Reads at `offset`. The read is short only at the end of the file. Retries on `EINTR`.
     ///
     /// # Errors
-    /// What the disk says; nothing is cached about it.
+    /// Any device error. Errors are not cached.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes at `offset`: one call of the system, repeated only while it is interrupted before it
-    /// wrote anything. Visible at once, durable after [`File::sync`]. May be short; after an error
-    /// or a short write nothing is known about the bytes from `offset` on.
+    /// Writes at `offset` with one system call, which is retried only if it is interrupted before
+    /// writing anything. The data is visible immediately and durable after [`File::sync`]. After an
+    /// error or a short write, the contents from `offset` on are unspecified.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any file system error.
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes several pieces behind each other at `offset`, as [`File::write_at`] writes one: with one call
-    /// of the system. A storage without such a call copies them into one piece, as here.
+    /// Vectored form of [`File::write_at`], also with one system call. By default, copies the
+    /// slices into one buffer.
     ///
     /// # Errors
     /// As [`File::write_at`].
@@ -309,18 +314,18 @@ pub trait File: Send + Sync + fmt::Debug {
         self.write_at(&all, offset)
     }
 
-    /// fdatasync, or what does its work elsewhere: everything that `write_at` and `allocate` did before this call, length included,
-    /// is durable when it returns Ok. After an error *nothing* is known about any of it, and a
-    /// second call that says Ok proves nothing. At most one call per file may be under way.
+    /// Makes all previous `write_at` and `allocate` calls durable, including the file length, like
+    /// `fdatasync`. After an error, *nothing* is known about that data, and a later successful sync
+    /// proves nothing. At most one sync per file may be in progress.
     ///
     /// # Errors
-    /// What the disk says. An interrupted call failed like any other: it is not repeated, since it
-    /// may have consumed the only report of a lost page.
+    /// Any device error. An interrupted sync is a failure and is not retried, because it may have
+    /// consumed the only report of a failed writeback.
     fn sync(&self) -> io::Result<()>;
 
-    /// Begins to write these bytes out, and does not wait for it, so that a later [`File::sync`] has
-    /// less to do. A hint: it promises nothing, it fails silently, and it takes no report of a
-    /// failed writeback away from `sync`. A storage may do nothing, as here.
+    /// Starts writeback of a range without waiting, so that a later [`File::sync`] has less to do.
+    /// This is only a hint. It fails silently and must not consume a writeback error that `sync`
+    /// would report. Does nothing by default.
     fn write_back(&self, offset: u64, len: u64) {
         let _ = (offset, len);
     }
@@ -328,14 +333,15 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Length in bytes.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any file system error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Makes the file at least `len` bytes long, with space reserved and reading as zeros. Never
-    /// shrinks. Blocks that were only allocated still cost more to sync than written ones.
+    /// Extends the file to at least `len` bytes and reserves the space, which reads as zeros. Never
+    /// shrinks the file. Syncing the first write to such a block costs more than syncing an
+    /// overwrite.
     ///
     /// # Errors
-    /// `StorageFull` and its kin; the file is as it was then.
+    /// `StorageFull` or a similar error, in which case the file is unchanged.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
     /// Shortens the file to `len` bytes and frees the space after that. Not durable.
@@ -366,49 +372,50 @@ pub trait File: Send + Sync + fmt::Debug {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Maps the whole file for reading, if this storage can. The file must never change again.
+    /// Maps the whole file read-only, or returns `None` if the backend cannot. The file must not
+    /// change while it is mapped.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any error from the operating system.
     fn map(&self) -> io::Result<Option<Bytes>>;
 
-    /// Whether nobody but the holder of this handle has a way to the file's bytes, as far as can be
-    /// known: it has exactly one name, and of the maps made through this handle none is left. Other
-    /// handles of the file are not seen. A file for which this holds may be written over. A storage
-    /// that cannot tell says no, as here.
+    /// Returns whether the file can safely be overwritten: it has exactly one hard link, and no
+    /// mapping created through this handle remains. Other open handles are not detected. Returns
+    /// false by default.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any file system error.
     fn is_sole(&self) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// How many bytes were written from the beginning on, if nothing was behind them: there the file has
-    /// no blocks, or blocks that are only reserved. None where that is not so, or not known, as here.
+    /// Returns the length of the written prefix of the file, if only holes or unwritten extents
+    /// follow it. Returns `None` otherwise, or if the backend cannot tell, which is the default.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any file system error.
     fn written(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
 
-    /// Says that the file is only read from now on, that nothing of it that was not synced matters, and
-    /// that it stands in `dir` under `name`: a storage may close it, and open it again for the next
-    /// read. A write ends that, and [`File::hold`]. A storage may do nothing, as here.
+    /// Declares the file read-only, which lets the backend close its descriptor and reopen it as
+    /// `name` in `dir` on demand. The caller must not depend on any unsynced data. A write or
+    /// [`File::hold`] cancels this. Does nothing by default.
     fn rest(&self, dir: Dir, name: &str) {
         let _ = (dir, name);
     }
 
-    /// Ends [`File::rest`]: from now on the file may lose its name, and whoever has it reads on.
+    /// Cancels [`File::rest`] and keeps the file open, so that it stays readable after it is
+    /// renamed or unlinked.
     ///
     /// # Errors
-    /// Where it had to be opened again and could not be: its name must stay then.
+    /// If the file was closed and cannot be reopened. The caller must not unlink it then.
     fn hold(&self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// Refuses a name that is no plain file name: every implementation asks this first.
+/// Rejects anything but a plain file name. Every backend calls this first.
 fn check_name(name: &str) -> io::Result<()> {
     if matches!(name, "" | "." | "..") || name.contains(['/', '\0']) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a plain file name"));
@@ -416,7 +423,7 @@ fn check_name(name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads exactly `buf.len()` bytes at `offset`, or fewer at the end of the file; tells how many.
+/// Fills `buf` from `offset`, stopping early only at the end of the file. Returns the length read.
 pub(crate) fn read_full(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut done = 0;
     while let Some(rest) = buf.get_mut(done..).filter(|rest| !rest.is_empty()) {
@@ -428,7 +435,7 @@ pub(crate) fn read_full(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Res
     Ok(done)
 }
 
-/// Writes all of `buf`, going on after short writes: for files in `tmp/` only, never for batches.
+/// Writes all of `buf`, continuing after short writes. Only for temporary files, never for batches.
 pub(crate) fn write_full(file: &dyn File, buf: &[u8], offset: u64) -> io::Result<()> {
     let mut done = 0;
     while let Some(rest) = buf.get(done..).filter(|rest| !rest.is_empty()) {
@@ -440,43 +447,43 @@ pub(crate) fn write_full(file: &dyn File, buf: &[u8], offset: u64) -> io::Result
     Ok(())
 }
 
-/// Whether an error means "no room": ENOSPC, EDQUOT, EFBIG.
+/// Returns whether an error means that there is no space: `ENOSPC`, `EDQUOT` or `EFBIG`.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
-/// Every sync of the engine on which a promise rests, by name.
+/// Identifies each sync on which a durability guarantee depends.
 ///
-/// The campaigns leave out one at a time (`Options::omit_sync`, for tests only) and must then find
-/// a crash that loses something: a sync whose removal nobody notices would be a sync nobody needs.
+/// The crash tests omit one at a time (with the test-only `Options::omit_sync`) and must then find
+/// a crash that loses data. This shows that every sync is necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SyncPoint {
     /// The group commit's fdatasync of the active segment.
     Batches,
-    /// The old segment, before its successor is named.
+    /// The old segment, before its successor is renamed into place.
     Seal,
     /// The new segment in `tmp/`, before its rename.
     Successor,
     /// The root directory after that rename.
     SuccessorName,
-    /// The root directory at open, whose names may so far be in the page cache only.
+    /// The root directory on open, because its entries may exist only in the page cache.
     FoundNames,
     /// The snapshot file, before its rename.
     Snapshot,
     /// The snapshots directory after that rename.
     SnapshotName,
-    /// The active segment with a trim, before the files below it go.
+    /// The active segment containing a trim, before the trimmed files are deleted.
     Trim,
-    /// The marker that states that the trim is durable, before the files below it go.
+    /// The marker that records the trim as durable, before the trimmed files are deleted.
     TrimMarker,
-    /// The root directory after a trimmed file lost its name there, before the file is written over
-    /// (`Options::reuse_files`). No call of its own: the sync of the next rotation serves.
+    /// The root directory after a trimmed segment was moved out of it, before the file is recycled
+    /// (`Options::reuse_files`). This is not a separate call: the next rotation's sync covers it.
     LostName,
 }
 
 impl SyncPoint {
-    /// All of them.
+    /// All sync points.
     pub const ALL: [Self; 10] = [
         Self::Batches,
         Self::Seal,

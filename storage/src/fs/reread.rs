@@ -1,8 +1,9 @@
-//! A disk with sectors that cannot be read: it asks for them again, and then gives them up.
+//! An [`Fs`] wrapper that retries unreadable sectors and then treats them as corrupt.
 //!
-//! Above: an open and a repair, once plain reading has failed, so a healthy log is never read through this.
-//! Below: any other [`Fs`].
-//! INVARIANT: what is given up looks like damage: neither like zeros nor like a batch.
+//! Recovery and repair use it only after a plain read has failed, so a healthy log is never read
+//! through it.
+//!
+//! INVARIANT: a lost sector reads as garbage. It looks like neither zeros nor a valid batch.
 
 use std::{
     any::Any,
@@ -21,19 +22,19 @@ use bytes::Bytes;
 
 use super::{Access, Dir, File, Found, Fs, LockState, disk::is_unreadable, read_full};
 
-/// So many failures to read a sector are damage.
+/// Number of failed reads after which a sector is considered lost.
 pub(crate) const FAILURES: u32 = 3;
-/// And so far apart are they.
+/// Pause between those reads.
 pub(crate) const APART: Duration = Duration::from_secs(1);
-/// So often a log waits for its disk. One that gives nothing at all is not damaged in places.
+/// Limit on the total number of pauses. A disk that fails every read has no localized corruption.
 const WAITS: u32 = 60;
 const SECTOR: u64 = 512;
-/// As a rule the system reads so much at once, and fails in all of it.
+/// The kernel usually reads, and fails, a whole page at a time.
 const PAGE: u64 = 4096;
-/// What stands for each byte of a sector that is given up.
+/// The fill byte for lost sectors.
 const LOST: u8 = 0xb5;
 
-/// What the system said, and of which bytes.
+/// A read error and the offset at which it occurred.
 #[derive(Debug, thiserror::Error)]
 #[error("the sector at offset {offset:#x} cannot be read: {source}")]
 struct Unreadable {
@@ -41,7 +42,7 @@ struct Unreadable {
     source: io::Error,
 }
 
-/// See the top of this file.
+/// Wraps a file system to retry unreadable sectors. See the module documentation.
 #[derive(Clone, Debug)]
 pub(crate) struct Reread(Arc<Shared>);
 
@@ -49,12 +50,12 @@ pub(crate) struct Reread(Arc<Shared>);
 struct Shared {
     fs: Arc<dyn Fs>,
     waits: AtomicU32,
-    /// The file of the first sector that was given up, and the error that names it.
+    /// The file name and the error of the first lost sector.
     first: Mutex<Option<(String, io::Error)>>,
     lost: Mutex<BTreeMap<(Dir, String), Arc<Lost>>>,
 }
 
-/// The sectors of a file that were given up, by number.
+/// The numbers of the lost sectors of one file.
 #[derive(Debug, Default)]
 struct Lost(Mutex<BTreeSet<u64>>);
 
@@ -64,19 +65,20 @@ impl Reread {
         Self(Arc::new(Shared { fs, waits, first, lost }))
     }
 
-    /// The first sector that was given up: the name of its file, and an error that names the offset.
+    /// Takes the file name and the error of the first lost sector. The error includes the offset.
     pub(crate) fn given_up(&self) -> Option<(String, io::Error)> {
         self.0.first.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// From now on nothing more is waited for or given up. What was given up stays so.
+    /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
+    /// lost.
     pub(crate) fn settle(&self) {
         self.0.waits.store(0, Relaxed);
     }
 }
 
 impl Shared {
-    /// Waits before a sector is asked for again. False where that was done often enough.
+    /// Pauses before a retry. Returns false, without pausing, if the limit has been reached.
     fn wait(&self) -> bool {
         let left = self.waits.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         if left {
@@ -90,7 +92,7 @@ impl Shared {
         Arc::clone(files.entry((dir, name.to_owned())).or_default())
     }
 
-    /// Another file has the name now.
+    /// Forgets the lost sectors recorded for a name that no longer refers to the same file.
     fn forget(&self, dir: Dir, name: &str) {
         let mut files = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         files.remove(&(dir, name.to_owned()));
@@ -120,10 +122,10 @@ struct RereadFile {
     shared: Arc<Shared>,
 }
 
-/// Bytes that could not be read, and what the system said.
+/// An unreadable range and its error.
 type Failed = (Range<u64>, io::Error);
 
-/// A buffer, and the offset in the file that its first byte has.
+/// A buffer and the file offset of its first byte.
 struct Target<'a>(&'a mut [u8], u64);
 
 impl Target<'_> {
@@ -135,7 +137,7 @@ impl Target<'_> {
 }
 
 impl RereadFile {
-    /// Reads `range`; Some where the disk cannot.
+    /// Reads `range`. Returns `Some` if it is unreadable.
     fn ask(&self, to: &mut Target<'_>, range: Range<u64>) -> io::Result<Option<Failed>> {
         match read_full(&*self.file, to.part(&range), range.start) {
             Err(e) if is_unreadable(&e) => Ok(Some((range, e))),
@@ -143,20 +145,21 @@ impl RereadFile {
         }
     }
 
-    /// Reads what can be read of a page, and returns the rest.
+    /// Reads the readable sectors of a page and returns the ranges that failed.
     fn page(&self, to: &mut Target<'_>, page: Range<u64>) -> io::Result<Vec<Failed>> {
         let is_known = self.lost.touches(&page);
         if !is_known && self.ask(to, page.clone())?.is_none() {
             return Ok(Vec::new());
         }
         let mut failed = Vec::new();
-        for (at, sector) in pieces(&page, SECTOR).enumerate() {
+        for (at, sector) in split_aligned(&page, SECTOR).enumerate() {
             if self.lost.touches(&sector) {
                 to.part(&sector).fill(LOST);
                 continue;
             }
             failed.extend(self.ask(to, sector)?);
-            // Each question may take seconds, and the system seems to ask for whole pages.
+            // A failed read can take seconds. If the first two sectors fail, assume that the kernel
+            // reads whole pages and skip the rest.
             if at == 1 && failed.len() == 2 && !is_known {
                 return Ok(failed.pop().map(|(_, e)| (page, e)).into_iter().collect());
             }
@@ -172,20 +175,20 @@ impl RereadFile {
         }
         let Some(error) = named(failed) else { return };
         let name = &self.name;
-        tracing::error!(name, bytes, %error, "the disk failed three times: this counts as damage");
+        tracing::error!(name, bytes, %error, "read failed three times; treating the range as corrupt");
         let mut first = self.shared.first.lock().unwrap_or_else(PoisonError::into_inner);
         first.get_or_insert_with(|| (name.clone(), error));
     }
 }
 
-/// The error of the first sector, which it names.
+/// Returns the error of the first failed range, with its offset.
 fn named(failed: Vec<Failed>) -> Option<io::Error> {
     let (sector, source) = failed.into_iter().next()?;
     Some(io::Error::new(source.kind(), Unreadable { offset: sector.start, source }))
 }
 
-/// The parts of `whole` that lie between multiples of `size`.
-fn pieces(whole: &Range<u64>, size: u64) -> impl Iterator<Item = Range<u64>> + use<> {
+/// Splits `range` at the multiples of `size`.
+fn split_aligned(whole: &Range<u64>, size: u64) -> impl Iterator<Item = Range<u64>> + use<> {
     let Range { start, end } = *whole;
     let numbers = start / size..end.div_ceil(size);
     numbers.map(move |number| start.max(number * size)..end.min((number + 1) * size))
@@ -205,7 +208,7 @@ impl File for RereadFile {
             return Ok(0);
         }
         let (mut to, mut failed) = (Target(buf, offset), Vec::new());
-        for page in pieces(&range, PAGE) {
+        for page in split_aligned(&range, PAGE) {
             failed.extend(self.page(&mut to, page)?);
         }
         let mut asked = 1;
@@ -246,12 +249,13 @@ impl File for RereadFile {
         self.file.allocate(len)
     }
 
-    /// None where a sector was given up: who reads it from a map is killed.
+    /// Returns `None` if a sector is lost, because reading it through a mapping would raise
+    /// `SIGBUS`.
     fn map(&self) -> io::Result<Option<Bytes>> {
         if self.lost.is_empty() { self.file.map() } else { Ok(None) }
     }
 
-    /// No where a sector was given up: nobody should write to such a place again.
+    /// Returns false if a sector is lost, so that the file is never recycled.
     fn is_sole(&self) -> io::Result<bool> {
         if self.lost.is_empty() { self.file.is_sole() } else { Ok(false) }
     }

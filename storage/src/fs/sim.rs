@@ -1,23 +1,23 @@
-//! A seeded disk in memory that can lose, tear, reorder, rot and fail: the source of all crash
-//! campaigns.
+//! A deterministic in-memory disk for crash tests. It can lose, tear, reorder and corrupt writes,
+//! and fail any call.
 //!
-//! Above: the engine, through the traits of [`super`], and the campaigns, through the rest of
-//! [`SimFs`]. It keeps what readers see and what is durable apart, for bytes and for names, and knows
-//! every state that a power cut may leave.
+//! The engine uses it through the traits of [`super`], and tests control it through the other
+//! methods of [`SimFs`]. It tracks visible and durable state separately, for both file contents and
+//! directory entries, and can enumerate every state that a power failure may leave.
 //!
-//! The fault model, which is what [`super`] assumes of a disk and no more:
-//! - A sector of 512 bytes is written whole or keeps an older content; sectors of one or of several
-//!   writes reach the platter in any order; the length of a file is on its own.
-//! - A name is durable after a sync of its directory, not before ([`Model`]).
-//! - A failed sync leaves the pages clean and what was in them unknown; the next sync says Ok and
-//!   has written nothing of it. The error is reported once per file. Any sector of those pages may
-//!   be lost, also one that was durable; or all of a block at once ([`SimFs::set_block`]).
-//! - Any call can fail, with or without effect ([`Fault`]); writes can be short or torn.
-//! - The directories themselves are durable when made, as is the name `LOCK`.
+//! The fault model guarantees only what [`super`] assumes of a disk:
+//! - A 512-byte sector is written atomically. Unsynced sectors reach the disk in any order, and the
+//!   file length is persisted independently of them.
+//! - A directory entry is durable only after its directory is synced (see [`Model`]).
+//! - A failed sync marks the pages clean and leaves their contents on disk unknown. The error is
+//!   reported once per file, and the next sync succeeds without writing them. Any sector of those
+//!   pages may be lost, even one that was durable, or a whole block ([`SimFs::set_block`]).
+//! - Any call can fail, with or without taking effect ([`Fault`]). Writes can be short or torn.
+//! - The directories themselves and the entry `LOCK` are durable as soon as they are created.
 //!
-//! How a campaign uses it: run a history once and read [`SimFs::ops`]; then either run it again for
-//! each `n` with [`SimFs::cut_at`], or look at [`SimFs::crash_images`] and [`SimFs::kill_image`]
-//! after each call from [`SimFs::on_step`].
+//! To test every crash point, run a workload once and read [`SimFs::ops`], then rerun it with
+//! [`SimFs::cut_at`] for each number. Alternatively, check [`SimFs::crash_images`] and
+//! [`SimFs::kill_image`] after each call from a [`SimFs::on_step`] hook.
 //!
 //! ```
 //! use hardlog::fs::{Dir, Fs, sim::{Model, Rng, SimFs}};
@@ -26,20 +26,20 @@
 //! sim.make_dirs()?;
 //! sim.on_step(|sim, step| {
 //!     for image in sim.crash_images(Model::Strict, 100, &mut Rng::new(step.number)) {
-//!         // Open the log on `image.fs` here. This history's claim: a named file is whole.
+//!         // A real test opens the log on `image.fs`. Here: if "f" exists, it is complete.
 //!         let bytes = image.fs.read_file(Dir::Root, "f");
 //!         assert!(bytes.is_none_or(|bytes| bytes == b"whole"), "after {step}");
 //!     }
 //! });
 //! let file = sim.create(Dir::Tmp, "f")?;
 //! file.write_at(b"whole", 0)?;
-//! file.sync()?; // without this line the claim fails after the rename
+//! file.sync()?; // without this sync, the assertion fails after the rename
 //! sim.rename((Dir::Tmp, "f"), (Dir::Root, "f"))?;
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! Everything is deterministic: the same seed and the same calls give the same bytes. What it does
-//! not do: hang, slow down, or simulate anything below the sector.
+//! The same seed and the same calls always produce the same bytes. Hangs, latency and partial
+//! sector writes are not simulated.
 
 mod content;
 mod crash;
@@ -73,14 +73,14 @@ pub use self::{
 };
 use super::{Access, Dir, Errno, File, Found, Fs, Kind, check_name};
 
-/// What a disk without a capacity says is free, in bytes.
+/// The free space reported by a disk with unlimited capacity, in bytes.
 const UNBOUNDED: u64 = 1 << 40;
-/// The file whose lock is the log's lock.
+/// Name of the lock file.
 const LOCK: &str = "LOCK";
-/// Where the clock of a simulated disk begins, in seconds after 1970.
+/// The Unix time at which the simulated clock starts.
 const EPOCH_SECS: u64 = 1_700_000_000;
 
-/// What [`SimFs::on_step`] calls.
+/// The callback of [`SimFs::on_step`].
 type Hook = Box<dyn FnMut(&SimFs, &Step) + Send>;
 
 /// A simulated disk. Clones are handles of the same disk.
@@ -91,17 +91,17 @@ pub struct SimFs {
 
 struct Shared {
     state: Mutex<State>,
-    /// Held during each call that mutates and the hook after it, so that the hook sees the disk
-    /// exactly as that call left it.
+    /// Held during each mutating call and its hook, so that the hook sees the disk exactly as the
+    /// call left it.
     hook: Mutex<Option<Hook>>,
-    /// The thread that is in the hook: its own calls pass the gate.
+    /// The thread that is running the hook. Its own calls bypass the `hook` lock.
     inside: Mutex<Option<ThreadId>>,
     /// Each guard returned by [`Fs::pin`] holds a clone.
     pins: Arc<()>,
 }
 
 impl SimFs {
-    /// An empty disk of unbounded size. All its randomness comes from `seed`.
+    /// Creates an empty disk with unlimited capacity. All of its randomness derives from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self::with(State::seeded(seed))
@@ -118,31 +118,33 @@ impl SimFs {
         Self { shared: Arc::new(shared) }
     }
 
-    // ---- what may be there after a crash
+    // ---- Crash states
 
-    /// The disk as a new process finds it after this one was killed: the page cache is kept, with
-    /// all that is pending; locks, handles, faults, counters and the hook are gone.
+    /// Returns the disk as a new process would find it if this one were killed. The page cache and
+    /// its unsynced changes remain. Locks, handles, faults, counters and the hook do not.
     #[must_use]
     pub fn kill_image(&self) -> Self {
         Self::with(self.state().killed())
     }
 
-    /// The states that a power cut right now may leave: all, if they are not more than `limit`, else
-    /// a sample of about `limit` that begins with the extremes, drawn with `rng`. States in which a
-    /// failed writeback harmed a sector follow, at most another `limit`. Each is a disk of its own.
+    /// Returns the states that a power failure could leave now, each as an independent disk.
+    ///
+    /// If there are more than `limit`, returns a sample of about `limit`, drawn with `rng` and
+    /// starting with the extremes. Up to `limit` further states follow in which a failed writeback
+    /// has corrupted a sector.
     pub fn crash_images(&self, model: Model, limit: usize, rng: &mut Rng) -> CrashImages {
         CrashImages::new(&self.state(), model, limit, rng)
     }
 
-    /// Cuts the power at the call that mutates with this number: it and everything after it do
-    /// nothing and fail with an error for which [`is_power_off`] holds. At once if the number is past.
+    /// Cuts the power at the mutating call with this number, or at the next one if the number has
+    /// passed. That call and all later ones have no effect and fail with an [`is_power_off`] error.
     pub fn cut_at(&self, number: u64) {
         self.state().cut_at = Some(number);
     }
 
-    /// Calls `hook` after each call that mutates, failed or not, with the disk as that call left it.
-    /// Other threads' calls that mutate wait meanwhile. The hook may do anything with the disk but
-    /// set a hook; for calls that it makes itself it is not called.
+    /// Calls `hook` after every mutating call, even a failed one. Mutating calls from other threads
+    /// block meanwhile. The hook may use the disk freely, except to set or clear a hook. Its own
+    /// calls do not trigger it.
     pub fn on_step(&self, hook: impl FnMut(&SimFs, &Step) + Send + 'static) {
         *lock(&self.shared.hook) = Some(Box::new(hook));
     }
@@ -152,27 +154,27 @@ impl SimFs {
         *lock(&self.shared.hook) = None;
     }
 
-    // ---- what was done
+    // ---- Counters
 
-    /// How many calls that mutate were made: the number of the next one.
+    /// Returns the number of mutating calls so far, which is also the number of the next one.
     #[must_use]
     pub fn ops(&self) -> u64 {
         self.state().counts.mutating
     }
 
-    /// How many calls of any kind were made: the number of the next one.
+    /// Returns the number of calls of any kind so far, which is also the number of the next one.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.state().counts.all
     }
 
-    /// How many calls of one kind were made.
+    /// Returns the number of calls of one kind so far.
     #[must_use]
     pub fn count(&self, call: Call) -> u64 {
         self.state().counts.of(call)
     }
 
-    /// Begins to record the calls that mutate, for [`SimFs::steps`].
+    /// Starts recording mutating calls for [`SimFs::steps`].
     pub fn record_steps(&self) {
         self.state().steps = Some(Vec::new());
     }
@@ -183,76 +185,76 @@ impl SimFs {
         self.state().steps.clone().unwrap_or_default()
     }
 
-    // ---- what shall fail
+    // ---- Fault injection
 
-    /// Plans a fault. Of several that strike the same call the first planned counts.
+    /// Schedules a fault. If several faults match a call, the first one scheduled applies.
     pub fn inject(&self, fault: Fault) {
         self.state().faults.push(fault);
     }
 
-    /// Forgets all planned faults.
+    /// Removes all scheduled faults.
     pub fn clear_faults(&self) {
         self.state().faults.clear();
     }
 
-    /// How many calls were struck by a fault so far: a campaign whose faults never strike proves
-    /// nothing.
+    /// Returns the number of calls that faults have affected. Tests should check it, because a
+    /// fault that never triggers proves nothing.
     #[must_use]
     pub fn struck(&self) -> u64 {
         self.state().struck
     }
 
-    /// Bounds the space on the disk, in bytes, counted in pages of 4 KiB; `None` for no bound. Less
-    /// than is used is allowed: then nothing is free.
+    /// Sets the capacity in bytes, or removes the limit with `None`. Space is allocated in 4 KiB
+    /// pages. A capacity below the current usage is allowed and leaves no free space.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().capacity = bytes;
     }
 
-    /// From now on a failed writeback harms all of a block of `bytes` at once, and not one sector of a
-    /// page; and the file system says that its blocks have `said` bytes. For a control these differ.
+    /// Makes a failed writeback corrupt a whole block of `bytes` instead of a single sector, and
+    /// makes [`Fs::block`] return `reported`. A negative control can pass different values.
     ///
     /// # Panics
-    /// Where one of them is no power of two, or below 4 KiB.
+    /// If either value is not a power of two or is below 4 KiB.
     pub fn set_block(&self, bytes: u64, said: u64) {
         let fits = |block: u64| block.is_power_of_two() && block >= PAGE;
-        assert!(fits(bytes) && fits(said), "blocks of {bytes} and {said} bytes");
+        assert!(fits(bytes) && fits(said), "blocks of {bytes} and {reported} bytes");
         let mut state = self.state();
         (state.whole_block, state.said_block) = (Some(bytes), Some(said));
     }
 
-    /// From now on no sync empties the cache of the drive, as on a network drive of macOS: each fails,
-    /// unless [`Fs::check_sync`] allowed that.
+    /// Simulates a file system that cannot flush the drive's cache, such as a network volume on
+    /// macOS. Every sync then fails, unless [`Fs::check_sync`] has allowed weak syncs.
     pub fn set_weak_sync(&self) {
         self.state().weak_sync = true;
     }
 
-    /// Puts a sub-directory on a disk of its own, with `bytes` of space or without a bound. A rename or
-    /// a link between it and the other directories fails with EXDEV from then on; a kill or a power
-    /// cut leaves both disks, each with its own journal ([`Model::Journal`]).
+    /// Moves a subdirectory to a separate disk with a capacity of `bytes`, or unlimited if `None`.
+    /// Renames and links between it and other directories then fail with `EXDEV`. Crash images
+    /// include both disks, each with its own journal ([`Model::Journal`]).
     ///
     /// # Panics
-    /// For the root, and where the directory holds a file already.
+    /// If `dir` is the root or already contains a file.
     pub fn mount(&self, dir: Dir, bytes: Option<u64>) {
         let mut state = self.state();
-        assert!(dir != Dir::Root, "the root lies on the first disk");
+        assert!(dir != Dir::Root, "the root cannot be moved to another disk");
         assert!(state.names.keys().all(|(of, _)| *of != dir), "{dir:?} is not empty");
         state.mounts.insert(dir, bytes);
     }
 
-    /// Bytes taken up by files on the disk of the root, in pages of 4 KiB. An unlinked file counts
-    /// while a handle is open.
+    /// Returns the bytes used on the root's disk, in whole 4 KiB pages. An unlinked file counts as
+    /// long as it is open.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.state().used(Dir::Root)
     }
 
-    // ---- how calls are made
+    // ---- Call dispatch
 
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.shared.state)
     }
 
-    /// A call that does not mutate: a fault leaves it out.
+    /// Runs a non-mutating call, unless a fault makes it fail.
     fn look<T>(&self, call: Call, run: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state();
         match state.begin(call)? {
@@ -263,7 +265,7 @@ impl SimFs {
         }
     }
 
-    /// A call that mutates: makes it, records it, and calls the hook.
+    /// Runs and records a mutating call, then calls the hook.
     fn step<T>(
         &self,
         step: Step,
@@ -272,7 +274,7 @@ impl SimFs {
         self.step_judged(step, run, io::Result::is_err)
     }
 
-    /// The same, where `failed` says what counts as a failure.
+    /// Like [`Self::step`], with `failed` deciding whether the result is recorded as a failure.
     fn step_judged<T>(
         &self,
         mut step: Step,
@@ -473,7 +475,7 @@ impl Drop for Lock {
     }
 }
 
-/// Marks a thread as being in the hook, also if the hook panics.
+/// Marks a thread as running the hook. The mark is cleared on drop, even after a panic.
 struct Inside<'a>(&'a Mutex<Option<ThreadId>>);
 
 impl<'a> Inside<'a> {
@@ -489,8 +491,8 @@ impl Drop for Inside<'_> {
     }
 }
 
-/// Takes a mutex, also after a panic: a failed assertion in a hook must not turn every drop after it
-/// into a second panic.
+/// Locks a mutex, ignoring poisoning. Otherwise a failed assertion in a hook would cause a second
+/// panic in every later drop.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -499,7 +501,7 @@ fn on(call: Call, dir: Dir, name: &str) -> Step {
     Step { number: 0, call, dir, name: name.to_owned(), offset: 0, len: 0, failed: false }
 }
 
-/// Makes a call that a fault can only leave out or make fail.
+/// Runs a call for which faults can only cause an error, before or after it takes effect.
 fn plain<T>(effect: Option<Effect>, run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match effect {
         None | Some(Effect::Short(_) | Effect::Lie) => run(),

@@ -1,5 +1,5 @@
-//! The contract of the traits, held against both storages: the same calls must show the same
-//! results, so that what a campaign proves on the simulated disk holds for the real one.
+//! Checks that the real and the simulated backend behave identically, so that results on the
+//! simulated disk carry over to the real one.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -9,10 +9,10 @@ use super::{
     *,
 };
 
-/// Names that calls are tried with; `tmp` is a directory in the root and no name elsewhere.
+/// File names to test with. `tmp` is a directory in the root and an ordinary name elsewhere.
 const NAMES: [&str; 5] = ["a", "b", "c", "tmp", "../a"];
 
-/// One storage and the handles opened on it, by number.
+/// A backend and its open handles, keyed by slot.
 struct Player {
     fs: Arc<dyn Fs>,
     files: BTreeMap<usize, Arc<dyn File>>,
@@ -24,7 +24,7 @@ impl Player {
         Self { fs: Arc::new(fs), files: BTreeMap::new(), lock: None }
     }
 
-    /// Makes one call drawn from `rng` and tells its visible outcome.
+    /// Makes one random call and describes its visible result.
     fn play(&mut self, rng: &mut Rng) -> String {
         let (dir, name) = (Dir::ALL[rng.below(4)], NAMES[rng.below(NAMES.len())]);
         let (slot, offset, len) = (rng.below(4), rng.below(9_000) as u64, rng.below(6_000));
@@ -40,8 +40,8 @@ impl Player {
                 )
             }
             3..=5 => self.keep(slot, format!("create {dir:?} {name}"), fs.create(dir, name)),
-            // No caller has a name for a directory; what is said of renaming one, or over one, is
-            // each file system's own.
+            // The engine never renames a directory or over one, and the errors for that differ
+            // between file systems.
             6..=8 if name != "tmp" && second != (Dir::Root, "tmp") => {
                 show(format!("rename {dir:?} {name} {second:?}"), fs.rename((dir, name), second))
             }
@@ -93,14 +93,14 @@ impl Player {
         show(label, result.map(|file| drop(self.files.insert(slot, file))))
     }
 
-    /// All that can be seen from outside.
+    /// Describes all visible files and their contents.
     fn survey(&self) -> String {
         let mut out = String::new();
         for dir in Dir::ALL {
             for found in list(&*self.fs, dir).unwrap() {
                 let file = self.fs.open(dir, &found.name, Access::Read);
                 let content = file.map(|file| summary(&file.map().unwrap().unwrap()));
-                // What LOCK says of its holder is each storage's own business.
+                // The contents of `LOCK` are specific to the backend.
                 let content = (found.name != "LOCK").then(|| content.map_err(|e| e.kind()));
                 writeln!(out, "{dir:?} {found:?} {content:?}").unwrap();
             }
@@ -109,7 +109,7 @@ impl Player {
     }
 }
 
-/// The names, sorted; LOCK without its length.
+/// Lists a directory in sorted order, with the length of `LOCK` set to 0.
 fn list(fs: &dyn Fs, dir: Dir) -> io::Result<Vec<Found>> {
     let mut all = fs.list(dir)?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -159,7 +159,7 @@ fn both_storages_answer_every_call_alike() {
     }
 }
 
-/// Each storage, fresh, with its directories.
+/// Creates both backends with empty directories.
 fn both() -> (tempfile::TempDir, [Arc<dyn Fs>; 2]) {
     let dir = tempfile::tempdir().unwrap();
     let both: [Arc<dyn Fs>; 2] = [Arc::new(DiskFs::new(dir.path())), Arc::new(SimFs::new(1))];
@@ -228,7 +228,7 @@ fn allocated_space_is_zero_and_never_shrinks() {
     }
 }
 
-/// The engine writes over a file only if nobody else can see it.
+/// The engine recycles a file only if nothing else can read it.
 #[test]
 fn a_file_with_a_map_or_a_second_name_is_not_sole() {
     let (_dir, both) = both();
@@ -246,7 +246,7 @@ fn a_file_with_a_map_or_a_second_name_is_not_sole() {
     }
 }
 
-/// An open uses a file again up to there.
+/// Recovery uses this length when it adopts a preallocated file.
 #[test]
 fn a_file_tells_how_far_it_was_written_unless_bytes_follow_a_hole() {
     let (_dir, both) = both();
@@ -299,7 +299,7 @@ fn a_full_disk_is_told_from_a_broken_one() {
     assert!(![EIO, EMFILE, EROFS].into_iter().any(full));
 }
 
-/// What macOS says of a network drive.
+/// Simulates a network volume on macOS.
 #[test]
 fn a_log_that_no_sync_makes_durable_is_refused_unless_that_is_allowed() {
     use crate::{Error, Log, Options};

@@ -1,16 +1,17 @@
-//! The file system of Windows: the counterpart of `disk`, which serves Unix.
+//! The Windows backend, the counterpart of `disk` on Unix.
 //!
-//! Above: everything, through the traits of [`super`]. Below: `file`, `lock` and `system`, and std.
+//! It is built on std and the `file`, `lock` and `system` modules.
 //!
-//! - Files are found by path. The root is made absolute once, and whoever has the log's lock holds its
-//!   directories too, so that none of them can be renamed or removed meanwhile.
-//! - Only regular files are ever opened. A link is refused; `snapshots/` and `quarantine/` may be links
-//!   to a directory (a junction, a mounted disk), `tmp/`, which is emptied, may not.
-//! - Other programs (virus scanners, backups) hold files for moments, and a held file cannot be renamed
-//!   or removed. Both are tried again for a while. A sync is never repeated.
-//! - Files and directories inherit the rights of the folder in which they are made.
+//! - Files are addressed by path. The root is made absolute once. The lock holder keeps the
+//!   directories open, so that they cannot be renamed or removed.
+//! - Only regular files are opened, and links are rejected. `snapshots/` and `quarantine/` may be
+//!   links to a directory (a junction or a mounted volume). `tmp/` may not, because it is emptied.
+//! - Virus scanners and backup tools briefly hold files open, which blocks renames and deletions.
+//!   Both are retried for a while. A sync is never retried.
+//! - Files and directories inherit the permissions of their parent.
 //!
-//! What it does not do: cache, buffer, or close files that rest. A process may have millions of handles.
+//! This module does not cache or buffer. It also never closes idle files, because a process may
+//! have millions of handles.
 
 #[cfg(feature = "sim")]
 mod errno;
@@ -43,16 +44,16 @@ pub(super) use self::errno::Errno;
 use self::{file::DiskFile, lock::Lock};
 use super::{Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people};
 
-/// How long a rename waits for other programs: without it the log cannot go on.
+/// How long a rename is retried. The log cannot continue without it.
 const RENAME_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a removal waits: what cannot be removed is left over until the next open.
+/// How long a deletion is retried. If it fails, the file remains until the next open.
 const UNLINK_PATIENCE: Duration = Duration::from_secs(2);
-/// Longest pause between two tries.
+/// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// A wait as long as this is told.
+/// Waits of at least this duration are logged.
 const WAIT_TOLD: Duration = Duration::from_millis(100);
 
-/// Whether an error of a read says that the disk cannot give these bytes, and nothing else.
+/// Returns whether a read error means that the device cannot read the requested sectors.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     let known = [ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE, ERROR_SECTOR_NOT_FOUND]
         .map(u32::cast_signed);
@@ -62,25 +63,25 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 /// A log's directory on a real disk.
 #[derive(Debug)]
 pub struct DiskFs {
-    /// As it was given, for messages.
+    /// The path as given, for messages.
     given: PathBuf,
-    /// The same, whatever the working directory is later.
+    /// The absolute path, which is independent of later changes to the working directory.
     root: PathBuf,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
     pin_probe: Mutex<()>,
 }
 
 impl DiskFs {
-    /// A file system rooted at `root`, which need not exist yet. Touches nothing.
+    /// Creates a backend for the directory `root`, which need not exist yet. Does no I/O.
     #[must_use]
     pub fn new(root: impl Into<PathBuf>) -> Self {
         let given = root.into();
-        // Only an empty path has no absolute one; each call says so then.
+        // Only an empty path cannot be made absolute. Every later call then fails.
         let root = absolute(&given).unwrap_or_default();
         Self { given, root, pin_probe: Mutex::default() }
     }
 
-    /// The path of a directory that may be used.
+    /// Returns the path of a directory, after checking its type.
     fn dir(&self, dir: Dir) -> io::Result<PathBuf> {
         if dir == Dir::Root {
             return Ok(self.root.clone());
@@ -90,19 +91,19 @@ impl DiskFs {
         let wrong = match fs::metadata(&path) {
             _ if found.is_dir() => return Ok(path),
             _ if dir == Dir::Tmp => {
-                "is a link or a file: put a plain directory there, which the log will empty"
+                "is a link or a file: replace it with a plain directory, which the log will empty"
             }
             Ok(behind) if behind.is_dir() => return Ok(path),
-            Err(_) if found.is_symlink() => "is a link that leads nowhere: is a disk not mounted?",
-            _ => "is not a directory, nor a link to one",
+            Err(_) if found.is_symlink() => "is a dangling link: check that its disk is mounted",
+            _ => "is neither a directory nor a link to one",
         };
         Err(io::Error::new(ErrorKind::NotADirectory, format!("{}/ {wrong}", dir.name())))
     }
 
-    /// The path of a file, by a name that leads nowhere else.
+    /// Returns the path of a file, after checking that `name` is a plain file name.
     fn path(&self, dir: Dir, name: &str) -> io::Result<PathBuf> {
         check_name(name)?;
-        // A stream of a file, a pattern, and what Windows cuts off at the end of a name.
+        // Reject alternate data streams, wildcards and trailing characters that Windows strips.
         if name.contains(['\\', ':', '*', '?', '"', '<', '>', '|']) || name.ends_with(['.', ' ']) {
             return Err(io::Error::new(ErrorKind::InvalidInput, "not a plain file name"));
         }
@@ -123,15 +124,15 @@ impl Fs for DiskFs {
         let mut made = false;
         for dir in Dir::ALL.into_iter().filter(|dir| *dir != Dir::Root) {
             made |= make_dir(&self.root.join(dir.name()))?;
-            // What stands in the way shows itself here.
+            // Fails if something other than a directory has this name.
             self.dir(dir)?;
         }
         if made {
-            // DURABILITY: the sub-directories' names; a file in one of them can be no more durable.
+            // DURABILITY: a file is durable only if the entry of its subdirectory is.
             self.sync_dir(Dir::Root)?;
         }
-        // DURABILITY: the names of the root and of each ancestor made here, from the bottom up. The
-        // root's own also when it was found: whoever made it may have been cut off before this line.
+        // DURABILITY: sync the entries of the root and of each new ancestor, bottom up. Sync that
+        // of an existing root too, because its creator may have crashed before this point.
         for path in missing.iter().copied().chain(missing.is_empty().then_some(&*self.root)) {
             sync_parent(path, !missing.is_empty())?;
         }
@@ -142,7 +143,7 @@ impl Fs for DiskFs {
         let mut found = Vec::new();
         for entry in fs::read_dir(self.dir(dir)?)? {
             let entry = entry?;
-            // The length that a directory tells of an open file may be an old one.
+            // The length in the directory entry of an open file may be stale.
             let data = match fs::symlink_metadata(entry.path()) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue, // removed since
                 other => other?,
@@ -197,8 +198,8 @@ impl Fs for DiskFs {
     }
 
     fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        // DURABILITY: FlushFileBuffers on the directory, on behalf of whoever renamed, made or removed
-        // there.
+        // DURABILITY: `FlushFileBuffers` on the directory covers the caller's renames, creations
+        // and deletions in it.
         open_dir(&self.dir(dir)?)?.sync_all()
     }
 
@@ -241,7 +242,7 @@ impl Fs for DiskFs {
     }
 }
 
-/// Makes a directory; tells whether it was missing.
+/// Creates a directory and returns whether it was missing.
 fn make_dir(path: &Path) -> io::Result<bool> {
     match fs::create_dir(path) {
         Ok(()) => Ok(true),
@@ -250,7 +251,7 @@ fn make_dir(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Refuses a directory where a file is to be removed or replaced: Windows would say "access denied".
+/// Fails with `IsADirectory` if `path` is a directory. Windows would report "access denied".
 fn no_directory(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => Err(ErrorKind::IsADirectory.into()),
@@ -258,30 +259,30 @@ fn no_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Opens a directory so that it can be synced, for which Windows wants the right to write.
+/// Opens a directory for syncing, which requires write access on Windows.
 fn open_dir(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }
 
-/// Syncs the directory that holds the name of `path`, which must exist; `made` where this process made
-/// it.
+/// Syncs the parent directory of `path`, which must exist. `made` is true if this process created
+/// `path`.
 fn sync_parent(path: &Path, made: bool) -> io::Result<()> {
-    // A link leads to the directory whose name counts. Some drives of memory cannot tell.
+    // Resolve links to find the real parent. Some RAM disks do not support that.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-    let Some(parent) = path.parent() else { return Ok(()) }; // the root of a drive has no name
+    let Some(parent) = path.parent() else { return Ok(()) }; // a drive's root has no parent
     match open_dir(parent) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied && !made => {
-            // DURABILITY: left out where it is not allowed: an administrator made the directory for
-            // this user, in a place where the user cannot write.
-            tracing::warn!(path = %parent.display(), "not writable, so not synced");
+            // DURABILITY: skipped for lack of permission. An administrator created the log
+            // directory inside one that this user cannot write.
+            tracing::warn!(path = %parent.display(), "skipping sync of unwritable parent directory");
             Ok(())
         }
-        // DURABILITY: the name of `path`.
+        // DURABILITY: persists the directory entry of `path`.
         other => other?.sync_all(),
     }
 }
 
-/// Makes a call on `path` again while another program holds the file, up to `patience`.
+/// Retries `call` for up to `patience` while another program holds `path` open.
 fn patiently(
     path: &Path,
     patience: Duration,
@@ -294,7 +295,7 @@ fn patiently(
         if !result.as_ref().is_err_and(is_held) || waited >= patience {
             if waited >= WAIT_TOLD {
                 let (path, ms) = (path.display(), waited.as_millis());
-                tracing::warn!(%path, ms, "another program held the file: a virus scanner?");
+                tracing::warn!(%path, ms, "file was held open, possibly by a virus scanner");
             }
             return result;
         }
@@ -303,8 +304,8 @@ fn patiently(
     }
 }
 
-/// Whether an error may mean that another program holds the file. Windows has no number of its own for
-/// a target of a rename that is held.
+/// Returns whether an error may mean that another program holds the file open. Windows has no
+/// distinct code for a rename whose target is open.
 fn is_held(error: &io::Error) -> bool {
     [ERROR_SHARING_VIOLATION, ERROR_ACCESS_DENIED]
         .into_iter()

@@ -1,18 +1,21 @@
-//! Which batch holds entry i: rows per segment, term runs for the whole log.
+//! The in-memory index of one log: a sparse index per segment that locates the batch containing an
+//! entry, and run-length encoded terms for the whole log.
 //!
 //! ```text
-//!   window   1 ........................ 90 | 91 ............ 130
+//!   log      1 ........................ 90 | 91 ............ 130
 //!   spans    [ segment 3: 1..=40 ][ segment 4: 41..=90 ][ active: 91..=130 ]
-//!   rows     first index → offset, at least 4 KiB of log apart; a batch that truncates begins one
+//!   rows     first index → offset, at least 4 KiB apart; a truncation starts a new row
 //! ```
 //!
-//! Above: `log` (writes) and `read` (looks up). Below: memory; `file` is the `.idx` codec, and
-//! `stored` has the rows of segments sealed before an open, loaded when somebody looks there. A
-//! [`EntryIndex`] is cheap to clone, and a clone never changes: that is how a reader keeps one version of
-//! the log while the writer goes on.
+//! A row points to one batch and covers the file up to the next row. Readers scan that range.
 //!
-//! INVARIANT: within one row's stretch of the file no truncation begins, so the first batch there
-//! that holds index i is the one that counts. Truncation replaces what it cuts, it never edits it.
+//! The write path updates the index and `read` queries it. `file` and `groups` encode the `.idx`
+//! files, and `lazy_rows` loads the rows of sealed segments on first use. An [`EntryIndex`] is
+//! cheap to clone, and a clone is an immutable snapshot, so a reader can keep one version of the
+//! log while the writer continues.
+//!
+//! INVARIANT: no truncation occurs within the range of a row, so the first batch in that range that
+//! contains an index holds the live entry. Truncation is copy-on-write.
 
 pub(crate) mod build;
 pub(crate) mod file;
@@ -38,35 +41,35 @@ use crate::{
     segment::Segment,
 };
 
-/// Rows are at least this many bytes of log apart.
+/// Minimum distance between rows, in bytes of the segment.
 const ROW_BYTES: u32 = 4096;
-/// `Row::bytes` of a row of which a truncation cut a part.
+/// Value of `IndexRow::bytes` for a row that was partly truncated.
 const CUT: u32 = u32::MAX;
 
-/// Where a stretch of entries begins in its segment.
+/// One row of the sparse index: the position of a range of entries in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexRow {
-    /// First index of the stretch.
+    /// Index of the first entry in the range.
     pub(crate) first: Index,
-    /// Offset of the batch that holds it.
+    /// Offset of the batch that contains that entry.
     pub(crate) offset: u32,
-    /// Payload bytes of the stretch; [`CUT`] where that is no longer known.
+    /// Total payload size of the range, or [`BYTES_UNKNOWN`].
     pub(crate) bytes: u32,
 }
 
 impl IndexRow {
-    /// A row of which only the beginning is known.
+    /// Creates a row whose payload size is unknown.
     pub(crate) const fn truncated(first: Index, offset: u32) -> Self {
         Self { first, offset, bytes: CUT }
     }
 
-    /// Payload bytes, if no truncation cut the row.
+    /// Returns the payload size, or `None` if the row was partly truncated.
     pub(crate) fn payload_bytes(&self) -> Option<u64> {
         (self.bytes != CUT).then_some(u64::from(self.bytes))
     }
 }
 
-/// From `first` on, up to the next run, all entries have this term and tag.
+/// The term and tag of all entries from `first` up to the next run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TermRun {
     pub(crate) first: Index,
@@ -75,46 +78,47 @@ pub(crate) struct TermRun {
 }
 
 impl TermRun {
-    /// Of the entries from `first` on nothing is known.
+    /// Creates a run that marks the IDs of the entries from `first` on as unknown.
     pub(crate) const fn unknown(first: Index) -> Self {
         Self { first, term: Term::MAX, tag: u64::MAX }
     }
 
-    /// No writer gets so far.
+    /// Returns false for [`Self::unknown`]. No real log reaches the maximum term and tag.
     const fn is_known(&self) -> bool {
         self.term != Term::MAX || self.tag != u64::MAX
     }
 }
 
-/// Where to look for an index: a stretch of one segment's file.
+/// The range of a segment file to search for an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowLocation<'a> {
     pub(crate) segment: &'a Arc<Segment>,
     pub(crate) row: IndexRow,
-    /// Where the next row begins, if there is one.
+    /// Offset of the next row, if there is one.
     pub(crate) end: Option<u32>,
-    /// One past the last index that counts here.
+    /// One past the last live index in this range.
     pub(crate) next: Index,
-    /// Nothing of this segment changes any more.
+    /// Whether the segment is sealed and therefore immutable.
     pub(crate) sealed: bool,
-    /// The entries were carried here, and stand in the batch with which the row begins.
+    /// Whether the entries were rewritten here from an older segment. If so, they are all in the
+    /// first batch of the row.
     pub(crate) is_rewritten: bool,
 }
 
 impl RowLocation<'_> {
-    /// Where a reader of a version with the sequence `seq` finds it in memory: between which offsets, and up
-    /// to which sequence.
+    /// Returns the offset range and the highest sequence number to search in the batch cache, for a
+    /// reader whose version has the sequence number `seq`.
     pub(crate) fn in_memory(&self, seq: u64) -> ((u64, u64), u64) {
         let from = u64::from(self.row.offset);
         if self.is_rewritten {
-            // What carries does not count as written by the group.
+            // A rewrite does not advance the group's sequence number, so `seq` is no bound.
             return ((from, from + 1), u64::MAX);
         }
         ((from, self.end.map_or(u64::MAX, u64::from)), seq)
     }
 }
 
-/// The rows of the active segment: all versions share them, and each sees those that it had.
+/// The rows of the active segment. All versions share the vector and see only its first `len` rows.
 #[derive(Clone, Debug, Default)]
 struct ActiveRows {
     /// First index of the first row.
@@ -129,8 +133,8 @@ impl ActiveRows {
         f(rows.get(..self.len).unwrap_or(&rows))
     }
 
-    /// Puts `row` behind the last one if `begins` says so of that, else adds its bytes to it. True
-    /// where it was put.
+    /// Appends `row` if `begins` returns true for the last row, and otherwise adds its payload size
+    /// to the last row. Returns whether `row` was appended.
     fn add(&mut self, row: IndexRow, begins: impl FnOnce(Option<&IndexRow>) -> bool) -> bool {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         let begins = begins(rows.get(..self.len).unwrap_or(&rows).last());
@@ -144,7 +148,7 @@ impl ActiveRows {
         begins
     }
 
-    /// A copy without everything from `from` on: older versions keep what they have.
+    /// Returns a copy without the entries from `from` on. Older versions keep the original.
     fn truncated(&self, from: Index) -> Self {
         let mut rows = self.with(<[IndexRow]>::to_vec);
         rows.truncate(rows.partition_point(|row| row.first < from));
@@ -156,24 +160,23 @@ impl ActiveRows {
     }
 }
 
-/// The row of `index` and the one after it.
+/// Returns the row that contains `index`, and the following row.
 fn find(rows: &[IndexRow], index: Index) -> Option<(IndexRow, Option<IndexRow>)> {
     let at = row_of(rows, index)?;
     Some((rows[at], rows.get(at + 1).copied()))
 }
 
-/// The last row that begins at or before `index`.
+/// Returns the position of the last row that starts at or before `index`.
 ///
-/// Entries of one log are mostly of one size, so the row is near where the index stands between
-/// first and last: looked for from there in growing steps, it is found in two or three cache misses
-/// and not in a dozen.
+/// The entries of a log tend to have similar sizes, so this interpolates between the first and last
+/// row and then gallops. That costs two or three cache misses instead of a dozen.
 fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
     let (first, last) = (rows.first()?.first, rows.last()?.first);
     let before = |at: usize| rows[at].first <= index;
     let part = u128::from(index.min(last).checked_sub(first)?) * (rows.len() as u128 - 1);
     let guess = part.checked_div(u128::from(last - first)).unwrap_or(0);
     let guess = usize::try_from(guess).expect("at most the last row");
-    // `lo` is a row at or before the index, `hi` one behind it, or the end.
+    // Find `lo` at or before the index, and `hi` after it or at the end.
     let (mut lo, mut hi, mut step) = (guess, guess, 1);
     while !before(lo) {
         (hi, lo, step) = (lo, lo.saturating_sub(step), step * 2);
@@ -187,58 +190,58 @@ fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
     Some(lo + rows[lo..hi].partition_point(|row| row.first <= index) - 1)
 }
 
-/// The part of the window that a sealed segment holds.
+/// The range of live entries in one sealed segment.
 #[derive(Clone, Debug)]
 struct SealedSpan {
     segment: Arc<Segment>,
-    /// One past the last index that counts here.
+    /// One past the last live index in this segment.
     hi: Index,
-    /// Also of what a newer segment truncated.
+    /// May include rows that a newer segment has truncated.
     rows: Arc<LazyRows>,
 }
 
-/// What a segment contributes: the content of its `.idx` file.
+/// The changes that one segment makes to a log's index, as stored in its `.idx` file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentIndex {
-    /// Rows of the entries that stand in this segment and were valid at its end.
+    /// Rows of the entries in this segment that were live when it was sealed.
     pub(crate) rows: Vec<IndexRow>,
-    /// Term runs of those entries; the first begins with the first row.
+    /// Term runs of those entries. The first run starts at the first row.
     pub(crate) runs: Vec<TermRun>,
     /// One past the last of those entries.
     pub(crate) next: Index,
-    /// Lowest index from which a truncation in this segment dropped entries; a Reset is 0.
+    /// Lowest index that a batch in this segment truncated from. A reset counts as 0.
     pub(crate) lowest_truncation: Option<Index>,
     /// Refilled entries and the offsets of the batches that hold them.
     pub(crate) refills: Vec<(Index, u32)>,
-    /// Entries of older segments that were carried here.
+    /// Entries that were rewritten into this segment from older ones.
     pub(crate) rewritten: Vec<RewrittenRun>,
 }
 
-/// Where everything in the window lies. Cloning takes a version that never changes.
+/// The locations and IDs of all live entries of a log. A clone is an immutable snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct EntryIndex {
     pub(crate) runs: Arc<Vec<TermRun>>,
     sealed: Arc<Vec<SealedSpan>>,
-    /// Where the next entries stand. Where there are many groups it may have a successor by now: the group
-    /// finds that when it writes, or when the keeper comes to it.
+    /// The segment that receives new entries. In a multi-group store it may have been sealed since.
+    /// The group catches up on its next write, or when the background worker visits it.
     active: Arc<Segment>,
-    /// Of the entries that count in the active segment.
+    /// Rows of the live entries in the active segment.
     active_rows: ActiveRows,
     active_cut: Option<Index>,
-    /// Something was dropped since the last row began: the next batch with entries begins one.
+    /// Set if entries were dropped since the last row started. The next append then starts a row.
     row_due: bool,
-    /// Offset of the last batch with entries, and the first index it brought while that counts.
+    /// Offset of the last batch that appended entries, and its first index if that is still live.
     own: Option<(u32, Option<Index>)>,
-    /// Offset of a batch that holds entries which it or a later one dropped: the row it stands in
-    /// must end with it.
+    /// Offset of a batch containing entries that it or a later batch dropped. Its row must end with
+    /// that batch.
     stale: Option<u32>,
     refills: Arc<BTreeMap<Index, (Arc<Segment>, u32)>>,
-    /// Only where there are many groups.
+    /// Always empty in a single-log store.
     rewritten: RewrittenRuns,
 }
 
 impl EntryIndex {
-    /// The map of a log whose only segment is `active`, without entries.
+    /// Creates the index of an empty log whose only segment is `active`.
     pub(crate) fn new(active: Arc<Segment>) -> Self {
         Self {
             runs: Arc::default(),
@@ -254,8 +257,8 @@ impl EntryIndex {
         }
     }
 
-    /// The map of a damaged log: `held` can be read, each row up to an index; `runs` say which ids are known.
-    /// Nothing is written to the segment `active`.
+    /// Creates the index of a damaged log. `held` lists the readable rows, each with its end index,
+    /// and `runs` the known IDs. Nothing is ever written to `active`.
     pub(crate) fn from_salvaged(
         held: Vec<(Arc<Segment>, IndexRow, Index)>,
         runs: Vec<TermRun>,
@@ -271,7 +274,7 @@ impl EntryIndex {
         map
     }
 
-    /// Whether the window `first..next` has no hole.
+    /// Returns whether every entry in `first..next` has a location.
     pub(crate) fn covers(&self, first: Index, next: Index) -> bool {
         let mut at = first;
         while at < next && !self.in_active(at) {
@@ -284,10 +287,10 @@ impl EntryIndex {
         true
     }
 
-    /// The stretch that holds `index`, which lies in the window `..next`.
+    /// Returns the file range that contains `index`, which must be live. `next` is the log's end.
     ///
     /// # Errors
-    /// `Io`, `Corrupt` where the rows of its segment are to be loaded.
+    /// `Io` or `Corrupt` if the rows of the segment cannot be loaded.
     pub(crate) fn find(&self, index: Index, next: Index) -> Result<Option<RowLocation<'_>>> {
         if let Some((segment, moved)) = self.rewritten.at(index) {
             let row = IndexRow::truncated(moved.first.index, moved.offset);
@@ -309,7 +312,7 @@ impl EntryIndex {
             if let Some((row, after)) = &mut found
                 && after.map_or(span.rows.info.next, |after| after.first) > span.hi
             {
-                // A truncation in a newer segment cut it.
+                // A newer segment truncated part of this row.
                 row.bytes = CUT;
             }
             (&span.segment, true, span.hi, found)
@@ -326,9 +329,10 @@ impl EntryIndex {
         }))
     }
 
-    /// The sealed segment that holds `index`, which lies in the window, if it is one.
+    /// Returns the segment of the live entry `index`, if that segment is sealed and the entry was
+    /// not rewritten.
     pub(crate) fn sealed_at(&self, index: Index) -> Option<&Arc<Segment>> {
-        // A segment may hold an index as carried and, behind a truncation, as appended: two places.
+        // One segment can contain an index twice: rewritten, and appended after a truncation.
         if self.in_active(index) || self.rewritten.at(index).is_some() {
             return None;
         }
@@ -345,30 +349,30 @@ impl EntryIndex {
         self.sealed.get(at).filter(|span| index < span.hi)
     }
 
-    /// The first index from `index` on whose bytes were refilled; `Index::MAX` where there is none.
+    /// Returns the first refilled index at or after `index`, or `Index::MAX` if there is none.
     pub(crate) fn next_refill(&self, index: Index) -> Index {
         self.refills.range(index..).next().map_or(Index::MAX, |(&index, _)| index)
     }
 
-    /// Where the bytes of a refilled entry lie.
+    /// Returns the segment and batch offset of a refilled entry.
     pub(crate) fn refill_location(&self, index: Index) -> Option<(&Arc<Segment>, u32)> {
         self.refills.get(&index).map(|(segment, offset)| (segment, *offset))
     }
 
-    /// The entries of the window `first..` that a sealed segment holds: the first, and one past the last.
+    /// Returns the half-open range of indexes from `first` on that a sealed segment contains.
     pub(crate) fn span(&self, segment: SegmentId, first: Index) -> Option<(Index, Index)> {
         let span = self.sealed.iter().find(|span| span.segment.id() == segment)?;
         Some((span.rows.info.first.max(first), span.hi))
     }
 
-    /// Term and tag of `index`, which lies in the window.
+    /// Returns the ID of the live entry `index`, if it is known.
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         let at = self.runs.partition_point(|run| run.first <= index).checked_sub(1)?;
         let run = self.runs.get(at).filter(|run| run.is_known())?;
         Some(EntryId { index, term: run.term, tag: run.tag })
     }
 
-    /// The active segment and its summary so far, for its `.idx` file.
+    /// Returns the current index of the active segment, for its `.idx` file.
     pub(crate) fn active_index(&self, next: Index) -> SegmentIndex {
         let rows = self.active_rows.with(<[IndexRow]>::to_vec);
         let lo = rows.first().map_or(next, |row| row.first);
@@ -396,7 +400,7 @@ impl EntryIndex {
         Arc::ptr_eq(&self.active, segment)
     }
 
-    /// Seals the active segment and goes on in `successor`.
+    /// Seals the active segment and makes `successor` active.
     pub(crate) fn rotate(&mut self, next: Index, successor: Arc<Segment>) {
         let segment = std::mem::replace(&mut self.active, successor);
         let rows = std::mem::take(&mut self.active_rows).with(<[IndexRow]>::to_vec);
@@ -408,11 +412,12 @@ impl EntryIndex {
         (self.own, self.stale) = (None, None);
     }
 
-    /// Entries were appended in the batch at `offset` of the active segment.
+    /// Records that the batch at `offset` of the active segment appended `entries`.
     pub(crate) fn append(&mut self, entries: &AppendedRun, offset: u64) {
         let AppendedRun { first, bytes, .. } = *entries;
-        let offset = u32::try_from(offset).expect("a segment is at most 1 GiB and a window long");
-        // A batch that dropped a part of what it brought itself stays in the row it stands in.
+        let offset =
+            u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation");
+        // A batch that truncated some of its own entries stays in its current row.
         let goes_on = self.own.is_some_and(|(at, first)| at == offset && first.is_some());
         if !goes_on {
             self.own = Some((offset, Some(first.index)));
@@ -425,7 +430,7 @@ impl EntryIndex {
             })
         });
         if begun {
-            // A batch that dropped entries it brought itself leaves the row due: the next begins one.
+            // If this batch dropped its own entries, the next batch must start a row too.
             self.row_due = self.stale == Some(offset);
         }
         let run = TermRun { first: first.index, term: first.term, tag: first.tag };
@@ -434,7 +439,7 @@ impl EntryIndex {
         }
     }
 
-    /// Everything from `from` on is gone.
+    /// Removes all entries from `from` on.
     pub(crate) fn truncate(&mut self, from: Index) {
         self.active_cut = Some(self.active_cut.map_or(from, |cut| cut.min(from)));
         self.row_due = true;
@@ -467,7 +472,7 @@ impl EntryIndex {
         self.sealed.first().is_some_and(|span| span.hi <= first)
     }
 
-    /// Everything before `first` is gone.
+    /// Removes all entries before `first`.
     pub(crate) fn trim(&mut self, first: Index) {
         if self.releases_segment(first) {
             Arc::make_mut(&mut self.sealed).retain(|span| span.hi > first);
@@ -484,7 +489,7 @@ impl EntryIndex {
         self.release_rewritten(first);
     }
 
-    /// Everything in the window is gone, since it now begins beyond the end; no truncation.
+    /// Removes all entries, for a trim at or past the end. This is not recorded as a truncation.
     pub(crate) fn trim_all(&mut self, first: Index) {
         self.trim(first);
         self.runs = Arc::default();
@@ -494,14 +499,15 @@ impl EntryIndex {
         }
     }
 
-    /// The bytes of entry `index` now also lie in the batch at `offset` of the active segment.
+    /// Records that the batch at `offset` of the active segment refilled the entry `index`.
     pub(crate) fn refill(&mut self, index: Index, offset: u64) {
-        let offset = u32::try_from(offset).expect("a segment is at most 1 GiB and a window long");
+        let offset =
+            u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation");
         let place = (Arc::clone(&self.active), offset);
         Arc::make_mut(&mut self.refills).insert(index, place);
     }
 
-    /// The rows of the window `first..next`, oldest first, each with the stretch it begins.
+    /// Returns the file ranges of the entries `first..next`, in index order.
     ///
     /// # Errors
     /// As [`Self::find`].

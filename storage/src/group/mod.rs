@@ -1,6 +1,7 @@
-//! What the batches mean to one Raft group: which of them fit, what they change, which holds an entry.
+//! The logical state of a Raft group: validates batches, applies them and indexes their entries.
 //!
-//! `stream` stands beside it: it knows the bytes, their order and the syncs. Neither names the other.
+//! The physical side (bytes, write order and syncs) is in `stream`. Neither module depends on the
+//! other.
 
 pub(crate) mod index;
 pub(crate) mod retention;
@@ -33,38 +34,38 @@ use crate::{
     segment::Segment,
 };
 
-/// One version of a group's log, as its readers see it. It never changes.
+/// An immutable snapshot of a group's log, as readers see it.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub(crate) state: LogState,
     pub(crate) index: EntryIndex,
-    /// Sequence of the group's last batch: no two states of the group have the same.
+    /// Sequence number of the group's last batch. It differs for every logical state of the group.
     pub(crate) seq: u64,
 }
 
-/// A group that lives in a directory, and its log now.
+/// An existing group and the current version of its log.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupEntry {
     pub(crate) number: GroupNumber,
-    /// By which programs know it; 0 for group 0.
+    /// The application's ID for the group. 0 for group 0.
     pub(crate) key: u64,
-    /// Why nobody gets it, if it is corrupt.
+    /// Set if the group is corrupt and cannot be opened.
     pub(crate) corruption: Option<GroupCorruption>,
     pub(crate) version: Arc<Version>,
 }
 
-/// All groups that live in a directory.
+/// All groups in a directory.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupList {
-    /// In the order of their numbers, group 0 first.
+    /// Sorted by group number, starting with group 0.
     pub(crate) groups: Vec<GroupEntry>,
-    /// The number that the next group gets. None where there is a single log, and batches do not say whose
-    /// they are.
+    /// The number to assign to the next group. `None` in a single-log store, whose batches have no
+    /// group numbers.
     pub(crate) next: Option<GroupNumber>,
 }
 
 impl GroupList {
-    /// A single log.
+    /// Creates the list for a single-log store.
     pub(crate) fn single(version: Arc<Version>) -> Self {
         Self {
             groups: vec![GroupEntry { number: 0, key: 0, corruption: None, version }],
@@ -73,8 +74,8 @@ impl GroupList {
     }
 }
 
-/// What a write needs space for, which decides how much of the ballast it may use on a full disk.
-/// A batch has the greatest need of its parts.
+/// The purpose of a write, which decides how much of the ballast it may use on a full disk. A batch
+/// has the highest class of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SpaceClass {
     /// Hard state, metadata, a new group or an open.
@@ -89,26 +90,26 @@ pub(crate) enum SpaceClass {
     Entries,
 }
 
-/// A batch that fits, not written yet. Nothing in it depends on its place.
+/// A validated and encoded batch that has not been written. It does not depend on its file offset.
 pub(crate) struct PlannedBatch {
     pub(crate) bytes: EncodedBatch,
     /// The marker that follows the batch, if it changes hard state. Empty until the writer fills it.
     pub(crate) marker: Option<Vec<u8>>,
     pub(crate) space_class: SpaceClass,
     pub(crate) effect: Effect,
-    /// What it does to other groups.
+    /// The effects on further groups, if the batch writes to several.
     pub(crate) others: Vec<Effect>,
     /// Bytes by which State and its marker grow or shrink. The writer computes this.
     pub(crate) growth: i64,
 }
 
-/// What a batch does to a group once it is written.
+/// The change that a batch makes to one group once it is written.
 pub(crate) struct Effect {
-    /// Sequence of the version that it was planned for. It fits no later one.
+    /// Sequence number of the version that the batch was planned against. It is valid for no other.
     pub(crate) before: u64,
     changes: Changes,
     pub(crate) after: LogState,
-    /// It changes a promise.
+    /// Whether the batch changes the term, the vote or a `Class::Promise` slot.
     pub(crate) changes_hard_state: bool,
 }
 
@@ -140,16 +141,16 @@ impl PlannedBatch {
         Err(Error::Invalid(Misfit::IndexSpace))
     }
 
-    /// What it does to each group.
+    /// Returns the effect on each group.
     pub(crate) fn effects(&self) -> impl Iterator<Item = &Effect> {
         std::iter::once(&self.effect).chain(&self.others)
     }
 }
 
-/// What the ops of several groups come to as one batch. `before` are their logs now.
+/// Plans one batch for the operations of several groups. `before` holds their current versions.
 ///
 /// # Errors
-/// As [`Version::plan`]: one that does not fit refuses all.
+/// As [`Version::plan`]. One invalid operation rejects the whole batch.
 pub(crate) fn plan_groups(
     parts: &[GroupOps<'_>],
     before: &[Arc<Version>],
@@ -171,7 +172,7 @@ pub(crate) fn plan_groups(
     let bytes = encode_groups(&parts, max)?;
     let vow = is_told.then(Vec::new);
     let mut effects = effects.into_iter();
-    let effect = effects.next().expect("a batch is of one group at least");
+    let effect = effects.next().expect("a batch writes to at least one group");
     Ok(PlannedBatch {
         bytes,
         marker: vow,
@@ -182,7 +183,7 @@ pub(crate) fn plan_groups(
     })
 }
 
-/// The same of one group, as nearly all batches are.
+/// Like [`plan_groups`], for the common case of a batch that writes to one group.
 ///
 /// # Errors
 /// As [`plan_groups`].
@@ -201,13 +202,13 @@ pub(crate) fn plan_single(part: GroupOps<'_>, before: &Version, max: u64) -> Res
     })
 }
 
-/// What a batch that was written did to a group.
+/// A change to one group, decoded from a written batch.
 pub(crate) enum ReplayedChange {
     Change(Changes),
     Rewrite(AppendedRun),
 }
 
-/// Tells what a batch that was written did, of each group that it names. `many` says whether it names any.
+/// Calls `visit` with each change in a written batch. `is_multi_group` selects the batch format.
 pub(crate) fn for_each_change(
     bytes: &[u8],
     many: bool,
@@ -234,15 +235,16 @@ pub(crate) fn for_each_change(
 }
 
 impl Version {
-    /// The log of a new group that begins at `first`, while `active` is written.
+    /// Creates the empty log of a new group, starting at index `first`.
     pub(crate) fn empty(first: Index, active: Arc<Segment>) -> Self {
         Self { state: LogState::new(first), index: EntryIndex::new(active), seq: 0 }
     }
 
-    /// What a caller's ops come to.
+    /// Validates and encodes the operations of a single log.
     ///
     /// # Errors
-    /// `Invalid`, `HardState` where they do not fit; `TooLarge` beyond `max` bytes.
+    /// `Invalid` or `HardState` if an operation is not allowed in this version. `TooLarge` if the
+    /// batch exceeds `max` bytes.
     pub(crate) fn plan(&self, ops: &[Op<'_>], max: u64) -> Result<PlannedBatch> {
         let ops = &*resolve_trims(ops, self)?;
         let (effect, need) = self.foresee(ops)?;
@@ -258,8 +260,8 @@ impl Version {
         })
     }
 
-    /// What ops do, whose trims say where they lead.
-    // Each append comes here, and many groups at once rarely.
+    /// Computes the effect of operations that have been through `resolve_trims`.
+    // Inlined because every append calls this. The multi-group caller is rare.
     #[inline(always)]
     fn foresee(&self, ops: &[Op<'_>]) -> Result<(Effect, SpaceClass)> {
         let state = &self.state;
@@ -288,8 +290,8 @@ impl Version {
         }
     }
 
-    /// The version after a batch that was planned for this one, and written at `offset` of the active
-    /// segment.
+    /// Returns the version after a batch that was planned against this one and written at `offset`
+    /// of the active segment.
     #[inline(always)]
     pub(crate) fn after(&self, effect: Effect, seq: u64, offset: u64) -> Self {
         let mut map = self.index.clone();
@@ -297,18 +299,18 @@ impl Version {
         Self { state: effect.after, index: map, seq }
     }
 
-    /// The content of a marker.
+    /// Encodes the hard state as the body of a marker.
     pub(crate) fn hard_state_ops(&self) -> Result<Vec<u8>> {
         encode(&hard_state_ops(&self.state), u64::MAX)
     }
 
-    /// What the index file of the active segment says, should it end here.
+    /// Returns the index of the active segment, as if it were sealed now.
     pub(crate) fn active_index(&self) -> SegmentIndex {
         self.index.active_index(self.state.next)
     }
 
-    /// What the index file of a segment says that has a successor now. The group may have written last
-    /// before it.
+    /// Returns the group's index for a segment that has just been sealed. It is empty if the group
+    /// last wrote to an earlier segment.
     pub(crate) fn sealed_index(&self, segment: &Arc<Segment>) -> SegmentIndex {
         if self.is_active(segment) {
             return self.active_index();
@@ -316,13 +318,13 @@ impl Version {
         SegmentIndex { next: self.state.next, ..SegmentIndex::default() }
     }
 
-    /// Whether the next entries of the group stand in `segment`, as far as this version knows.
+    /// Returns whether `segment` is the active segment of this version.
     #[inline(always)]
     pub(crate) fn is_active(&self, segment: &Arc<Segment>) -> bool {
         self.index.is_active(segment)
     }
 
-    /// The same log with `next` for its active segment.
+    /// Returns the same log with `next` as its active segment.
     pub(crate) fn in_successor(&self, next: &Arc<Segment>) -> Self {
         let mut after = self.clone();
         after.index.rotate(self.state.next, Arc::clone(next));
@@ -333,7 +335,7 @@ impl Version {
         after
     }
 
-    /// The version after a batch that was written again at `offset` of the active segment.
+    /// Returns the version after a batch that was copied to `offset` of the active segment.
     pub(crate) fn after_copy(&self, did: &ReplayedChange, seq: u64, offset: u64) -> Self {
         let mut after = self.clone();
         match did {
@@ -345,18 +347,19 @@ impl Version {
         after
     }
 
-    /// Entries of the window now stand in the batch at `offset` of the active segment. The group did not write.
+    /// Records that the batch at `offset` of the active segment rewrote live entries. This is not a
+    /// write by the group, so `seq` is unchanged.
     pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, offset: u64) {
         self.index.record_rewrite(self.state.first, run, offset);
     }
 
-    /// Adds what a batch changes that stands at `offset` of the active segment.
+    /// Applies the changes of the batch at `offset` of the active segment.
     ///
     /// # Errors
-    /// Where it does not fit; no entry was added then.
+    /// If a change is invalid for this version. The version is then unchanged.
     pub(crate) fn add(&mut self, changes: &[Change], seq: u64, offset: u64) -> Result<()> {
         if let [appended @ Change::Entries(run)] = changes {
-            // As below, for the one kind of which recovery meets some hundred thousand.
+            // Fast path for plain appends, of which recovery replays hundreds of thousands.
             can_follow(&self.state, run)?;
             self.index.append(run, offset);
             self.state.apply(appended, None);

@@ -110,8 +110,9 @@ fn oldest(chain: &[Arc<Segment>], first: Index) -> SegmentId {
     needed.map_or(0, |segment| segment.id())
 }
 
-/// Whether entries of a window from `first` on may lie before a segment. Its State says that they end
-/// before `older`, and `cut` is the lowest index from which it drops them.
+/// Returns whether a log that starts at `first` may have live entries before a segment. According
+/// to the segment's State, older segments end before the index `older`. `cut` is the lowest index
+/// that the segment truncates from.
 pub(crate) fn needs_older(older: Index, first: Index, cut: Option<Index>) -> bool {
     older > first && cut.is_none_or(|cut| cut > first)
 }
@@ -125,7 +126,7 @@ mod tests {
         segment::header::SegmentHeader,
     };
 
-    /// Segments that begin with entries up to these; 0 for an empty window.
+    /// Builds segments whose predecessors end before the given indexes. 0 means an empty log.
     fn chain(begins: &[Index]) -> Vec<Arc<Segment>> {
         let fs = SimFs::new(1);
         let segment = |(id, &next): (u64, &Index)| {

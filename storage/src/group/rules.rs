@@ -1,8 +1,9 @@
-//! Which batches fit a log, and what they make of it.
+//! Validates the changes in a batch and applies them to a log.
 //!
-//! [`plan`] says what the state will be, or why the batch does not fit, before a byte is written;
-//! [`index_changes`] then records where its entries lie. Recovery runs the very same two, so the live log
-//! and a recovered one cannot disagree about what a batch means. Pure but for the map it fills.
+//! Before anything is written, [`plan`] computes the new state or rejects the batch.
+//! [`index_changes`] then records the locations of its entries. Recovery calls the same two
+//! functions, so a running log and a recovered one cannot interpret a batch differently. This
+//! module does no I/O.
 
 use std::borrow::Cow;
 
@@ -17,12 +18,12 @@ use crate::{
     group::{Version, index::EntryIndex},
 };
 
-/// What `changes` make of the state `before`.
+/// Returns the state that results from applying `changes` to `before`.
 ///
-/// `strict` adds the rules that only a caller can break (they hold for every batch on disk).
+/// `strict` adds the checks of caller input, which every batch on disk has already passed.
 ///
 /// # Errors
-/// The first change that does not fit.
+/// The error for the first invalid change.
 pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result<LogState> {
     let Version { state, index: map, .. } = before;
     let mut planner = Planner { state: state.clone(), strict, brought: Vec::new(), map };
@@ -35,7 +36,7 @@ pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result
 struct Planner<'a> {
     state: LogState,
     strict: bool,
-    /// Runs of entries that this batch brought, which `map` does not know yet.
+    /// Runs appended by this batch, which `entry_index` does not contain yet.
     brought: Vec<AppendedRun>,
     map: &'a EntryIndex,
 }
@@ -75,7 +76,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The id of the last entry that stays.
+    /// Validates a truncation and returns the ID of the last remaining entry.
     fn truncate(&mut self, from: Index) -> Result<Option<EntryId>> {
         let LogState { first, next, .. } = self.state;
         if !(first..=next).contains(&from) {
@@ -92,7 +93,7 @@ impl Planner<'_> {
         Ok(if from > first { self.id(from - 1) } else { None })
     }
 
-    /// The id of the entry before the new window.
+    /// Validates a trim and returns the ID of the entry before the new first index.
     fn trim(&self, to: Index, prev: Option<EntryId>) -> Result<Option<EntryId>> {
         let LogState { first, next, .. } = self.state;
         if to < first {
@@ -132,7 +133,7 @@ impl Planner<'_> {
 
     fn refill(&self, id: &EntryId) -> Result<()> {
         let inside = (self.state.first..self.state.next).contains(&id.index);
-        // Where a sealed segment is scanned alone, the entries of older ones are not known.
+        // When a sealed segment is scanned in isolation, the IDs in older segments are unknown.
         let fits = self.id(id.index).map_or(!self.strict, |found| found == *id);
         if inside && fits {
             return Ok(());
@@ -141,7 +142,7 @@ impl Planner<'_> {
     }
 }
 
-/// Whether the entries of `run` may stand behind those of `state`.
+/// Checks that `run` starts at the end of the log and does not exceed the maximum index.
 pub(super) fn can_follow(state: &LogState, run: &AppendedRun) -> Result<()> {
     let (found, expected) = (run.first.index, state.next);
     if found != expected {
@@ -157,8 +158,8 @@ fn misfit<T>(misfit: Misfit) -> Result<T> {
     Err(Error::Invalid(misfit))
 }
 
-/// The ops with the ids that trims carry to disk, where the caller left them out.
-// As for `Version::foresee`.
+/// Fills in the ID of the preceding entry for each trim, because it is stored with the trim.
+// Inlined for the same reason as `Version::compute_effect`.
 #[inline(always)]
 pub(super) fn resolve_trims<'a, 'b>(
     ops: &'b [Op<'a>],
@@ -174,8 +175,8 @@ pub(super) fn resolve_trims<'a, 'b>(
     Ok(resolved)
 }
 
-/// Records where the entries of a batch lie that stands at `offset` of the active segment.
-/// `before` is the state before the batch; [`plan`] has accepted the changes.
+/// Updates the index for the batch at `offset` of the active segment. `before` is the state before
+/// the batch, and [`plan`] must have accepted the changes.
 pub(super) fn index_changes(
     map: &mut EntryIndex,
     before: &LogState,

@@ -1,11 +1,10 @@
-//! The batches of a segment in their order, without their payloads, in as little memory as can be.
+//! A compact, ordered list of the batches in a segment, without their payloads.
 //!
-//! A segment of small batches holds some hundred thousand, and nearly all of them are one run of
-//! entries that goes on where the batch before ended: 16 bytes say that. Whatever is not so is kept in
-//! full beside them.
+//! A segment can contain hundreds of thousands of small batches. Nearly all of them append one run
+//! of entries directly after the previous batch, and those are packed into 16 bytes each. Other
+//! batches are stored in full in a second vector.
 //!
-//! Above: `outline`, which fills it; `open`, `chain`, which go through it once, in order.
-//! Below: memory.
+//! `outline` builds the list, and `open` and `chain` iterate over it.
 
 use std::borrow::Cow;
 
@@ -24,18 +23,18 @@ pub(crate) struct BatchRecord {
     pub(crate) end: u64,
     pub(crate) seq: u64,
     pub(crate) marker: bool,
-    /// None for State and markers, which change nothing but promises.
+    /// `None` for State, markers and gaps, which have no changes to replay.
     pub(crate) changes: Option<GroupChanges>,
 }
 
-/// Where one of them stands.
+/// The position of a batch or marker in its segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchPosition {
     pub(crate) offset: u64,
     pub(crate) end: u64,
     pub(crate) seq: u64,
     pub(crate) marker: bool,
-    /// It is neither State nor a marker.
+    /// False for State, markers and gaps.
     pub(crate) is_batch: bool,
 }
 
@@ -43,13 +42,13 @@ pub(crate) struct BatchPosition {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BatchList {
     rows: Vec<PackedBatch>,
-    /// Those that a row cannot say, in their order.
+    /// The records that cannot be packed, in order.
     others: Vec<BatchRecord>,
-    /// What the next one is expected to be.
+    /// The prediction for the next batch.
     expected: ExpectedBatch,
 }
 
-/// A batch of one run that is as expected; where `count` is 0, the next of the others.
+/// A plain append that matches the prediction. A `count` of 0 stands for the next of `others`.
 #[derive(Clone, Copy, Debug)]
 struct PackedBatch {
     offset: u32,
@@ -58,24 +57,24 @@ struct PackedBatch {
     bytes: u32,
 }
 
-/// What follows from the batches before, if the next one just goes on.
+/// Predicts the next batch, assuming that it is a plain append.
 #[derive(Clone, Copy, Debug, Default)]
 struct ExpectedBatch {
-    /// Sequence of the batch before.
+    /// Sequence number of the previous batch.
     seq: u64,
-    /// Id of the next entry, were it of the same term and tag.
+    /// ID of the next entry, if term and tag stay the same.
     next: EntryId,
 }
 
 impl BatchRecord {
-    /// What it changed in group 0.
+    /// Returns the changes to group 0.
     fn group0_changes(&self) -> &[Change] {
         self.changes.as_ref().map_or(&[], GroupChanges::group0_changes)
     }
 }
 
 impl ExpectedBatch {
-    /// Passes a batch that is as expected.
+    /// Advances past a packed batch.
     const fn go_on(&mut self, packed: PackedBatch) {
         self.seq = self.seq.wrapping_add(1);
         self.next.index = self.next.index.wrapping_add(packed.count as u64);
@@ -145,12 +144,12 @@ impl BatchList {
         self.rows.len()
     }
 
-    /// All changes of group 0 but runs of entries that just go on, in their order.
+    /// Returns the changes to group 0 in order, except for packed appends.
     pub(crate) fn group0_changes(&self) -> impl Iterator<Item = &Change> {
         self.others.iter().flat_map(BatchRecord::group0_changes)
     }
 
-    /// Which is the last that ends at or before `floor`; the first where none does.
+    /// Returns the position of the last record that ends at or before `floor`, or 0 if none does.
     pub(crate) fn last_before(&self, floor: u64) -> usize {
         let mut others = self.others.iter().rev();
         let mut ends = self.rows.iter().enumerate().rev().filter_map(|(at, row)| {
@@ -174,7 +173,7 @@ impl BatchList {
         })
     }
 
-    /// Where all of them stand, in order.
+    /// Returns the positions of all records, in order.
     pub(crate) fn positions(&self) -> impl Iterator<Item = BatchPosition> {
         let (mut expected, mut others) = (ExpectedBatch::default(), self.others.iter());
         self.rows.iter().filter_map(move |&row| {
@@ -246,7 +245,7 @@ mod tests {
             assert_eq!(is_batch, item.changes.is_some());
         }
         let packed = items.rows.iter().filter(|row| row.count > 0).count();
-        assert_eq!(packed, 5, "those that just go on, and no others");
+        assert_eq!(packed, 5, "only predicted appends are packed");
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! The chain of segments: from the newest backwards by what each header says of its predecessor.
+//! Walks the segment chain backwards, following the predecessor recorded in each segment header.
 //!
-//! The walk stops where nothing older can hold an entry of the window; with many groups, at the oldest segment
-//! that State or a marker names. A segment that the chain needs and that is missing is damage; one that the
-//! chain does not name is a leftover.
+//! In a single-log store, the walk stops once older segments cannot contain live entries. In a
+//! multi-group store, it stops at the oldest segment recorded in State or a marker. A missing
+//! segment that the chain needs is corruption. A segment outside the chain is an obsolete file.
 //!
-//! Above: `open`, `inspect`. Below: `outline`. Reads only.
+//! This module only reads.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,29 +55,30 @@ use crate::{
 pub(crate) struct ChainSegment {
     pub(crate) segment: Arc<Segment>,
     pub(crate) identity: SegmentIdentity,
-    /// What its index file should say, where it was scanned, since that was missing or bad.
+    /// The new contents of the index file, if that was missing or invalid and the segment was
+    /// scanned.
     pub(crate) scanned: Option<Vec<(GroupNumber, SegmentIndex)>>,
     pub(crate) bad: Vec<BadBatch>,
     pub(crate) missing_markers: Vec<MissingMarkers>,
-    /// Groups that lost something there.
+    /// Groups that lost data in this segment.
     pub(crate) corrupt_groups: CorruptGroups,
 }
 
 /// The sealed segments that the logs need, newest first.
 pub(crate) struct Chain {
     pub(crate) links: Vec<ChainSegment>,
-    /// Where there are many groups: segments that are missing or cannot be read at all.
+    /// Segments that are missing or entirely unreadable. Always empty in a single-log store.
     pub(crate) breaks: Vec<ChainBreak>,
 }
 
-/// A segment that is missing in a chain.
+/// A missing or unreadable segment in the chain.
 pub(crate) struct ChainBreak {
     pub(crate) corruption: GroupCorruption,
-    /// Groups that wrote there; None where nothing tells.
+    /// The groups that wrote to the segment, or `None` if they cannot be determined.
     pub(crate) affected_groups: Option<BTreeSet<GroupNumber>>,
 }
 
-/// What the active segment says of the window: its first index now, and the lowest cut it makes.
+/// Returns the log's first index and the lowest truncation point, according to the newest segment.
 fn window_of(outline: &SegmentOutline) -> (Index, Option<Index>) {
     let (mut first, mut cut) = (outline.group0.state.first, None);
     for change in outline.batches.group0_changes() {
@@ -91,11 +92,11 @@ fn window_of(outline: &SegmentOutline) -> (Index, Option<Index>) {
     (first, cut)
 }
 
-/// Goes back along the chain, and makes the maps of what it brought to each group. `segments` are the numbers of
-/// those that are there.
+/// Walks the chain backwards from `newest` and adds each segment to the index builders of the
+/// groups. `segments` lists the segment files in the directory.
 ///
 /// # Errors
-/// `Corrupt` where one is missing, foreign or damaged, unless there are many groups; `Io`.
+/// `Corrupt` if a segment of a single log is missing, corrupt or belongs to another log. `Io`.
 pub(crate) fn follow_chain(
     fs: &Arc<dyn Fs>,
     segments: &BTreeMap<SegmentId, u64>,
@@ -126,7 +127,7 @@ pub(crate) fn follow_chain(
             }
             link => {
                 let (link, brought) = link?;
-                cut = brought.first().and_then(|(_, (own, _))| own.lowest_truncation);
+                cut = brought.first().and_then(|(_, (group0, _))| group0.lowest_truncation);
                 let segment = &link.segment;
                 (id, next, older) = (segment.id(), segment.header.predecessor, segment.older_end);
                 maps.add(segment, brought);
@@ -137,7 +138,7 @@ pub(crate) fn follow_chain(
     Ok((Chain { links, breaks }, maps))
 }
 
-/// Whether damage leaves nothing of a file to go on with.
+/// Returns whether this kind of corruption makes the entire file unusable.
 const fn is_whole_file(reason: Reason) -> bool {
     matches!(
         reason,
@@ -145,7 +146,7 @@ const fn is_whole_file(reason: Reason) -> bool {
     )
 }
 
-/// The newest segment before a missing one, if an index file says where it ends.
+/// Returns the newest segment before `missing` whose sealed length is known from its index file.
 fn vouched(
     fs: &dyn Fs,
     segments: &BTreeMap<SegmentId, u64>,
@@ -156,30 +157,31 @@ fn vouched(
         let identity = identity.or_else(|| read_index(fs, id).map(|(identity, _)| identity));
         let SegmentIdentity { salt, end, last_seq, .. } = identity?;
         let header = SegmentFile::open_any(fs, id).ok()?.header;
-        // The index file of a segment with bad payloads does not say where that ends.
+        // The index file of a segment with corrupt payloads records no last sequence number.
         let is_its = (header.log_id, header.salt) == (log_id, salt) && last_seq > 0;
         is_its.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
     };
     segments.range(..missing).rev().find_map(|(&id, _)| sealed(id))
 }
 
-/// When each group wrote last as of the beginning of a segment. None where a part of its State is bad.
+/// Returns each group's last write sequence number as of the start of a segment, or `None` if any
+/// part of the segment's State is corrupt.
 fn stated(fs: &dyn Fs, id: SegmentId) -> Option<Vec<(GroupNumber, u64)>> {
     let (mut rows, mut is_whole) = (Vec::new(), false);
     let read = SegmentFile::open_any(fs, id).ok()?.walk(None, false, |met| {
-        let WalkEvent::State(_, stated) = met else { return ControlFlow::Break(()) };
-        rows.extend(stated.rows.iter().map(|row| (row.number, row.last_write_seq)));
-        is_whole = stated.shared.is_some();
+        let WalkEvent::State(_, state) = met else { return ControlFlow::Break(()) };
+        rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));
+        is_whole = state.shared.is_some();
         if is_whole { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     read.ok().filter(|_| is_whole).map(|_| rows)
 }
 
-/// What reading a sealed segment has to know of the one behind it, and of the log.
+/// The context needed to read a sealed segment: its successor and the log.
 struct SuccessorInfo<'a> {
     id: SegmentId,
     log_id: LogId,
-    /// Groups that are corrupt today.
+    /// Groups that the newest segment shows to be corrupt.
     stopped: &'a CorruptGroups,
 }
 
@@ -199,7 +201,7 @@ fn link(
     if header.log_id != successor.log_id {
         return Err(missing(Reason::ForeignLog));
     }
-    // What a shorter file has of many groups is read.
+    // In a multi-group store, a truncated file is read as far as it goes.
     if header.salt != predecessor.salt || (!header.groups && found.len < predecessor.sealed_len) {
         return Err(missing(Reason::MissingSegment));
     }
@@ -214,7 +216,7 @@ fn link(
         successor: successor.id,
         stopped: stopped.map(|(&number, &harm)| (number, harm)).collect(),
     });
-    let indexed = if header.groups { sealed.front() } else { sealed.index(buf)? };
+    let indexed = if header.groups { sealed.group_indexes() } else { sealed.index(buf)? };
     let is_scanned = indexed.is_none();
     let SealedContents { end, logs, bad, missing_markers, corrupt_groups: harms } =
         indexed.map_or_else(|| sealed.scanned(), Ok)?;
@@ -230,22 +232,22 @@ fn link(
     ))
 }
 
-/// A sealed segment whose header fits what its successor says.
+/// A sealed segment whose header matches the record in its successor.
 struct SealedSegment {
     fs: Arc<dyn Fs>,
     found: SegmentFile,
     predecessor: Predecessor,
     identity: SegmentIdentity,
     successor: SegmentId,
-    /// Groups that are corrupt since this segment.
+    /// Groups whose corruption originates in this segment.
     stopped: CorruptGroups,
 }
 
-/// What a sealed segment says.
+/// The result of reading a sealed segment or its index file.
 struct SealedContents {
-    /// One past the last entry of group 0 that stands in older segments.
+    /// One past the last entry of group 0 in older segments.
     end: Index,
-    /// What it brought to each group, that of group 0 first.
+    /// The segment's index for each group, starting with group 0.
     logs: Vec<(GroupNumber, IndexWithRows)>,
     bad: Vec<BadBatch>,
     missing_markers: Vec<MissingMarkers>,
@@ -259,14 +261,14 @@ impl LoadRows for SealedSegment {
 }
 
 impl SealedSegment {
-    /// What its index file says, if that is of this state of the segment.
+    /// Reads the single-log index file. Returns `None` if it is unusable or the segment ends early.
     fn index(self: &Arc<Self>, buf: &mut Vec<u8>) -> Result<Option<SealedContents>> {
         let found = read_index_into(&*self.fs, self.identity.id, buf);
         let fits = |index: &VerifiedIndexFile<'_>| {
             index.identity == self.identity && self.is_whole(index.last_offset())
         };
         let Some(checked) = found.filter(fits) else { return Ok(None) };
-        // Payloads are nearly all that stands in a segment of one log.
+        // A single log's segment consists almost entirely of payloads, so use its length.
         let rows = checked.entries().map(|entries| RowsInfo::of_log(entries, self.identity.end));
         let end = self.found.state(Some(self.identity.end))?.end();
         Ok(Some(SealedContents {
@@ -278,8 +280,8 @@ impl SealedSegment {
         }))
     }
 
-    /// The same of a segment in which many groups wrote.
-    fn front(self: &Arc<Self>) -> Option<SealedContents> {
+    /// Like [`Self::index`], for a multi-group segment.
+    fn group_indexes(self: &Arc<Self>) -> Option<SealedContents> {
         let front = read_prefix(&*self.fs, self.identity.id)?;
         let last = Some(front.last).filter(|&last| last > 0);
         if front.identity != self.identity || !self.is_whole(last) {
@@ -289,8 +291,8 @@ impl SealedSegment {
             let has_rows = rows.first < rows.next;
             (number, (summary, has_rows.then(|| self.stored(number, rows))))
         };
-        let is_ours = front.groups.first().is_some_and(|own| own.number == 0);
-        // Where there are many groups, nobody asks for the end.
+        let is_ours = front.groups.first().is_some_and(|group| group.number == 0);
+        // `end` is unused in a multi-group store.
         let (end, logs) = (0, front.groups.into_iter().map(rowed).collect());
         let (bad, missing_markers, harms) = (Vec::new(), Vec::new(), CorruptGroups::new());
         is_ours.then_some(SealedContents { end, logs, bad, missing_markers, corrupt_groups: harms })
@@ -300,11 +302,11 @@ impl SealedSegment {
         Arc::new(LazyRows::new(number, rows, Arc::clone(self) as Arc<dyn LoadRows>))
     }
 
-    /// What all of its batches say.
+    /// Builds the contents by scanning all batches.
     fn scanned(&self) -> Result<SealedContents> {
         let (outline, living) = self.scan()?;
-        let own = std::iter::once((0, living.group0.active_index()));
-        let all = own.chain(living.segment_indexes());
+        let group0 = std::iter::once((0, living.group0.active_index()));
+        let all = group0.chain(living.segment_indexes());
         Ok(SealedContents {
             end: outline.group0.state.end(),
             logs: all.map(|(number, summary)| (number, (summary, None))).collect(),
@@ -318,14 +320,15 @@ impl SealedSegment {
         })
     }
 
-    /// Whether the batches go on up to its end. One that ends early is scanned, which says what is missing.
+    /// Returns whether the batches reach the sealed length. If not, the caller scans the segment to
+    /// find out what is missing.
     fn is_whole(&self, last: Option<u64>) -> bool {
-        // What cannot be read now is an error for whoever reads it.
+        // Ignore I/O errors here. A later read of the same bytes reports them.
         !ends_early(&self.found, last.unwrap_or(BATCHES_OFFSET), &self.predecessor).unwrap_or(false)
     }
 
-    /// The rows of a single log, as an open would have got them: from the index file, or, where that is gone
-    /// or has rotted since, from the segment.
+    /// Loads the rows of a single log from the index file, or from the segment if the index file
+    /// has been deleted or corrupted since the open.
     fn rows(&self) -> Result<Vec<IndexRow>> {
         let mut buf = Vec::new();
         let indexed = read_index_into(&*self.fs, self.identity.id, &mut buf);
@@ -338,7 +341,7 @@ impl SealedSegment {
         }
     }
 
-    /// The same of one group of many.
+    /// Like [`Self::rows`], for one group of a multi-group store.
     fn rows_of(&self, number: GroupNumber, rows: &RowsInfo) -> Result<Vec<IndexRow>> {
         if let Some(rows) = read_rows(&*self.fs, self.identity.id, rows) {
             return Ok(rows);
@@ -347,19 +350,19 @@ impl SealedSegment {
         Ok(living.get(number).map(|log| log.active_index().rows).unwrap_or_default())
     }
 
-    /// Scans the segment to its P, since it has no index: the logs with what stands there alone.
+    /// Scans the segment up to its sealed length and replays it in isolation from older segments.
     fn scan(&self) -> Result<(SegmentOutline, ReplayState)> {
         let Self { found, predecessor, .. } = self;
         let SegmentFile { file, path, header, .. } = found;
         let mut outline = read_segment(found, Some(predecessor.sealed_len))?;
         let is_short = outline.ending.seq != predecessor.last_seq;
         if is_short && !header.groups {
-            let stated = Evidence::SealedEnd(predecessor.sealed_len);
+            let evidence = Evidence::SealedEnd(predecessor.sealed_len);
             return Err(Error::corrupt(
                 path,
                 outline.ending.valid_end,
                 Reason::MissingBatch,
-                stated,
+                evidence,
             ));
         }
         if is_short || outline.lost.is_any() {
@@ -374,7 +377,8 @@ impl SealedSegment {
         Ok((outline, living))
     }
 
-    /// Finds out whom the gaps of the segment hit: its successor says when each group had written last.
+    /// Marks the groups that lost batches in this segment's gaps, using the last write sequence
+    /// numbers in the successor's State.
     fn stop(&self, outline: &mut SegmentOutline, is_short: bool) {
         let (segment, end) = (self.identity.id, self.predecessor.sealed_len);
         if is_short {

@@ -1,8 +1,9 @@
-//! The one step of an open that changes anything: the next segment gets its name.
+//! The second phase of recovery, and the only one that modifies the directory.
 //!
-//! Above: `open`, which has read everything. Below: `write::successor`.
-//! Before the rename: nothing but unfinished files is removed, and, where the disk is full, files that
-//! a durable name proves to be leftovers, and index files, which are made again.
+//! After `open` has read everything, this module creates the successor segment through
+//! `write::successor`. Renaming it into place is the commit point. Before that, the only files
+//! deleted are temporary files and, on a full disk, index files (which can be rebuilt) and segments
+//! that a durable successor has replaced.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -26,8 +27,8 @@ use crate::{
     write::{Wal, quarantine, registry::RegisteredGroup},
 };
 
-/// Removes what unfinished work left in `tmp/`, by unlink only, but for what `keep` claims by name and
-/// length.
+/// Unlinks the files in `tmp/`, except those for whose name and length `keep` returns true. Returns
+/// the removed paths.
 pub(super) fn empty_tmp(
     fs: &dyn Fs,
     mut keep: impl FnMut(&str, u64) -> bool,
@@ -37,17 +38,17 @@ pub(super) fn empty_tmp(
         if kind == Kind::Directory || (kind == Kind::File && keep(&name, len)) {
             continue;
         }
-        // DURABILITY: no directory sync: a name that comes back is removed again.
+        // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
         match fs.unlink(Dir::Tmp, &name) {
             Ok(()) => removed.push(format!("tmp/{name}")),
-            // Whoever needs the name removes it, and says so if that fails.
-            Err(e) => tracing::warn!(name, error = %e, "an unfinished file could not be removed"),
+            // Not fatal: code that needs this name removes the file itself and reports a failure.
+            Err(e) => tracing::warn!(name, error = %e, "failed to delete a temporary file"),
         }
     }
     Ok(removed)
 }
 
-/// Makes the successor, whose rename is the single commit point, and cleans up behind it.
+/// Creates the successor segment, whose rename is the commit point, then deletes obsolete files.
 pub(super) fn commit(
     fs: Arc<dyn Fs>,
     options: Options,
@@ -88,7 +89,7 @@ pub(super) fn commit(
     wal.writer().tasks.unindexed = unindexed;
     wal.record_snapshots(&inventory, next_group.unwrap_or(0));
     quarantine::quarantine_segments(&*wal.fs, &aside)?;
-    // Before any index file is written: the next open must find the holes again.
+    // Must precede any index file write, so that the next open finds the faulty entries again.
     wal.group0.faulty.mark(damaged);
     let made = wal.begin_anew(carry, &inventory, &mut report.removed)?;
     report.read_only = made.map(|e| e.to_string());
@@ -101,7 +102,7 @@ pub(super) fn commit(
     let logs: Vec<Arc<PublishedLog>> = wal.writer().groups.logs().cloned().collect();
     logs.iter().for_each(|log| log.faulty.defer_warnings());
     for (number, id) in &faulty {
-        // A read notes what is wrong, and where the entry stands now.
+        // The read records the fault and the current location of the entry.
         if let Ok(at) = logs.binary_search_by_key(number, |log| log.number) {
             let _ = logs[at].read(&logs[at].version(), id.index);
         }
@@ -122,11 +123,11 @@ pub(super) fn commit(
     Ok((wal, report))
 }
 
-/// Reads the entries of a group behind its commit index, as far as one is known. The index file of a sealed
-/// segment says nothing of new damage, and a node that holds such an entry only by its id must not acknowledge
-/// it.
+/// Reads a group's entries after its commit index, if it has one, to detect corruption. The index
+/// file of a sealed segment does not reveal new corruption, and a node must not acknowledge an
+/// entry whose payload it has lost.
 pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
-    /// Bytes of payload that are read at most, but for the last entries.
+    /// Limit on the payload bytes to read. The last entry read may exceed it.
     const MAX: u64 = 64 << 20;
     let reader = LogReader { published: Arc::clone(log) };
     let (commit, next) = (reader.hard_state().commit, reader.next_log_index());
@@ -142,13 +143,13 @@ pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
 }
 
 impl Wal {
-    /// How many groups were added and live, where there may be any.
+    /// Returns the number of groups besides group 0, or `None` in a single-log store.
     fn added(&self) -> Option<usize> {
         let members = &self.writer().groups;
         members.is_multi_group().then(|| members.logs().count() - 1)
     }
 
-    /// The groups that are not well, where there are many.
+    /// Reports the groups that are corrupt, have faulty entries or may have lost their tail.
     fn unwell(&self) -> Vec<GroupReport> {
         let (root, writer) = (self.root(), self.writer());
         if !writer.groups.is_multi_group() {
@@ -166,8 +167,8 @@ impl Wal {
         writer.groups.all().filter_map(report).collect()
     }
 
-    /// Goes on in a new segment after diagnosis. Ok(Some) where none can be made now: the log can
-    /// be read then, and the next write tries again.
+    /// Creates the new active segment. Returns `Ok(Some(error))` if that is not possible now, in
+    /// which case the log is read-only and the next write retries.
     fn begin_anew(
         &self,
         carry: bool,
@@ -186,7 +187,7 @@ impl Wal {
                     .stream
                     .check_poison()
                     .map_err(|_| Error::Poisoned { why: e.to_string() })?;
-                tracing::warn!(error = %e, "no new segment: the log can only be read for now");
+                tracing::warn!(error = %e, "failed to create a segment; the log is read-only for now");
                 self.writer().stream.mark_unwritable(e.to_string());
                 Ok(Some(e))
             }
@@ -207,13 +208,14 @@ impl Wal {
         removed.extend(empty_tmp(&*self.fs, keep)?);
         removed.extend(self.snapshots.remove_unfinished());
         if self.options.omit_sync != Some(SyncPoint::FoundNames) {
-            // DURABILITY: the names that were found may be in the page cache only; the successor will
-            // state that the files behind them are durable. And a spare may have had a name here.
+            // DURABILITY: the listed directory entries may exist only in the page cache, but the
+            // successor will record their files as durable. Also, a preallocated file in `tmp/` may
+            // once have had a name in this directory.
             self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
         }
         removed.extend(self.writer().file_pool.adopt(spares));
         for id in self.replaced(found) {
-            // A crash on a full disk may have kept it from becoming a standby file again.
+            // A crash on a full disk may have interrupted its recycling as a standby file.
             let name = segment_name(*id);
             if self.writer().file_pool.ballast.recycle(&name, found.segments[id], None) {
                 removed.push(name);
@@ -222,8 +224,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes, on a full disk, what no open needs: segments that another one has replaced, and index
-    /// files. Tells whether there were any.
+    /// Frees space on a full disk by deleting replaced segments and index files, which recovery
+    /// does not need. Returns whether it deleted anything.
     fn give_back(&self, found: &Inventory, removed: &mut Vec<String>) -> bool {
         let count = removed.len();
         self.remove(self.replaced(found), found.indexes.keys(), removed);
@@ -233,8 +235,8 @@ impl Wal {
     /// The segments that the newest one has replaced.
     fn replaced<'a>(&self, found: &'a Inventory) -> impl Iterator<Item = &'a SegmentId> + use<'a> {
         let header = self.writer().stream.active().header;
-        // DURABILITY: the name of the newest segment is durable by now, so no segment between it
-        // and its predecessor is needed.
+        // DURABILITY: the directory entry of the newest segment is durable by now, so no segment
+        // between it and its predecessor is needed.
         let before = header.predecessor.map_or(0, |p| p.id);
         found.segments.keys().filter(move |&&id| before < id && id < header.id)
     }
@@ -256,7 +258,7 @@ impl Wal {
         }
     }
 
-    /// Removes segments and index files that the chain does not name.
+    /// Deletes the segments and index files that are not part of the chain.
     fn remove_leftovers(&self, inventory: &Inventory, removed: &mut Vec<String>) {
         let keep: BTreeSet<SegmentId> =
             self.writer().stream.chain().iter().map(|s| s.id()).collect();
@@ -272,12 +274,12 @@ impl Wal {
         removed: &mut Vec<String>,
     ) {
         for name in segments.map(|&id| segment_name(id)).chain(indexes.map(|&id| index_name(id))) {
-            // DURABILITY: no directory sync: a leftover that comes back is recognised again.
+            // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
             match self.fs.unlink(Dir::Root, &name) {
                 Ok(()) => removed.push(name),
-                // It went before the next segment was made, or with it.
+                // Already deleted before or during the creation of the new segment.
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-                Err(e) => tracing::warn!(name, error = %e, "a leftover could not be removed"),
+                Err(e) => tracing::warn!(name, error = %e, "failed to delete an obsolete file"),
             }
         }
     }

@@ -1,11 +1,12 @@
-//! Whom damage stops, where there are many groups, and what is still known of their logs.
+//! Determines which groups of a multi-group store are corrupt, and keeps what is known about them.
 //!
 //! ```text
-//!   gaps ─▶ whose were the batches? ─▶ those groups are corrupt: their logs stay as they were before
-//!                                  ╰▶ nothing tells: no group opens
+//!   gaps ─▶ find the groups that wrote there ─▶ mark them corrupt; keep their earlier state
+//!                                            ╰▶ groups unknown: the open fails
 //! ```
 //!
-//! Above: `open`, `chain`. Below: `outline`, `batch::groups::whose`. Pure.
+//! Used by `open` and `chain`, on top of `batch::groups::attribution`. The only I/O is listing the
+//! snapshot directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,7 @@ use crate::{
 };
 
 impl SegmentOutline {
-    /// Asks whose the batches were that are missing in the segment.
+    /// Collects the evidence about which groups wrote the batches that are missing in this segment.
     pub(super) fn gap_attribution(&self) -> GapAttribution {
         let mut whose = GapAttribution::default();
         whose.begin_segment();
@@ -65,10 +66,10 @@ impl SegmentOutline {
         whose
     }
 
-    /// Finds out whom the gaps of the newest segment hit.
+    /// Marks the groups that lost batches in the gaps of the newest segment.
     ///
     /// # Errors
-    /// `Corrupt` where nothing tells.
+    /// `Corrupt` if the groups that wrote in a gap cannot be determined.
     pub(super) fn attribute_gaps(&mut self, found: &SegmentFile) -> Result<()> {
         if !self.lost.is_any() {
             return Ok(());
@@ -87,8 +88,8 @@ impl SegmentOutline {
         Ok(())
     }
 
-    /// Notes these groups as corrupt, and those with bad values of slots. A group whose row is lost gets one with
-    /// all that is still known.
+    /// Marks the `affected` groups as corrupt, along with those that have a corrupt metadata slot.
+    /// If a group's State row is lost, builds a substitute from what is still known.
     pub(super) fn mark_corrupt(
         &mut self,
         segment: SegmentId,
@@ -127,7 +128,7 @@ impl SegmentOutline {
         }
     }
 
-    /// The groups that are corrupt, as rows say it and as [`Self::mark_corrupt`] noted it.
+    /// Returns the groups marked corrupt by their State rows or by [`Self::mark_corrupt`].
     pub(super) fn all_corrupt_groups(&self) -> CorruptGroups {
         let rows = std::iter::once(&self.group0).chain(self.others.values());
         let mut harms: CorruptGroups =
@@ -140,7 +141,7 @@ impl SegmentOutline {
 }
 
 impl GroupCorruption {
-    /// What a gap does to a group.
+    /// Returns the corruption to record for a group that lost data in `gap`.
     pub(crate) const fn of_gap(gap: &LostRange) -> Self {
         let reason = if gap.prev_seq.is_none() { Reason::State } else { Reason::BatchHead };
         Self { segment: gap.segment, offset: gap.from, reason }
@@ -148,8 +149,8 @@ impl GroupCorruption {
 }
 
 impl ReplayState {
-    /// Stops the groups that need what is damaged in sealed segments, or miss entries. `end` is where the log
-    /// ends. Returns how much of the damage concerns nobody any more.
+    /// Marks the groups that depend on corrupt parts of sealed segments or are missing entries.
+    /// `end` is the end of valid data. Returns the number of corruptions that affect no live data.
     pub(super) fn check_sealed(&mut self, chain: &Chain, end: (SegmentId, u64)) -> usize {
         let mut harmless = 0;
         for link in &chain.links {
@@ -177,7 +178,8 @@ impl ReplayState {
         harmless
     }
 
-    /// Stops groups whose marked snapshot is missing, for as long as it is.
+    /// Marks the groups whose marked snapshot is missing. The mark lasts only while the file is
+    /// missing.
     pub(super) fn check_snapshots(&mut self, fs: &dyn Fs, newest: SegmentId) -> Result<()> {
         let marks: Vec<_> = self
             .iter()
@@ -197,8 +199,8 @@ impl ReplayState {
         Ok(())
     }
 
-    /// Stops these groups, as far as what counts of them stands in the damaged segment, or before it. Newer
-    /// segments say all else.
+    /// Marks each group selected by `is_affected` if it is missing entries or has live entries in
+    /// or before the corrupt segment. Newer segments fully describe the other groups.
     fn mark_corrupt(&mut self, harm: GroupCorruption, is_hit: impl Fn(GroupNumber) -> bool) {
         let needs = |(number, log): (GroupNumber, &mut Version)| {
             let Version { state, index: map, .. } = log;
@@ -212,7 +214,7 @@ impl ReplayState {
         }
     }
 
-    /// Refuses where the log of group 0 is corrupt.
+    /// Fails if group 0 is corrupt.
     pub(super) fn check_group0(&self, fs: &dyn Fs) -> Result<()> {
         let Some(harm) = self.corrupt_groups.get(&0) else { return Ok(()) };
         if harm.reason == Reason::MissingSnapshot {
@@ -222,15 +224,16 @@ impl ReplayState {
         Err(Error::corrupt(path, harm.offset, harm.reason, Evidence::Noted))
     }
 
-    /// Says that the snapshot is missing that group 0 has marked.
+    /// Returns the error for a missing marked snapshot of group 0.
     pub(super) fn missing_snapshot(&self, fs: &dyn Fs) -> Error {
         let id = self.group0.state.mark.unwrap_or_default().id;
         let path = fs.root().join(Dir::Snapshots.name()).join(snapshot_name(id.index, id.term));
         Error::corrupt(&path, 0, Reason::MissingSnapshot, Evidence::Marked)
     }
 
-    /// Files that keep a name in `quarantine/`: those whose damage was found now, and those before a missing one
-    /// that nothing leads to any more. `segments` are there.
+    /// Returns the segments to preserve in `quarantine/`: those with newly found corruption, and
+    /// those that a missing segment has cut off from the chain. `segments` lists the existing
+    /// files.
     pub(super) fn segments_to_quarantine(
         &self,
         outline: &SegmentOutline,

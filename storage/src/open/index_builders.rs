@@ -1,6 +1,6 @@
-//! The maps of all groups in the making, while an open goes back along the chain.
+//! The index builders of all groups, filled while recovery walks the segment chain backwards.
 //!
-//! Above: `open::chain`, which adds segments; `open::living`, which takes the maps. Below: `group::index`. Pure.
+//! `open::chain` adds the segments and `open::replay` consumes the builders. Does no I/O.
 
 use std::sync::Arc;
 
@@ -11,22 +11,22 @@ use crate::{
     segment::Segment,
 };
 
-/// What a segment brought to a group, and its rows, where they are not in the summary.
+/// A segment's index for one group, with lazily loaded rows if the index omits them.
 pub(super) type IndexWithRows = (SegmentIndex, Option<Arc<LazyRows>>);
 
-/// A map for each group that lives, in the order of their numbers.
+/// One builder per existing group, sorted by group number.
 #[derive(Debug)]
 pub(crate) struct IndexBuilders(Vec<(GroupNumber, EntryIndexBuilder)>);
 
 impl IndexBuilders {
-    /// Those of the groups that State names.
+    /// Creates a builder for each group listed in the segment's State.
     pub(super) fn of(outline: &SegmentOutline) -> Self {
         let numbers = std::iter::once(0).chain(outline.others.keys().copied());
         Self(numbers.map(|number| (number, EntryIndexBuilder::default())).collect())
     }
 
-    /// Adds the segment before those that were added. `brought` is in the order of the numbers. Groups that were
-    /// destroyed since are left out.
+    /// Adds the next older segment. `indexes` must be sorted by group number. Groups that have been
+    /// removed since are skipped.
     pub(super) fn add(
         &mut self,
         segment: &Arc<Segment>,
@@ -41,7 +41,7 @@ impl IndexBuilders {
         }
     }
 
-    /// The maps, that of group 0 first.
+    /// Returns the builders, starting with that of group 0.
     pub(super) fn into_builders(self) -> impl Iterator<Item = EntryIndexBuilder> {
         self.0.into_iter().map(|(_, map)| map)
     }

@@ -1,15 +1,17 @@
-//! Create and open. Open diagnoses first, with reads only; then it commits by one rename.
+//! Creates and opens logs. Recovery has a read-only diagnosis phase, then commits with one rename.
 //!
 //! ```text
-//!   lock ─▶ list ─▶ read the last segment to X, judge ─▶ walk the chain backwards ─▶ replay
-//!     ─▶ sync the directory ─▶ successor: State as of P, P..X again, promises ─▶ RENAME ─▶ clean up
+//!   diagnose: lock ─▶ list ─▶ scan the newest segment ─▶ walk the chain backwards ─▶ replay
+//!   commit:   sync the directory ─▶ write the successor ─▶ RENAME ─▶ delete obsolete files
 //! ```
 //!
-//! Above: `log`. Below: `open::{outline, chain}` (what is there), `open::commit` and `write::successor`
-//! (the commit point).
-//! INVARIANT: before the rename nothing but LOCK and unfinished files (`tmp/`, `snapshots/*.part`) is
-//! changed, so a recovery that is cut off anywhere can be run again with the same result. (FORMAT.md,
-//! "Opening".) On a full disk `open::commit` also removes what no open needs.
+//! The successor starts with a State record as of the sealed length of the old segment. It then
+//! contains a copy of the batches between that point and the end of valid data, and the latest hard
+//! state. `outline` and `chain` do the reading; `commit` and `write::successor` the writing.
+//!
+//! INVARIANT: before the rename, only `LOCK` and temporary files (`tmp/`, `snapshots/*.part`) are
+//! modified, so an interrupted recovery can be repeated with the same result. On a full disk,
+//! `commit` also deletes files that recovery does not need. See "Opening" in docs/format.md.
 
 pub(crate) mod batch_list;
 pub(crate) mod chain;
@@ -87,7 +89,7 @@ pub(crate) struct Opened {
     pub(crate) report: RecoveryReport,
 }
 
-/// Makes a new log in an empty directory.
+/// Creates a new log in an empty directory.
 pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     let started = Instant::now();
     let root = fs.root().to_path_buf();
@@ -99,7 +101,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     empty_tmp(&*fs, |_, _| false)?;
     let mut log_id = LogId::default();
     for half in log_id.0.chunks_mut(8) {
-        let drawn = fs.random().map_err(|e| Error::io("draw the id of", &root, e))?;
+        let drawn = fs.random().map_err(|e| Error::io("generate a log ID for", &root, e))?;
         half.copy_from_slice(&drawn.to_le_bytes());
     }
     let site = SegmentFactory { fs: &*fs, options: &options, log_id };
@@ -144,7 +146,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     Ok(Opened { wal, lock, report })
 }
 
-/// Opens the logs in a directory. `needs_own`: not without that of group 0.
+/// Opens the logs in a directory. If `needs_group0` is set, fails if group 0 is corrupt.
 pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Result<Opened> {
     let started = Instant::now();
     let _span = tracing::info_span!("open", log = %fs.root().display()).entered();
@@ -154,7 +156,7 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Re
     let lock = lock(&*fs)?;
     let diagnosis = match diagnose(&fs, &options) {
         Err(Error::Io { source, .. }) if is_unreadable(&source) => {
-            tracing::warn!(error = %source, "the disk cannot read a part of the log: asking again");
+            tracing::warn!(error = %source, "failed to read part of the log; retrying");
             diagnose_again(&fs, &options)?
         }
         found => found?,
@@ -166,7 +168,7 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Re
     let (wal, mut report) = commit(fs, options, diagnosis)?;
     report.took = started.elapsed();
     if report.vote_maybe_lost() {
-        tracing::error!("the newest segment was truncated, and not by a crash; a vote may be lost");
+        tracing::error!("the newest segment was truncated externally; a vote may be lost");
     }
     metrics::recovered(report.took, report.dropped_bytes);
     tracing::info!(
@@ -180,8 +182,9 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Re
     Ok(Opened { wal, lock, report })
 }
 
-/// As [`diagnose`], where sectors cannot be read. Those that fail three times are damage. But who refuses
-/// damage is told of the disk: it may read them another day.
+/// Repeats [`diagnose`] after a read error, treating sectors that fail three times as corrupt.
+/// Under `OnDamage::Refuse`, the caller gets the I/O error instead of the resulting corruption,
+/// because the sectors may become readable again.
 fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let disk = Reread::new(Arc::clone(fs));
     let found = diagnose(&(Arc::new(disk.clone()) as Arc<dyn Fs>), options);
@@ -196,45 +199,46 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     }
 }
 
-/// Entries whose payloads are bad, each with the number of its group.
+/// Entries with corrupt payloads, each with its group number.
 type BadEntries = Vec<(GroupNumber, EntryId)>;
 
-/// Everything that is known before anything is changed.
+/// The result of the read-only phase of recovery.
 struct Diagnosis {
     newest_segment: Arc<Segment>,
     log_id: LogId,
     links: Vec<ChainSegment>,
     inventory: Inventory,
-    /// Where P is, and the log as of X with the newest promises.
+    /// The point in the newest segment at which `tail` starts.
     base: DurablePoint,
     newest: ReplayState,
-    /// The number that the next group gets, where there are any.
+    /// The number to assign to the next group. `None` in a single-log store.
     next_group: Option<GroupNumber>,
-    /// Where the batches end.
+    /// The end of valid data in the newest segment.
     valid_end: DurablePoint,
     tail: Vec<CachedBatch>,
     /// The end of the batches that a successor need not copy.
     durable: DurablePoint,
-    /// `again` holds all batches of the newest segment.
+    /// Whether `tail` contains all batches of the newest segment.
     is_loaded: bool,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
     replaces_tail: bool,
-    /// What comes of entries with bad payloads.
+    /// The effective policy for entries with corrupt payloads.
     on_damage: OnDamage,
-    /// Entries with payloads that are bad and count, and the segments that hold them.
+    /// Live entries with corrupt payloads. `damaged` lists their segments.
     faulty: BadEntries,
     damaged: Vec<SegmentId>,
-    /// Damaged files that keep a name in `quarantine/`.
+    /// Segments to preserve in `quarantine/`.
     quarantined: BTreeSet<SegmentId>,
     report: RecoveryReport,
 }
 
-/// The names that an open needs: this process holds the lock, and nobody asks for the other folders.
+/// Lists the root and snapshot directories, which are all that recovery needs. The caller holds the
+/// lock.
 fn inventory(fs: &dyn Fs) -> Result<Inventory> {
     let lock = LockState::Held(String::new());
     let found = Inventory::of(fs, lock, &[Dir::Root, Dir::Snapshots])?;
     if let Some(name) = found.irregular.first() {
-        let why = "a symlink, directory or device: put the segment itself there";
+        let why = "not a regular file (symlink, directory or device): put the segment itself there";
         let refused = std::io::Error::new(std::io::ErrorKind::InvalidInput, why);
         return Err(Error::io("open", fs.root().join(name), refused));
     }
@@ -314,7 +318,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         durable = last.map_or(base, |last| DurablePoint { end: last.end, seq: last.seq });
     }
     report.batches_again = unproven;
-    // Where there are many groups, the damage of one must not stop the others.
+    // In a multi-group store, a corrupt payload in one group must not block the others.
     let on_damage = if header.groups { OnDamage::Faulty } else { options.on_damage };
     let (faulty, damaged) =
         judge_payloads(on_damage, &newest, (&top, &outline.bad), &links, &mut report)?;
@@ -339,7 +343,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     })
 }
 
-/// Refuses where segments of another log lie beside the chain: none of them is a leftover.
+/// Fails if the directory contains segments of another log, which must not be deleted as obsolete.
 fn one_log(
     fs: &dyn Fs,
     found: &Inventory,
@@ -354,13 +358,14 @@ fn one_log(
     });
     let strangers: Vec<SegmentId> = strangers.copied().collect();
     let Some(&first) = strangers.first() else { return Ok(()) };
-    // The newest segment is the stranger where most others are of one log that is not its own.
+    // If at least half of the segments disagree with the newest one, blame the newest.
     let ours = found.segments.len() - strangers.len();
     let stranger = if strangers.len() >= ours { top.id } else { first };
     Err(Error::corrupt(segment_path(fs, stranger), 0, Reason::ForeignLog, Evidence::Chain))
 }
 
-/// Whether nothing is wrong with the segment up to X, and its batches have at most `max` bytes.
+/// Returns whether the segment is intact up to the end of valid data and its batches total at most
+/// `max` bytes.
 fn is_little(outline: &SegmentOutline, max: u64) -> bool {
     let sound =
         outline.bad.is_empty() && outline.missing_markers.is_empty() && !outline.lost.is_any();
@@ -393,8 +398,9 @@ fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool 
         )
 }
 
-/// Applies the batches of the last segment to what its State and the sealed segments say. Returns where
-/// item `p` ends, the batches behind that, which are to be written again, and the logs after them.
+/// Replays the newest segment on top of its State and the sealed segments. Returns the end of the
+/// record at position `base_pos`, the batches after it (which the successor may have to copy), and
+/// the resulting logs.
 fn replay_all(
     top: &Arc<Segment>,
     maps: IndexBuilders,
@@ -422,7 +428,7 @@ fn replay_all(
     for version in living.versions() {
         let (first, next) = (version.state.first, version.state.next);
         if version.state.last.is_none() && first < next {
-            // State as of P may not have known it, where a later trim had let the files go.
+            // State may lack the last ID if a later trim had already released the older segments.
             version.state.last = version.index.id(next - 1);
         }
         if !version.index.covers(first, next) && !top.header.groups {
@@ -462,7 +468,8 @@ fn report_of(
     }
 }
 
-/// Damaged payloads that still count refuse the log or make entries faulty. Returns these, and their segments.
+/// Handles corrupt payloads of live entries: fails under `OnDamage::Refuse`, and otherwise returns
+/// the entries and their segments.
 fn judge_payloads(
     on_damage: OnDamage,
     newest: &ReplayState,
@@ -495,7 +502,7 @@ fn judge_payloads(
     Ok((faulty, damaged))
 }
 
-/// Whether the bytes of `id` in the batch at `offset` of `segment` are the ones that count.
+/// Returns whether the batch at `offset` of `segment` holds the live copy of the entry `id`.
 fn counts(newest: &Version, segment: &Segment, offset: u64, id: &EntryId) -> Result<bool> {
     let inside = (newest.state.first..newest.state.next).contains(&id.index);
     if !inside || newest.index.id(id.index) != Some(*id) {

@@ -1,7 +1,7 @@
-//! What an open knows of one segment after reading it to X, or to the P of its successor.
+//! Scans one segment for recovery, up to the end of valid data or to its sealed length.
 //!
-//! Above: `open`, `chain`, and `damage`, which says whom a gap stops. Below: `segment::walk`. In a log of its own
-//! a gap ends the open.
+//! The scan uses `segment::walk`. In a single-log store, a gap (a range of lost batches) fails the
+//! open. In a multi-group store, `damage` determines which groups it affects.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// A batch whose head is valid, whose bodies are not, and which was durable.
+/// A batch that was durable and has a valid header but a corrupt body.
 #[derive(Clone, Debug)]
 pub(crate) struct BadBatch {
     pub(crate) offset: u64,
@@ -39,61 +39,63 @@ pub(crate) struct BadBatch {
     pub(crate) evidence: Evidence,
 }
 
-/// What is known of a segment after reading it.
+/// The result of scanning a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentOutline {
-    /// What State says of group 0, which every directory has, and of the others.
+    /// The State row of group 0, which always exists. `others` has the remaining rows.
     pub(crate) group0: StateRow<LogState>,
     pub(crate) others: BTreeMap<GroupNumber, StateRow<LogState>>,
     /// State first.
     pub(crate) batches: BatchList,
     pub(crate) ending: WalkEnd,
-    /// Highest sequence that any valid head states durable, beyond X too.
+    /// Highest sequence number that any valid batch header records as durable, including headers
+    /// past the end of valid data.
     pub(crate) durable: u64,
     pub(crate) hard_states: LatestHardStates,
     pub(crate) bad: Vec<BadBatch>,
     pub(crate) missing_markers: Vec<MissingMarkers>,
     pub(crate) lost: SegmentLoss,
-    /// Groups that are corrupt, besides those whose rows say so.
+    /// Corrupt groups in addition to those marked in their State rows.
     pub(crate) corrupt_groups: CorruptGroups,
 }
 
-/// What is lost of a segment of many groups.
+/// The data lost in a segment of a multi-group store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentLoss {
     pub(crate) gaps: Vec<LostRange>,
-    /// Why the first of them is damage.
+    /// The reason and evidence for the first gap.
     pub(crate) first: Option<(Reason, Evidence)>,
-    /// Which item stands for the last of them.
+    /// Position in the batch list of the placeholder for the last gap.
     last: usize,
-    /// What markers say behind the first of them, each with its place.
+    /// The offset and contents of each marker after the first gap.
     pub(crate) markers: Vec<(u64, GroupChanges)>,
-    /// Groups of which a slot has a bad value, and where.
+    /// The group and batch offset of each corrupt metadata slot value.
     pub(crate) slots: Vec<(GroupNumber, u64)>,
-    /// The row of group 0 is lost.
+    /// Whether the State row of group 0 is lost.
     pub(crate) group0_row: bool,
-    /// Groups with a row that only says what others still know of them.
+    /// Groups whose lost State row was replaced by a substitute.
     pub(crate) rows: Vec<GroupNumber>,
 }
 
 impl SegmentLoss {
-    /// Whether anything but payloads is lost.
+    /// Returns whether anything other than entry payloads is lost.
     pub(crate) const fn is_any(&self) -> bool {
         !self.gaps.is_empty() || !self.slots.is_empty()
     }
 }
 
 impl SegmentOutline {
-    /// Which items are proven durable and end at or before the block of the first that is not: the
-    /// index of the last of them, whose end is P. (FORMAT.md, "Succession".)
+    /// Returns the position of the record at whose end the segment can be sealed. That is the last
+    /// record that is proven durable and ends before the block containing the first unproven
+    /// record. See "Succession" in docs/format.md.
     pub(crate) fn last_sealable(&self, born_end: u64, block: u64) -> usize {
         let is_proven = |item: &BatchPosition| {
             item.end <= born_end || (item.seq <= self.durable && !item.marker)
         };
-        // The first item behind the last that is proven; X where that is the very last.
+        // Find the offset of the record after the last proven one, or else the end of valid data.
         let (mut unproven, mut before) = (self.ending.valid_end, true);
         for (at, item) in self.batches.positions().enumerate() {
-            // State always is.
+            // State is always proven.
             let proven = at == 0 || is_proven(&item);
             if !proven && before {
                 unproven = item.offset;
@@ -102,16 +104,16 @@ impl SegmentOutline {
             }
             before = proven;
         }
-        // Batches are written again in one order, without a gap.
+        // The batches to copy must be contiguous, so never seal before a gap.
         self.batches.last_before(block_start(unproven, block)).max(self.lost.last)
     }
 }
 
-/// Reads a segment. `sealed` is P of its successor, if any.
+/// Scans a segment. `sealed` is the sealed length recorded by its successor, if it has one.
 ///
 /// # Errors
-/// `Corrupt` where bytes that were durable hold no batch, unless there are many groups, or say what no version
-/// writes; `Io`.
+/// `Corrupt` if a durable range of a single log contains no valid batch, or if a batch with a valid
+/// checksum is malformed. `Io`.
 pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
     let mut reading = OutlineReader {
         segment,
@@ -156,14 +158,14 @@ struct OutlineReader<'a> {
     segment: &'a SegmentFile,
     own: Option<StateRow<LogState>>,
     others: BTreeMap<GroupNumber, StateRow<LogState>>,
-    /// State is an item already.
+    /// Whether State has been added to `batches`.
     is_stated: bool,
     lost: SegmentLoss,
     items: BatchList,
     durable: u64,
     bad: Vec<BadBatch>,
     missing_markers: Vec<MissingMarkers>,
-    /// Why the log is refused.
+    /// The error that ended the scan.
     refused: Option<Error>,
 }
 
@@ -172,13 +174,13 @@ impl OutlineReader<'_> {
         match met {
             WalkEvent::State(at, stated) => self.state(at, stated),
             WalkEvent::Batch(at, _, deeds) => self.add(at.offset, at, Some(deeds)),
-            // Its entries are known.
+            // The IDs of the entries are still known.
             WalkEvent::BadBody(bad) if bad.only_payloads_bad && self.own.is_some() => {
                 let (offset, payloads, evidence) = (bad.at.offset, bad.payloads, bad.evidence);
                 self.bad.push(BadBatch { offset, payloads, evidence });
                 self.add(offset, bad.at, Some(bad.changes));
             }
-            // Whose rows are bad is told next.
+            // The next event reports which State rows are corrupt.
             WalkEvent::BadBody(bad) if bad.at.state && self.segment.header.groups => {}
             WalkEvent::BadBody(bad) if self.segment.header.groups => {
                 let (offset, payloads, evidence) = (bad.at.offset, bad.payloads, bad.evidence);
@@ -213,18 +215,19 @@ impl OutlineReader<'_> {
                 self.others.insert(row.number, row);
             }
         }
-        // All of State is one item, so that P cannot lie within.
+        // Treat all of State as one record, so that the segment is never sealed in the middle of
+        // it.
         if stated.shared.is_some() {
             self.is_stated = true;
             self.add(BATCHES_OFFSET, at, None);
         }
     }
 
-    /// Something is missing: the batches go on behind it, as if one had stood there that did nothing.
+    /// Records a gap. A placeholder without changes takes its position in the batch list.
     fn gap(&mut self, gap: &Gap) {
         self.lost.first.get_or_insert((self.reason(gap.cause), gap.evidence));
         if !gap.in_state && gap.lost == Some(0) {
-            // Only a marker stood there.
+            // The gap contained only a marker.
             let (from, to, evidence) = (gap.from, gap.to, gap.evidence);
             let file = self.segment.path.clone();
             return self.missing_markers.push(MissingMarkers { file, from, to, evidence });
@@ -241,7 +244,7 @@ impl OutlineReader<'_> {
     fn add(&mut self, offset: u64, at: &FoundBatch, deeds: Option<GroupChanges>) {
         let marker = at.header.is_marker();
         if !std::mem::replace(&mut self.is_stated, true) {
-            // Its end is lost.
+            // The last part of State is lost.
             let (seq, end) = (self.segment.first_seq(), offset);
             self.items.push(BatchRecord {
                 offset: BATCHES_OFFSET,

@@ -1,10 +1,11 @@
-//! The logs of all groups while the batches of a segment are replayed: what each batch means, and who lives.
+//! Replays the batches of a segment to rebuild the set of groups and the log of each.
 //!
 //! ```text
-//!   State: a row for each group ─▶ batches, in their order ─▶ what was heard of promises, also behind X
+//!   State, one row per group ─▶ batches in order ─▶ latest hard state from any valid header
 //! ```
 //!
-//! Above: `open`, for the last segment; `chain`, for a sealed one alone. Below: `group`. Pure.
+//! `open` replays the newest segment, and `chain` replays sealed segments in isolation. Does no
+//! I/O.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -22,18 +23,18 @@ use crate::{
     segment::Segment,
 };
 
-/// The log of each group as of a place in a segment.
+/// The log of every group at some point in a segment.
 #[derive(Debug)]
 pub(crate) struct ReplayState {
     pub(super) segment: Arc<Segment>,
-    /// That of group 0, which every directory has.
+    /// The log of group 0, which always exists.
     pub(crate) group0: Version,
     pub(crate) others: BTreeMap<GroupNumber, ReplayedGroup>,
-    /// Those that are corrupt.
+    /// The groups known to be corrupt.
     pub(crate) corrupt_groups: CorruptGroups,
 }
 
-/// A group that was added.
+/// A group other than group 0.
 #[derive(Debug)]
 pub(crate) struct ReplayedGroup {
     pub(crate) key: u64,
@@ -41,36 +42,37 @@ pub(crate) struct ReplayedGroup {
 }
 
 impl ReplayState {
-    /// As State of `segment` says, with the entries that stand in sealed segments: `maps`, made for `outline`.
+    /// Starts from the State of `segment` and the entries of the sealed segments. `builders` must
+    /// have been created from `outline`.
     pub(crate) fn begin(
         outline: &SegmentOutline,
         maps: IndexBuilders,
         segment: Arc<Segment>,
     ) -> Self {
         let rows = std::iter::once(&outline.group0).chain(outline.others.values());
-        let mut all = rows.zip(maps.into_builders()).map(|(row, map)| {
-            let mut map = map.build(Arc::clone(&segment));
-            map.trim(row.state.first);
-            (row, Version { state: row.state.clone(), index: map, seq: row.last_write_seq })
+        let mut all = rows.zip(maps.into_builders()).map(|(row, builder)| {
+            let mut index = builder.build(Arc::clone(&segment));
+            index.trim(row.state.first);
+            (row, Version { state: row.state.clone(), index, seq: row.last_write_seq })
         });
-        let (_, own) = all.next().expect("the map of group 0 comes first");
+        let (_, own) = all.next().expect("the builder of group 0 comes first");
         let others = all
             .map(|(row, version)| (row.number, ReplayedGroup { key: row.key, version }))
             .collect();
         let mut living =
             Self { segment, group0: own, others, corrupt_groups: outline.all_corrupt_groups() };
         for &number in &outline.lost.rows {
-            let Some(Version { state, index: map, .. }) = living.get_mut(number) else { continue };
-            // Nobody reads it. But what is there is kept.
-            let (first, next) = map.sealed_bounds().unwrap_or((state.first, state.first));
+            let Some(Version { state, index, .. }) = living.get_mut(number) else { continue };
+            // The group cannot be opened, but its remaining entries are retained.
+            let (first, next) = index.sealed_bounds().unwrap_or((state.first, state.first));
             state.first = if number == 0 { first } else { state.first.min(next) };
             state.next = next;
-            state.last = if state.is_empty() { None } else { map.id(next - 1) };
+            state.last = if state.is_empty() { None } else { index.id(next - 1) };
         }
         living
     }
 
-    /// The log of a group; None where it does not live.
+    /// Returns the log of a group, or `None` if the group does not exist.
     pub(crate) fn get(&self, number: GroupNumber) -> Option<&Version> {
         match number {
             0 => Some(&self.group0),
@@ -85,7 +87,8 @@ impl ReplayState {
         }
     }
 
-    /// Changes nothing where the group lives: State knows of it, and its beginning stands again behind that.
+    /// Creates a group unless it exists. State may already list a group whose creating batch was
+    /// copied into this segment.
     fn create(&mut self, number: GroupNumber, created: NewGroup) {
         if !self.others.contains_key(&number) {
             let version = Version::empty(created.first, Arc::clone(&self.segment));
@@ -93,7 +96,7 @@ impl ReplayState {
         }
     }
 
-    /// The logs that a batch changes, as they are before it.
+    /// Returns the current versions of the logs that a batch is about to change.
     pub(crate) fn versions_before(&self, item: &BatchRecord) -> ReplacedVersions {
         let mut replaced = ReplacedVersions::default();
         for done in item.changes.iter().flat_map(GroupChanges::per_group) {
@@ -117,12 +120,12 @@ impl ReplayState {
     /// Applies a batch of the segment.
     ///
     /// # Errors
-    /// `Corrupt` where a valid batch does not fit what came before.
+    /// `Corrupt` if a batch of a single log is inconsistent with the batches before it.
     pub(crate) fn replay(&mut self, item: &BatchRecord, path: &Path) -> Result<()> {
         let deeds = match &item.changes {
             None => {
                 if !item.marker {
-                    // Readers look for an entry from the beginning of its row on, and not behind a gap.
+                    // Readers scan from the start of a row and cannot cross a gap.
                     self.versions().for_each(|version| version.index.end_row());
                 }
                 return Ok(());
@@ -141,13 +144,13 @@ impl ReplayState {
             if let Some(created) = &done.created {
                 self.create(done.number, **created);
             }
-            // What stood behind P was written again, also of a group that was destroyed since.
+            // Copied batches may belong to a group that has since been removed.
             let (segment, offset) = (self.segment.id(), item.offset);
             let stops = |harm: &GroupCorruption| harm.segment != segment || harm.offset <= offset;
             let is_stopped = self.corrupt_groups.get(&done.number).is_some_and(stops);
             let Some(version) = self.get_mut(done.number) else { continue };
             if !is_stopped && let Err(e) = version.add(&done.changes, item.seq, offset) {
-                tracing::error!(error = %e, offset, number = done.number, "a valid batch does not fit");
+                tracing::error!(error = %e, offset, number = done.number, "replay failed: batch is inconsistent with the log");
                 if !self.segment.header.groups {
                     return Err(Error::corrupt(path, offset, Reason::Entries, Evidence::Chain));
                 }
@@ -164,8 +167,9 @@ impl ReplayState {
         Ok(())
     }
 
-    /// Who lives and what was promised is as the newest head says, wherever that stands. `lost`: batches from
-    /// this sequence on are lost, and nothing proves that they were not durable.
+    /// Takes the set of groups and their hard state from the newest valid batch headers, including
+    /// those past the end of valid data. If `lost` is set, the batches from that sequence number on
+    /// are lost and may have been durable.
     pub(crate) fn apply_hard_states(&mut self, heard: &LatestHardStates, lost: Option<u64>) {
         self.others.retain(|number, _| heard.others.contains_key(number));
         self.corrupt_groups.retain(|number, _| *number == 0 || heard.others.contains_key(number));
@@ -177,21 +181,22 @@ impl ReplayState {
             .map(|((&number, other), member)| (number, &mut other.version, &member.hard_state));
         let own = std::iter::once((0, &mut self.group0, &heard.group0));
         for (number, Version { state, seq, .. }, promises) in own.chain(others) {
-            // Had it been silent for longer, a marker would stand behind its next batch.
+            // After a longer idle period, the group's next batch would have been followed by a
+            // marker.
             let may_lose = |lost: u64| {
                 lost.saturating_sub(*seq) <= IDLE_SEQS.into()
                     || heard.wrote_after_end.contains(&number)
             };
             if lost.is_some_and(may_lose) {
-                // What a valid head at X says of the commit index raises nothing: what else was lost behind
-                // it is not known.
+                // Do this first. A commit index from a header past the end of valid data must not
+                // narrow the reported loss, because it is unknown what else was lost.
                 state.mark_tail_lost();
             }
             promises.copy_to(state);
         }
     }
 
-    /// What the segment brought to each other group that it changed.
+    /// Returns the segment's index for each group it changed, except group 0.
     pub(crate) fn segment_indexes(&self) -> impl Iterator<Item = (GroupNumber, SegmentIndex)> {
         let all = self.others.iter().map(|(&number, other)| (number, other.version.active_index()));
         all.filter(|(_, summary)| !summary.is_empty())
@@ -208,7 +213,7 @@ impl ReplayState {
         std::iter::once(&mut self.group0).chain(others)
     }
 
-    /// What the writer goes on with; `next` is the number that the next group gets, where there are any.
+    /// Converts the result for the writer. `next` is the next group number in a multi-group store.
     pub(crate) fn into_group_list(self, next: Option<GroupNumber>) -> GroupList {
         let harms = self.corrupt_groups;
         let member = |number, key, version| {

@@ -1,4 +1,4 @@
-//! What an open found and did, for people and for programs.
+//! The report that recovery returns.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -11,83 +11,88 @@ use crate::{
     },
 };
 
-/// A place where only markers are missing: nothing but they stood there, and the batches go on behind.
+/// A corrupt range of a segment that contained only markers. No batch was lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissingMarkers {
-    /// The segment.
+    /// Path of the segment.
     pub file: PathBuf,
-    /// Where a marker was expected.
+    /// Offset at which a marker was expected.
     pub from: u64,
-    /// Where the next batch stands.
+    /// Offset of the next batch.
     pub to: u64,
-    /// What proves that the bytes between were durable.
+    /// The evidence that this range was durable.
     pub evidence: Evidence,
 }
 
-/// A group that is not well, in a directory of many.
+/// An unhealthy group in a multi-group store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupReport {
-    /// By which the program knows it; None for the log that every directory has.
+    /// The application's key for the group, or `None` for the directory's default log (group 0).
     pub key: Option<u64>,
-    /// Why nobody gets its handle until it is removed.
+    /// Set if the group is corrupt. A corrupt group cannot be opened, only removed.
     pub damage: Option<Damage>,
-    /// Lowest index that an open may have lost; stands until it is acknowledged.
+    /// Lowest index that recovery may have lost. Stays set until the loss is acknowledged.
     pub maybe_lost: Option<Index>,
-    /// Entries whose payloads are damaged: ask a peer for them.
+    /// Entries with corrupt payloads, which should be fetched from a peer.
     pub faulty: Vec<EntryId>,
 }
 
-/// What [`Log::open`](crate::Log::open) found, decided and did.
+/// The findings and actions of [`Log::open`](crate::Log::open).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RecoveryReport {
-    /// Names the log.
+    /// The unique ID of the log.
     pub log_id: LogId,
     /// Number of the new active segment.
     pub incarnation: u64,
-    /// The segment that was active, and where its valid batches end; None for a new log.
+    /// The previously active segment and the end of its valid data. `None` for a new log.
     pub end: Option<(PathBuf, u64)>,
-    /// What the bytes behind that end mean.
+    /// The classification of the bytes after that end.
     pub verdict: Option<Verdict>,
-    /// The row of the decision table that said so; None where the end was stated.
+    /// The row of the decision table that produced the verdict. `None` if the end of the segment
+    /// was recorded explicitly.
     pub row: Option<Row>,
-    /// The file of that segment had been another one's before (`Options::reuse_files`): old bytes may
-    /// stand behind the end, and `dropped_bytes` counts none that no valid head says are of this one.
+    /// Whether that segment used a recycled file (`Options::reuse_files`). If so, stale bytes may
+    /// follow the end, and `dropped_bytes` counts only bytes that a valid batch header attributes
+    /// to this segment.
     pub reused_file: bool,
-    /// Bytes behind the end that open went on without (they are left where they are).
+    /// Number of bytes after the end that recovery ignored. They are not erased.
     pub dropped_bytes: u64,
-    /// Valid batches found behind the end: not in order, so not counted.
+    /// Number of valid batches after the end. They are out of sequence and were not applied.
     pub batches_beyond: u64,
-    /// Batches that were valid and not proven durable: written again, and durable now.
+    /// Number of valid batches that were not proven durable. Recovery copied them to the new
+    /// segment, so they are durable now.
     pub batches_again: usize,
-    /// Lowest index that the lost bytes can have touched; stands until it is acknowledged.
+    /// Lowest index that the lost bytes may have affected. Stays set until the loss is
+    /// acknowledged.
     pub maybe_lost: Option<Index>,
-    /// First index of the window, and one past the last.
+    /// The first index of the log, and one past the last.
     pub window: (Index, Index),
     /// Entries whose payloads are damaged (`OnDamage::Faulty`).
     pub faulty: Vec<EntryId>,
-    /// The marked snapshot, if it is missing or bad. Only [`Log::examine`](crate::Log::examine) opens a log
-    /// all the same.
+    /// The marked snapshot, if it is missing or corrupt. Only [`Log::examine`](crate::Log::examine)
+    /// opens a log in that state.
     pub lost_snapshot: Option<EntryId>,
-    /// How many groups were added and live; None in the directory of a single log.
+    /// Number of groups besides the default log. `None` in a single-log store.
     pub group_count: Option<usize>,
-    /// Where there are many groups: those that are not well.
+    /// The unhealthy groups of a multi-group store.
     pub groups: Vec<GroupReport>,
-    /// Damage that does not matter: truncated, refilled, or below the window.
+    /// Number of corrupt batches whose entries have been truncated, refilled or trimmed.
     pub harmless_damage: usize,
-    /// Where only markers were missing, in what was scanned, the newest segment first.
+    /// Ranges of the scanned segments in which only markers were lost, newest segment first.
     pub missing_markers: Vec<MissingMarkers>,
-    /// Segments whose index file was missing or bad and which were scanned.
+    /// Segments that were scanned because their index file was missing or invalid.
     pub scanned: Vec<u64>,
-    /// Files removed: leftovers of trims, of recoveries that were cut off, of unfinished work.
+    /// Obsolete files that were deleted, left by trims, interrupted recoveries or unfinished work.
     pub removed: Vec<String>,
-    /// Names that are none of this log's: left alone.
+    /// Files that do not belong to the log. They were not touched.
     pub foreign: Vec<String>,
-    /// Why the log can only be read: no new segment could be made. The next write tries again.
+    /// Set to the cause if no new segment could be created. The log is then read-only, and the next
+    /// write retries.
     pub read_only: Option<String>,
-    /// How long it took.
+    /// Duration of the open.
     pub took: Duration,
     pub(crate) length: LengthVerdict,
 }
@@ -103,7 +108,7 @@ impl RecoveryReport {
         self.length == LengthVerdict::Truncated
     }
 
-    /// Whether nothing but an ordinary clean end was found.
+    /// Returns whether the log ended cleanly, has no known loss or corruption, and is writable.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         !matches!(self.verdict, Some(Verdict::Unproven | Verdict::Corrupt))
@@ -128,11 +133,11 @@ impl RecoveryReport {
                 }
                 Verdict::Unproven if self.reused_file => write!(
                     f,
-                    "\n  {name} ends at {offset:#x}, in a file that was used before: behind it stand bytes of an older segment, and nothing states whether any that are gone were durable (an ordinary power cut leaves this)"
+                    "\n  {name} ends at {offset:#x} in a recycled file, followed by data of an older segment; any lost writes were not proven durable (normal after a power failure)"
                 )?,
                 Verdict::Unproven => write!(
                     f,
-                    "\n  {name}: unproven tail at {offset:#x}: {dropped} bytes dropped; nothing states that they were durable (an ordinary power cut leaves this)"
+                    "\n  {name}: unproven tail at {offset:#x}: {dropped} bytes dropped; they were not proven durable (normal after a power failure)"
                 )?,
                 Verdict::MarkersMissing => write!(f, "\n  {name}: only markers are missing")?,
                 Verdict::Corrupt => write!(f, "\n  {name}: damaged at {offset:#x}")?,
@@ -144,18 +149,18 @@ impl RecoveryReport {
         Ok(())
     }
 
-    /// The groups that are not well, the first of them by name.
+    /// Describes the unhealthy groups, up to a limit.
     fn say_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const NAMED: usize = 20;
         for GroupReport { key, damage, maybe_lost, faulty } in self.groups.iter().take(NAMED) {
-            let name = key.map_or_else(|| "own log".to_owned(), |key| format!("group {key}"));
+            let name = key.map_or_else(|| "default log".to_owned(), |key| format!("group {key}"));
             match damage {
                 Some(damage) if key.is_some() => write!(f, "\n  {damage}")?,
                 Some(damage) => write!(f, "\n  {name}: {damage:#}")?,
                 None => {}
             }
             if let Some(index) = maybe_lost.filter(|_| key.is_some()) {
-                write!(f, "\n  {name}: maybe lost from index {index} on, until acknowledged")?;
+                write!(f, "\n  {name}: maybe lost from index {index} on (not yet acknowledged)")?;
             }
             if let Some(first) = faulty.first().filter(|_| key.is_some()) {
                 let (count, index) = (faulty.len(), first.index);
@@ -164,7 +169,7 @@ impl RecoveryReport {
         }
         match self.groups.len().checked_sub(NAMED) {
             None | Some(0) => Ok(()),
-            Some(more) => write!(f, "\n  {more} more groups are not well"),
+            Some(more) => write!(f, "\n  {more} more groups are unhealthy"),
         }
     }
 }
@@ -176,7 +181,7 @@ impl fmt::Display for RecoveryReport {
         write!(f, "log {}: ", self.log_id)?;
         match (self.group_count, last) {
             (None, Some(last)) => write!(f, "entries {first}..={last}")?,
-            (None, None) => write!(f, "no entries, the next is {next}")?,
+            (None, None) => write!(f, "no entries, the next index is {next}")?,
             (Some(count), last) => {
                 write!(f, "{count} group{}", if count == 1 { "" } else { "s" })?;
                 if let Some(last) = last {
@@ -188,11 +193,14 @@ impl fmt::Display for RecoveryReport {
         write!(f, ", incarnation {}, opened in {ms:.1} ms", self.incarnation)?;
         self.fmt_tail(f)?;
         if self.batches_again > 0 {
-            let again = self.batches_again;
-            write!(f, "\n  {again} batches were valid and not proven durable: written again")?;
+            let count = self.batches_again;
+            write!(
+                f,
+                "\n  {count} valid batches were not proven durable and were copied to the new segment"
+            )?;
         }
         if let Some(index) = self.maybe_lost {
-            write!(f, "\n  maybe lost: from index {index} on, until acknowledged")?;
+            write!(f, "\n  maybe lost: entries from index {index} on (not yet acknowledged)")?;
         }
         if let [first, ..] = *self.faulty {
             let count = self.faulty.len();
@@ -203,7 +211,7 @@ impl fmt::Display for RecoveryReport {
         }
         self.say_groups(f)?;
         if self.harmless_damage > 0 {
-            write!(f, "\n  {} damaged batches that no longer count", self.harmless_damage)?;
+            write!(f, "\n  {} damaged batches contain no live data", self.harmless_damage)?;
         }
         for missing in &self.missing_markers {
             let name = missing.file.file_name().unwrap_or_default().to_string_lossy();
@@ -211,13 +219,13 @@ impl fmt::Display for RecoveryReport {
             write!(f, "\n  {name}: only markers are missing at {from:#x}..{to:#x}: {evidence}")?;
         }
         if !self.scanned.is_empty() {
-            write!(f, "\n  index files made again for segments {:?}", self.scanned)?;
+            write!(f, "\n  rebuilt the index files of segments {:?}", self.scanned)?;
         }
         if !self.removed.is_empty() {
             write!(f, "\n  leftovers removed: {}", self.removed.join(", "))?;
         }
         if !self.foreign.is_empty() {
-            write!(f, "\n  not of this log, left alone: {}", self.foreign.join(", "))?;
+            write!(f, "\n  unrecognized files, left alone: {}", self.foreign.join(", "))?;
         }
         if let Some(why) = &self.read_only {
             write!(f, "\n  READ ONLY for now: {why}")?;

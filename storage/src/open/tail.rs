@@ -1,11 +1,11 @@
-//! Whether a sealed segment is the file that was sealed, found out without reading it.
+//! Detects a stale copy of a sealed segment without scanning it.
 //!
-//! Where somebody put back an older copy of a segment (a backup tool, a file manager), its header fits
-//! and so may its length, since space is prepared ahead. What it lacks are its last batches: zeros stand
-//! where the successor says that one was durable.
+//! If a backup tool or an operator restores an older copy of a segment, its header still matches.
+//! Its length may match too, because segments are preallocated. Only the last batches are missing:
+//! the file has zeros where the successor records durable data.
 //!
-//! Above: `open::chain`, where an index file would spare the open a look at the segment; `inspect`.
-//! Below: `scan`. Only heads are read, from the last row of the index on: a few KiB.
+//! `open::chain` and `inspect` run this check when an index file lets them skip the scan. It reads
+//! only the batch headers from the last index row on, which is a few KiB.
 
 use std::io;
 
@@ -14,11 +14,11 @@ use crate::{
     segment::{file::SegmentFile, header::Predecessor, scan::BufferedReader},
 };
 
-/// Whether the batches in `segment` end before the place where `sealed`, the record of the successor, says
-/// that they do. `from` is the offset of one of them. Damage of any other kind is none of this.
+/// Returns whether the batches of `segment` give way to zeros before the length recorded in
+/// `sealed`. `from` must be the offset of a batch. Other kinds of corruption return false.
 ///
 /// # Errors
-/// Whatever the disk says.
+/// Any read error.
 pub(crate) fn ends_early(
     segment: &SegmentFile,
     from: u64,
@@ -40,7 +40,7 @@ pub(crate) fn ends_early(
     Ok(false)
 }
 
-/// End of the batch at `offset`, if a valid head stands there.
+/// Returns the end of the batch at `offset`, or `None` if there is no valid header.
 fn end_of(source: &mut BufferedReader<'_>, salt: u64, offset: u64) -> io::Result<Option<u64>> {
     let Some(head) = BatchHeader::peek(source.get(offset, BATCH_HEADER_LEN)?, salt, offset) else {
         return Ok(None);

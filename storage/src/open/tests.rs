@@ -1,4 +1,4 @@
-//! Opens that went wrong once, and what an open refuses.
+//! Regression tests for recovery, and directories that it must reject.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ fn newest(fs: &SimFs) -> u64 {
     names.iter().filter_map(|found| id(&found.name)).max().expect("a segment")
 }
 
-/// The header of the new segment stated the smaller limit, so that the next open called the large
-/// batch that was written again corrupt.
+/// Regression test: the new segment's header recorded the smaller limit, so the next open reported
+/// the large copied batch as corrupt.
 #[test]
 fn a_smaller_batch_max_does_not_spoil_batches_that_are_written_again() {
     let fs = SimFs::new(1);
@@ -76,7 +76,8 @@ fn segments(fs: &SimFs) -> usize {
     names.iter().filter(|found| found.name.ends_with(".wal")).count()
 }
 
-/// A node that found no majority left a segment and an index file at each start: 203 files after 100.
+/// Regression test: a node without a quorum left a segment and an index file behind at every start,
+/// 203 files after 100 starts.
 #[test]
 fn restarts_that_write_little_leave_no_pile_and_forget_nothing() {
     let fs = SimFs::new(4);
@@ -107,10 +108,10 @@ fn restarts_that_write_little_leave_no_pile_and_forget_nothing() {
     }
     assert!(segments(&fs) <= 2, "{} segments", segments(&fs));
     assert_eq!(log.at(1).expect("there").payload, "x");
-    assert_eq!(log.written().sequence(), 301 + entries - 1, "sequences go on");
+    assert_eq!(log.written().sequence(), 301 + entries - 1, "sequence numbers continue");
 }
 
-/// Whatever stands in the last segment is carried over: a truncation, a trim, a slot, a loss.
+/// The replacement segment must preserve truncations, trims and metadata slots.
 #[test]
 fn a_last_segment_is_replaced_with_all_that_it_says() {
     let fs = SimFs::new(5);
@@ -136,8 +137,8 @@ fn a_last_segment_is_replaced_with_all_that_it_says() {
     }
 }
 
-/// The copy was made while the segment was written, so its header fits and so does its length: an open
-/// reported a clean end, and only a read of an entry refused.
+/// Regression test: a copy taken while the segment was active has a matching header and length.
+/// Recovery reported a clean end, and only a later read failed.
 #[test]
 fn an_older_copy_in_place_of_a_sealed_segment_is_refused_at_open() {
     let fs = SimFs::new(6);
@@ -153,7 +154,7 @@ fn an_older_copy_in_place_of_a_sealed_segment_is_refused_at_open() {
     log.close().expect("closes");
     assert_ne!(segment_name(newest(&fs)), first);
     let sound = fs.read_file(Dir::Root, &first).expect("there");
-    assert_eq!(older.len(), sound.len(), "space is prepared ahead");
+    assert_eq!(older.len(), sound.len(), "the segment is preallocated");
     drop(Log::open_on(on(&fs), options()).expect("opens"));
     fs.write_file(Dir::Root, &first, &older);
     match Log::open_on(on(&fs), options()) {
@@ -188,7 +189,7 @@ fn a_sealed_segment_without_its_successor_is_refused_where_the_index_file_proves
     }
 }
 
-/// The tools know one log to a directory: they would misread each section of another group.
+/// Code that expects a single log would misread the sections of other groups.
 #[test]
 fn tools_refuse_a_directory_of_many_groups_by_name() {
     let fs = SimFs::new(7);
@@ -223,7 +224,7 @@ fn groups_are_there_again_after_a_kill_and_after_a_close() {
         assert_eq!(keys, [7, u64::MAX], "{report}");
         assert_eq!(groups.own().expect("free").at(1).expect("there").payload, "own");
         for (key, term) in [(7, 1), (u64::MAX, 3)] {
-            let mut log = groups.get(key).expect("lives");
+            let mut log = groups.get(key).expect("exists");
             assert_eq!(log.hard_state(), HardState { term, vote: Some(term), commit: 0 });
             let read = log.entries(1..41 + round, u64::MAX).collect::<Result<Vec<_>, _>>();
             let read = read.expect("reads");

@@ -1,10 +1,9 @@
-//! Recent batches in memory: what a reader finds without the disk, and what must be written again
-//! should the segment they are in fail.
+//! A cache of recently written batches. It serves reads without disk I/O, and supplies the batches
+//! to copy to a new segment if a write or sync of the active segment fails.
 //!
-//! Above: `write` and `read`. Below: memory.
-//! INVARIANT: a batch stays until a failed writeback can no longer harm it: until it is durable and
-//! ends at or before the last block of the file system that is durable whole. The option `recent_max`
-//! bounds the rest.
+//! INVARIANT: a batch stays cached until a failed writeback can no longer corrupt it, that is,
+//! until it is durable and ends within the file system blocks that are entirely durable.
+//! `Options::recent_max` limits the size of the remaining batches.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -14,15 +13,15 @@ use crate::{
     layout::SegmentId,
 };
 
-/// A place up to which everything is proven durable: where a successor would take over.
+/// An offset up to which a segment is proven durable, and at which it could be sealed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DurablePoint {
     pub(crate) end: u64,
-    /// Sequence of the last batch before it.
+    /// Sequence number of the last batch before `end`.
     pub(crate) seq: u64,
 }
 
-/// A batch as it stands in a segment.
+/// An encoded batch and its position in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct CachedBatch {
     pub(crate) segment: SegmentId,
@@ -34,10 +33,10 @@ pub(crate) struct CachedBatch {
     pub(crate) before: ReplacedVersions,
 }
 
-/// The versions that a batch replaced, with the numbers of their groups; nearly all replace one.
+/// The versions that a batch replaced, with their group numbers. Most batches replace just one.
 ///
-/// Who wants to know a group's log as of a place looks for the first batch of the group behind that; if there
-/// is none, it is the newest version.
+/// A group's log as of some offset is the version replaced by the group's first batch after that
+/// offset. If there is no such batch, it is the current version.
 #[derive(Clone, Debug)]
 pub(crate) enum ReplacedVersions {
     One((GroupNumber, Arc<Version>)),
@@ -55,7 +54,8 @@ impl ReplacedVersions {
         Self::One((number, version))
     }
 
-    /// Adds the log of another group before the batch. One that begins with the batch was empty.
+    /// Adds another group's previous version. For a group that the batch creates, pass an empty
+    /// log.
     pub(crate) fn and(&mut self, number: GroupNumber, version: Arc<Version>) {
         match self {
             Self::Many(all) if all.is_empty() => *self = Self::one(number, version),
@@ -79,23 +79,24 @@ impl ReplacedVersions {
     }
 }
 
-/// Batches in the order in which they were written.
+/// Cached batches in write order.
 #[derive(Debug)]
 pub(crate) struct BatchCache {
-    kept: VecDeque<CachedBatch>,
+    batches: VecDeque<CachedBatch>,
     bytes: u64,
-    /// The segment that is written.
+    /// The active segment.
     active: SegmentId,
-    /// Its last batch that is no longer here, or State.
+    /// The end of the active segment's last evicted batch, or of its State if none was evicted.
     base: DurablePoint,
-    /// It is State: all batches of the segment are here.
+    /// Whether all batches of the active segment are cached.
     whole: bool,
     /// No batch of the active segment is evicted, because a successor will replace that segment.
     pub(crate) keeps_active: bool,
 }
 
 impl BatchCache {
-    /// The batches `again` after `base` in the segment `active`; whether they are the whole of it.
+    /// Creates a cache with the `batches` that follow `base` in the segment `active`. `is_complete`
+    /// is true if the segment has no other batches.
     pub(crate) fn new(
         active: SegmentId,
         base: DurablePoint,
@@ -103,16 +104,16 @@ impl BatchCache {
         whole: bool,
     ) -> Self {
         let bytes = again.iter().map(weight).sum();
-        Self { kept: again.into(), bytes, active, base, whole, keeps_active: false }
+        Self { batches: again.into(), bytes, active, base, whole, keeps_active: false }
     }
 
     pub(crate) fn push(&mut self, kept: CachedBatch) {
         self.bytes += weight(&kept);
-        self.kept.push_back(kept);
+        self.batches.push_back(kept);
     }
 
-    /// Drops the oldest batches over `max` bytes, as far as they are safe on disk: those of older
-    /// segments, and those that end at or before `safe`. Returns them.
+    /// Evicts and returns the oldest batches until at most `max` bytes remain. Only batches in
+    /// older segments, or that end at or before `safe`, can be evicted.
     pub(crate) fn evict(&mut self, max: u64, safe: u64) -> Vec<CachedBatch> {
         let mut gone = Vec::new();
         while self.bytes > max
@@ -124,23 +125,23 @@ impl BatchCache {
         gone
     }
 
-    /// The same of the oldest one.
+    /// Like [`Self::evict`], but evicts at most one batch.
     pub(crate) fn evict_one(&mut self, max: u64, safe: u64) -> Option<CachedBatch> {
         let gone = if self.is_over(max) { self.pop(safe)? } else { return None };
         self.begin_behind(Some(&gone));
         Some(gone)
     }
 
-    /// Whether there is something to evict.
+    /// Returns whether the cache holds more than `max` bytes.
     pub(crate) const fn is_over(&self, max: u64) -> bool {
         self.bytes > max
     }
 
-    /// Takes out the versions before all batches of older segments, for the caller to drop where nobody waits
-    /// for it: nobody asks for them any more, and they hold files that nothing else needs.
+    /// Removes the replaced versions from the batches of older segments. They are no longer needed
+    /// and keep obsolete files open. The caller should drop them outside of any lock.
     pub(crate) fn take_versions(&mut self) -> Vec<ReplacedVersions> {
         let mut gone = Vec::new();
-        let old = self.kept.iter_mut().take_while(|kept| kept.segment < self.active);
+        let old = self.batches.iter_mut().take_while(|kept| kept.segment < self.active);
         for kept in old.filter(|kept| !kept.before.all().is_empty()) {
             self.bytes -= weight(kept);
             gone.push(std::mem::take(&mut kept.before));
@@ -149,10 +150,10 @@ impl BatchCache {
         gone
     }
 
-    /// Lets go of the files before `oldest`, which go: the versions that must stay hold them. Whatever stood there
-    /// was trimmed, truncated or carried by a batch that is here or older.
+    /// Makes the retained versions release the segments before `oldest`, which are about to be
+    /// deleted. Their entries were trimmed, truncated or rewritten by a cached or older batch.
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
-        let here = self.kept.iter_mut().rev().take_while(|kept| kept.segment >= self.active);
+        let here = self.batches.iter_mut().rev().take_while(|kept| kept.segment >= self.active);
         for (_, before) in here.flat_map(|kept| kept.before.all_mut()) {
             if before.index.oldest().is_some_and(|held| held < oldest) {
                 Arc::make_mut(before).index.release_before(oldest);
@@ -160,24 +161,24 @@ impl BatchCache {
         }
     }
 
-    /// Forgets all batches, so that readers ask the disk.
+    /// Empties the cache, so that reads go to disk.
     #[cfg(test)]
     pub(crate) fn clear(&mut self) {
-        self.kept.clear();
+        self.batches.clear();
         self.bytes = 0;
     }
 
-    /// Takes the oldest batch, if it is safe on disk.
+    /// Removes the oldest batch, if it can be evicted.
     fn pop(&mut self, safe: u64) -> Option<CachedBatch> {
-        let front = self.kept.front()?;
+        let front = self.batches.front()?;
         if front.segment >= self.active && (front.end > safe || self.keeps_active) {
             return None;
         }
         self.bytes -= weight(front);
-        self.kept.pop_front()
+        self.batches.pop_front()
     }
 
-    /// Notes the last batch that left.
+    /// Advances `base` past the last evicted batch.
     fn begin_behind(&mut self, last: Option<&CachedBatch>) {
         if let Some(last) = last.filter(|last| last.segment == self.active) {
             self.base = DurablePoint { end: last.end, seq: last.seq };
@@ -187,11 +188,11 @@ impl BatchCache {
 
     /// The batches of the active segment, in order.
     fn of_active(&self) -> impl Iterator<Item = &CachedBatch> {
-        self.kept.iter().skip_while(|kept| kept.segment < self.active)
+        self.batches.iter().skip_while(|kept| kept.segment < self.active)
     }
 
-    /// P, the end of the last batch that ends at or before `limit`; never before State. And the batches
-    /// after it.
+    /// Returns the end of the last batch that ends at or before `limit`, but no less than `base`,
+    /// and the batches after that point. A successor seals the segment there and copies them.
     pub(crate) fn since(&self, limit: u64) -> (DurablePoint, Vec<CachedBatch>) {
         let last = self.of_active().take_while(|kept| kept.end <= limit).last();
         let p = last.map_or(self.base, |last| DurablePoint { end: last.end, seq: last.seq });
@@ -199,30 +200,31 @@ impl BatchCache {
         (p, again)
     }
 
-    /// State of the active segment and all of its batches. None where they are more than `max` bytes, or
-    /// not all here.
+    /// Returns the end of the active segment's State and all of its batches. Returns `None` if they
+    /// exceed `max` bytes or some have been evicted.
     pub(crate) fn all(&self, max: u64) -> Option<(DurablePoint, Vec<CachedBatch>)> {
         let len: u64 = self.of_active().map(|kept| kept.bytes.len() as u64).sum();
         (self.whole && len <= max).then(|| (self.base, self.of_active().cloned().collect()))
     }
 
-    /// The log goes on in the segment `next`, whose State is `base`. What stood behind `end` in the
-    /// segment before stands there now: `moved`.
+    /// Switches to the segment `next`, whose State ends at `base`. The old segment's batches from
+    /// offset `end` on are replaced by `copied`, their copies in the new segment.
     pub(crate) fn switch_segment(
         &mut self,
         end: u64,
         (next, base): (SegmentId, DurablePoint),
         moved: Vec<CachedBatch>,
     ) {
-        while self.kept.back().is_some_and(|k| k.segment == self.active && k.offset >= end) {
-            self.bytes -= self.kept.pop_back().as_ref().map_or(0, weight);
+        while self.batches.back().is_some_and(|k| k.segment == self.active && k.offset >= end) {
+            self.bytes -= self.batches.pop_back().as_ref().map_or(0, weight);
         }
         (self.active, self.base, self.whole) = (next, base, true);
         moved.into_iter().for_each(|kept| self.push(kept));
     }
 
-    /// The batch at or behind `offset` of `segment`, before `end`, that `holds` accepts first. Nothing
-    /// after sequence `seq` is looked at: a reader's version knows nothing of it.
+    /// Returns the first result of `visit` for the batches of `segment` that start in
+    /// `offset..end`. Batches after sequence number `seq` are ignored, because they are newer than
+    /// the reader's version.
     pub(crate) fn find<T>(
         &self,
         segment: SegmentId,
@@ -230,15 +232,15 @@ impl BatchCache {
         seq: u64,
         mut holds: impl FnMut(&CachedBatch) -> Option<T>,
     ) -> Option<T> {
-        let at = self.kept.partition_point(|k| (k.segment, k.offset) < (segment, offset));
-        self.kept
+        let at = self.batches.partition_point(|k| (k.segment, k.offset) < (segment, offset));
+        self.batches
             .range(at..)
             .take_while(|k| k.segment == segment && k.offset < end && k.seq <= seq)
             .find_map(&mut holds)
     }
 }
 
-/// Bytes of memory that a batch takes, the versions included that it replaced.
+/// Estimates the memory use of a batch, including the versions that it replaced.
 fn weight(kept: &CachedBatch) -> u64 {
     kept.bytes.len() as u64 + 512 * kept.before.all().len().max(1) as u64
 }

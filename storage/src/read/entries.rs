@@ -1,10 +1,11 @@
-//! The iterator over entries: from batch to batch, with as few looks at the index as there are rows.
+//! The iterator over entries. It advances from batch to batch and queries the index once per row.
 //!
-//! Above: [`LogReader::entries`](super::LogReader::entries). Below: the same pieces as a single read.
-//! INVARIANT: it reads one published version to its end. Within a stretch of the index no truncation
-//! begins, so the batch behind the last one holds the next entry or none that counts.
-//! INVARIANT: each payload is verified before it is handed out. A few are verified ahead, in one go:
-//! the processor then overlaps their checksums, which it cannot while payloads are counted in and out.
+//! INVARIANT: an iterator reads a single version of the log. No truncation occurs within an index
+//! row, so a following batch of the row contains either the next entry or no live entry.
+//!
+//! INVARIANT: every payload is verified before it is returned. Several are verified at once in a
+//! tight loop, which lets the CPU overlap their checksums. It cannot do that when they are
+//! interleaved with reference count updates.
 
 use std::sync::Arc;
 
@@ -21,12 +22,12 @@ use crate::{
     segment::Segment,
 };
 
-/// So many entries, or bytes of payload, are verified ahead: what the nearest cache holds.
+/// Limits on the entries and payload bytes verified ahead, chosen to fit the L1 cache.
 const AHEAD: u64 = 32;
 const AHEAD_BYTES: usize = 16 << 10;
 
-/// Iterator over entries; see [`LogReader::entries`](super::LogReader::entries). Ends after the
-/// first error.
+/// An iterator over entries, created by [`LogReader::entries`](super::LogReader::entries). It ends
+/// after the first error.
 #[derive(Debug)]
 pub struct Entries {
     pub(super) published: Arc<PublishedLog>,
@@ -39,7 +40,8 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// As [`LogReader::id_at`](super::LogReader::id_at), in the version of the log that this reads.
+    /// Like [`LogReader::id_at`](super::LogReader::id_at), for the version of the log that this
+    /// iterator reads.
     ///
     /// # Errors
     /// `Trimmed`, `BeyondEnd`.
@@ -48,31 +50,31 @@ impl Entries {
     }
 }
 
-/// Where an iterator stands: in a run of entries, in a batch that lies in memory as a whole.
+/// The iterator's position in a run of entries whose batch is entirely in memory.
 #[derive(Debug)]
 pub(super) struct RunCursor {
     segment: Arc<Segment>,
     region: Region,
     place: RunPosition,
-    /// One past the last index of the stretch of the index that was found last.
+    /// One past the last index of the current index row.
     stretch_next: Index,
-    /// One past the last entry whose payload was verified and not handed out yet.
+    /// One past the last entry whose payload has been verified.
     verified: Index,
-    /// Where the payload of the entry before `verified` that comes next begins in the region.
+    /// Offset in the region of the next payload to return.
     start: usize,
 }
 
-/// A run, as places in a region.
+/// The layout of a run within a region.
 #[derive(Clone, Copy, Debug)]
 struct RunPosition {
     first: EntryId,
-    /// Where its table begins in the region.
+    /// Offset in the region of the run's entry table.
     table: usize,
-    /// Where the run's part of the bodies begins in the region.
+    /// Offset in the region of the run's payloads.
     body: usize,
-    /// One past the last index that counts here.
+    /// One past the last live index of the run.
     next: Index,
-    /// Offset in the file where the entry behind the run is looked for.
+    /// File offset at which to search for the entry that follows the run.
     after: u64,
 }
 
@@ -90,7 +92,7 @@ impl RunPosition {
 }
 
 impl RunCursor {
-    /// In `run`, if its whole batch lies in `region`.
+    /// Creates a cursor for `run`, or returns `None` if its batch extends past `region`.
     fn new(stretch: &RowLocation<'_>, region: &Region, run: &RunLocation<'_>) -> Option<Self> {
         (run.end <= region.end()).then(|| Self {
             segment: Arc::clone(stretch.segment),
@@ -102,7 +104,7 @@ impl RunCursor {
         })
     }
 
-    /// As [`Self::new`], in the run with `index` that is found from `offset` on.
+    /// Like [`Self::new`], after searching from `offset` for the run that contains `index`.
     fn find(stretch: &RowLocation<'_>, region: &Region, offset: u64, index: Index) -> Option<Self> {
         match find(region.as_slice(stretch.segment), offset, index) {
             Lookup::Run(run) => Self::new(stretch, region, &run),
@@ -110,7 +112,8 @@ impl RunCursor {
         }
     }
 
-    /// Goes on to `index` in the same stretch and the same region. False where it does not lie there.
+    /// Advances to the run that contains `index`. Returns false if it is not in this row and
+    /// region.
     fn follow(&mut self, index: Index) -> bool {
         if index >= self.stretch_next {
             return false;
@@ -124,7 +127,7 @@ impl RunCursor {
         }
     }
 
-    /// End of the payload of `index` in the region, and its CRC.
+    /// Returns the end offset in the region and the CRC of the payload of `index`.
     #[inline]
     fn row(&self, index: Index) -> Option<(usize, u32)> {
         let i = usize::try_from(index.checked_sub(self.place.first.index)?).ok()?;
@@ -141,8 +144,8 @@ impl RunCursor {
         }
     }
 
-    /// Verifies the payloads of `index` and of some entries behind it, before `end`.
-    // On its own the loop has all registers.
+    /// Verifies the payloads of `index` and a few following entries, stopping before `end`.
+    // Not inlined, so that the loop has all registers available.
     #[inline(never)]
     fn verify(&mut self, index: Index, end: Index) {
         self.verified = index;
@@ -160,7 +163,7 @@ impl RunCursor {
         }
     }
 
-    /// The entry `index`, if it is the next of those that were verified.
+    /// Returns the entry `index`, which must be the next one, if it has been verified.
     #[inline]
     fn take(&mut self, index: Index) -> Option<Entry> {
         if index >= self.verified {
@@ -173,7 +176,7 @@ impl RunCursor {
 }
 
 impl Entries {
-    /// The next entry from where it must be looked for: none is verified ahead.
+    /// Slow path: locates and verifies the next entry when none has been verified ahead.
     fn step(&mut self) -> Result<Entry> {
         self.try_step().or_else(|e| self.published.handle_read_error(&self.version, self.next, e))
     }
@@ -198,7 +201,7 @@ impl Entries {
         Err(self.published.damage(&run.segment, offset, index, Reason::Payload))
     }
 
-    /// The run that holds the next entry, with its whole batch in memory.
+    /// Finds the run that contains the next entry and loads its whole batch.
     fn locate(&self) -> Result<RunCursor> {
         let (index, number) = (self.next, self.published.number);
         let Some(stretch) = self.version.index.find(index, self.version.state.next)? else {
@@ -220,7 +223,7 @@ impl Entries {
                 return None;
             };
             RunCursor::new(&stretch, &region, &run).or_else(|| {
-                // Only the batch that holds the entry is put together.
+                // Make only the batch that contains the entry contiguous.
                 region.bytes = kept.bytes.contiguous();
                 RunCursor::find(&stretch, &region, kept.offset, index)
             })
@@ -231,7 +234,7 @@ impl Entries {
         }
     }
 
-    /// How many bytes to read next: no more than can be wanted.
+    /// Returns the size of the next read, limited to what the caller can still consume.
     fn stride(&self, stretch: &RowLocation<'_>) -> usize {
         let most = if self.run.is_some() { STRIDE } else { FIRST_STRIDE };
         let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);
@@ -242,7 +245,7 @@ impl Entries {
     fn locate_on_disk(&self, stretch: &RowLocation<'_>, index: Index) -> Result<RunCursor> {
         let segment = stretch.segment;
         let from = u64::from(stretch.row.offset);
-        // The bytes that were read last may reach into this stretch.
+        // The previous read may already cover this row.
         if let Some(run) = &self.run
             && run.segment.id() == segment.id()
             && run.region.base <= from

@@ -1,15 +1,17 @@
-//! Entries whose ids are known and whose bytes are bad, as the open, reads and the scrubber find them.
+//! Tracks faulty entries: those whose ID is known but whose payload is corrupt or unreadable.
 //!
 //! ```text
-//!   a read fails ─▶ bad bytes ──────────────────────────▶ a hole: id, checksum, place ─▶ lacks()
-//!                ╰▶ an error of the disk, three times ──╯                                   │
-//!                    with a second between                        refill ◀── a peer's bytes ╯
+//!   read fails ─▶ checksum mismatch ─────────────▶ faulty entry ─▶ LogReader::lacks
+//!              ╰▶ three I/O errors, 1 s apart ─╯                         │
+//!                                       Log::refill ◀── copy from a peer ╯
 //! ```
 //!
-//! Above: `read`, which asks here when a read fails; `write`, which has index files say which segments
-//! have bad payloads, so that the next open scans them and finds the holes again. Below: memory.
-//! INVARIANT: a hole is open as long as the bytes that count are the bad ones. A refill, a truncation
-//! or a copy in another segment puts others in their place, and then a read decides.
+//! Recovery, reads and the scrubber all find faulty entries. The write path marks the index files
+//! of segments with corrupt payloads, so that the next open scans those segments and finds the
+//! entries again.
+//!
+//! INVARIANT: an entry is faulty as long as the index points to the corrupt copy. A refill, a
+//! truncation or a rewrite changes its location, and a new read then decides.
 
 use std::{
     collections::BTreeMap,
@@ -32,12 +34,12 @@ use crate::{
     options::OnDamage,
 };
 
-/// Damage that is found so soon after other damage is told later, together.
+/// After logging corruption, further findings are collected for this long and logged together.
 const QUIET: Duration = Duration::from_secs(60);
-/// So far apart are failures that count.
+/// Minimum interval between two read failures for both to count.
 const RETRY_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(10) } else { reread::APART };
 
-/// Where the bytes that count are looked for: a row of a segment, or the batch that refilled the entry.
+/// The location of an entry's live copy: an index row, or the batch that refilled the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PayloadSource {
     segment: SegmentId,
@@ -45,18 +47,18 @@ struct PayloadSource {
     refill: bool,
 }
 
-/// A lacking entry; its place is None where the index of the segment could not be read.
+/// A faulty entry. `source` is `None` if the index rows of its segment could not be loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FaultyEntry {
-    faulty_entry: Lack,
+    lack: Lack,
     spot: Option<PayloadSource>,
 }
 
-/// How often the disk failed to give an entry.
+/// The I/O errors seen while reading one entry.
 #[derive(Clone, Copy, Debug)]
 struct ReadFailures {
     count: u32,
-    /// None where that is long enough ago.
+    /// Time of the last counted failure. `None` if the retry interval is known to have passed.
     last: Option<Instant>,
 }
 
@@ -66,10 +68,10 @@ impl ReadFailures {
     }
 }
 
-/// What is known to be bad.
+/// The known corruption in one log.
 #[derive(Debug, Default)]
 pub(crate) struct FaultyEntries {
-    /// Whether anything was ever noted: as a rule not, and then nobody takes the lock.
+    /// Whether anything was ever recorded. Lets the common case skip the lock.
     any: AtomicBool,
     noted: Mutex<FaultyState>,
 }
@@ -78,35 +80,36 @@ pub(crate) struct FaultyEntries {
 struct FaultyState {
     holes: BTreeMap<Index, FaultyEntry>,
     failures: BTreeMap<Index, ReadFailures>,
-    /// Segments with bad entries.
+    /// Segments that contain faulty entries.
     marked: BTreeMap<SegmentId, DamageMark>,
-    /// Segments that the scrubber should read now: where one entry is bad, others may be.
+    /// Segments to scrub right away, because one corrupt entry suggests that there are more.
     suspects: Vec<SegmentId>,
-    /// What was found and not told yet.
+    /// Corruption that has not been logged yet.
     untold: Option<PendingWarning>,
-    /// When an entry was told of as soon as it was found.
+    /// When corruption was last logged without being deferred.
     told: Option<Instant>,
-    /// Somebody looks for damage, and tells of it in the end.
+    /// Set during a search for corruption, which logs its findings at the end.
     is_searched: bool,
 }
 
-/// What the index file of a segment with bad entries says.
+/// How the index file of a segment with faulty entries must be marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct DamageMark {
-    /// The next open must scan the segment: payloads are bad, and it finds them so. Where a head is bad, a
-    /// scan would end: the index file alone still knows what stands there.
+    /// Whether the next open must scan the segment to find its corrupt payloads. False if a batch
+    /// header is corrupt: a scan would stop there, and only the index file still describes the
+    /// rest.
     is_scanned: bool,
-    /// The file says so already.
+    /// Whether the index file already reflects `must_scan`.
     is_written: bool,
 }
 
-/// Damaged entries that are told with one line.
+/// Faulty entries to be reported in one log message.
 #[derive(Debug)]
 struct PendingWarning {
     count: u64,
     first: Index,
     last: Index,
-    /// What is wrong with the first that was found.
+    /// The error for the first entry found.
     error: String,
 }
 
@@ -119,7 +122,7 @@ impl FaultyEntries {
         !self.any.load(Ordering::Acquire)
     }
 
-    /// Notes segments in which an open has found bad payloads.
+    /// Records the segments in which recovery found corrupt payloads.
     pub(crate) fn mark(&self, segments: impl IntoIterator<Item = SegmentId>) {
         for segment in segments {
             let mark = DamageMark { is_scanned: true, is_written: false };
@@ -133,7 +136,7 @@ impl FaultyEntries {
         !self.is_empty() && self.noted().marked.get(&segment).is_some_and(|mark| mark.is_scanned)
     }
 
-    /// Segments whose index file does not say yet what [`Self::is_marked`] does.
+    /// Returns the segments whose index file does not reflect [`Self::is_marked`] yet.
     pub(crate) fn unwritten_marks(&self) -> Vec<SegmentId> {
         if self.is_empty() {
             return Vec::new();
@@ -142,33 +145,33 @@ impl FaultyEntries {
         noted.marked.iter().filter(|(_, mark)| !mark.is_written).map(|(&id, _)| id).collect()
     }
 
-    /// The index file says now whether the next open must scan the segment.
+    /// Records that the segment's index file was written with the given `must_scan` mark.
     pub(crate) fn mark_written(&self, segment: SegmentId, is_scanned: bool) {
         if let Some(mark) = self.noted().marked.get_mut(&segment) {
             mark.is_written = mark.is_scanned == is_scanned;
         }
     }
 
-    /// Segments to be scrubbed before their time.
+    /// Takes the segments that should be scrubbed ahead of schedule.
     pub(crate) fn take_suspects(&self) -> Vec<SegmentId> {
         if self.is_empty() { Vec::new() } else { std::mem::take(&mut self.noted().suspects) }
     }
 
-    /// The scrubber has read the segment.
+    /// Records that the scrubber has read `segment`.
     pub(crate) fn scrubbed(&self, segment: SegmentId) {
         if !self.is_empty() {
             self.noted().suspects.retain(|&id| id != segment);
         }
     }
 
-    /// Notes a hole. False where it was known.
+    /// Records a faulty entry. Returns false if it was already known.
     fn note(&self, hole: FaultyEntry, has_bad_payload: bool) -> bool {
         let mut noted = self.noted();
-        noted.failures.remove(&hole.faulty_entry.id.index);
-        let is_new = noted.holes.insert(hole.faulty_entry.id.index, hole) != Some(hole);
+        noted.failures.remove(&hole.lack.id.index);
+        let is_new = noted.holes.insert(hole.lack.id.index, hole) != Some(hole);
         if let Some(spot) = hole.spot.filter(|_| is_new) {
             let mark = noted.marked.get(&spot.segment).copied();
-            if hole.faulty_entry.checksum.is_none() {
+            if hole.lack.checksum.is_none() {
                 let is_written = mark.is_none_or(|mark| !mark.is_scanned && mark.is_written);
                 noted.marked.insert(spot.segment, DamageMark { is_scanned: false, is_written });
             } else if has_bad_payload && mark.is_none() {
@@ -184,7 +187,7 @@ impl FaultyEntries {
         is_new
     }
 
-    /// Tells of a damaged entry: at once, or together with others where damage was told of shortly before.
+    /// Logs a faulty entry, or queues it if corruption was logged recently.
     fn hear(&self, index: Index, error: &Error) {
         let mut noted = self.noted();
         let new =
@@ -196,7 +199,7 @@ impl FaultyEntries {
         self.warn_if_due();
     }
 
-    /// Tells of what was found, unless others were told of shortly before.
+    /// Logs the queued findings, unless warnings are deferred or one was logged recently.
     pub(crate) fn warn_if_due(&self) {
         let mut noted = self.noted();
         let is_late = noted.told.is_none_or(|told| told.elapsed() >= QUIET);
@@ -207,12 +210,12 @@ impl FaultyEntries {
         }
     }
 
-    /// From now on damage is told of by [`Self::warn_pending`] alone.
+    /// Suppresses log messages until the next call of [`Self::warn_pending`].
     pub(crate) fn defer_warnings(&self) {
         self.noted().is_searched = true;
     }
 
-    /// Tells of all damage that was found since the last time, with one line.
+    /// Logs all queued findings in one message.
     pub(crate) fn warn_pending(&self) {
         let untold = {
             let mut noted = self.noted();
@@ -220,13 +223,13 @@ impl FaultyEntries {
             noted.untold.take()
         };
         if let Some(PendingWarning { count, first, last, error }) = untold {
-            tracing::error!(count, first, last, %error, "the disk has damaged entries");
+            tracing::error!(count, first, last, %error, "found damaged entries on disk");
         }
     }
 
-    /// Forgets a hole, unless another one was noted in its place.
+    /// Removes a record, unless a different one has replaced it.
     fn close(&self, hole: &FaultyEntry) {
-        let (mut noted, index) = (self.noted(), hole.faulty_entry.id.index);
+        let (mut noted, index) = (self.noted(), hole.lack.id.index);
         if noted.holes.get(&index) == Some(hole) {
             noted.holes.remove(&index);
         }
@@ -236,7 +239,7 @@ impl FaultyEntries {
         if self.is_empty() { None } else { self.noted().holes.get(&index).copied() }
     }
 
-    /// Counts a failure of the disk at `now`. True once that is damage.
+    /// Counts an I/O error at `now`. Returns true once the entry must be treated as faulty.
     fn record_failure(&self, index: Index, now: Instant) -> bool {
         self.any.store(true, Ordering::Release);
         let mut noted = self.noted();
@@ -247,7 +250,7 @@ impl FaultyEntries {
         failures.count >= FAILURES
     }
 
-    /// Entries that the disk failed to give, and that may be asked for again.
+    /// Returns the entries whose failed read is due for a retry.
     fn due_for_retry(&self, now: Instant) -> Vec<Index> {
         if self.is_empty() {
             return Vec::new();
@@ -256,38 +259,34 @@ impl FaultyEntries {
         noted.failures.iter().filter(|(_, f)| f.is_due(now)).map(|(&index, _)| index).collect()
     }
 
-    /// The caller has waited: what failed may be asked for again.
+    /// Makes all failed reads due, after the caller has waited for the retry interval.
     fn waited(&self) {
         self.noted().failures.values_mut().for_each(|failures| failures.last = None);
     }
 }
 
 impl PublishedLog {
-    /// The entries of the window whose bytes are known to be bad.
+    /// Returns the live entries that are known to be faulty.
     pub(crate) fn faulty_entries(&self) -> Vec<Lack> {
         if self.faulty.is_empty() {
             return Vec::new();
         }
         let holes: Vec<FaultyEntry> = self.faulty.noted().holes.values().copied().collect();
         let version = self.version();
-        holes
-            .iter()
-            .filter(|hole| self.is_open(&version, hole))
-            .map(|hole| hole.faulty_entry)
-            .collect()
+        holes.iter().filter(|hole| self.is_open(&version, hole)).map(|hole| hole.lack).collect()
     }
 
-    /// What is known of the entry at `index`, if its bytes are bad.
+    /// Reads the entry at `index` and returns its record if it is faulty.
     pub(crate) fn faulty_entry(&self, index: Index) -> Option<Lack> {
         let version = self.version();
         let inside = (version.state.first..version.state.next).contains(&index);
         if !inside || self.read(&version, index).is_ok() {
             return None;
         }
-        self.faulty.get(index).map(|hole| hole.faulty_entry)
+        self.faulty.get(index).map(|hole| hole.lack)
     }
 
-    /// Reads again what the disk failed to give a while ago.
+    /// Retries the failed reads that are due.
     pub(crate) fn retry_failed_reads(&self, now: Instant) {
         for index in self.faulty.due_for_retry(now) {
             let version = self.version();
@@ -298,7 +297,7 @@ impl PublishedLog {
         }
     }
 
-    /// Waits until each entry that the disk failed to give was read, or is known to be damaged.
+    /// Retries failed reads, pausing with `wait`, until each has succeeded or its entry is faulty.
     pub(crate) fn resolve_failed_reads(&self, wait: impl Fn(Duration)) {
         for _ in 1..FAILURES {
             if self.faulty.is_empty() || self.faulty.noted().failures.is_empty() {
@@ -310,21 +309,21 @@ impl PublishedLog {
         }
     }
 
-    /// Whether the bad bytes are still those that count.
+    /// Returns whether the entry is still faulty, and removes its record if not.
     fn is_open(&self, version: &Version, hole: &FaultyEntry) -> bool {
-        let id = hole.faulty_entry.id;
+        let id = hole.lack.id;
         let inside = (version.state.first..version.state.next).contains(&id.index);
         let is_open = inside
             && version.index.id(id.index) == Some(id)
-            && (hole.spot == spot(version, id.index) || self.read(version, id.index).is_err());
+            && (hole.spot == source_of(version, id.index) || self.read(version, id.index).is_err());
         if !is_open {
             self.faulty.close(hole);
         }
         is_open
     }
 
-    /// What a failed read of the entry at `index` comes to. The disk may have failed in what was read
-    /// along with it, so that is left out now.
+    /// Handles a failed read of `index` and records the entry if it is faulty. An I/O error may
+    /// have come from neighboring bytes, so this first retries with the smallest possible reads.
     pub(super) fn handle_read_error(
         &self,
         version: &Version,
@@ -339,14 +338,14 @@ impl PublishedLog {
             e => e,
         };
         let Some(id) = version.index.id(index) else { return Err(e) };
-        let spot = spot(version, index);
+        let spot = source_of(version, index);
         let reason = match &e {
             Error::Corrupt(damage) => Some(damage.reason),
             _ => None,
         };
         let is_bad = match &e {
             Error::Io { .. } => {
-                let is_known = |hole: FaultyEntry| hole.faulty_entry.id == id && hole.spot == spot;
+                let is_known = |hole: FaultyEntry| hole.lack.id == id && hole.spot == spot;
                 self.faulty.get(index).is_some_and(is_known)
                     || self.faulty.record_failure(index, Instant::now())
             }
@@ -356,10 +355,7 @@ impl PublishedLog {
             return Err(e);
         }
         let lack = Lack { id, checksum: self.stated(version, index) };
-        if self
-            .faulty
-            .note(FaultyEntry { faulty_entry: lack, spot }, reason == Some(Reason::Payload))
-        {
+        if self.faulty.note(FaultyEntry { lack, spot }, reason == Some(Reason::Payload)) {
             metrics::damaged(1);
             self.faulty.hear(index, &e);
         }
@@ -369,7 +365,7 @@ impl PublishedLog {
         })
     }
 
-    /// The checksum that a sound head states for the payload of `index`.
+    /// Returns the payload checksum of `index`, if its batch header is valid.
     fn stated(&self, version: &Version, index: Index) -> Option<u32> {
         if let Some((segment, offset)) = version.index.refill_location(index) {
             return self.find_refill(version, (segment, offset), index).ok().map(|(at, _)| at.crc);
@@ -387,8 +383,8 @@ impl PublishedLog {
     }
 }
 
-/// Where the bytes of an entry of the window are looked for.
-fn spot(version: &Version, index: Index) -> Option<PayloadSource> {
+/// Returns the location of the live copy of `index`.
+fn source_of(version: &Version, index: Index) -> Option<PayloadSource> {
     if let Some((segment, offset)) = version.index.refill_location(index) {
         return Some(PayloadSource { segment: segment.id(), offset, refill: true });
     }

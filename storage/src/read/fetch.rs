@@ -25,29 +25,29 @@ use crate::{
     segment::Segment,
 };
 
-/// Of a large batch, so many entries around the one that is read are noted.
+/// For a large batch, the number of locations to cache around the entry that was read.
 const NOTED: u64 = 64;
 
-/// The bytes at `place` of the file, of which `bytes` begin at `base`.
+/// Returns the file range `range` from `bytes`, which start at the file offset `base`.
 fn slice(bytes: &Bytes, base: u64, place: &Range<u64>) -> Option<Bytes> {
     let from = usize::try_from(place.start.checked_sub(base)?).ok()?;
     let to = usize::try_from(place.end.checked_sub(base)?).ok()?;
     (from <= to && to <= bytes.len()).then(|| bytes.slice(from..to))
 }
 
-/// A long payload of a batch in memory.
+/// Returns a large payload that a cached batch holds in a separate buffer.
 fn long(kept: &CachedBatch, payload: &PayloadRef) -> Option<Bytes> {
     let from = usize::try_from(payload.range.start.checked_sub(kept.offset)?).ok()?;
     kept.bytes.payload(from, usize::try_from(payload.range.end - payload.range.start).ok()?)
 }
 
 impl PublishedLog {
-    /// The entry at `index`, if it is known where it lies and its bytes check. Whatever is not right
-    /// is left to [`Self::read`], which finds out what it is.
+    /// Fast path: returns the entry at `index` if its location is cached and its checksum matches.
+    /// On any failure, the caller falls back to [`Self::read`], which diagnoses it.
     pub(super) fn read_known(&self, index: Index) -> Option<Entry> {
-        // The bytes, or the file that has them.
-        let (id, place, found) = {
-            // No copy of the version is taken: nothing in here waits for anything.
+        // `found` is the mapped payload, or else the segment to read it from.
+        let (id, cached, found) = {
+            // Nothing in this block waits, so hold the lock instead of cloning the version.
             let version = self.newest();
             if index < version.state.first || index >= version.state.next {
                 return None;
@@ -56,25 +56,25 @@ impl PublishedLog {
                 .index
                 .sealed_at(index)
                 .filter(|_| version.index.refill_location(index).is_none())?;
-            let place = self.locations.get(segment.id(), index)?;
-            let range = place.start as usize..place.start as usize + place.len as usize;
+            let cached = self.locations.get(segment.id(), index)?;
+            let range = cached.start as usize..cached.start as usize + cached.len as usize;
             let mapped = segment.mapped().filter(|map| range.end <= map.len());
             let found = mapped.map(|map| map.slice(range)).ok_or_else(|| Arc::clone(segment));
-            (version.index.id(index)?, place, found)
+            (version.index.id(index)?, cached, found)
         };
         let payload = match found {
             Ok(bytes) => bytes,
             Err(segment) => {
-                let mut bytes = vec![0; place.len as usize];
-                let read = read_full(&*segment.file, &mut bytes, u64::from(place.start)).ok()?;
+                let mut bytes = vec![0; cached.len as usize];
+                let read = read_full(&*segment.file, &mut bytes, u64::from(cached.start)).ok()?;
                 bytes.truncate(read);
                 bytes.into()
             }
         };
-        (crc::hash(&payload) == place.crc).then_some(Entry { id, payload })
+        (crc::hash(&payload) == cached.crc).then_some(Entry { id, payload })
     }
 
-    /// The entry at `index` of the window of `version`.
+    /// Reads the entry at `index`, which must be live in `version`.
     pub(crate) fn read(&self, version: &Version, index: Index) -> Result<Entry> {
         self.try_read(version, index).or_else(|e| self.handle_read_error(version, index, e))
     }
@@ -93,7 +93,9 @@ impl PublishedLog {
                 &stretch,
                 (span(&stretch).min(PROBE_LEN), PROBE_LEN),
                 index,
-                |region, run| Some(self.found(&stretch, (&region.bytes, region.base), run, index)),
+                |region, run| {
+                    Some(self.payload_in_run(&stretch, (&region.bytes, region.base), run, index))
+                },
             )?,
         };
         match bytes {
@@ -102,7 +104,7 @@ impl PublishedLog {
         }
     }
 
-    /// As [`Self::try_read`], with as few other bytes as can be.
+    /// Like [`Self::try_read`], but reads as few unrelated bytes as possible.
     pub(super) fn read_narrow(&self, version: &Version, index: Index) -> Result<Entry> {
         let stretch = version.index.find(index, version.state.next)?;
         let stretch = stretch.filter(|_| version.index.refill_location(index).is_none());
@@ -112,7 +114,7 @@ impl PublishedLog {
         self.read_payload(stretch.segment, &payload)
     }
 
-    /// From the map or from the recent batches.
+    /// Looks for the entry in the segment's memory map or in the batch cache.
     fn in_memory(
         &self,
         stretch: &RowLocation<'_>,
@@ -123,14 +125,14 @@ impl PublishedLog {
         let look = |bytes: &Bytes, base, offset| {
             let piece = segment_slice(segment, self.number, (bytes, base));
             let Lookup::Run(run) = find(piece, offset, index) else { return None };
-            Some(self.found(stretch, (bytes, base), &run, index))
+            Some(self.payload_in_run(stretch, (bytes, base), &run, index))
         };
         let from = u64::from(stretch.row.offset);
         if let Some(map) = segment.mapped() {
             return look(map, 0, from);
         }
         let (between, seq) = stretch.in_memory(seq);
-        // The heads of batches say enough: long payloads stay where they are.
+        // The search needs only the batch headers, so large payloads are not copied.
         let look = |kept: &CachedBatch| {
             let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset, kept.offset)?;
             let bytes = bytes.or_else(|| long(kept, &payload));
@@ -139,9 +141,9 @@ impl PublishedLog {
         self.shared.recent().find(segment.id(), between, seq, look)
     }
 
-    /// Where the payload of `index` lies, which is one of `run`; and its bytes, if they are among these,
-    /// which begin at `base` of the file.
-    fn found(
+    /// Returns the location of the payload of `index` in `run`, and the payload itself if it lies
+    /// within `bytes`, which start at the file offset `base`. Also fills the location cache.
+    fn payload_in_run(
         &self,
         stretch: &RowLocation<'_>,
         (bytes, base): (&Bytes, u64),
@@ -155,8 +157,9 @@ impl PublishedLog {
         (payload, bytes)
     }
 
-    /// Reads a stretch, `len` bytes at first and then `least`, up to the run that holds `index`; and more of
-    /// its batch, until `take` has enough.
+    /// Reads a row from disk until it finds the run that contains `index`, and passes it to `take`.
+    /// If `take` returns `None`, retries with the whole batch. The first read has `len` bytes, and
+    /// later ones at least `least`.
     pub(super) fn on_disk<T>(
         &self,
         stretch: &RowLocation<'_>,
@@ -186,14 +189,16 @@ impl PublishedLog {
         }
     }
 
-    /// The batch of the row that holds `index`, if only damage of markers or of others' batches hides it.
+    /// Searches the row for the batch of `index`, skipping corrupt markers and other groups'
+    /// batches.
     fn past_damage(&self, stretch: &RowLocation<'_>, index: Index) -> Result<Option<u64>> {
         let row = u64::from(stretch.row.offset);
         let region = self.region(stretch.segment, row, span(stretch).min(STRIDE))?;
         Ok(find_past_damage(region.as_slice(stretch.segment), row, index))
     }
 
-    /// Notes where entries lie: of a large batch those around `index`, of small ones all of the row.
+    /// Caches locations: those around `index` for a large batch, or the whole row for small
+    /// batches.
     fn cache_locations(
         &self,
         piece: SegmentSlice<'_>,
@@ -219,7 +224,7 @@ impl PublishedLog {
         }
     }
 
-    /// Notes those entries of a run that lie within `wanted` and count here.
+    /// Caches the locations of the live entries of `run` that are in `wanted`.
     fn note_run(&self, stretch: &RowLocation<'_>, run: &RunLocation<'_>, wanted: Range<Index>) {
         let first = run.run.first.index.max(wanted.start);
         let end = (run.run.last() + 1).min(wanted.end).min(stretch.next);
@@ -241,8 +246,9 @@ impl PublishedLog {
             .min(segment.preallocated_len())
             .max(segment.header.batch_max);
         let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
-        // Not beyond P: a failed writeback may have made sectors there unreadable, and they count for
-        // nothing. (A version from before the failure may still point there.)
+        // Do not read past the sealed length. That data is not part of the log, and a failed
+        // writeback may have made it unreadable. (A version from before the failure may still point
+        // there.)
         let left = match segment.sealed() {
             Some((end, _)) if base < end => usize::try_from(end - base).unwrap_or(usize::MAX),
             _ => usize::MAX,
@@ -272,8 +278,8 @@ impl PublishedLog {
         }
     }
 
-    /// Where the payload lies that refilled `index`, in the batch at `offset`; and its bytes, if they were
-    /// read too.
+    /// Returns the location of the payload that refills `index` in the batch at `offset`, and the
+    /// payload itself if it was read along with the header.
     pub(super) fn find_refill(
         &self,
         version: &Version,
@@ -288,7 +294,7 @@ impl PublishedLog {
             Some((payload, bytes))
         };
         let here = (offset, offset + 1);
-        // It may not be in the file yet.
+        // The batch may not have been written to the file yet.
         let recent = self.shared.recent().find(segment.id(), here, version.seq, |kept| {
             let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset)?;
             let bytes = bytes.or_else(|| long(kept, &payload));
@@ -314,7 +320,7 @@ impl PublishedLog {
         }
     }
 
-    /// The entry, if its bytes are all there and check.
+    /// Returns the entry if its payload is complete and matches the checksum.
     fn checked(
         &self,
         segment: &Segment,

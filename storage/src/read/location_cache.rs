@@ -1,20 +1,21 @@
-//! Where the payloads of sealed segments lie, as far as that was looked up before: the next read of
-//! such an entry goes to its bytes at once, without the index, without the table of its batch.
+//! Caches the payload locations of entries in sealed segments, so that a repeated read needs
+//! neither the index rows nor the batch header.
 //!
 //! ```text
-//!   index ──▶ line (index / 4) mod count ──▶ segment, index / 4 │ start, length, CRC of four entries
+//!   index ─▶ line (index / 4) mod count ─▶ segment, index / 4 │ 4 × (start, length, CRC)
 //! ```
 //!
-//! A table of lines of 64 bytes, one line of cache each, found by the index itself: the entries of a
-//! stretch of a log are neighbours, so none pushes another out before the whole table is in use. A
-//! line that somebody writes is a line that nobody finds: readers take no lock and wait for nobody.
-//! Memory comes in pieces, when they are first written to.
+//! The cache is a direct-mapped table of 64-byte lines, each the size of a CPU cache line.
+//! Consecutive entries map to consecutive lines, so they do not evict each other until the table is
+//! full. Each line is a seqlock. Readers never block, and treat a line that is being written as a
+//! miss. The table is allocated in chunks on first write, up to the limit given to
+//! [`LocationCache::new`].
 //!
-//! Above: `read`. Below: memory, at most [`LocationCache::new`]'s bytes.
-//! INVARIANT: only entries of sealed segments stand here, as of the segment's end. There an index has
-//! one place for ever, no byte of it is ever rewritten, and no segment id is used again.
-//! INVARIANT: what stands here was read from a head whose CRC was checked. It says where to look and
-//! which checksum to expect; the payload is verified on each read as always.
+//! INVARIANT: only entries that were live when their segment was sealed are cached. Their locations
+//! never go stale, because sealed segments are immutable and segment IDs are never reused.
+//!
+//! INVARIANT: every location comes from a batch header with a verified CRC. The payload itself is
+//! still verified on every read.
 
 use std::sync::{
     OnceLock,
@@ -27,14 +28,14 @@ use std::sync::{
 
 use crate::{entry::Index, layout::SegmentId};
 
-/// Entries of a line.
+/// Entries per line.
 const OF_LINE: u64 = 4;
-/// Lines of a piece of the table.
+/// Lines per allocation.
 const OF_PIECE: usize = 512;
-/// The length of what is not known: no payload is as long.
+/// The length that marks an empty cell. No payload is this long.
 const UNKNOWN: u32 = u32::MAX;
 
-/// Where a payload lies in its segment, and its CRC.
+/// The location of a payload in its segment, and its CRC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CachedLocation {
     pub(crate) start: u32,
@@ -42,13 +43,13 @@ pub(crate) struct CachedLocation {
     pub(crate) crc: u32,
 }
 
-/// Four entries in a row.
+/// The locations of four consecutive entries.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Line {
-    /// Odd while somebody writes the line; another number after.
+    /// Seqlock counter: odd while a thread writes the line.
     version: AtomicU32,
-    /// No segment has the number 0.
+    /// 0 in an unused line, because segment IDs start at 1.
     segment: AtomicU32,
     /// Index / 4.
     group: AtomicU64,
@@ -62,16 +63,16 @@ struct Cell {
     crc: AtomicU32,
 }
 
-/// The table.
+/// A lock-free cache of payload locations.
 #[derive(Debug)]
 pub(crate) struct LocationCache {
     pieces: Box<[OnceLock<Box<[Line]>>]>,
-    /// A power of two, or 0 where there is no room for any.
+    /// A power of two, or 0 if the cache is disabled.
     lines: usize,
 }
 
 impl LocationCache {
-    /// Nothing is known yet; at most `max` bytes.
+    /// Creates an empty cache that uses at most `max` bytes.
     pub(crate) fn new(max: usize) -> Self {
         let fit = max / size_of::<Line>();
         let lines: usize = if fit == 0 { 0 } else { 1 << fit.ilog2() };
@@ -79,7 +80,7 @@ impl LocationCache {
         Self { pieces: (0..pieces).map(|_| OnceLock::new()).collect(), lines }
     }
 
-    /// Where the payload of `index` lies in `segment`, if that is known.
+    /// Returns the cached location of the payload of `index` in `segment`.
     pub(crate) fn get(&self, segment: SegmentId, index: Index) -> Option<CachedLocation> {
         let group = index / OF_LINE;
         let at = self.line_of(group)?;
@@ -93,14 +94,14 @@ impl LocationCache {
             len: cell.len.load(Relaxed),
             crc: cell.crc.load(Relaxed),
         };
-        // What was read above is of one piece only if nobody wrote meanwhile.
+        // The values above are consistent only if no thread wrote the line in the meantime.
         fence(Acquire);
         let whole = version.is_multiple_of(2) && line.version.load(Relaxed) == version;
         (whole && known && place.len != UNKNOWN).then_some(place)
     }
 
-    /// Notes the places of entries of `segment`, in order. A line that somebody else is writing is
-    /// left to them.
+    /// Caches locations in `segment`, given in index order. Skips lines that another thread is
+    /// writing.
     pub(crate) fn put(
         &self,
         segment: SegmentId,
@@ -138,7 +139,7 @@ impl LocationCache {
 }
 
 impl Line {
-    /// Marks the line as being written. False where somebody else does already.
+    /// Locks the line for writing. Returns false if another thread has locked it.
     fn begin(&self) -> bool {
         let version = self.version.load(Relaxed);
         let free = version.is_multiple_of(2)
@@ -146,12 +147,12 @@ impl Line {
                 .version
                 .compare_exchange(version, version.wrapping_add(1), Acquire, Relaxed)
                 .is_ok();
-        // Nothing that is written from here on is seen before the mark.
+        // Readers must see the odd version before any of the following stores.
         fence(Release);
         free
     }
 
-    /// Makes the line one of `group` of `segment`.
+    /// Assigns the line to `group` of `segment`, clearing it if it held other entries.
     fn claim(&self, segment: u32, group: u64) {
         if self.segment.load(Relaxed) == segment && self.group.load(Relaxed) == group {
             return;
@@ -170,7 +171,7 @@ impl Cell {
     }
 }
 
-/// Which of a line's entries.
+/// Returns the position of `index` within its line.
 const fn of_line(index: Index) -> usize {
     (index % OF_LINE) as usize
 }
@@ -179,7 +180,7 @@ const fn of_line(index: Index) -> usize {
 mod tests {
     use super::*;
 
-    /// A place that tells segment and index.
+    /// Returns a location that is unique to the segment and index.
     fn place(segment: u64, index: u64) -> CachedLocation {
         let number = u32::try_from(segment * 10_000 + index).unwrap();
         CachedLocation { start: number, len: number + 1, crc: number + 2 }
@@ -202,7 +203,7 @@ mod tests {
         put(&places, 3, 4..6);
         assert_eq!((places.get(3, 5), places.get(3, 6)), (Some(place(3, 5)), Some(place(3, 6))));
         put(&places, 4, 5..6);
-        assert_eq!((places.get(3, 6), places.get(4, 6)), (None, None), "another one has the line");
+        assert_eq!((places.get(3, 6), places.get(4, 6)), (None, None), "the line was reassigned");
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Finds entry i in a piece of a segment: hops from head to head, then reads one table.
+//! Finds an entry in a slice of a segment by skipping from one batch header to the next.
 //!
-//! Above: `read`. Below: `batch`. Pure. The hops trust nothing but their bounds: lengths that lead
-//! astray end in [`Lookup::BadHeader`], never in a wrong entry, since the head that names the entry is
-//! checked (heads up to 16 KiB whenever they are looked at) and so is the payload (always).
+//! This module does no I/O. Headers that are skipped are only bounds-checked. A corrupt length
+//! therefore leads to [`Lookup::BadHeader`] but never to a wrong entry, because the header that
+//! contains the entry is verified (on every lookup, if it is at most 16 KiB) and the caller always
+//! verifies the payload.
 
 use crate::{
     batch::{
@@ -17,24 +18,24 @@ use crate::{
     entry::{EntryId, Index},
 };
 
-/// Heads longer than this are checked once, when the segment is read whole, not on every read.
+/// Longer headers are verified only when the whole segment is scanned, not on every read.
 const CHECKED_HEAD_MAX: usize = 16 << 10;
 
-/// Batches and markers begin at multiples of this.
+/// Alignment of batches and markers.
 const ALIGN: u64 = 8;
 
-/// A piece of a segment file.
+/// A borrowed range of a segment file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SegmentSlice<'a> {
     pub(crate) bytes: &'a [u8],
     /// Offset of `bytes[0]` in the file.
     pub(crate) base: u64,
     pub(crate) salt: u64,
-    /// Whose entries are looked for, where batches say whose they are.
+    /// The group to search for. `None` in a single-log segment.
     pub(crate) group: Option<GroupNumber>,
 }
 
-/// A run of entries found in a piece; all places are offsets in the file.
+/// A run of entries found in a slice. Offsets are file offsets unless noted otherwise.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunLocation<'a> {
     pub(crate) run: EntryRun<'a>,
@@ -42,16 +43,16 @@ pub(crate) struct RunLocation<'a> {
     pub(crate) batch: u64,
     /// End of the batch.
     pub(crate) end: u64,
-    /// Whether the batch holds no other entries, and its head was checked.
+    /// Whether this is the log's only run in the batch and the header was verified.
     pub(crate) is_only_run: bool,
-    /// Where the run's table begins, counted from the start of the batch.
+    /// Offset of the run's entry table from the start of the batch.
     pub(crate) table: usize,
-    /// Where to look for the entry behind the run's last: in this batch, or in the next.
+    /// Offset of the batch at which to search for the following entry: this one or the next.
     pub(crate) after: u64,
 }
 
 impl RunLocation<'_> {
-    /// Id, place and CRC of the payload of `index`, which the run holds.
+    /// Returns the ID, file range and CRC of the payload of `index`, which must be in the run.
     pub(crate) fn payload(&self, index: Index) -> PayloadRef {
         let i = u32::try_from(index - self.run.first.index).expect("an index of the run");
         let (range, crc) = self.run.payload(i);
@@ -60,7 +61,7 @@ impl RunLocation<'_> {
     }
 }
 
-/// Where a payload lies in its file.
+/// The location and checksum of a payload in its segment.
 #[derive(Clone, Debug)]
 pub(crate) struct PayloadRef {
     pub(crate) id: EntryId,
@@ -72,18 +73,18 @@ pub(crate) struct PayloadRef {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Lookup<'a> {
     Run(RunLocation<'a>),
-    /// The piece ends too early: read `len` bytes at this offset and go on there.
+    /// The slice ends too early. Read `len` bytes at `offset` and continue there.
     NeedMore {
         offset: u64,
         len: usize,
     },
-    /// No valid head where one must be.
+    /// There is no valid batch header at `offset`, where one is required.
     BadHeader {
         offset: u64,
     },
 }
 
-/// Hops from the batch at `offset` to the first one that holds `index`.
+/// Finds the first batch at or after `offset` that contains `index`.
 pub(crate) fn find(piece: SegmentSlice<'_>, mut offset: u64, index: Index) -> Lookup<'_> {
     loop {
         let Some(rest) = tail(piece, offset, BATCH_HEADER_LEN) else {
@@ -136,9 +137,12 @@ pub(crate) fn find(piece: SegmentSlice<'_>, mut offset: u64, index: Index) -> Lo
     }
 }
 
-/// Where the batch with `index` begins, if damage of markers, or of other groups' batches, hides it from [`find`].
-/// Only heads with the right checksum count here, and each batch must say or have the sequence that follows from the
-/// one before: so no damaged batch that may hold the entry is passed over.
+/// Returns the offset of the batch that contains `index`, if [`find`] failed only because of
+/// corrupt markers or corrupt batches of other groups.
+///
+/// Only headers with a valid checksum are used, and the sequence number or link of each batch must
+/// follow from the previous one. This ensures that no corrupt batch that might contain the entry is
+/// skipped.
 pub(crate) fn find_past_damage(
     piece: SegmentSlice<'_>,
     mut offset: u64,
@@ -148,14 +152,14 @@ pub(crate) fn find_past_damage(
     while let Some(rest) = tail(piece, offset, BATCH_HEADER_LEN) {
         let head = BatchHeader::peek(rest, piece.salt, offset);
         let Some(head) = head.filter(|head| head.is_crc_valid(rest, piece.salt, offset)) else {
-            // Not even the batch at which the search began is right.
+            // Give up if no valid batch of this log has been seen yet.
             last?;
             offset += ALIGN;
             continue;
         };
         let bytes = &rest[..head.metadata_len()];
         let link = piece.group.map(|number| link_of(number, &head, bytes));
-        // Others' batches say nothing of this group.
+        // Markers and batches of other groups are irrelevant to the continuity check.
         if !head.is_marker() && link != Some(None) {
             let follows = |last: u64| match link.flatten() {
                 None | Some(0) => head.seq == last.wrapping_add(1),
@@ -174,7 +178,8 @@ pub(crate) fn find_past_damage(
     None
 }
 
-/// How many sequences before a batch its group wrote, if it wrote this one.
+/// Returns the distance in sequence numbers to the group's previous write, or `None` if the group
+/// did not write in this batch.
 fn link_of(number: GroupNumber, head: &BatchHeader, bytes: &[u8]) -> Option<u32> {
     let mut all = GroupSections::of(head, bytes).map_while(Result::ok);
     let wrote = |told: &GroupSection<'_>| {
@@ -189,11 +194,11 @@ fn tail(piece: SegmentSlice<'_>, offset: u64, len: usize) -> Option<&[u8]> {
     piece.bytes.get(at..).filter(|rest| rest.len() >= len)
 }
 
-/// The last run of a batch that holds an index: a batch may drop what it brought itself. And how many bytes of
-/// sections follow it, and whether it is the batch's only run.
+/// The last run in a batch that contains an index (the batch may have truncated earlier ones), the
+/// length of the sections after it, and whether it is the only run.
 type RunMatch<'a> = Option<(EntryRun<'a>, usize, bool)>;
 
-/// The entry was carried here without its bytes.
+/// The entry was rewritten into this batch without its payload.
 struct PayloadLost;
 
 fn run_in<'a>(
@@ -221,9 +226,9 @@ fn run_with<'a>(head: &BatchHeader, bytes: &'a [u8], index: Index) -> RunMatch<'
     found.map(|(run, left)| (run, left, runs == 1))
 }
 
-/// As [`run_with`], of one group: others may have an entry with this index in the same batch. One that was
-/// carried is as good: were it an older one, a truncation and so another row would stand behind it.
-// Else the loop of a single log takes longer.
+/// Like [`run_with`], for one group. Other groups may have the same index in the same batch. A
+/// rewritten copy is accepted too: if it were stale, a truncation would have started another row.
+// Inlining this would slow down the loop for single logs.
 #[inline(never)]
 fn run_of<'a>(
     number: GroupNumber,
@@ -252,7 +257,7 @@ fn run_of<'a>(
     Ok(found.map(|(run, left)| (run, left, runs == 1)))
 }
 
-/// Id, place and CRC of the bytes that refill `index` in the batch at `offset`.
+/// Returns the payload that refills `index` in the batch at `offset`.
 pub(crate) fn find_refill(
     piece: SegmentSlice<'_>,
     offset: u64,
@@ -272,9 +277,9 @@ pub(crate) fn find_refill(
         }
     };
     if let Some(number) = piece.group {
-        for told in GroupSections::of(&head, bytes) {
+        for item in GroupSections::of(&head, bytes) {
             if let GroupSection { number: whose, body: SectionBody::Log(section), .. } =
-                told.ok()?
+                item.ok()?
                 && whose == number
             {
                 look(section);

@@ -1,10 +1,15 @@
-//! Concurrent reads: recent batches from memory, older ones by position, or, where `ReadMode::Mapped` was
-//! chosen, from a map once the scrubber has read the sealed segment whole.
+//! The read path, which runs concurrently with the writer.
 //!
-//! Above: callers on any thread. Below: `index` (where), `lookup` (which bytes), `recent`, `segment`.
-//! INVARIANT: the payload's checksum is verified on each read, wherever the bytes came from.
-//! INVARIANT: one call, and one iterator, reads one published version: never old entries followed
-//! by new ones. The bytes of a version never change on disk, and its files stay open.
+//! Recent batches come from the batch cache and older ones from positioned reads. With
+//! `ReadMode::Mapped`, a sealed segment is memory-mapped once the scrubber has read all of it.
+//! `group::index` finds the file range of an entry, `lookup` finds the entry in that range, and
+//! `fetch` and `entries` read it.
+//!
+//! INVARIANT: the payload checksum is verified on every read, whatever the source of the bytes.
+//!
+//! INVARIANT: each call and each iterator reads a single published version, so it never mixes
+//! entries from before and after a truncation. The bytes of a version never change on disk, and its
+//! files stay readable.
 
 pub(crate) mod batch_cache;
 mod entries;
@@ -30,18 +35,20 @@ use crate::{
 
 pub use entries::Entries;
 
-/// First read of a positioned `at`: a row of small batches, or the head of a large one.
+/// Size of the first read for a single entry. Covers a row of small batches or a large header.
 const PROBE_LEN: usize = 8 << 10;
-/// Reads of an iterator that goes on, and what a read may always take.
+/// Size of an iterator's later reads. A read of this size is always allowed.
 const STRIDE: usize = 256 << 10;
-/// Its first read at most: many want a few entries only.
+/// Limit on an iterator's first read, because many callers want only a few entries.
 const FIRST_STRIDE: usize = 32 << 10;
-/// What an entry counts besides its payload in [`LogReader::live_bytes`]: index and term.
+/// Per-entry overhead in [`LogReader::live_bytes`]: index and term.
 const ENTRY_OVERHEAD: u64 = 16;
-/// What the hard state counts: term, vote, commit.
+/// Size of the hard state in [`LogReader::live_bytes`]: term, vote and commit index.
 const HARD_STATE_BYTES: u64 = 24;
 
-/// Reads a log while its owner writes; sees each write at once, durable or not.
+/// A handle for reading a log concurrently with its writer.
+///
+/// Writes are visible immediately, even before they are durable.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -68,50 +75,50 @@ impl LogReader {
         self.published.shared.pending_io.oldest()
     }
 
-    /// First index of the window.
+    /// Returns the first index of the log.
     #[must_use]
     pub fn first_log_index(&self) -> Index {
         self.published.version().state.first
     }
 
-    /// Last index; None while the window is empty.
+    /// Returns the last index, or `None` if the log is empty.
     #[must_use]
     pub fn last_log_index(&self) -> Option<Index> {
         let version = self.published.version();
         version.state.last.map(|id| id.index).filter(|_| !version.state.is_empty())
     }
 
-    /// One past the last index.
+    /// Returns the index of the next entry to be appended.
     #[must_use]
     pub fn next_log_index(&self) -> Index {
         self.published.version().state.next
     }
 
-    /// Id of the last entry; of the one just before the window while that is empty.
+    /// Returns the ID of the last entry. If the log is empty, returns [`Self::prev_id`].
     #[must_use]
     pub fn last_id(&self) -> Option<EntryId> {
         self.published.version().state.last_id()
     }
 
-    /// Id of the entry just before the window, if known.
+    /// Returns the ID of the entry just before the first index, if it is known.
     #[must_use]
     pub fn prev_id(&self) -> Option<EntryId> {
         self.published.version().state.prev
     }
 
-    /// Term, vote and commit as last written.
+    /// Returns the most recently written term, vote and commit index.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         self.published.version().state.hard_state
     }
 
-    /// A metadata slot.
+    /// Returns the value of a metadata slot.
     #[must_use]
     pub fn meta(&self, key: u64) -> Option<Bytes> {
         self.published.version().state.slots.get(&key).map(|slot| slot.value.clone())
     }
 
-    /// All metadata slots, in the order of their keys.
+    /// Returns all metadata slots, sorted by key.
     #[must_use]
     pub fn metas(&self) -> Vec<(u64, Class, Bytes)> {
         let version = self.published.version();
@@ -119,22 +126,23 @@ impl LogReader {
         slots.map(|(&key, slot)| (key, slot.class, slot.value.clone())).collect()
     }
 
-    /// The newest snapshot mark.
+    /// Returns the most recent snapshot mark.
     #[must_use]
     pub fn snapshot_mark(&self) -> Option<SnapshotMark> {
         self.published.version().state.mark
     }
 
-    /// Lowest index that an earlier open may have lost; None once acknowledged.
+    /// Returns the lowest index that a recovery may have lost, until the loss is acknowledged.
     #[must_use]
     pub fn maybe_lost(&self) -> Option<Index> {
         self.published.version().state.maybe_lost
     }
 
-    /// The entry at `index`. Its payload shares memory with the log: see [`Entry::detach`].
+    /// Returns the entry at `index`. Its payload shares memory with the log; see [`Entry::detach`].
     ///
     /// # Errors
-    /// `Trimmed`, `BeyondEnd`; `Faulty` or `Corrupt` where the bytes are damaged; `Io`.
+    /// `Trimmed` or `BeyondEnd` if `index` is out of range, `Faulty` or `Corrupt` if the entry is
+    /// damaged, and `Io` if the read fails.
     pub fn at(&self, index: Index) -> Result<Entry> {
         if let Some(entry) = self.published.read_known(index) {
             return Ok(entry);
@@ -144,17 +152,19 @@ impl LogReader {
         self.published.read(&version, index)
     }
 
-    /// The entries of the window whose bytes are known to be bad, in order: what an open, reads and the
-    /// scrubber have found. A read of such an entry fails. [`Log::refill`](crate::Log::refill) closes the
-    /// hole once somebody has sent the entry.
+    /// Returns the faulty entries found so far by recovery, reads and the scrubber, in index order.
     ///
-    /// An error of the disk counts as damage once it came three times, with a second between.
+    /// An entry is faulty if its ID is known but its payload is corrupt or unreadable. Reading it
+    /// fails until [`Log::refill`](crate::Log::refill) restores it with a copy from a peer.
+    ///
+    /// An I/O error makes an entry faulty after three failures that are at least a second apart.
     #[must_use]
     pub fn lacks(&self) -> Vec<Lack> {
         self.published.faulty_entries()
     }
 
-    /// Id of the entry at `index`, also of the one just before the window. Never touches the disk.
+    /// Returns the ID of the entry at `index`, which may also be the entry just before the first
+    /// index. Does no I/O.
     ///
     /// # Errors
     /// `Trimmed`, `BeyondEnd`.
@@ -162,7 +172,8 @@ impl LogReader {
         id_in(&self.published, &self.published.version(), index)
     }
 
-    /// Term of the entry at `index`, also of the one just before the window.
+    /// Returns the term of the entry at `index`, which may also be the entry just before the first
+    /// index.
     ///
     /// # Errors
     /// `Trimmed`, `BeyondEnd`.
@@ -170,8 +181,10 @@ impl LogReader {
         self.id_at(index).map(|id| id.term)
     }
 
-    /// The entries of `range`, cut at the end of the log and after `max_bytes` of payload, but with
-    /// at least one entry. Reads one version of the log to its end.
+    /// Returns an iterator over the entries in `range`.
+    ///
+    /// It stops at the end of the log, or before the payloads would exceed `max_bytes`. The first
+    /// entry is returned regardless of its size. Later writes do not affect the iterator.
     #[must_use]
     pub fn entries(&self, range: Range<Index>, max_bytes: u64) -> Entries {
         let version = self.published.version();
@@ -187,15 +200,15 @@ impl LogReader {
         }
     }
 
-    /// Logical bytes of the window: payloads, 16 bytes for each entry, 24 for the hard state.
-    /// Counts what a log of this content needs, not what the files take.
+    /// Returns the logical size of the log: its payloads, plus 16 bytes per entry and 24 for the
+    /// hard state. This is not the disk space that its files use.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         let version = self.published.version();
         let (first, next) = (version.state.first, version.state.next);
         let mut bytes = (next - first).saturating_mul(ENTRY_OVERHEAD) + HARD_STATE_BYTES;
         let mut at = first;
-        // What cannot be told for now, since an index cannot be read, counts its overhead alone.
+        // If the index rows cannot be loaded, only the per-entry overhead is counted.
         for stretch in version.index.row_locations(first, next).unwrap_or_default() {
             let whole = stretch.row.first == at;
             let known = stretch.row.payload_bytes().filter(|_| whole);
@@ -237,12 +250,12 @@ fn missing_entry(published: &PublishedLog, index: Index) -> Error {
         .with_entries(Some((index, index)))
 }
 
-/// A piece of a segment, in memory.
+/// An owned range of a segment file in memory.
 #[derive(Clone, Debug)]
 struct Region {
     bytes: Bytes,
     base: u64,
-    /// Whose entries are looked for in it.
+    /// The group to search for.
     number: GroupNumber,
 }
 
@@ -256,7 +269,7 @@ impl Region {
     }
 }
 
-/// Bytes of a segment that begin at `base`, in which entries of a group are looked for.
+/// Wraps the bytes at offset `base` of a segment, for a search for entries of group `number`.
 fn segment_slice<'a>(
     segment: &Segment,
     number: GroupNumber,
@@ -266,7 +279,7 @@ fn segment_slice<'a>(
     SegmentSlice { bytes, base, salt, group: groups.then_some(number) }
 }
 
-/// Bytes from the beginning of a row to that of the next.
+/// Returns the length of a row in the file, or `usize::MAX` for the last row.
 fn span(stretch: &RowLocation<'_>) -> usize {
     stretch.end.map_or(usize::MAX, |end| (end - stretch.row.offset) as usize)
 }

@@ -1,8 +1,8 @@
-//! All that readers see of a log, whoever writes it: the newest version and where older entries were found,
-//! of each group; and recent batches, which all groups of a directory share.
+//! The state that the writer publishes to readers. Each group has its own current version and
+//! location cache. All groups in a directory share one batch cache.
 //!
-//! Above: `write`, which shows each batch here, and the readers. Below: `group`, memory.
-//! INVARIANT (lock order): the writer, then `recent` or a version, never both of these.
+//! INVARIANT (lock order): the writer lock first, then either the batch cache or a version lock.
+//! The last two are never held together.
 
 use std::{
     path::PathBuf,
@@ -21,10 +21,10 @@ use crate::{
     stream::stall::PendingIo,
 };
 
-/// What is shared of a directory, whosever log is read.
+/// The read state shared by all logs in a directory.
 #[derive(Debug)]
 pub(crate) struct ReadShared {
-    /// Where the directory is, for messages.
+    /// Path of the directory, for error messages.
     pub(super) root: PathBuf,
     pub(super) on_damage: OnDamage,
     recent_max: u64,
@@ -43,9 +43,10 @@ impl ReadShared {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Shows readers a batch that was written; the versions after it are published next. What ends at or
-    /// before `safe` may leave memory: the oldest such batch is returned if there is too much, for the caller
-    /// to drop where nobody waits for it.
+    /// Makes a written batch readable. The caller publishes the new versions afterwards.
+    ///
+    /// If the cache is over its limit, this evicts a batch that ends at or before `safe` and
+    /// returns it, so that the caller can drop it outside of any lock.
     #[inline(always)]
     pub(crate) fn cache_batch(&self, kept: CachedBatch, safe: u64) -> Option<CachedBatch> {
         let mut recent = self.recent();
@@ -53,33 +54,34 @@ impl ReadShared {
         if !recent.is_over(self.recent_max) {
             return None;
         }
-        // The rest goes with the next sync; but not much more waits for that.
+        // The next sync evicts the rest, but do not let the excess grow beyond 1/16 until then.
         drop(recent.evict(self.recent_max + self.recent_max / 16, safe));
         recent.evict_one(self.recent_max, safe)
     }
 
-    /// Takes the oldest batches over the limit out of memory, as far as they end at or before `safe`; for
-    /// the caller to drop where nobody waits for it.
+    /// Evicts the oldest batches over the limit that end at or before `safe`. The caller should
+    /// drop them outside of any lock.
     pub(crate) fn evict(&self, safe: u64) -> Vec<CachedBatch> {
         self.recent().evict(self.recent_max, safe)
     }
 }
 
-/// What a writer and the readers of one group's log share.
+/// The state shared by the writer and the readers of one log.
 #[derive(Debug)]
 pub(crate) struct PublishedLog {
     pub(crate) number: GroupNumber,
     pub(super) shared: Arc<ReadShared>,
     newest: RwLock<Arc<Version>>,
-    /// Where entries of sealed segments lie that were read before.
+    /// Locations of previously read entries in sealed segments.
     pub(super) locations: LocationCache,
-    /// Entries whose bytes are known to be bad.
+    /// Entries known to be corrupt or unreadable.
     pub(crate) faulty: FaultyEntries,
 }
 
 impl PublishedLog {
     pub(crate) fn new(number: GroupNumber, memory: Arc<ReadShared>, newest: Arc<Version>) -> Self {
-        // One table is enough for a directory. Who has many groups finds their entries by the index.
+        // Only group 0 gets a location cache, so that there is one per directory. Other groups
+        // always use the index.
         let max = if number == 0 { memory.recent_max / 2 } else { 0 };
         let places = LocationCache::new(usize::try_from(max).unwrap_or(usize::MAX));
         Self {
@@ -91,22 +93,22 @@ impl PublishedLog {
         }
     }
 
-    /// The newest version.
+    /// Returns the current version.
     pub(crate) fn version(&self) -> Arc<Version> {
         Arc::clone(&self.newest())
     }
 
-    /// Sequence of the last batch.
+    /// Returns the sequence number of the group's last batch.
     pub(crate) fn seq(&self) -> u64 {
         self.newest().seq
     }
 
-    /// The newest version, for a look that waits for nothing: the writer waits meanwhile.
+    /// Borrows the current version. This blocks the writer, so do not wait while holding the guard.
     pub(super) fn newest(&self) -> RwLockReadGuard<'_, Arc<Version>> {
         self.newest.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Shows readers another version: that after a batch, or the same entries in another file.
+    /// Publishes a new version, after a write or after entries have moved to another segment.
     pub(crate) fn publish(&self, version: Arc<Version>) {
         *self.newest.write().unwrap_or_else(PoisonError::into_inner) = version;
     }

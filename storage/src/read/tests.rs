@@ -1,5 +1,4 @@
-//! What was verified once is verified again: places that are known and entries read ahead spare the
-//! looking, never the checksum.
+//! Tests of the read path. Cached locations and read-ahead skip lookups, but never the checksum.
 
 use std::{
     fs::OpenOptions,
@@ -14,10 +13,10 @@ use crate::{
     log::Ticket,
 };
 
-/// Entries of the sealed segment.
+/// Number of entries in the sealed segment.
 const COUNT: u64 = 100;
 
-/// A log whose first segment is sealed, in batches of one and of ten.
+/// Creates a log whose sealed first segment has batches of one and of ten entries.
 fn sealed(dir: &Path, on_damage: OnDamage) -> Log {
     let options = Options::new().segment_size(64 << 10).background(false);
     let options = options.read_mode(ReadMode::Positioned).on_damage(on_damage);
@@ -31,7 +30,7 @@ fn sealed(dir: &Path, on_damage: OnDamage) -> Log {
         next += count;
     }
     log.rotate_now().unwrap();
-    // Opened again, so that nothing is in memory.
+    // Reopen the log to empty the caches.
     log.close().unwrap();
     Log::open(dir.join("log"), options).unwrap().0
 }
@@ -63,7 +62,7 @@ fn a_place_that_is_known_spares_no_checksum() {
         assert_eq!(log.at(index).unwrap().payload, bytes(index));
         assert!(
             log.reader().published.locations.get(1, index).is_some(),
-            "noted by the first read"
+            "cached by the first read"
         );
         assert_eq!(log.at(index).unwrap().id, EntryId::new(index, 1));
         rot(dir.path(), index);
@@ -115,7 +114,7 @@ fn a_budget_ends_an_iterator_in_the_midst_of_what_it_verified() {
     assert_eq!(exact.collect::<Vec<_>>(), [55, 56, 57]);
 }
 
-/// The index file of the sealed segment, once a log is open: rows are loaded from it later.
+/// Deletes, empties or corrupts the sealed segment's index file before its rows are loaded.
 fn spoil_index(dir: &Path, how: &str) {
     let path = dir.join("log/00000000000000000001.idx");
     match how {
@@ -123,7 +122,7 @@ fn spoil_index(dir: &Path, how: &str) {
         "empty" => std::fs::write(&path, []).unwrap(),
         _ => {
             let mut content = std::fs::read(&path).unwrap();
-            // The offset in the first row: believed, it would lead astray.
+            // The offset of the first row. Using it would misdirect the read.
             content[112 + 8] ^= 0x40;
             std::fs::write(&path, content).unwrap();
         }
@@ -132,7 +131,7 @@ fn spoil_index(dir: &Path, how: &str) {
 
 #[test]
 fn rows_whose_index_file_was_lost_since_the_open_come_from_the_segment() {
-    for how in ["gone", "empty", "rotten"] {
+    for how in ["gone", "empty", "corrupt"] {
         for by_iterator in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let log = sealed(dir.path(), OnDamage::Refuse);
@@ -154,7 +153,7 @@ fn where_neither_index_nor_segment_says_where_an_entry_lies_the_damage_is_named(
     let dir = tempfile::tempdir().unwrap();
     let log = sealed(dir.path(), OnDamage::Refuse);
     spoil_index(dir.path(), "gone");
-    // The table of a batch stands before its payloads: its head is no longer valid.
+    // The entry table precedes the payloads, so this invalidates the batch header.
     let path = dir.path().join("log/00000000000000000001.wal");
     let content = std::fs::read(&path).unwrap();
     let payload = content.windows(160).position(|window| window == bytes(30)).unwrap();
@@ -178,7 +177,7 @@ fn entries_behind_a_damaged_marker_are_read() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new().segment_size(256 << 10).background(false);
     let mut log = Log::create(dir.path().join("log"), options.clone()).unwrap();
-    // The short entries share a row, and the marker of a vote stands between them.
+    // The short entries share a row, with the marker of a vote between them.
     for round in 0..ROUNDS {
         log.append(&[Entry::new(3 * round + 1, 1, vec![0; 4400])]).unwrap();
         log.append(&[Entry::new(3 * round + 2, 1, "before")]).unwrap();
@@ -195,7 +194,7 @@ fn entries_behind_a_damaged_marker_are_read() {
     let markers: Vec<usize> = (16384..sound.len()).step_by(4096).filter(is_marker).collect();
     assert_eq!(markers.len() as u64, ROUNDS);
     for at in markers {
-        // Its first word, and its length.
+        // Corrupt its first word, then its length.
         for byte in [at, at + 8] {
             put(&path, byte, sound[byte] ^ 1);
             let (log, _) = Log::open(dir.path().join("log"), options.clone()).unwrap();
@@ -210,7 +209,7 @@ fn entries_behind_a_damaged_marker_are_read() {
     }
 }
 
-/// How many batches in memory lie in pieces: their long payloads are where the caller had them.
+/// Counts the cached batches that still keep their large payloads in the caller's buffers.
 fn in_pieces(log: &Log) -> usize {
     let (reader, mut count) = (log.reader(), 0);
     let _ =

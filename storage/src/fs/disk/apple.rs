@@ -1,6 +1,6 @@
-//! What macOS does for the log in a way of its own. `linux` and `bsd` have the same functions.
+//! The macOS-specific calls. `linux` and `bsd` export the same functions.
 //!
-//! Above: the other files of [`super`]. Below: libc, through rustix where that has the call.
+//! Uses rustix where it has the call, and libc otherwise.
 
 use std::{fs, io, os::fd::AsRawFd};
 
@@ -8,56 +8,57 @@ use rustix::{fs::fstatfs, io::Errno};
 
 use crate::fs::holder::Portrait;
 
-/// No record lock is taken: whoever asks about one is told of the flock.
+/// No record lock is needed, because a query for record locks also reports a `flock`.
 pub(super) const SET_LOCK: Option<libc::c_int> = None;
-/// fcntl's command that asks about locks.
+/// The `fcntl` command that queries locks.
 pub(super) const GET_LOCK: libc::c_int = libc::F_GETLK;
 
-/// Whether [`GET_LOCK`] tells of each flock on files of this directory: on a disk of this machine.
+/// Returns whether [`GET_LOCK`] reports every `flock` in this directory. True on local file
+/// systems.
 pub(super) fn shows_each_flock(dir: &fs::File) -> bool {
     let local = u32::try_from(libc::MNT_LOCAL);
     fstatfs(dir).is_ok_and(|stat| local.is_ok_and(|local| stat.f_flags & local != 0))
 }
 
-/// Not known: there is no table of locks.
+/// Always `None`, because macOS has no lock table to read.
 pub(super) fn flock_holder(_root: &fs::File, _name: &str) -> Option<u32> {
     None
 }
 
-/// Not known: there is no `/proc`.
+/// Always `None`, because macOS has no `/proc`.
 pub(super) fn lives(_who: &Portrait<'_>) -> Option<bool> {
     None
 }
 
-/// Makes the bytes and the length of a file durable.
+/// Makes the contents and length of a file durable.
 pub(super) fn sync(file: &fs::File) -> Result<(), Errno> {
     full_sync(file)
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of a directory durable.
 pub(super) fn sync_dir(dir: &fs::File) -> Result<(), Errno> {
     full_sync(dir)
 }
 
-/// Tells whether the other two can work.
+/// Checks that the file system supports [`sync`] and [`sync_dir`].
 pub(super) fn try_sync(dir: &fs::File) -> Result<(), Errno> {
     full_sync(dir)
 }
 
-/// `NOTSUP` where the file system has no such sync, whatever it says instead.
+/// Flushes to stable storage. Maps every error that means "not supported" to `NOTSUP`.
 fn full_sync(file: &fs::File) -> Result<(), Errno> {
-    // DURABILITY: `F_FULLFSYNC`: fsync leaves the bytes in the drive's cache. Not std's `sync_data`, which
-    // begins anew when interrupted: the interrupted call may have consumed the report of a failed write.
+    // DURABILITY: `F_FULLFSYNC`, because fsync leaves the data in the drive's cache. std's
+    // `sync_data` retries on `EINTR`, but the interrupted call may have consumed a write error.
     rustix::fs::fcntl_fullfsync(file).map_err(|errno| match errno {
         Errno::OPNOTSUPP | Errno::NOTTY | Errno::INVAL | Errno::NOSYS => Errno::NOTSUP,
         other => other,
     })
 }
 
-/// Reserves space for the first `len` bytes of a file that has `before`.
+/// Reserves space for the first `len` bytes of a file whose current length is `before`.
 #[expect(
     unsafe_code,
-    reason = "the safe wrapper cuts a longer file, and asks for all of the length anew"
+    reason = "the safe wrapper truncates longer files and reserves the full length again"
 )]
 pub(super) fn reserve(file: &fs::File, before: u64, len: u64) -> io::Result<()> {
     let missing = libc::off_t::try_from(len.saturating_sub(before)).map_err(|_| Errno::FBIG)?;
@@ -66,13 +67,13 @@ pub(super) fn reserve(file: &fs::File, before: u64, len: u64) -> io::Result<()> 
     }
     let mut store = libc::fstore_t {
         fst_flags: libc::F_ALLOCATEALL,
-        fst_posmode: libc::F_PEOFPOSMODE, // behind what the file has
+        fst_posmode: libc::F_PEOFPOSMODE, // after the allocated space
         fst_offset: 0,
         fst_length: missing,
         fst_bytesalloc: 0,
     };
-    // SAFETY: the handle is open as long as `file` is borrowed; `store` is what this command takes, and
-    // lives longer than the call, which keeps no pointer to it.
+    // SAFETY: the descriptor stays open while `file` is borrowed. `store` has the type that this
+    // command expects and outlives the call, which does not retain the pointer.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_PREALLOCATE, &raw mut store) };
     if result == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -80,23 +81,23 @@ pub(super) fn reserve(file: &fs::File, before: u64, len: u64) -> io::Result<()> 
 /// Does nothing: the next sync does all of the work.
 pub(super) fn write_back(_file: &fs::File, _offset: u64, _len: u64) {}
 
-/// Not asked: an open then uses no file that is there.
+/// Always `None`, so recovery never adopts an existing preallocated file.
 pub(super) fn written(_file: &fs::File) -> io::Result<Option<u64>> {
     Ok(None)
 }
 
-/// Bytes free for this process on the disk of a directory.
+/// Returns the bytes available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
-    // Not fstatvfs: it counts blocks in 32 bits, and begins anew at 16 TiB.
+    // Avoid `fstatvfs`, whose 32-bit block count wraps at 16 TiB.
     let stat = fstatfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_bsize.into()))
 }
 
-/// Whether two directories lie on different mounts, so that no rename leads from one to the other.
+/// Returns whether two directories are on different mounts, which rules out renames between them.
 pub(super) fn is_apart(from: &fs::File, to: &fs::File) -> bool {
     let disk = |dir| rustix::fs::fstat(dir).map(|stat| stat.st_dev).ok();
     disk(from) != disk(to)
 }
 
-/// Does nothing: no flag is known that does it.
+/// Does nothing, because no flag to disable copy-on-write is known on macOS.
 pub(super) fn write_in_place(_tmp: &fs::File) {}

@@ -1,21 +1,21 @@
-//! The directories of a log on a real disk: the root's handle, and the way to the others.
+//! Handles for the directories of a log on a Unix file system.
 //!
-//! Above: [`super`], which resolves every name relative to what it gets here. Below: libc.
+//! [`super`] resolves every file name relative to one of these handles.
 //!
 //! ```text
-//!   root          one handle for as long as the log lives: its path may lead elsewhere meanwhile
-//!   snapshots/    a directory, a mount point or a symlink to a directory: an operator may keep these
-//!   quarantine/   on another disk; none of them is emptied
-//!   tmp/          a directory on the disk of the root: it is emptied, and files are renamed out of it
+//!   root          opened once, so later changes to its path have no effect
+//!   snapshots/    a directory, a mount point or a symlink to a directory, so that an
+//!   quarantine/   operator can put them on another disk; the engine never empties them
+//!   tmp/          a plain directory on the root's file system, because the engine
+//!                 empties it and renames files out of it
 //! ```
 //!
-//! - Sub-directories are opened for each use, so they cost no descriptors, and one that somebody
-//!   removed and made again is simply used. One that was removed is made again when a name is put
-//!   into it.
-//! - INVARIANT: a sub-directory stays on the disk where it was first found. Else a disk that is
-//!   unmounted for a moment would hide whatever was written meanwhile, once it is back.
-//! - A handle through which names were changed is kept until they are synced: an error of writeback is
-//!   reported to handles that were open when it happened. Nobody syncs `tmp/`.
+//! - Subdirectories are opened on each use. They therefore hold no descriptors, and one that was
+//!   replaced externally keeps working. A deleted one is recreated when a file is added to it.
+//! - INVARIANT: a subdirectory stays on the device where it was first seen. Otherwise, files
+//!   written while a disk was briefly unmounted would be hidden once it is mounted again.
+//! - A handle through which entries were added is kept until the next sync, because a writeback
+//!   error is reported only to handles that were open at the time. `tmp/` is never synced.
 
 use std::{
     fs::File,
@@ -32,10 +32,10 @@ use rustix::{
 use super::{sync::Syncs, system};
 use crate::fs::Dir;
 
-/// How directories are opened.
+/// Flags for opening directories.
 pub(super) const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// The directories.
+/// The directories of one log.
 #[derive(Debug)]
 pub(super) struct Dirs {
     pub(super) path: PathBuf,
@@ -45,15 +45,15 @@ pub(super) struct Dirs {
     pub(super) locked: Arc<AtomicBool>,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
     pub(super) pin_probe: Mutex<()>,
-    /// In the order of [`Dir::ALL`]; that of the root is not used.
+    /// Indexed like [`Dir::ALL`]. The element for the root is unused.
     subs: [Sub; Dir::ALL.len()],
 }
 
 #[derive(Debug, Default)]
 struct Sub {
-    /// The disk on which it was first found.
+    /// The device on which the subdirectory was first seen.
     disk: OnceLock<Dev>,
-    /// Its handle, while names in it were changed and not synced.
+    /// Its handle, kept while it has unsynced changes.
     changed: Mutex<Option<Arc<File>>>,
 }
 
@@ -69,7 +69,7 @@ impl Dirs {
         }
     }
 
-    /// A handle of `dir`.
+    /// Returns a handle of `dir`.
     pub(super) fn get(&self, dir: Dir) -> io::Result<Arc<File>> {
         if let Some(root) = self.root.get() {
             return if dir == Dir::Root { Ok(Arc::clone(root)) } else { self.sub(root, dir) };
@@ -79,13 +79,16 @@ impl Dirs {
         self.get(dir)
     }
 
-    /// A handle of `dir`, to put a name into it.
+    /// Returns a handle for adding an entry to `dir`, recreating the directory if it was deleted.
     pub(super) fn for_change(&self, dir: Dir) -> io::Result<Arc<File>> {
         let fd = match self.get(dir) {
             Err(error) if error.kind() == ErrorKind::NotFound && self.was_here(dir) => {
-                tracing::warn!(dir = dir.name(), "removed by somebody, and made again");
+                tracing::warn!(
+                    dir = dir.name(),
+                    "subdirectory was deleted externally; recreating it"
+                );
                 self.make_sub(dir)?;
-                // DURABILITY: a name in it can be no more durable than its own.
+                // DURABILITY: a file is durable only if the entry of its subdirectory is.
                 self.sync(Dir::Root)?;
                 self.get(dir)?
             }
@@ -97,26 +100,26 @@ impl Dirs {
         Ok(fd)
     }
 
-    /// Makes all changes of names in `dir` durable.
+    /// Makes all changes to the entries of `dir` durable.
     pub(super) fn sync(&self, dir: Dir) -> io::Result<()> {
         let changed = self.changed(dir).take();
         let fd = changed.map_or_else(|| self.get(dir), Ok)?;
-        // DURABILITY: on behalf of whoever changed names there.
+        // DURABILITY: covers the caller's changes to this directory.
         self.syncs.dir(&fd)
     }
 
-    /// Makes the sub-directories that are missing; tells whether there were any.
+    /// Creates the missing subdirectories. Returns whether any were missing.
     pub(super) fn make_subs(&self) -> io::Result<bool> {
         let mut made = false;
         for dir in Dir::ALL.into_iter().filter(|dir| *dir != Dir::Root) {
             made |= self.make_sub(dir)?;
-            // What stands in the way shows itself here.
+            // Fails if something other than a directory has this name.
             self.get(dir)?;
         }
         let tmp = self.get(Dir::Tmp)?;
         if system::is_apart(&tmp, &*self.get(Dir::Root)?) {
-            let what = "tmp/ is a mount of its own, and no file can be renamed from there to the \
-                        log's directory: put a plain directory there";
+            let what = "tmp/ is a separate mount, so files cannot be renamed from it into the \
+                        log directory: replace it with a plain directory";
             return Err(io::Error::new(ErrorKind::CrossesDevices, what));
         }
         system::write_in_place(&tmp);
@@ -131,43 +134,43 @@ impl Dirs {
         }
     }
 
-    /// Opens a sub-directory that is where it was.
+    /// Opens a subdirectory and checks that it is still on the same device.
     fn sub(&self, root: &File, dir: Dir) -> io::Result<Arc<File>> {
         let fd = open_sub(root, dir)?;
         let disk = rustix::fs::fstat(&fd)?.st_dev;
         if *self.subs[dir as usize].disk.get_or_init(|| disk) != disk {
-            let what = "lies on another disk than before: was one unmounted?";
+            let what = "moved to another device while the log was open: check its mount";
             return Err(io::Error::other(format!("{}/ {what}", dir.name())));
         }
         Ok(Arc::new(fd))
     }
 
-    /// Whether a sub-directory was found on the disk of the root before.
+    /// Returns whether the subdirectory was previously seen on the root's device.
     fn was_here(&self, dir: Dir) -> bool {
         let disk = self.root.get().and_then(|root| rustix::fs::fstat(root).ok());
         disk.is_some_and(|root| self.subs[dir as usize].disk.get() == Some(&root.st_dev))
     }
 
-    /// Syncs the directory that holds the name of `path`, which must exist; `made` where this process made
-    /// it.
+    /// Syncs the parent directory of `path`, which must exist. `created` is true if this process
+    /// created `path`.
     pub(super) fn sync_parent(&self, path: &Path, made: bool) -> io::Result<()> {
         let path = path.canonicalize()?;
         let Some(parent) = path.parent() else {
-            return Ok(()); // the root of everything has no name
+            return Ok(()); // `/` has no parent
         };
         let fd = match rustix::fs::open(parent, DIR_FLAGS, Mode::empty()) {
             Err(Errno::ACCESS) if !made => {
-                // DURABILITY: left out where it is not allowed: an administrator made the directory for
-                // this user, in a place the user cannot read.
-                tracing::warn!(path = %parent.display(), "not readable, so not synced");
+                // DURABILITY: skipped for lack of permission. An administrator created the log
+                // directory inside one that this user cannot read.
+                tracing::warn!(path = %parent.display(), "skipping sync of unreadable parent directory");
                 return Ok(());
             }
             other => other?,
         };
         match self.syncs.dir(&fd.into()) {
-            // DURABILITY: left out where there is no such thing: the parent lies on a file system that
-            // syncs no directory (squashfs, proc), and the root is the mount point of another one. Had
-            // the root been made there, the same refusal of its own sync would have been an error.
+            // DURABILITY: skipped if the parent's file system cannot sync directories (squashfs,
+            // proc). The root is then the mount point of another file system, because otherwise the
+            // sync of the root itself would fail in the same way.
             Err(error) if !made && syncs_no_directory(&error) => Ok(()),
             other => other,
         }
@@ -178,26 +181,26 @@ impl Dirs {
     }
 }
 
-/// Opens a sub-directory: one that is there, is mounted there, or that a symlink leads to.
+/// Opens a subdirectory, following a symlink except for `tmp/`.
 fn open_sub(root: &File, dir: Dir) -> io::Result<File> {
     let name = dir.name();
     let follow = if dir == Dir::Tmp { OFlags::NOFOLLOW } else { OFlags::empty() };
     let wrong = match rustix::fs::openat(root, name, DIR_FLAGS | follow, Mode::empty()) {
-        // Where nothing has the name, the directory is missing. Else it is that of a symlink.
+        // If the name itself exists, it is a dangling symlink.
         Err(Errno::NOENT) if rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() => {
-            "is a symlink that leads nowhere: is a disk not mounted?"
+            "is a dangling symlink: check that its disk is mounted"
         }
         Err(Errno::LOOP | Errno::NOTDIR) if dir == Dir::Tmp => {
-            "is a symlink or a file: put a plain directory there, which the log will empty"
+            "is a symlink or a file: replace it with a plain directory, which the log will empty"
         }
-        Err(Errno::LOOP) => "is a symlink that leads in a circle",
-        Err(Errno::NOTDIR) => "is not a directory, nor a symlink to one",
+        Err(Errno::LOOP) => "is a symlink loop",
+        Err(Errno::NOTDIR) => "is neither a directory nor a symlink to one",
         other => return Ok(other?.into()),
     };
     Err(io::Error::new(ErrorKind::NotADirectory, format!("{name}/ {wrong}")))
 }
 
-/// Whether a sync of a directory says that the file system has none.
+/// Returns whether the error means that the file system cannot sync directories.
 fn syncs_no_directory(error: &io::Error) -> bool {
     error.kind() == ErrorKind::Unsupported || Errno::from_io_error(error) == Some(Errno::INVAL)
 }

@@ -1,20 +1,20 @@
-//! Open files on a real disk. One that rests gives up its descriptor between reads.
+//! Open files on Unix, with a small descriptor cache for read-only files.
 //!
 //! ```text
-//!   open, create ─▶ held ──rest──▶ open, one of a few ──others are read──▶ closed ──read──▶ open …
-//!                    ▲                                                        │
-//!                    └────────────── hold, or a write ────────────────────────┘
+//!   open, create ─▶ held ──rest──▶ cached ──evicted──▶ closed ──read──▶ cached …
+//!                    ▲                                   │
+//!                    ╰────────── hold, or a write ───────╯
 //! ```
 //!
-//! Above: [`super`]. Below: libc, [`map`], the system's own file.
+//! Platform-specific calls are in `system`, and memory mapping is in [`map`].
 //!
-//! - Only files that their owner put to [rest](File::rest) are ever closed, so a log of a thousand
-//!   segments needs no more descriptors than one of ten. What is being written is held: the error of a
-//!   failed writeback is told to handles that were open when it happened.
-//! - INVARIANT: a file that is opened again is the one that was closed: the same inode, or, where the
-//!   file system numbers files anew (some in user space do), the same length and time.
-//! - One write, sync or allocation of the trait is one system call. Reads, writes and allocations are
-//!   repeated when interrupted before they did anything; nothing else is ever repeated.
+//! - Only files marked with [`File::rest`] are ever closed, so a log with a thousand segments needs
+//!   no more descriptors than one with ten. Files being written stay open, because a writeback
+//!   error is reported only to handles that were open at the time.
+//! - INVARIANT: a reopened file is the same file that was closed. It has the same inode or, since
+//!   some FUSE file systems renumber inodes, the same length and modification time.
+//! - Each write, sync or allocation is one system call. Reads, writes and allocations are retried
+//!   if they are interrupted before doing anything. Nothing else is retried.
 
 use std::{
     collections::VecDeque,
@@ -40,11 +40,11 @@ use rustix::{
 use super::{dirs::Dirs, system};
 use crate::fs::{Access, Dir, File, map};
 
-/// Files at rest that one log keeps open while they are read: who jumps about in 2 GiB of segments opens
-/// none twice. A log that nobody reads keeps none.
+/// Capacity of a log's descriptor cache. Random reads over 2 GiB of segments never reopen a file.
+/// The cache drains when the log is not read.
 pub(super) const OPEN_MAX: usize = 32;
 
-/// The directories of a log, and which of its resting files are open, oldest first.
+/// The directories of a log and its descriptor cache, oldest file first.
 #[derive(Debug)]
 pub(super) struct Disk {
     pub(super) dirs: Dirs,
@@ -56,15 +56,15 @@ impl Disk {
         Self { dirs, open: Mutex::default() }
     }
 
-    /// Closes resting files that nobody used since the last call.
+    /// Closes the cached files that have not been used since the previous call.
     pub(super) fn close_idle(&self) {
         self.keep(|handle| !handle.close(false));
     }
 
-    /// A resting file was opened: another one may have to be closed.
+    /// Adds a file to the cache and evicts others if it is over capacity.
     fn opened(&self, handle: &Arc<Handle>) {
         self.lock().push_back(Arc::downgrade(handle));
-        // Those in use are passed over once.
+        // Second-chance eviction: the first pass skips recently used files.
         for _ in 0..2 {
             let mut over = self.lock().len().saturating_sub(OPEN_MAX);
             self.keep(|handle| {
@@ -83,7 +83,7 @@ impl Disk {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens the file that was closed.
+    /// Reopens an evicted file and checks its identity.
     fn reopen(&self, home: &Home, access: Access) -> io::Result<fs::File> {
         let file = match open(&self.dirs, home.dir, &home.name, access) {
             Err(error) if is_out_of_descriptors(&error) => {
@@ -95,7 +95,7 @@ impl Disk {
         if Identity::of(&rustix::fs::fstat(&file)?).is(&home.identity) {
             return Ok(file);
         }
-        let what = "another file has its name since it was opened";
+        let what = "the file was replaced after it was opened";
         Err(io::Error::other(format!("{}: {what}", home.name)))
     }
 }
@@ -108,15 +108,15 @@ pub(super) struct DiskFile {
     maps: map::Maps,
 }
 
-/// Lock order: `home`, then `file`. Nobody who reads waits for `home`, unless the file is closed.
+/// Lock order: `origin`, then `file`. Readers lock `origin` only if the file is closed.
 #[derive(Debug)]
 struct Handle {
     access: Access,
-    /// None only where the file rests.
+    /// `None` while the file is evicted.
     file: RwLock<Option<fs::File>>,
-    /// Where the file is found again, while it rests.
+    /// Where to reopen the file. Set only after [`File::rest`].
     home: Mutex<Option<Home>>,
-    /// Since somebody looked.
+    /// Whether the file was used since the last eviction pass.
     used: AtomicBool,
 }
 
@@ -127,7 +127,7 @@ struct Home {
     identity: Identity,
 }
 
-/// What tells one file from another.
+/// The attributes that identify a file.
 #[derive(Debug, PartialEq, Eq)]
 struct Identity {
     inode: (i128, i128),
@@ -148,14 +148,14 @@ impl Identity {
     }
 }
 
-/// A file that stays open as long as this lives.
+/// A guard that keeps the file open.
 struct Opened<'a>(RwLockReadGuard<'a, Option<fs::File>>);
 
 impl Deref for Opened<'_> {
     type Target = fs::File;
 
     fn deref(&self) -> &fs::File {
-        self.0.as_ref().expect("looked at when this was made")
+        self.0.as_ref().expect("checked when the guard was created")
     }
 }
 
@@ -168,8 +168,8 @@ impl Handle {
         self.home.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Closes the file if it rests and nobody is at it; unless `even_used`, also only if nobody was since
-    /// the last look. False where it stays open and may be closed later.
+    /// Tries to evict the file. Fails if it is in use or, unless `even_used` is set, was used since
+    /// the last attempt. Returns whether the handle can be removed from the cache.
     fn close(&self, even_used: bool) -> bool {
         if self.used.swap(false, Ordering::Relaxed) && !even_used {
             return false;
@@ -193,7 +193,7 @@ impl DiskFile {
 
     fn open(&self) -> io::Result<Opened<'_>> {
         loop {
-            // Looked at first: a line of the cache that all readers share is better not written.
+            // Load first, to avoid writing to a cache line that all readers share.
             if !self.handle.used.load(Ordering::Relaxed) {
                 self.handle.used.store(true, Ordering::Relaxed);
             }
@@ -208,7 +208,8 @@ impl DiskFile {
         }
     }
 
-    /// Opens the file again if it is closed; tells whether it was. The caller has locked `home`.
+    /// Reopens the file if it is closed, and returns whether it was. The caller holds the `origin`
+    /// lock.
     fn reopen(&self, home: Option<&Home>) -> io::Result<bool> {
         let Some(home) = home.filter(|_| self.handle.file().is_none()) else { return Ok(false) };
         let file = self.disk.reopen(home, self.handle.access)?;
@@ -220,8 +221,9 @@ impl DiskFile {
 impl File for DiskFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let file = self.open()?;
-        // The system may stop short in front of a sector it cannot read. Asked again, it says so; a
-        // caller that took the short read for the end of the file would take damage for a torn tail.
+        // A read may stop short before an unreadable sector, and only the next read reports the
+        // error. Treating the short read as the end of the file would mistake corruption for a torn
+        // write.
         let mut done = 0;
         while let Some(rest) = buf.get_mut(done..).filter(|rest| !rest.is_empty()) {
             match uninterrupted(|| file.read_at(rest, offset.saturating_add(done as u64)))? {
@@ -245,7 +247,7 @@ impl File for DiskFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // DURABILITY: one sync, on behalf of whoever wrote.
+        // DURABILITY: covers the caller's writes to this file.
         self.disk.dirs.syncs.file(&*self.open()?)
     }
 
@@ -264,7 +266,7 @@ impl File for DiskFile {
             return Ok(());
         }
         if self.handle.access == Access::Read {
-            return Err(Errno::BADF.into()); // macOS is not asked where nothing is missing
+            return Err(Errno::BADF.into()); // macOS may skip the call that would fail
         }
         self.hold()?;
         let file = self.open()?;
@@ -292,7 +294,7 @@ impl File for DiskFile {
 
     fn is_sole(&self) -> io::Result<bool> {
         let unmapped = Arc::strong_count(&self.maps) == 1;
-        // Whoever read through a map did so before it was counted out.
+        // Orders all reads through a dropped mapping before the caller's writes.
         fence(Ordering::Acquire);
         Ok(unmapped && rustix::fs::fstat(&*self.open()?)?.st_nlink == 1)
     }
@@ -322,8 +324,8 @@ impl File for DiskFile {
 /// Opens an existing regular file.
 pub(super) fn open(dirs: &Dirs, dir: Dir, name: &str, access: Access) -> io::Result<fs::File> {
     let dir = &dirs.get(dir)?;
-    // Looked at first because to open a device or a pipe can itself do something; looked at again
-    // below because the name may stand for something else by then.
+    // Check the type first, because opening a device or pipe can have side effects. Check it again
+    // on the handle, because the file may be replaced in between.
     let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
     only_regular(FileType::from_raw_mode(stat.st_mode))?;
     let mode = match access {
@@ -334,7 +336,7 @@ pub(super) fn open(dirs: &Dirs, dir: Dir, name: &str, access: Access) -> io::Res
     regular(rustix::fs::openat(dir, name, flags, Mode::empty()).map_err(not_followed)?)
 }
 
-/// Repeats a call that was interrupted before it did anything.
+/// Calls `call` until it is not interrupted.
 pub(super) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -344,7 +346,8 @@ pub(super) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::R
     }
 }
 
-/// Makes a file at least `len` bytes long, by `reserve`, which is given the length before.
+/// Extends a file to at least `len` bytes. `reserve` allocates the space and receives the old
+/// length.
 pub(super) fn allocate(
     file: &fs::File,
     len: u64,
@@ -353,18 +356,18 @@ pub(super) fn allocate(
     let before = file.metadata()?.len();
     match uninterrupted(|| reserve(before)) {
         Err(error) if !cannot_reserve(&error) => {
-            // Gives back what was reserved beyond the end.
+            // Release any space that was reserved past the old end.
             let _ = file.set_len(before);
             Err(error)
         }
-        // Where the file system reserves nothing, a hole of the right length will do, and a full disk
-        // then shows at the write.
+        // If the file system cannot reserve space, this creates a sparse file, and a full disk is
+        // detected by a later write.
         _ if before < len => file.set_len(len),
         _ => Ok(()),
     }
 }
 
-/// Whether the file system reserves no space at all, rather than having none: `OPNOTSUPP` on Linux,
+/// Returns whether the error means that preallocation is unsupported: `OPNOTSUPP` on Linux,
 /// `NOTSUP` on macOS, `INVAL` on FreeBSD with ZFS.
 fn cannot_reserve(error: &io::Error) -> bool {
     let none = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::INVAL, Errno::NOSYS];
@@ -375,17 +378,17 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// What an open with O_NOFOLLOW says about a symlink, made the trait's error.
+/// Converts an error from an open with `O_NOFOLLOW` to the error that `Fs::open` documents.
 pub(super) fn not_followed(errno: Errno) -> io::Error {
     match errno {
-        Errno::LOOP | Errno::MLINK => irregular("a symlink"), // the second on FreeBSD
+        Errno::LOOP | Errno::MLINK => irregular("a symlink"), // FreeBSD returns MLINK
         Errno::ISDIR => irregular("a directory"),
         Errno::NXIO | Errno::NODEV => irregular("a socket, pipe or device"),
         other => other.into(),
     }
 }
 
-/// Refuses a handle of anything but a regular file.
+/// Fails unless `fd` is a regular file.
 pub(super) fn regular(fd: OwnedFd) -> io::Result<fs::File> {
     only_regular(FileType::from_raw_mode(rustix::fs::fstat(&fd)?.st_mode))?;
     Ok(fd.into())

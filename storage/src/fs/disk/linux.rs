@@ -1,6 +1,6 @@
-//! What Linux does for the log in a way of its own. `apple` and `bsd` have the same functions.
+//! The Linux-specific calls. `apple` and `bsd` export the same functions.
 //!
-//! Above: the other files of [`super`]. Below: libc, through rustix where that has the call.
+//! Uses rustix where it has the call, and libc otherwise.
 
 use std::{fs, io, os::fd::AsRawFd};
 
@@ -14,64 +14,61 @@ use rustix::{
 
 pub(super) use super::proc::{flock_holder, lives};
 
-/// fcntl's command that takes a record lock for an open file.
+/// The `fcntl` command that sets an open file description lock.
 pub(super) const SET_LOCK: Option<libc::c_int> = Some(libc::F_OFD_SETLK);
-/// fcntl's command that asks about such locks.
+/// The `fcntl` command that queries such locks.
 pub(super) const GET_LOCK: libc::c_int = libc::F_OFD_GETLK;
 
-/// Whether [`GET_LOCK`] tells of each flock on files of this directory: not here.
+/// Returns whether [`GET_LOCK`] reports every `flock` in this directory. Never true on Linux.
 pub(super) fn shows_each_flock(_dir: &fs::File) -> bool {
     false
 }
 
-/// Makes the bytes and the length of a file durable.
+/// Makes the contents and length of a file durable.
 pub(super) fn sync(file: &fs::File) -> Result<(), Errno> {
-    // DURABILITY: fdatasync. Not std's `sync_data`, which begins anew when interrupted: the interrupted
-    // call may have consumed the report of a failed writeback, and the second would then say Ok about
-    // bytes that are lost.
+    // DURABILITY: fdatasync. std's `sync_data` retries on `EINTR`, but the interrupted call may
+    // have consumed a writeback error, and the retry would then report success for lost data.
     rustix::fs::fdatasync(file)
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of a directory durable.
 pub(super) fn sync_dir(dir: &fs::File) -> Result<(), Errno> {
-    // DURABILITY: fsync, since a directory's names are its data to some file systems and its metadata
-    // to others.
+    // DURABILITY: fsync, because some file systems treat directory entries as data and others as
+    // metadata.
     rustix::fs::fsync(dir)
 }
 
-/// Tells whether the other two can work: yes.
+/// Checks that the file system supports [`sync`] and [`sync_dir`]. Always succeeds.
 pub(super) fn try_sync(_dir: &fs::File) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Reserves space for the first `len` bytes of a file that has `_before`.
+/// Reserves space for the first `len` bytes of a file without changing its length.
 ///
-/// The length follows later: where there is too little space, ext4 keeps what it found, and a length
-/// that went with it may end within a page, as that of a file which somebody cut.
+/// The caller sets the length afterwards. If space runs out, ext4 keeps a partial allocation, and a
+/// length that grew with it could end within a page and look like an external truncation.
 pub(super) fn reserve(file: &fs::File, _before: u64, len: u64) -> io::Result<()> {
     Ok(rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, len)?)
 }
 
-/// Begins to write `len` bytes from `offset` out; see [`File::write_back`](crate::fs::File::write_back).
+/// Starts writeback of a range; see [`File::write_back`](crate::fs::File::write_back).
 ///
-/// Of the three flags only the one that begins: those that wait would take the report of a failed
-/// writeback, which belongs to the fdatasync that comes later.
-#[expect(
-    unsafe_code,
-    reason = "there is no safe way to this call; the argument stands at the block"
-)]
+/// Uses only `SYNC_FILE_RANGE_WRITE`. The flags that wait would consume a writeback error that the
+/// next fdatasync must report.
+#[expect(unsafe_code, reason = "this call has no safe wrapper; see the SAFETY comment")]
 pub(super) fn write_back(file: &fs::File, offset: u64, len: u64) {
     let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else { return };
-    // DURABILITY: none: it empties no cache of the disk and writes no metadata. What it returns is
-    // of no use: whatever went wrong is found, and reported, by the fdatasync that counts.
+    // DURABILITY: none. This neither flushes the drive's cache nor writes metadata. The result is
+    // ignored, because the next fdatasync reports any failure.
     //
-    // SAFETY: no memory is handed over; the handle is open as long as `file` is borrowed.
+    // SAFETY: no pointers are passed, and the descriptor stays open while `file` is borrowed.
     let _ = unsafe {
         libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE)
     };
 }
 
-/// See [`File::written`](crate::fs::File::written). This moves the file's cursor, which nobody uses.
+/// See [`File::written`](crate::fs::File::written). Moves the file cursor, which is otherwise
+/// unused.
 pub(super) fn written(file: &fs::File) -> io::Result<Option<u64>> {
     let end = seek(file, SeekFrom::Hole(0))?;
     match seek(file, SeekFrom::Data(end)) {
@@ -96,20 +93,21 @@ pub(super) fn read_direct(file: &fs::File, buf: &mut [u8], offset: u64) -> io::R
     read.map_err(|e| if e == Errno::INVAL { io::ErrorKind::Unsupported.into() } else { e.into() })
 }
 
-/// Bytes free for this process on the disk of a directory.
+/// Returns the bytes available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
     let stat = fstatvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Whether two directories lie on different mounts, so that no rename leads from one to the other.
+/// Returns whether two directories are on different mounts, which rules out renames between them.
 pub(super) fn is_apart(from: &fs::File, to: &fs::File) -> bool {
-    // `.` can never be renamed. The mounts are compared first, so the refusal tells.
+    // Renaming `.` always fails, but the kernel compares the mounts first.
     rustix::fs::renameat(from, ".", to, ".") == Err(Errno::XDEV)
 }
 
-/// Where each overwrite takes new space (btrfs), files made in `tmp` from now on are written in place:
-/// else a full disk takes no vote. The log's files carry checksums of their own.
+/// On btrfs, disables copy-on-write for new files in `tmp`. Otherwise every overwrite needs new
+/// space, and a vote could not be saved on a full disk. This also disables btrfs checksums, but the
+/// log has its own.
 pub(super) fn write_in_place(tmp: &fs::File) {
     const BTRFS: u64 = 0x9123_683E;
     if fstatfs(tmp).is_ok_and(|stat| u64::try_from(stat.f_type) == Ok(BTRFS))

@@ -1,15 +1,16 @@
-//! The log's lock: taken by whoever opens the log, and told to those who only look.
+//! The log's lock on Unix: acquired by the writer and queried by read-only tools.
 //!
-//! Above: [`super`]. Below: [`record`], [`holder`](crate::fs::holder), flock.
+//! It combines three locks:
 //!
-//! Three locks make one. flock on the file `LOCK` decides. flock on the directory too, since people
-//! remove a `LOCK` they take for stale, and a new file of that name would be free; not every file system
-//! locks directories (NFS does not). And a record lock on `LOCK`, which can be asked about without
-//! being taken: to try the lock would be to hold it for an instant, and a node that starts just then
-//! would be refused.
-//! INVARIANT: all are released by the process that took them, when it lets go. A child process holds
-//! copies of the handles until it executes its program; they keep nothing locked, and a child that
-//! drops its copy releases nothing.
+//! - A `flock` on the file `LOCK`, which is the authoritative one.
+//! - A `flock` on the directory, because operators delete a `LOCK` that they believe is stale, and
+//!   a new file of that name would be unlocked. Some file systems, such as NFS, cannot lock
+//!   directories.
+//! - A [`record`] lock on `LOCK`, which can be queried without acquiring it. Probing with a
+//!   try-lock would hold the lock for an instant and could make a starting node fail.
+//!
+//! INVARIANT: the process that acquired the locks releases them explicitly. A child process shares
+//! the descriptors until it calls exec, but neither keeps the locks alive nor releases them.
 
 use std::{
     fs,
@@ -22,8 +23,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-// flock, which also keeps out a second handle in this very process. By path where it is called: methods
-// of std have the same names.
+// `flock` also excludes a second handle in the same process. The methods are called by path,
+// because std has methods with the same names.
 use fs2::FileExt as Flock;
 use rustix::{
     fs::{Mode, OFlags},
@@ -38,28 +39,27 @@ use super::{
 };
 use crate::fs::{Access, Dir, LockState, holder};
 
-/// The file whose lock is the log's lock.
+/// Name of the lock file.
 const LOCK: &str = "LOCK";
-/// How the text in `LOCK` ends where its holder has a record lock on the file as well. The space is cut
-/// off before anybody sees the text.
+/// Suffix of the text in `LOCK` if the holder also has a record lock. It is trimmed before display.
 const RECORDED: &str = " \n";
-/// More than this of `LOCK` is never read.
+/// Maximum number of bytes read from `LOCK`.
 pub(super) const HOLDER_LEN_MAX: usize = 256;
 
 /// The log's lock, held until dropped.
 pub(super) struct Lock {
     pub(super) root: Arc<fs::File>,
-    /// Whether somebody locked through this handle of the root: a second flock would be granted.
+    /// Whether the lock is held through this root handle, on which a second `flock` would succeed.
     taken: Arc<AtomicBool>,
-    /// Once it is locked.
+    /// The `LOCK` file, once it is locked.
     pub(super) file: Option<fs::File>,
-    /// Which process took it.
+    /// ID of the process that acquired the lock.
     pub(super) process: u32,
 }
 
 impl Lock {
     /// # Errors
-    /// `WouldBlock` where somebody has it.
+    /// `WouldBlock` if the lock is already held.
     pub(super) fn take(dirs: &Dirs) -> io::Result<Self> {
         let (root, taken) = (dirs.get(Dir::Root)?, Arc::clone(&dirs.locked));
         if taken.swap(true, Ordering::AcqRel) {
@@ -68,13 +68,13 @@ impl Lock {
         let mut lock = Self { root, taken, file: None, process: std::process::id() };
         match Flock::try_lock_exclusive(&*lock.root) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(error),
-            _ => {} // locked, or a file system that locks no directories
+            _ => {} // locked, or the file system cannot lock directories
         }
         let file = open_lock(dirs)?;
         Flock::try_lock_exclusive(&file)?;
         let text = self_portrait(record::take(&file));
-        // DURABILITY: not synced, and a failure (a full disk) is no matter: the text is for people,
-        // the lock is the kernel's.
+        // DURABILITY: not synced, and errors such as a full disk are ignored. The text is only
+        // informational; the kernel enforces the lock.
         let _ = file.set_len(0).and_then(|()| file.write_all_at(text.as_bytes(), 0));
         lock.file = Some(file);
         Ok(lock)
@@ -87,7 +87,7 @@ impl Drop for Lock {
             return;
         }
         if let Some(file) = &self.file {
-            // Still locked here; so that nobody is told of a holder that has gone in peace.
+            // Clear the text before unlocking, so that a clean exit leaves no stale holder.
             let _ = file.set_len(0);
             record::release(file);
             let _ = Flock::unlock(file);
@@ -97,8 +97,8 @@ impl Drop for Lock {
     }
 }
 
-/// Opens `LOCK`: for writing if possible; for reading on a read-only disk, and where a backup brought the
-/// file back read-only.
+/// Opens `LOCK` for writing if possible. Falls back to reading on a read-only file system, or if
+/// the file was restored from a backup without write permission.
 fn open_lock(dirs: &Dirs) -> io::Result<fs::File> {
     let root = &dirs.get(Dir::Root)?;
     let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
@@ -113,7 +113,7 @@ fn open_lock(dirs: &Dirs) -> io::Result<fs::File> {
     file.map_err(|error| io::Error::new(error.kind(), format!("{LOCK}: {error}")))
 }
 
-/// What the holder wrote into `LOCK`.
+/// Returns the holder's description from `LOCK`.
 pub(super) fn text(dirs: &Dirs) -> Option<String> {
     read(&open(dirs, Dir::Root, LOCK, Access::Read).ok()?)
 }
@@ -126,15 +126,15 @@ fn read(file: &fs::File) -> Option<String> {
     (!text.trim().is_empty()).then_some(text)
 }
 
-/// Whether somebody holds the lock, as far as that is known.
+/// Returns the state of the lock without acquiring it.
 pub(super) fn state(dirs: &Dirs) -> LockState {
     let root = dirs.get(Dir::Root).ok();
     let flocked = root.as_ref().and_then(|root| system::flock_holder(root, LOCK));
     judge(dirs, flocked, root.is_some_and(|root| system::shows_each_flock(&root)))
 }
 
-/// The same, where the kernel's table names `flocked` as the process with the flock, and where nobody
-/// holds a flock unless it is shown, if `shown` says so.
+/// Implements [`state`]. `flocked` is the `flock` holder according to the kernel's lock table.
+/// `shown` is true if a record lock query reports every `flock`.
 pub(super) fn judge(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState {
     let file = open(dirs, Dir::Root, LOCK, Access::Read).ok();
     let text = file.as_ref().and_then(read);
@@ -144,10 +144,11 @@ pub(super) fn judge(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState
         (Some(_), Some(text)) => LockState::Held(trimmed(text)),
         (Some(pid), None) => LockState::Held(format!("process {pid}")),
         (None, Some(text)) if recorded => LockState::Held(trimmed(text)),
-        (None, None) if recorded => LockState::Held("a process that left no name".to_owned()),
+        (None, None) if recorded => LockState::Held("an unidentified process".to_owned()),
         (None, None) => LockState::Free,
         (None, Some(text)) => {
-            // The text is written after the lock is taken, and removed before it is let go.
+            // The text is written after locking and cleared before unlocking, so reread it to
+            // detect a race.
             let now = file.as_ref().and_then(read);
             match now {
                 Some(now) if now == text && shown => LockState::Stale(trimmed(text)),
@@ -159,8 +160,8 @@ pub(super) fn judge(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState
     }
 }
 
-/// Whether the process that `text` names lives, where no lock is seen. One that takes a record lock
-/// would have it; another host's may not be seen.
+/// Determines the state from the process named in `text`, when no lock is visible. A local holder
+/// that took a record lock must be dead. Locks held on another host may be invisible.
 fn by_portrait(text: String, recorded: bool) -> LockState {
     let here = rustix::system::uname();
     let Some(who) = holder::portrait(&text) else { return LockState::Unknown(text) };
@@ -174,7 +175,7 @@ fn by_portrait(text: String, recorded: bool) -> LockState {
     }
 }
 
-/// What `LOCK` says about its holder.
+/// Returns the description of this process to write to `LOCK`.
 pub(super) fn self_portrait(recorded: bool) -> String {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy();

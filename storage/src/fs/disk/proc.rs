@@ -1,6 +1,6 @@
-//! What `/proc` tells of locks and processes. Linux only.
+//! Queries `/proc` about locks and processes. Linux only.
 //!
-//! Above: [`super::lock`], through [`super::linux`]. Below: files of `/proc`, and texts.
+//! Used by [`super::lock`] through [`super::linux`].
 
 use std::{fs, path::Path};
 
@@ -8,11 +8,12 @@ use rustix::fs::{AtFlags, statat};
 
 use crate::fs::holder::Portrait;
 
-/// By how much the wall clock and the clock of processes may disagree.
+/// Tolerated difference between the wall clock and process start times.
 const CLOCK_SLACK_SECS: u64 = 10;
 
-/// Who has the flock of the file `name` in `root`, by the kernel's table, which lists the processes of
-/// this container only, and some file systems under another number.
+/// Returns the process that holds a `flock` on `name` in `root`, according to `/proc/locks`. That
+/// table lists only this container's processes, and uses different device numbers for some file
+/// systems.
 pub(super) fn flock_holder(root: &fs::File, name: &str) -> Option<u32> {
     let stat = statat(root, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
     let table = fs::read_to_string("/proc/locks").unwrap_or_default();
@@ -20,7 +21,7 @@ pub(super) fn flock_holder(root: &fs::File, name: &str) -> Option<u32> {
     holder_in(&table, device, stat.st_ino)
 }
 
-/// Whether the process that took the lock lives, as far as that is known.
+/// Returns whether the lock's holder is still running, or `None` if that cannot be determined.
 pub(super) fn lives(who: &Portrait<'_>) -> Option<bool> {
     let read = |path: &str| fs::read_to_string(path).ok();
     let started = read(&format!("/proc/{}/stat", who.pid))
@@ -29,22 +30,22 @@ pub(super) fn lives(who: &Portrait<'_>) -> Option<bool> {
     match started {
         Some(Some(started)) if started <= who.since.saturating_add(CLOCK_SLACK_SECS) => Some(true),
         Some(None) => Some(true),
-        // None, or one that started after the lock was taken and was given the same number.
+        // The process is gone, or its ID was reused by one that started after the lock was taken.
         _ => sees_all_processes().then_some(false),
     }
 }
 
-/// Whether a process that is not found here is nowhere on this machine: a container has a table of
-/// its own, and `/proc` may hide the processes of others.
+/// Returns whether `/proc` shows every process on the machine. A container has its own PID
+/// namespace, and `/proc` may hide the processes of other users.
 pub(super) fn sees_all_processes() -> bool {
-    /// The first table of processes has this number on every Linux.
+    /// The initial PID namespace has this inode number on every Linux system.
     const FIRST: &str = "pid:[4026531836]";
     let table = fs::read_link("/proc/self/ns/pid");
     table.is_ok_and(|table| table == Path::new(FIRST)) && Path::new("/proc/1/stat").exists()
 }
 
-/// Who holds a lock on the file, by the kernel's table (`/proc/locks`): lines such as
-/// `1: FLOCK  ADVISORY  WRITE 1234 fe:00:4711 0 EOF`. Those who wait for one have `->` in front.
+/// Finds the `flock` holder of a file in the text of `/proc/locks`, whose lines look like `1: FLOCK
+/// ADVISORY  WRITE 1234 fe:00:4711 0 EOF`. Lines of waiters have an extra `->`.
 fn holder_in(table: &str, (major, minor): (u32, u32), inode: u64) -> Option<u32> {
     let wanted = format!("{major:02x}:{minor:02x}:{inode}");
     table.lines().find_map(|line| {
@@ -54,19 +55,19 @@ fn holder_in(table: &str, (major, minor): (u32, u32), inode: u64) -> Option<u32>
     })
 }
 
-/// Whether `/proc/PID/stat` is that of a process which has ended and whose parent has not asked for it
-/// yet: it holds no lock any more.
+/// Returns whether the text of `/proc/PID/stat` describes a zombie or dead process, which holds no
+/// locks.
 fn is_ended(of_process: &str) -> bool {
     let state =
         of_process.rsplit_once(')').and_then(|(_, fields)| fields.trim_start().chars().next());
     matches!(state, Some('Z' | 'X'))
 }
 
-/// When a process started, in seconds since 1970, by `/proc/PID/stat` and `/proc/stat`.
+/// Returns a process's start as a Unix time, from the texts of `/proc/PID/stat` and `/proc/stat`.
 fn started(of_process: &str, of_system: &str) -> Option<u64> {
-    /// Ticks in a second, as Linux counts them towards programs on every machine.
+    /// `USER_HZ`: clock ticks per second as reported to user space.
     const TICKS: u64 = 100;
-    // The name of a program may hold anything: the fields begin behind its last bracket.
+    // The command name may contain any character, so parse from the last parenthesis.
     let (_, fields) = of_process.rsplit_once(')')?;
     let ticks: u64 = fields.split_whitespace().nth(19)?.parse().ok()?;
     let boot = of_system.lines().find_map(|line| line.strip_prefix("btime "))?;

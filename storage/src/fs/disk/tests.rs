@@ -1,4 +1,4 @@
-//! What the operating system must do for us, and what must be refused.
+//! Tests the Unix backend against the operating system, including the cases it must reject.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
@@ -98,7 +98,7 @@ fn snapshots_and_quarantine_may_lie_behind_a_symlink() {
     }
 }
 
-/// All that lies in `tmp/` is removed at each open: that must be nobody else's.
+/// Every open empties `tmp/`, so it must not be a link to a directory with other files.
 #[test]
 fn a_symlinked_tmp_is_refused() {
     let (dir, disk) = with_elsewhere();
@@ -109,16 +109,16 @@ fn a_symlinked_tmp_is_refused() {
     assert_eq!(fs::read_dir(dir.path().join("elsewhere")).unwrap().count(), 0);
 }
 
-/// The disk with the snapshots is not there: a log without snapshots would be another one.
+/// If the snapshot disk is not mounted, the log must not appear to have no snapshots.
 #[test]
 fn what_stands_in_the_way_of_a_sub_directory_is_named() {
     type Put = fn(&Path);
     let ways: [(&str, Put); 3] = [
-        ("snapshots/ is a symlink that leads nowhere: is a disk not mounted?", |at| {
+        ("snapshots/ is a dangling symlink: check that its disk is mounted", |at| {
             symlink("nowhere", at).unwrap()
         }),
-        ("snapshots/ is a symlink that leads in a circle", |at| symlink("snapshots", at).unwrap()),
-        ("snapshots/ is not a directory, nor a symlink to one", |at| fs::write(at, "").unwrap()),
+        ("snapshots/ is a symlink loop", |at| symlink("snapshots", at).unwrap()),
+        ("snapshots/ is neither a directory nor a symlink to one", |at| fs::write(at, "").unwrap()),
     ];
     for (expected, put) in ways {
         let (dir, disk) = with_elsewhere();
@@ -129,7 +129,7 @@ fn what_stands_in_the_way_of_a_sub_directory_is_named() {
     }
 }
 
-/// A cron job cleans up, a backup puts a directory back: the log has no handle of what is gone.
+/// A cleanup job may delete a subdirectory, or a restore may replace it.
 #[test]
 fn a_sub_directory_that_was_removed_or_replaced_is_used_all_the_same() {
     let (dir, disk) = made();
@@ -147,7 +147,7 @@ fn a_sub_directory_that_was_removed_or_replaced_is_used_all_the_same() {
     assert!(snapshots.join("b").is_file() && dir.path().join("old/a").is_file());
 }
 
-/// By the program: macOS has no call for it that rustix knows.
+/// Runs `mkfifo`, because rustix has no such call on macOS.
 fn make_pipe(path: &Path) {
     assert!(std::process::Command::new("mkfifo").arg(path).status().unwrap().success());
 }
@@ -162,10 +162,10 @@ fn symlinks_pipes_sockets_and_directories_are_listed_but_never_opened() {
     make_pipe(&root.join("pipe"));
     let _socket = std::os::unix::net::UnixListener::bind(root.join("socket")).unwrap();
     let mut names = vec!["link", "dangling", "pipe", "socket", "tmp"];
-    // Only root may make a device (this is the one that swallows everything).
+    // Only root can create a device node. This one is the null device.
     let mut make = std::process::Command::new("mknod");
     make.arg(root.join("device")).args(["c", "1", "3"]);
-    if make.output().is_ok_and(|made| made.status.success()) {
+    if make.output().is_ok_and(|output| output.status.success()) {
         names.push("device");
     }
     for name in names {
@@ -225,7 +225,7 @@ fn one_holder_at_a_time_and_the_text_goes_with_it() {
     fs::remove_file(dir.path().join("log/LOCK")).unwrap();
     for second in [&disk, &other] {
         let error = second.lock().map(drop).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::WouldBlock, "LOCK was removed, its holder was not");
+        assert_eq!(error.kind(), ErrorKind::WouldBlock, "still locked after LOCK was deleted");
     }
     assert!(text.starts_with(&format!("process {} on ", std::process::id())), "{text}");
     drop(lock);
@@ -233,12 +233,12 @@ fn one_holder_at_a_time_and_the_text_goes_with_it() {
     other.lock().unwrap();
 }
 
-/// What a child process has between fork and exec: copies of the handles, under the same locks.
+/// Duplicates the lock's descriptors, as a child process does between fork and exec.
 fn copies(lock: &Lock) -> (fs::File, fs::File) {
     (lock.file.as_ref().unwrap().try_clone().unwrap(), lock.root.try_clone().unwrap())
 }
 
-/// A program closes its log and opens it again while it starts other programs.
+/// An application may close and reopen its log while it spawns other programs.
 #[test]
 fn a_child_that_still_has_copies_of_the_handles_keeps_nothing_locked() {
     let (dir, disk) = made();
@@ -304,12 +304,12 @@ fn allocated_space_is_reserved() {
     let file = disk.create(Dir::Root, "file").unwrap();
     file.write_at(b"abc", 0).unwrap();
     file.allocate(1 << 16).unwrap();
-    // What a hole would not have. (A file system that cannot reserve is let off.)
+    // A sparse file would have fewer blocks. Tolerate file systems that cannot preallocate.
     let blocks = fs::metadata(dir.path().join("log/file")).unwrap().blocks();
     assert!(blocks >= (1 << 16) / 512 || blocks == 8, "{blocks} blocks");
 }
 
-/// The error numbers of Linux, macOS, FreeBSD with ZFS, and old kernels.
+/// Covers the error codes of Linux, macOS, FreeBSD with ZFS, and old kernels.
 #[test]
 fn a_file_system_that_reserves_nothing_is_no_full_disk() {
     let dir = tempfile::tempdir().unwrap();
@@ -323,7 +323,7 @@ fn a_file_system_that_reserves_nothing_is_no_full_disk() {
         assert_eq!(error.raw_os_error(), Some(errno.raw_os_error()));
         assert_eq!(file.metadata().unwrap().len(), 4);
     }
-    // FreeBSD makes the file longer as it reserves: what it could not finish is given back.
+    // FreeBSD extends the file while it reserves space. A partial extension must be undone.
     allocate(&file, 100, |_| file.set_len(50).and(Err(Errno::NOSPC.into()))).unwrap_err();
     assert_eq!(file.metadata().unwrap().len(), 4);
     allocate(&file, 3, |_| Ok(())).unwrap();
@@ -335,7 +335,7 @@ fn a_hint_to_write_back_changes_nothing_and_never_fails() {
     let (_dir, disk) = made();
     let file = disk.create(Dir::Tmp, "a").unwrap();
     file.write_at(b"written", 0).unwrap();
-    // What there is, what there is not, and what no file can have.
+    // Valid ranges, ranges past the end, and impossible ranges.
     for (offset, len) in [(0, 7), (3, 1 << 20), (1 << 40, 0), (u64::MAX, 1), (1, u64::MAX)] {
         file.write_back(offset, len);
     }
@@ -356,8 +356,8 @@ fn a_call_interrupted_before_it_did_anything_is_made_again() {
     assert_eq!((result.unwrap(), left), (7, 0));
 }
 
-/// macOS and FreeBSD have no `/proc` that tells, but show each flock of their own disks. There the name
-/// of the host is no matter, which on a Mac changes with the network.
+/// macOS and FreeBSD have no usable `/proc`, but report every `flock` on local file systems. The
+/// host name, which on a Mac changes with the network, is then irrelevant.
 #[test]
 fn where_each_lock_is_shown_one_that_is_not_is_stale() {
     let (dir, disk) = made();
@@ -371,7 +371,7 @@ fn where_each_lock_is_shown_one_that_is_not_is_stale() {
     assert!(matches!(judged(), LockState::Held(_)));
 }
 
-/// What the markers and P go by; a directory that is not there yet is no reason to fail.
+/// Marker placement and sealed lengths depend on the block size. A missing directory is no error.
 #[test]
 fn a_block_is_what_the_file_system_says_and_a_page_at_least() {
     let (dir, disk) = made();

@@ -1,4 +1,4 @@
-//! Sectors that come back, and sectors that do not.
+//! Tests transient and permanent read errors.
 
 use super::*;
 use crate::fs::sim::{Call, EIO, Effect, Fault, SimFs, When};
@@ -34,14 +34,18 @@ fn only_sectors_that_cannot_be_read_are_given_up_and_that_once() {
     let before = disk.now();
     let found = read(&*open(&fs), 100, 2 * LEN).unwrap();
     assert_eq!(found.len(), LEN - 100, "to the end of the file");
-    assert_eq!(disk.now() - before, 2 * APART + Duration::from_secs(1), "all wait together");
+    assert_eq!(
+        disk.now() - before,
+        2 * APART + Duration::from_secs(1),
+        "the sectors share their pauses"
+    );
     for (at, (is, was)) in (100..).zip(found.iter().zip(&bytes()[100..])) {
         let is_lost = [9, 21, 39].contains(&(at / 512));
         assert_eq!(*is, if is_lost { LOST } else { *was }, "{at}");
     }
     let asked = disk.count(Call::Read);
     assert_eq!(read(&*open(&fs), 9 * 512 + 7, 100).unwrap(), [LOST; 100]);
-    assert_eq!(disk.count(Call::Read), asked, "another handle knows it too");
+    assert_eq!(disk.count(Call::Read), asked, "handles share the lost sectors");
     assert!(!open(&fs).is_sole().unwrap() && open(&fs).map().unwrap().is_none());
 }
 
@@ -90,6 +94,6 @@ fn a_disk_that_gives_nothing_is_no_damage() {
     let fs = Reread::new(Arc::new(disk.clone()));
     let before = disk.now();
     let failed = (0..256).find(|page| read(&*open(&fs), page * PAGE, 9).is_err());
-    assert!(failed.is_some(), "it is asked for ever");
+    assert!(failed.is_some(), "retries must be limited");
     assert!(disk.now() - before < 70 * APART);
 }

@@ -1,27 +1,27 @@
-//! The bytes of one simulated file: pages shared between copies until one of them is written.
+//! The contents of a simulated file, stored as copy-on-write pages.
 //!
-//! Above: [`super::inode`], which keeps two of these per file. A page that was never written is not
-//! there and reads as zeros, so a large preallocated file costs next to nothing, and to copy a file
-//! is to copy one pointer: crash states are made by the hundred thousand.
+//! [`super::inode`] keeps two of these per file. Unwritten pages are absent and read as zeros, so a
+//! large preallocated file is nearly free. Cloning copies one pointer, which matters because tests
+//! create hundreds of thousands of crash states.
 //!
-//! Pages may hold bytes beyond the length (the platter may know data whose length it does not know
-//! yet); nothing reads them until the length covers them.
+//! Pages may hold data past the length, because data can reach the disk before the length does. It
+//! is not readable until the length covers it.
 
 use std::sync::Arc;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit of atomic writes, in bytes.
 pub(super) const SECTOR: u64 = 512;
-/// What the kernel writes back at once, in bytes.
+/// The unit of writeback, in bytes.
 pub(super) const PAGE: u64 = 4096;
 /// Sectors in a page.
 pub(super) const SECTORS: u64 = PAGE / SECTOR;
-/// Length of a page as a length in memory.
+/// [`PAGE`] as a `usize`.
 const PAGE_LEN: usize = 4096;
 
 /// The content of one sector.
 pub(super) type Sector = [u8; 512];
 
-/// Bytes of a file, cheap to copy.
+/// The contents of a file. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     /// Length in bytes.
@@ -29,20 +29,20 @@ pub(super) struct Content {
     pages: Arc<Vec<Option<Arc<[u8; PAGE_LEN]>>>>,
 }
 
-/// An offset or number as an index in memory; a simulated file is never longer than 4 GiB.
+/// Converts an offset or page number to `usize`. Simulated files are at most 4 GiB long.
 pub(super) fn index(n: u64) -> usize {
     usize::try_from(n).expect("files are bounded to 4 GiB, which usize covers")
 }
 
 impl Content {
-    /// A file of these bytes.
+    /// Creates a file that contains `bytes`.
     pub(super) fn of(bytes: &[u8]) -> Self {
         let mut content = Self::default();
         content.write(bytes, 0);
         content
     }
 
-    /// Reads up to the length; tells how many bytes.
+    /// Reads up to the end of the file and returns the number of bytes read.
     pub(super) fn read(&self, buf: &mut [u8], offset: u64) -> usize {
         let want = self.len.saturating_sub(offset).min(buf.len() as u64);
         let mut rest = &mut buf[..index(want)];
@@ -74,7 +74,7 @@ impl Content {
         }
     }
 
-    /// A sector, whatever the length is.
+    /// Returns a sector, ignoring the file length.
     pub(super) fn sector(&self, sector: u64) -> Sector {
         let at = index(sector % SECTORS * SECTOR);
         let mut out = [0; 512];
@@ -90,7 +90,7 @@ impl Content {
         self.page_mut(sector / SECTORS)[at..at + 512].copy_from_slice(bytes);
     }
 
-    /// Takes over a page of another file.
+    /// Shares a page of `from`.
     pub(super) fn set_page(&mut self, page: u64, from: &Self) {
         let pages = Arc::make_mut(&mut self.pages);
         let page = index(page);
@@ -100,7 +100,7 @@ impl Content {
         pages[page] = from.pages.get(page).cloned().flatten();
     }
 
-    /// Sets the length; what lies beyond it is zeros from now on.
+    /// Sets the length and zeroes everything after it.
     pub(super) fn cut(&mut self, len: u64) {
         self.len = len;
         let (full, tail) = (len / PAGE, index(len % PAGE));
@@ -113,15 +113,15 @@ impl Content {
         }
     }
 
-    /// Bytes in the pages that are there, if those that are not come behind them.
+    /// Returns the length of the written prefix, or `None` if a written page follows a hole.
     pub(super) fn written(&self) -> Option<u64> {
         let there = self.pages.iter().take_while(|page| page.is_some()).count();
         let holes = self.pages.iter().skip(there).all(Option::is_none);
         holes.then(|| (there as u64 * PAGE).min(self.len))
     }
 
-    /// A number that tells length and bytes apart; a page of zeros and one that is not there are
-    /// the same. Campaigns ask for it once per state, so it takes eight bytes at a time.
+    /// Hashes the length and contents. An absent page hashes like a page of zeros. Tests call this
+    /// for every crash state, so it processes eight bytes at a time.
     pub(super) fn digest(&self) -> u64 {
         let mix =
             |sum: u64, word: u64| (sum ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);

@@ -1,18 +1,20 @@
-//! What a power cut may leave of a simulated disk.
+//! Enumerates the states that a power failure may leave on a simulated disk.
 //!
-//! Above: the campaigns, through [`super::SimFs::crash_images`]. Below: [`super::state`].
+//! Tests use it through [`super::SimFs::crash_images`].
 //!
-//! Two independent choices make a state. *Names*: each change that no directory sync settled is
-//! there or not, in any combination ([`Model::Strict`]) or as a prefix in order ([`Model::Journal`]).
-//! *Contents*: of each file that then has a name, the length is the durable one or any later one,
-//! and each sector below that length that was written since the last good sync holds the durable
-//! content or any later one. Choices that yield the same bytes under the same names count once.
+//! A state results from two independent choices. First, the unsynced directory changes survive in
+//! any combination ([`Model::Strict`]) or as a prefix ([`Model::Journal`]). Second, in each file
+//! that is then linked, the length and every sector written since the last successful sync have
+//! either their durable value or any later one. Choices with identical results count once.
 //!
-//! If there are no more states than the limit, all are yielded, each once. Otherwise the extremes
-//! come first (old names with old contents, new names with new contents, and the two crossed), then
-//! a random part of: all new but one sector, length or change of names; only that one new; then
-//! random combinations. In both cases states follow in which one sector of a page whose writeback
-//! failed is harmed, each once as garbage among old contents and once unreadable among new ones.
+//! If the number of states is within the limit, each is yielded once. Otherwise the extremes come
+//! first: all four combinations of old or new directory entries with old or new contents. Next is a
+//! random subset of the states in which exactly one sector, length or directory change is lost, or
+//! exactly one survives. Random combinations fill the rest.
+//!
+//! In both cases, further states follow for each sector of a page whose writeback failed: one with
+//! garbage in that sector and old contents elsewhere, and one with the sector unreadable and new
+//! contents elsewhere.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -30,45 +32,45 @@ use super::{
 };
 use crate::fs::Dir;
 
-/// Which combinations of name changes a power cut may leave.
+/// Which combinations of unsynced directory changes can survive a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Model {
-    /// Any: what POSIX allows. A rename within a directory is atomic; one across two directories is
-    /// an addition in one and a removal in the other, which may come apart.
+    /// Any combination, as POSIX allows. A rename within a directory is atomic. A rename between
+    /// directories is an addition and a removal, which may survive independently.
     Strict,
-    /// A prefix in the order of the calls, and a sync of any directory settles all that came before:
-    /// what ext4 and xfs do in practice. Hides a missing sync of a directory.
+    /// A prefix in call order, and syncing any directory persists all earlier changes. This is how
+    /// ext4 and XFS behave in practice. It hides missing directory syncs.
     Journal,
 }
 
 /// One state after a power cut.
 #[derive(Debug)]
 pub struct Image {
-    /// The disk, with nothing pending, unlocked, with power, without faults.
+    /// The disk after a restart: unlocked, with no unsynced changes and no scheduled faults.
     pub fs: SimFs,
-    /// The sector that a failed writeback harmed, if one is damaged in this state.
+    /// The sector corrupted by a failed writeback, if this state has one.
     pub harmed: Option<Harm>,
 }
 
-/// A sector that a failed writeback harmed; of a whole block the first one.
+/// A sector corrupted by a failed writeback. If a whole block is corrupt, its first sector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Harm {
     /// Directory of the file.
     pub dir: Dir,
     /// Name of the file.
     pub name: String,
-    /// Number of the sector of 512 bytes.
+    /// Number of the 512-byte sector.
     pub sector: u64,
-    /// Whether it is unreadable; else it holds garbage.
+    /// True if the sector is unreadable, false if it contains garbage.
     pub unreadable: bool,
 }
 
-/// At most so many random choices of names are looked at.
+/// Limit on the number of random combinations of directory changes.
 const RANDOM_SCENES_MAX: usize = 1 << 12;
-/// What a harmed sector holds where it can be read.
+/// The fill byte for a corrupt but readable sector.
 const GARBAGE: u8 = 0xEE;
 
-/// The states after a power cut, made one at a time. See the module's page for which and how many.
+/// A lazy iterator over crash states, created by [`SimFs::crash_images`].
 #[derive(Debug)]
 pub struct CrashImages {
     frozen: Arc<State>,
@@ -119,7 +121,7 @@ impl Iterator for CrashImages {
 
 impl ExactSizeIterator for CrashImages {}
 
-/// One choice of names, and what its files may hold.
+/// One possible set of directory entries, and the possible contents of its files.
 #[derive(Debug)]
 struct Scene {
     names: Names,
@@ -127,17 +129,17 @@ struct Scene {
     how: How,
 }
 
-/// How a choice of names came about.
+/// How a set of directory entries was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
-    /// One of all, or one that tells much: none, all, only one, all but one.
+    /// By exhaustive enumeration, or as a boundary case: none, all, only one, or all but one.
     Planned,
-    /// One of too many.
+    /// By random sampling.
     Random,
 }
 
 impl Scene {
-    /// How many states it stands for, unless they are too many to count.
+    /// Returns the number of states with these entries, or `None` on overflow.
     fn count(&self) -> Option<u64> {
         self.files.values().try_fold(1u64, |product, file| product.checked_mul(file.count()?))
     }
@@ -147,7 +149,7 @@ impl Scene {
     }
 }
 
-/// One state: a scene and what survives in each of its files.
+/// One crash state: a namespace and the surviving contents of its files.
 #[derive(Debug)]
 struct Pick {
     scene: usize,
@@ -158,11 +160,11 @@ struct Pick {
 /// Which contents survive.
 #[derive(Debug, Hash)]
 enum Kept {
-    /// Everywhere the durable one.
+    /// The durable contents of every file.
     Old,
-    /// Everywhere the newest one.
+    /// The newest contents of every file.
     New,
-    /// As chosen.
+    /// An explicit choice for each file.
     These(BTreeMap<Ino, Choice>),
 }
 
@@ -210,7 +212,7 @@ impl Pick {
     }
 }
 
-/// The distinct choices of names: none of the changes first, all of them last.
+/// Returns the distinct namespaces, from no surviving change to all of them.
 fn scenes(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<Scene> {
     let mut base = state.durable_names.clone();
     let mut open: Vec<&Change> = Vec::new();
@@ -231,7 +233,7 @@ fn scenes(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<Scene
         let mut names = base.clone();
         open.iter().zip(&mask).filter(|(_, kept)| **kept).for_each(|(c, _)| c.apply(&mut names));
         if mask.iter().all(|kept| *kept) {
-            // What readers see goes last, also where it comes to the same as another choice.
+            // The visible namespace must come last, even if an earlier choice equals it.
             scenes.retain(|scene| scene.names != names);
         } else if !seen.insert(names.clone()) {
             continue;
@@ -246,8 +248,8 @@ fn scenes(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<Scene
     scenes
 }
 
-/// Which changes of names survive: all combinations if they are few, else telling ones and random
-/// ones. The first is none, the last is all.
+/// Chooses which directory changes survive: all combinations if there are few, otherwise boundary
+/// cases and random ones. The first mask keeps none and the last keeps all.
 fn masks(open: &[&Change], limit: usize, rng: &mut Rng) -> Vec<(Vec<bool>, How)> {
     let n = open.len();
     if n < 16 && 1 << n <= limit.max(1) {
@@ -266,8 +268,8 @@ fn masks(open: &[&Change], limit: usize, rng: &mut Rng) -> Vec<(Vec<bool>, How)>
     masks
 }
 
-/// The same for disks with a journal: on each, the changes up to some call survive. Parts of one call
-/// survive together. The first is none, the last is all.
+/// Like [`masks`], for the journal model. On each disk, the changes up to some call survive, and
+/// the parts of one call survive together.
 fn prefixes(open: &[&Change], disk: impl Fn(&Change) -> Dir) -> Vec<(Vec<bool>, How)> {
     let disks: BTreeSet<Dir> = open.iter().map(|change| disk(change)).collect();
     let mut masks = vec![vec![false; open.len()]];
@@ -285,7 +287,7 @@ fn prefixes(open: &[&Change], disk: impl Fn(&Change) -> Dir) -> Vec<(Vec<bool>, 
     masks.into_iter().map(|mask| (mask, How::Planned)).collect()
 }
 
-/// Each state, once.
+/// Enumerates every state once.
 fn all(scenes: &[Scene]) -> Vec<Pick> {
     let mut picks = Vec::new();
     for (at, scene) in scenes.iter().enumerate() {
@@ -306,7 +308,7 @@ fn all(scenes: &[Scene]) -> Vec<Pick> {
     picks
 }
 
-/// `limit` states of too many.
+/// Samples up to `limit` states.
 fn sample(scenes: &[Scene], limit: usize, rng: &mut Rng) -> Vec<Pick> {
     let old = |at| Pick::of(at, Kept::Old);
     let new = |at| Pick::of(at, Kept::New);
@@ -342,7 +344,7 @@ fn sample(scenes: &[Scene], limit: usize, rng: &mut Rng) -> Vec<Pick> {
     rng.shuffle(&mut telling);
     telling.truncate((limit / 4 * 3).saturating_sub(picks.len()));
     picks.extend(telling.into_iter().filter(|pick| seen.insert(pick.digest(scenes))));
-    // There are more states than the limit, but chance may be slow to find the last of them.
+    // More than `limit` states exist, but random draws may keep repeating, so bound the attempts.
     for _ in 0..limit.saturating_mul(4) {
         if picks.len() >= limit {
             break;
@@ -357,7 +359,7 @@ fn sample(scenes: &[Scene], limit: usize, rng: &mut Rng) -> Vec<Pick> {
     picks
 }
 
-/// States with one harmed sector or block, at most `limit`.
+/// Returns up to `limit` states with one corrupt sector or block.
 fn harms(scenes: &[Scene], state: &State, limit: usize, rng: &mut Rng) -> Vec<Pick> {
     let mut picks = Vec::new();
     let step = state.whole_block.map_or(1, |block| block / SECTOR);

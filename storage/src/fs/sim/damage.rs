@@ -1,9 +1,10 @@
-//! The hand that reaches past the file system: what damage tests do to files.
+//! Methods that inspect and corrupt simulated files directly, bypassing the `Fs` interface.
 //!
-//! Above: the damage tests. Below: [`super::state`].
+//! Corruption tests use these.
 //!
-//! Nothing here is a call: it is not counted, cannot fail, moves no clock, and is durable at once.
-//! All of it panics where there is no such file, since a test that damages nothing tests nothing.
+//! They are not counted as calls, are not subject to faults, do not advance the clock, and are
+//! durable immediately. Methods that damage a file panic if it does not exist, because the test
+//! would otherwise check nothing.
 
 use std::ops::Range;
 
@@ -23,7 +24,7 @@ impl SimFs {
         names.map(|(_, name)| name.to_string()).collect()
     }
 
-    /// All bytes of a file as readers see them, if there is one of that name.
+    /// Returns the visible contents of a file, or `None` if it does not exist.
     #[must_use]
     pub fn read_file(&self, dir: Dir, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
@@ -31,7 +32,7 @@ impl SimFs {
         Some(state.inode(*ino).live.to_vec())
     }
 
-    /// All bytes of a file that are sure to survive a power cut, if its name is.
+    /// Returns the durable contents of a file, or `None` if its directory entry is not durable.
     #[must_use]
     pub fn durable_file(&self, dir: Dir, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
@@ -39,7 +40,7 @@ impl SimFs {
         Some(state.inode(*ino).durable.to_vec())
     }
 
-    /// Puts these bytes into a file, which is made if it is not there.
+    /// Replaces the contents of a file, creating it if necessary.
     pub fn write_file(&self, dir: Dir, name: &str, bytes: &[u8]) {
         let mut state = self.state();
         let found = state.names.get(&(dir, name.into())).copied();
@@ -52,7 +53,7 @@ impl SimFs {
         }
     }
 
-    /// Sets the length of a file; what it gains is zeros. Handles see it.
+    /// Sets the length of a file, extending it with zeros. Open handles see the change.
     ///
     /// # Panics
     /// If there is no such file.
@@ -64,7 +65,7 @@ impl SimFs {
         });
     }
 
-    /// Removes a file. Handles keep it.
+    /// Unlinks a file. Open handles stay valid.
     ///
     /// # Panics
     /// If there is no such file.
@@ -82,7 +83,7 @@ impl SimFs {
         let [first, second] = [a, b].map(|(dir, name)| {
             state.lookup(dir, name).unwrap_or_else(|_| panic!("no file {}/{name}", dir.name()))
         });
-        // Between the two steps the first file has no name: a handle keeps it.
+        // The first file is unlinked between the two steps, so keep it alive with a handle.
         state.inode_mut(first).handles += 1;
         state.plant(a.0, a.1, Some(second));
         state.plant(b.0, b.1, Some(first));
@@ -98,26 +99,26 @@ impl SimFs {
         self.rot(dir, name, offset..offset + 1, |_, byte| byte ^ (1 << bit));
     }
 
-    /// Puts zeros over a range: a sector, a page, a torn tail.
+    /// Overwrites a range with zeros.
     ///
     /// # Panics
-    /// If the file does not reach to the end of the range.
+    /// If the range extends past the end of the file.
     pub fn zero(&self, dir: Dir, name: &str, range: Range<u64>) {
         self.rot(dir, name, range, |_, _| 0);
     }
 
-    /// Puts pseudo-random bytes over a range.
+    /// Overwrites a range with pseudo-random bytes.
     ///
     /// # Panics
-    /// If the file does not reach to the end of the range.
+    /// If the range extends past the end of the file.
     pub fn garble(&self, dir: Dir, name: &str, range: Range<u64>, seed: u64) {
         self.rot(dir, name, range, |offset, _| {
             super::Rng::new(seed ^ offset.rotate_left(32)).next_u64().to_le_bytes()[0]
         });
     }
 
-    /// The sectors of a file that a sync has replaced, by number, with the bytes that stood there before: what
-    /// a disk shows that has lost a write.
+    /// Returns the number and previous contents of each sector that a sync has overwritten.
+    /// Restoring one simulates a lost write.
     #[must_use]
     pub fn replaced(&self, dir: Dir, name: &str) -> Vec<(u64, [u8; 512])> {
         let state = self.state();
@@ -126,10 +127,10 @@ impl SimFs {
         replaced.map(|(sector, bytes)| (*sector, *bytes)).collect()
     }
 
-    /// Makes a sector of 512 bytes unreadable, until it is written again as a whole.
+    /// Makes a 512-byte sector unreadable until it is completely overwritten.
     ///
     /// # Panics
-    /// If the file does not reach to that sector.
+    /// If the sector is past the end of the file.
     pub fn make_unreadable(&self, dir: Dir, name: &str, sector: u64) {
         self.with_file(dir, name, |inode| {
             assert!(sector * SECTOR < inode.live.len, "{name} ends before sector {sector}");
@@ -137,8 +138,8 @@ impl SimFs {
         });
     }
 
-    /// The kernel fails to write back what is dirty in a file while nobody waits for it: one later
-    /// sync of the file reports EIO, once.
+    /// Simulates a failed background writeback of the file's dirty pages. The next sync of the file
+    /// reports `EIO`, once.
     ///
     /// # Panics
     /// If there is no such file.
@@ -150,19 +151,19 @@ impl SimFs {
         });
     }
 
-    /// The page cache forgets all pages that need no writeback: where a writeback failed, readers
-    /// see the old bytes from now on.
+    /// Evicts all clean pages from the page cache. Pages whose writeback failed revert to their old
+    /// contents.
     pub fn evict_clean(&self) {
         self.state().inodes.values_mut().for_each(Inode::evict_clean);
     }
 
-    /// Everything reaches the platter, names and bytes, as after a clean shutdown.
+    /// Makes all contents and directory entries durable, as a clean shutdown does.
     pub fn settle(&self) {
         self.state().settle();
     }
 
-    /// A number that tells contents apart: equal disks (names, and bytes as readers see them) have
-    /// equal digests. For campaigns that skip states they have seen.
+    /// Hashes the visible names and contents, so that tests can skip states they have already
+    /// checked.
     #[must_use]
     pub fn digest(&self) -> u64 {
         use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,8 +1,8 @@
-//! Which call of the simulated disk fails, and how.
+//! Fault injection: which call of the simulated disk fails, and how.
 //!
-//! Above: whoever writes a campaign, through [`super::SimFs::inject`]. Calls are counted from 0 over
-//! the life of a [`super::SimFs`], so a history that was run once without faults tells how many
-//! places there are, and is then run again for each of them.
+//! Tests schedule faults with [`super::SimFs::inject`]. Calls are numbered from 0 over the lifetime
+//! of a [`super::SimFs`]. A test can therefore run a workload once to count its calls, and then
+//! rerun it with a fault at each.
 
 use std::{fmt, io};
 
@@ -21,7 +21,7 @@ pub const EROFS: i32 = Errno::ROFS.raw_os_error();
 
 /// The calls of [`crate::fs::Fs`] and [`crate::fs::File`] that are counted and can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(missing_docs, reason = "each is the method of its name")]
+#[expect(missing_docs, reason = "each variant is named after its method")]
 pub enum Call {
     MakeDirs,
     List,
@@ -62,7 +62,8 @@ impl Call {
         Self::Map,
     ];
 
-    /// Whether the call changes what a power cut may leave: the places where a cut is worth trying.
+    /// Returns whether the call changes the possible crash states, which makes it a useful crash
+    /// point.
     #[must_use]
     pub const fn mutates(self) -> bool {
         match self {
@@ -86,7 +87,7 @@ impl Call {
     }
 }
 
-/// When a fault strikes. Numbers count from 0.
+/// Selects the call at which a fault triggers. Calls are numbered from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     /// At the nth call of any kind.
@@ -100,38 +101,40 @@ pub enum When {
 /// What a fault does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The call does nothing and fails with this errno. A sync that fails so leaves its pages clean,
-    /// pending and harmed.
+    /// The call has no effect and fails with this errno. A sync that fails this way marks its pages
+    /// clean without persisting them, and they may be corrupt after a crash.
     Fail(i32),
-    /// The call is done in full, and fails with this errno all the same.
+    /// The call takes full effect but still fails with this errno.
     DoneButFail(i32),
-    /// A write takes only so many bytes (fewer if it is shorter) and says so. Other calls: none.
+    /// A write stores at most this many bytes and returns the count. Other calls are unaffected.
     Short(usize),
-    /// A write takes only so many bytes and fails with this errno. Other calls: as `Fail`.
+    /// A write stores at most this many bytes and fails with this errno. Like `Fail` for other
+    /// calls.
     Torn(usize, i32),
-    /// A write, sync or directory sync does nothing and says Ok: a disk that lies. Other calls: none.
+    /// A write, sync or directory sync has no effect but reports success. Other calls are
+    /// unaffected.
     Lie,
 }
 
-/// One planned fault.
+/// A scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// When it strikes.
+    /// When it triggers.
     pub when: When,
     /// What it does.
     pub effect: Effect,
-    /// Whether each later call that `when` could mean is struck too.
+    /// Whether it also triggers for every later call of the kind that `when` selects.
     pub lasting: bool,
 }
 
 impl Fault {
-    /// Strikes once.
+    /// Creates a fault that triggers once.
     #[must_use]
     pub const fn once(when: When, effect: Effect) -> Self {
         Self { when, effect, lasting: false }
     }
 
-    /// Strikes then and at every such call after it.
+    /// Creates a fault that triggers at `when` and at every later matching call.
     #[must_use]
     pub const fn from_then_on(when: When, effect: Effect) -> Self {
         Self { when, effect, lasting: true }
@@ -151,7 +154,7 @@ impl Counts {
         self.by_kind[call as usize]
     }
 
-    /// Counts a call; tells the effect of the first fault that strikes it.
+    /// Counts a call and returns the effect of the first fault that matches it.
     pub(super) fn count(&mut self, call: Call, faults: &[Fault]) -> Option<Effect> {
         let strikes = |fault: &&Fault| {
             let (at, now) = match fault.when {
@@ -170,22 +173,22 @@ impl Counts {
     }
 }
 
-/// A call that was made: what a step hook is told.
+/// A completed mutating call, as passed to the step hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Its number among the calls that mutate, from 0.
+    /// Its number among the mutating calls, starting at 0.
     pub number: u64,
-    /// Which call.
+    /// The kind of call.
     pub call: Call,
-    /// In which directory.
+    /// The directory concerned.
     pub dir: Dir,
-    /// Of which file, by its newest name; empty for a directory.
+    /// The most recent name of the file. Empty for a directory sync.
     pub name: String,
-    /// At which offset, for a write.
+    /// The offset of a write.
     pub offset: u64,
-    /// How many bytes, for a write or an allocation.
+    /// The length of a write or an allocation.
     pub len: u64,
-    /// Whether the caller was told of a failure, or that fewer bytes were written.
+    /// Whether the call returned an error or was a short write.
     pub failed: bool,
 }
 
@@ -210,7 +213,7 @@ pub(super) fn power_off() -> io::Error {
     io::Error::other(PowerOff)
 }
 
-/// Whether an error says that the simulated power is off ([`super::SimFs::cut_at`]).
+/// Returns whether an error was caused by a simulated power failure ([`super::SimFs::cut_at`]).
 #[must_use]
 pub fn is_power_off(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<PowerOff>())

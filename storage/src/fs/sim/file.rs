@@ -1,6 +1,6 @@
 //! An open file of a simulated disk.
 //!
-//! Above: the engine, through [`File`]. Below: [`super::inode`]; space comes from [`super::state`].
+//! Implements [`File`] on top of [`super::inode`]. [`super::state`] accounts for space.
 
 use std::{
     fmt, io,
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::fs::{Access, Dir, Errno, File};
 
-/// No simulated file is longer, in bytes.
+/// Maximum length of a simulated file, in bytes.
 const FILE_LEN_MAX: u64 = 1 << 32;
 
 /// An open file of a simulated disk.
@@ -26,13 +26,13 @@ pub(super) struct SimFile {
     fs: SimFs,
     ino: Ino,
     access: Access,
-    /// Shared with the maps made through this handle.
+    /// Shared with the mappings created through this handle.
     maps: Arc<()>,
-    /// Where the file is found while it rests: as if its handle were closed after each read.
+    /// The file's path, set by `rest`. The file then behaves as if it were reopened for every read.
     home: Mutex<Option<Key>>,
 }
 
-/// What stands for a map: a copy of the bytes, counted as long as it lives.
+/// Simulates a mapping with a copy of the contents, counted in `maps` while it is alive.
 struct Copied {
     bytes: Vec<u8>,
     _counted: Arc<()>,
@@ -57,14 +57,14 @@ impl SimFile {
         })
     }
 
-    /// Refuses where the file rests and its name is gone, or is that of another one.
+    /// Fails if the file would have to be reopened but has been unlinked or replaced.
     fn found(&self, state: &State) -> io::Result<()> {
         let home = lock(&self.home);
-        let found = home.as_ref().is_none_or(|key| state.names.get(key) == Some(&self.ino));
-        if found { Ok(()) } else { Err(Errno::NOENT.into()) }
+        let is_linked = home.as_ref().is_none_or(|key| state.names.get(key) == Some(&self.ino));
+        if is_linked { Ok(()) } else { Err(Errno::NOENT.into()) }
     }
 
-    /// A call that mutates, on this file.
+    /// Runs a mutating call on this file.
     fn step<T>(
         &self,
         (call, offset, len): (Call, u64, u64),

@@ -1,35 +1,35 @@
-//! One simulated file: what the page cache holds, what the platter holds, and what a power cut may
-//! leave of the difference.
+//! One simulated file: its page cache contents, its durable contents, and the unsynced versions
+//! that a power failure may leave.
 //!
-//! Above: [`super::state`], which knows names and space. Below: [`super::content`].
+//! Names and space accounting are in [`super::state`].
 //!
 //! ```text
-//!   write ─▶ live ──sync──▶ durable          pending: for each sector written since the last good
-//!              │  \                          sync, every content it had meanwhile; after a power
-//!           readers └─▶ pending              cut each sector holds the durable one or any of these
+//!   write ─▶ live ──sync──▶ durable     pending: every version of each sector written since
+//!              │  \                     the last successful sync. After a power failure, a
+//!           readers └─▶ pending         sector has its durable version or any of these.
 //! ```
-//! - The length is an attribute like a sector: after a cut it is the durable one or any newer one. A page
-//!   that was written back is always within it.
-//! - A sync writes back the *dirty* pages. A failed one leaves them clean and pending: the next
-//!   sync passes them over and still says Ok, as kernels do. A later write makes a page dirty again.
-//! - A page whose writeback failed is *harmed*: any of its sectors may be found unreadable or as
-//!   garbage after the cut, also those that were durable before.
-//! - An error of a writeback in the background is reported to one sync of the file, once.
+//! - The length behaves like a sector: after a crash it has its durable value or any later one. It
+//!   always covers the pages that were written back.
+//! - A sync writes back the *dirty* pages. A failed sync leaves them clean but still pending, so
+//!   the next sync skips them and succeeds, as in real kernels. A new write dirties a page again.
+//! - A page whose writeback failed is *at risk*. After a crash, any of its sectors may be
+//!   unreadable or contain garbage, even one that was durable before.
+//! - A background writeback error is reported once, to one sync of the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Content, PAGE, SECTOR, SECTORS, Sector};
 
-/// A file without its name.
+/// A file, independent of its names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
-    /// What readers see: the page cache.
+    /// The contents in the page cache, which readers see.
     pub(super) live: Content,
-    /// What the platter is known to hold.
+    /// The contents known to be on disk.
     pub(super) durable: Content,
-    /// By sector: contents other than the durable one that a power cut may leave, oldest first.
+    /// For each sector, the non-durable versions that a crash may leave, oldest first.
     pub(super) pending: BTreeMap<u64, Vec<Sector>>,
-    /// By sector: what stood there before the last sync replaced it.
+    /// For each sector, its contents before the last sync that overwrote it.
     pub(super) replaced: BTreeMap<u64, Sector>,
     /// Lengths other than the durable one that a power cut may leave.
     pub(super) pending_lens: Vec<u64>,
@@ -37,28 +37,28 @@ pub(super) struct Inode {
     dirty: BTreeSet<u64>,
     /// Whether the next sync writes back the length.
     len_dirty: bool,
-    /// Sectors that a failed writeback may have harmed.
+    /// Sectors that a failed writeback may have corrupted.
     pub(super) harmed: BTreeSet<u64>,
     /// Sectors that cannot be read.
     pub(super) unreadable: BTreeSet<u64>,
-    /// A writeback failed and nobody was told yet.
+    /// Whether a writeback error has yet to be reported.
     pub(super) unreported: bool,
     /// Pages reserved from the start of the file.
     reserved: u64,
-    /// Pages with space of their own beyond the reserved ones.
+    /// Allocated pages after the reserved ones.
     scattered: BTreeSet<u64>,
     /// Open handles.
     pub(super) handles: usize,
 }
 
 impl Inode {
-    /// A file that is durable as it stands.
+    /// Creates a file whose contents are entirely durable.
     pub(super) fn settled(content: Content) -> Self {
         let pages = content.len.div_ceil(PAGE);
         Self { live: content.clone(), durable: content, reserved: pages, ..Self::default() }
     }
 
-    /// Makes what readers see durable, whatever failed before.
+    /// Makes the visible contents durable and clears earlier writeback failures.
     pub(super) fn settle(&mut self) {
         self.durable = self.live.clone();
         self.pending.clear();
@@ -69,7 +69,7 @@ impl Inode {
         self.unreported = false;
     }
 
-    /// Other bytes, durable at once, under the same open handles.
+    /// Durably replaces the contents. Open handles stay valid.
     pub(super) fn replace(&mut self, content: Content) {
         self.reserved = content.len.div_ceil(PAGE);
         self.scattered.clear();
@@ -89,7 +89,7 @@ impl Inode {
         for sector in offset / SECTOR..end.div_ceil(SECTOR) {
             self.note_sector(sector);
             if offset <= sector * SECTOR && end >= (sector + 1) * SECTOR {
-                self.unreadable.remove(&sector); // overwritten whole: the disk takes a spare one
+                self.unreadable.remove(&sector); // a full overwrite remaps the sector
             }
         }
         self.note_len();
@@ -121,7 +121,7 @@ impl Inode {
         self.note_len();
     }
 
-    /// A good sync: what is dirty is durable.
+    /// A successful sync: makes the dirty pages durable.
     pub(super) fn sync(&mut self) {
         for page in std::mem::take(&mut self.dirty) {
             let sectors = page * SECTORS..(page + 1) * SECTORS;
@@ -132,7 +132,7 @@ impl Inode {
                 self.pending.remove(&sector);
             }
             self.durable.set_page(page, &self.live);
-            // A page that is written back lies within the file, whatever failed before.
+            // The durable length covers every page written back, even after an earlier failure.
             self.durable.len = self.durable.len.max(self.live.len.min((page + 1) * PAGE));
         }
         if std::mem::take(&mut self.len_dirty) {
@@ -141,8 +141,8 @@ impl Inode {
         self.pending_lens.retain(|len| *len > self.durable.len);
     }
 
-    /// A sync or writeback that failed: nothing is known to have reached the disk, and the kernel
-    /// will not try again. It harms the blocks of `block` bytes in which something was written.
+    /// A failed sync or writeback. The dirty pages may not have reached the disk, and the kernel
+    /// will not retry them. Every block of `block` bytes that contains one is now at risk.
     pub(super) fn fail_writeback(&mut self, block: u64) {
         for page in std::mem::take(&mut self.dirty) {
             let from = page * PAGE / block * block;
@@ -151,7 +151,7 @@ impl Inode {
         self.len_dirty = false;
     }
 
-    /// The page cache forgets pages that need no writeback; readers see the platter's content.
+    /// Evicts the clean pages, so that readers see their durable contents.
     pub(super) fn evict_clean(&mut self) {
         let lost: Vec<u64> = self.pending.keys().copied().collect();
         for sector in lost {
@@ -162,7 +162,8 @@ impl Inode {
         }
     }
 
-    /// The same change to every content a sector of the range can have: rot needs no writer.
+    /// Simulates media corruption by applying `change` to every version of the sectors in the
+    /// range.
     pub(super) fn rot(&mut self, offset: u64, len: u64, change: impl Fn(u64, u8) -> u8) {
         let end = offset + len;
         for sector in offset / SECTOR..end.div_ceil(SECTOR) {
@@ -182,7 +183,7 @@ impl Inode {
         }
     }
 
-    /// Pages of the disk this file takes up.
+    /// Returns the number of pages that the file occupies.
     pub(super) fn pages(&self) -> u64 {
         self.reserved + self.scattered.len() as u64
     }
@@ -193,7 +194,7 @@ impl Inode {
         pages - self.reserved - self.scattered.range(..pages).count() as u64
     }
 
-    /// How many of `len` bytes at `offset` fit if `free` more pages are to be had.
+    /// Returns how many of `len` bytes at `offset` can be written if `free` pages are available.
     pub(super) fn fits(&self, offset: u64, len: u64, free: u64) -> u64 {
         let end = offset + len;
         let mut free = free;
@@ -222,7 +223,7 @@ impl Inode {
             versions.push(now);
         }
         if versions.is_empty() {
-            self.pending.remove(&sector); // written with what it held: every outcome is the same
+            self.pending.remove(&sector); // unchanged, so every crash state is the same
         }
     }
 

@@ -1,8 +1,8 @@
-//! The one source of chance of the simulated disk and its campaigns.
+//! The only source of randomness for the simulated disk and the tests that use it.
 //!
-//! Its own, so that a seed printed today replays the same campaign with any later library.
+//! It is implemented here so that dependency upgrades cannot change what a seed reproduces.
 
-/// A small deterministic generator (splitmix64): the same seed yields the same campaign everywhere.
+/// A small deterministic generator (SplitMix64). A seed yields the same sequence on every platform.
 #[derive(Clone, Debug, Default)]
 pub struct Rng(u64);
 
@@ -22,7 +22,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `n`, which must not be 0.
+    /// Returns a random number in `0..n`.
     ///
     /// # Panics
     /// If `n` is 0.
@@ -31,7 +31,7 @@ impl Rng {
         usize::try_from(self.next_u64() % n as u64).expect("below a usize")
     }
 
-    /// Any order of the slice.
+    /// Shuffles the slice.
     pub fn shuffle<T>(&mut self, slice: &mut [T]) {
         for i in (1..slice.len()).rev() {
             slice.swap(i, self.below(i + 1));

@@ -1,17 +1,17 @@
-//! The names, files, space and plans of a simulated disk, without any locking.
+//! The state of a simulated disk: directory entries, inodes, space and scheduled faults.
 //!
-//! Above: [`super`], which puts the traits in front of it, and [`super::crash`], which asks what a
-//! power cut may leave. Below: [`super::inode`].
+//! [`super`] adds locking and implements the traits. [`super::crash`] derives crash states from it.
 //!
-//! - `names` is what the running system sees; `durable_names` is what is sure to be there after a
-//!   cut; `changes` is the difference, in order. A change is what one call did: a rename within one
-//!   directory is one part and thus atomic, one across two directories has a part in each.
-//! - `sync_dir` settles the parts of that directory only. A journal commits in order, so under the
-//!   journal model whatever came before the newest settled change is settled too (`committed`). Each
-//!   disk has its own journal.
+//! - `names` holds the visible directory entries, `durable_names` those that are certain to survive
+//!   a crash, and `changes` the difference, in order. A rename within a directory is one change and
+//!   thus atomic. A rename between directories is one change in each.
+//! - `sync_dir` persists only the changes in that directory. A journal commits in order, so under
+//!   the journal model all earlier changes are durable too (`committed`). Each disk has its own
+//!   journal.
 //! - Unlinked files keep their space until the last handle is closed.
-//! - Of the changes in `tmp/` only the last [`TMP_CHANGES_MAX`] stay open, older ones settle: nothing
-//!   there outlives an open, nobody syncs it, and each would double the number of crash states.
+//! - Only the last [`TMP_CHANGES_MAX`] changes in `tmp/` stay pending, and older ones become
+//!   durable. `tmp/` is never synced and is cleaned up on open, and every pending change would
+//!   double the number of crash states.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,17 +35,17 @@ pub(super) type Key = (Dir, Arc<str>);
 /// Files by name.
 pub(super) type Names = BTreeMap<Key, Ino>;
 
-/// How many changes of names in `tmp/` a power cut may undo.
+/// Number of changes in `tmp/` that a power failure may undo.
 const TMP_CHANGES_MAX: usize = 2;
 
-/// What one call did to the names of one directory.
+/// The change that one call made to the entries of one directory.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
-    /// Which call, counted over the life of the disk.
+    /// The number of the call among those that changed directory entries.
     pub(super) call: u64,
-    /// Which directory.
+    /// The directory that changed.
     pub(super) dir: Dir,
-    /// Each name and what it stands for from then on.
+    /// Each affected name and its new inode, or `None` if it was removed.
     pub(super) names: Vec<(Arc<str>, Option<Ino>)>,
 }
 
@@ -69,22 +69,22 @@ pub(super) struct State {
     pub(super) names: Names,
     pub(super) durable_names: Names,
     pub(super) changes: Vec<Change>,
-    /// Sub-directories that lie on a disk of their own, and its bytes of space, if bounded.
+    /// Subdirectories on separate disks, with the capacity in bytes if it is limited.
     pub(super) mounts: BTreeMap<Dir, Option<u64>>,
-    /// By disk: under the journal model each change there of a call before this one is durable.
+    /// For each disk: under the journal model, changes by calls before this number are durable.
     committed: BTreeMap<Dir, u64>,
     calls_on_names: u64,
     pub(super) inodes: BTreeMap<Ino, Inode>,
     /// The newest name of each file, for messages.
     labels: BTreeMap<Ino, Key>,
     next_ino: Ino,
-    /// Bytes of space on the disk of the root, if bounded.
+    /// Capacity of the root's disk in bytes, if it is limited.
     pub(super) capacity: Option<u64>,
-    /// Bytes of a block, if a failed writeback harms all of it at once.
+    /// The block size, if a failed writeback corrupts whole blocks.
     pub(super) whole_block: Option<u64>,
-    /// What the file system says of its blocks.
+    /// The block size that the file system reports.
     pub(super) said_block: Option<u64>,
-    /// Whether no sync empties the cache of the drive, and whether this process puts up with that.
+    /// Whether syncs cannot flush the drive's cache, and whether this process has accepted that.
     pub(super) weak_sync: bool,
     pub(super) weak_sync_allowed: bool,
     /// Which lock is held, if any.
@@ -94,18 +94,18 @@ pub(super) struct State {
     pub(super) clock: u64,
     pub(super) counts: Counts,
     pub(super) faults: Vec<Fault>,
-    /// Faults that struck so far.
+    /// Number of faults triggered so far.
     pub(super) struck: u64,
-    /// The call that mutates at which the power goes.
+    /// The number of the mutating call at which the power fails.
     pub(super) cut_at: Option<u64>,
-    /// Whether it has gone.
+    /// Whether the power has failed.
     pub(super) off: bool,
     /// Steps so far, if recorded.
     pub(super) steps: Option<Vec<Step>>,
 }
 
 impl State {
-    /// Counts a call; tells how it shall fail, or that the power is off.
+    /// Counts a call and returns the fault to apply, if any. Fails if the power is off.
     pub(super) fn begin(&mut self, call: Call) -> io::Result<Option<Effect>> {
         if call.mutates() && self.cut_at.is_some_and(|at| self.counts.mutating >= at) {
             self.off = true;
@@ -118,12 +118,12 @@ impl State {
         Ok(effect)
     }
 
-    /// Bytes in which a failed writeback may do harm.
+    /// Returns the size of the unit that a failed writeback puts at risk.
     pub(super) fn block(&self) -> u64 {
         self.whole_block.unwrap_or(PAGE)
     }
 
-    /// Refuses a sync that would leave bytes in the cache of the drive.
+    /// Fails if syncs cannot flush the drive's cache and that has not been allowed.
     pub(super) fn may_sync(&self) -> io::Result<()> {
         let refused = self.weak_sync && !self.weak_sync_allowed;
         if refused { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
@@ -134,7 +134,8 @@ impl State {
         Self { rng: Rng::new(seed), ..Self::default() }
     }
 
-    /// A disk without files that goes on where this one stopped: time, randomness and numbers.
+    /// Returns an empty disk with the same configuration, clock, random state and next inode
+    /// number.
     pub(super) fn survivor(&self) -> Self {
         Self {
             made: self.made,
@@ -150,7 +151,7 @@ impl State {
         }
     }
 
-    /// The machine after its process was killed: all but what only the process knew.
+    /// Returns the state after the process is killed, which discards only per-process state.
     pub(super) fn killed(&self) -> Self {
         let mut state = Self {
             names: self.names.clone(),
@@ -167,7 +168,7 @@ impl State {
         state
     }
 
-    /// As after a clean shutdown: everything is on the platter.
+    /// Makes everything durable, as a clean shutdown does.
     pub(super) fn settle(&mut self) {
         self.durable_names.clone_from(&self.names);
         self.changes.clear();
@@ -175,38 +176,38 @@ impl State {
         self.inodes.values_mut().for_each(Inode::settle);
     }
 
-    /// The directory that names the disk on which `dir` lies.
+    /// Returns the mount point of the disk that contains `dir`.
     pub(super) fn disk(&self, dir: Dir) -> Dir {
         if self.mounts.contains_key(&dir) { dir } else { Dir::Root }
     }
 
-    /// Whether the journal of its disk has a change already.
+    /// Returns whether the journal of its disk has committed `change`.
     pub(super) fn is_committed(&self, change: &Change) -> bool {
         self.committed.get(&self.disk(change.dir)).is_some_and(|end| change.call < *end)
     }
 
-    /// Refuses what would lead from one disk to another.
+    /// Fails with `EXDEV` if the directories are on different disks.
     fn same_disk(&self, one: Dir, other: Dir) -> io::Result<()> {
         if self.disk(one) == self.disk(other) { Ok(()) } else { Err(Errno::XDEV.into()) }
     }
 
-    /// The file behind a name.
+    /// Resolves a name to an inode.
     pub(super) fn lookup(&self, dir: Dir, name: &str) -> io::Result<Ino> {
         self.there()?;
         self.names.get(&(dir, name.into())).copied().ok_or_else(|| Errno::NOENT.into())
     }
 
-    /// Refuses when the directories were never made.
+    /// Fails if the directories have not been created.
     pub(super) fn there(&self) -> io::Result<()> {
         if self.made { Ok(()) } else { Err(Errno::NOENT.into()) }
     }
 
     pub(super) fn inode(&self, ino: Ino) -> &Inode {
-        self.inodes.get(&ino).expect("kept while a name or handle leads to it")
+        self.inodes.get(&ino).expect("referenced inodes are never dropped")
     }
 
     pub(super) fn inode_mut(&mut self, ino: Ino) -> &mut Inode {
-        self.inodes.get_mut(&ino).expect("kept while a name or handle leads to it")
+        self.inodes.get_mut(&ino).expect("referenced inodes are never dropped")
     }
 
     /// How many names a file has.
@@ -219,7 +220,7 @@ impl State {
         self.labels.get(&ino).cloned().unwrap_or_else(|| (Dir::Root, "".into()))
     }
 
-    /// A new file without a name.
+    /// Adds an unlinked inode.
     pub(super) fn add(&mut self, inode: Inode) -> Ino {
         let ino = self.next_ino;
         self.next_ino += 1;
@@ -258,7 +259,7 @@ impl State {
         Ok(())
     }
 
-    /// A second name of a file. Both lead to the same bytes.
+    /// Creates a hard link.
     pub(super) fn link(&mut self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         self.same_disk(from.0, to.0)?;
         let ino = self.lookup(from.0, from.1)?;
@@ -293,28 +294,28 @@ impl State {
         Ok(())
     }
 
-    /// Bytes of the disk of `dir` taken up by files that have a name or a handle.
+    /// Returns the bytes used on the disk of `dir` by files that are linked or open.
     pub(super) fn used(&self, dir: Dir) -> u64 {
         let disk = self.disk(dir);
         let named: BTreeSet<Ino> = self.names.values().copied().collect();
         let held = self.inodes.iter().filter(|(i, inode)| named.contains(i) || inode.handles > 0);
-        // No file ever moves to another disk, so its newest name tells where it lies.
+        // Files never move between disks, so the most recent name identifies the disk.
         let here = held.filter(|(ino, _)| self.disk(self.label(**ino).0) == disk);
         here.map(|(_, inode)| inode.pages() * PAGE).sum()
     }
 
-    /// Pages that are free on the disk of `dir`, if it has a bound.
+    /// Returns the free pages on the disk of `dir`, or `None` if its capacity is unlimited.
     pub(super) fn free_pages(&self, dir: Dir) -> Option<u64> {
         let bytes = self.mounts.get(&dir).copied().unwrap_or(self.capacity)?;
         Some(bytes.saturating_sub(self.used(dir)) / PAGE)
     }
 
-    /// Pages that a file can still get; without a bound, as many as anybody asks for.
+    /// Returns the free pages available to a file, or `u64::MAX` if there is no limit.
     pub(super) fn free_pages_of(&self, ino: Ino) -> u64 {
         self.free_pages(self.label(ino).0).unwrap_or(u64::MAX)
     }
 
-    /// Forgets files to which nothing leads any more.
+    /// Drops the inodes that are no longer referenced.
     pub(super) fn collect(&mut self) {
         let mut led: BTreeSet<Ino> = self.names.values().copied().collect();
         led.extend(self.durable_names.values());
@@ -323,7 +324,7 @@ impl State {
         self.labels.retain(|ino, _| self.inodes.contains_key(ino));
     }
 
-    /// A settled name for a settled file, as if it had always been there.
+    /// Sets or removes a directory entry durably, discarding pending changes to that name.
     pub(super) fn plant(&mut self, dir: Dir, name: &str, ino: Option<Ino>) {
         for change in &mut self.changes {
             if change.dir == dir {
@@ -340,14 +341,14 @@ impl State {
         self.collect();
     }
 
-    /// Exactly these names, all durable.
+    /// Replaces all directory entries with `names` and makes them durable.
     pub(super) fn set_names(&mut self, names: &Names) {
         self.durable_names.clone_from(names);
         self.names.clone_from(names);
         self.labels = names.iter().map(|(key, ino)| (*ino, key.clone())).collect();
     }
 
-    /// Applies what one call did, and remembers it as not durable.
+    /// Applies the changes of one call and records them as pending.
     fn change(&mut self, parts: Vec<Change>) {
         for mut part in parts {
             part.call = self.calls_on_names;

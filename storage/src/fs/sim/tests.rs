@@ -1,4 +1,4 @@
-//! The fault model, held to what was calculated by hand.
+//! Checks the fault model against explicitly listed expected states.
 
 mod faults;
 mod images;
@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// A disk with directories.
+/// Creates a disk and its directories.
 fn made() -> SimFs {
     let sim = SimFs::new(7);
     sim.make_dirs().unwrap();
     sim
 }
 
-/// A file in the root whose name and bytes are durable.
+/// Creates a file in the root whose directory entry and contents are durable.
 fn durable(sim: &SimFs, name: &str, bytes: &[u8]) -> Arc<dyn File> {
     let file = sim.create(Dir::Root, name).unwrap();
     file.write_at(bytes, 0).unwrap();
@@ -23,13 +23,13 @@ fn durable(sim: &SimFs, name: &str, bytes: &[u8]) -> Arc<dyn File> {
     file
 }
 
-/// A sector of one letter.
+/// Returns a sector filled with one letter.
 fn sector(letter: u8) -> Vec<u8> {
     vec![letter; 512]
 }
 
-/// Contents of sectors as letters: `a` for 512 times that byte, `0` for zeros, `?` for anything
-/// that is not one letter; a shorter tail as letters run together.
+/// Renders each uniform sector as its letter, or `0` for zeros. A partial or mixed sector is
+/// rendered as `[length:letters]`.
 fn letters(bytes: &[u8]) -> String {
     let mut out = String::new();
     for chunk in bytes.chunks(512) {
@@ -60,7 +60,7 @@ fn describe(sim: &SimFs) -> String {
     files.join(" ")
 }
 
-/// All states after a power cut, without those with a harmed sector; each must come once.
+/// Returns all crash states without a corrupt sector, and asserts that none is repeated.
 fn states(sim: &SimFs, model: Model) -> BTreeSet<String> {
     let images = sim.crash_images(model, 10_000, &mut Rng::new(1));
     let all: Vec<String> =

@@ -1,6 +1,6 @@
-//! What one file may hold after a power cut.
+//! The possible contents of one file after a power failure.
 //!
-//! Above: [`super::crash`], which combines files and names. Below: [`super::inode`].
+//! [`super::crash`] combines these with the possible directory entries.
 //!
 //! A [`Choice`] is a length and a content for each pending sector. Two choices that differ only in
 //! bytes beyond the length are the same state; [`Variants::all`] and [`Variants::count`] count it once.
@@ -13,14 +13,15 @@ use super::{
     rng::Rng,
 };
 
-/// What one file may hold.
+/// The possible lengths and sector versions of one file.
 #[derive(Debug)]
 pub(super) struct Variants {
     durable: Content,
     /// Possible lengths, the durable one first.
     pub(super) lens: Vec<u64>,
     pub(super) newest_len: usize,
-    /// Possible contents of each pending sector, the durable one first, and which is the newest.
+    /// For each pending sector: its number, its versions (durable first) and the newest one's
+    /// position.
     pub(super) sectors: Vec<(u64, Vec<Sector>, usize)>,
     pub(super) unreadable: BTreeSet<u64>,
 }
@@ -53,7 +54,7 @@ impl Variants {
         }
     }
 
-    /// The first version of a sector that looks like `version` as far as a length lets it be seen.
+    /// Returns the first version of a sector that equals `version` within the file length `len`.
     fn first_alike(&self, len: u64, at: usize, version: usize) -> usize {
         let (sector, versions, _) = &self.sectors[at];
         let seen = len.saturating_sub(sector * SECTOR).min(SECTOR);
@@ -62,7 +63,7 @@ impl Variants {
         versions.iter().position(alike).unwrap_or(version)
     }
 
-    /// The versions of a sector that differ as far as a length lets them be seen.
+    /// Returns the versions of a sector that differ within the file length `len`.
     fn distinct(&self, len: u64, at: usize) -> Vec<usize> {
         let all = 0..self.sectors[at].1.len();
         all.filter(|version| self.first_alike(len, at, *version) == *version).collect()
@@ -111,7 +112,7 @@ impl Variants {
         Choice { len, sectors: sectors.collect() }
     }
 
-    /// The choice that `all` has for the same outcome.
+    /// Returns the choice in [`Self::all`] that has the same outcome.
     pub(super) fn canonical(&self, choice: &Choice) -> Choice {
         let len = self.lens[choice.len];
         let same = |(at, version): (usize, &usize)| self.first_alike(len, at, *version);

@@ -1,7 +1,7 @@
-//! Windows' numbers of errors under the names of Unix, for the simulated disk: it fails like a real one,
-//! and the engine goes by the kind that std gives to a number.
+//! Windows error codes under their Unix names. They let the simulated disk fail like a real one,
+//! since the engine relies on the `ErrorKind` that std derives from the code.
 //!
-//! Above: [`sim`](crate::fs::sim). Below: nothing.
+//! Used only by [`sim`](crate::fs::sim).
 
 use std::io;
 
@@ -15,7 +15,7 @@ use windows_sys::Win32::{
     Networking::WinSock::WSAEWOULDBLOCK,
 };
 
-/// The number of an error.
+/// A Windows error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::fs) struct Errno(i32);
 
@@ -31,7 +31,7 @@ impl Errno {
     pub(in crate::fs) const NOENT: Self = Self::of(ERROR_FILE_NOT_FOUND);
     pub(in crate::fs) const NOSPC: Self = Self::of(ERROR_DISK_FULL);
     pub(in crate::fs) const ROFS: Self = Self::of(ERROR_WRITE_PROTECT);
-    /// The only one that std calls `WouldBlock`.
+    /// The only code that std maps to `WouldBlock`.
     pub(in crate::fs) const WOULDBLOCK: Self = Self(WSAEWOULDBLOCK);
     pub(in crate::fs) const XDEV: Self = Self::of(ERROR_NOT_SAME_DEVICE);
 

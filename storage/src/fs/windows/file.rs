@@ -1,10 +1,10 @@
 //! Open files on Windows.
 //!
-//! Above: [`super`]. Below: [`system`], [`map`], std.
+//! Built on std, [`system`] and [`map`].
 //!
-//! All calls on one handle wait for each other, also a read for a sync that takes the disk ten
-//! milliseconds. So a file that is written has up to three handles: for writes, for reads, for syncs.
-//! Those that are not needed are never opened.
+//! Windows serializes the calls on one handle, so a read could wait ten milliseconds for a sync. A
+//! writable file therefore has up to three handles: for writes, reads and syncs. The last two are
+//! opened on first use.
 
 use std::{
     fs, io,
@@ -30,9 +30,10 @@ use crate::fs::{Access, File, map};
 #[derive(Debug)]
 pub(super) struct DiskFile {
     access: Access,
-    /// The handle that it was opened with: for writes, if it may write, else for reads.
+    /// The original handle. Used for writes if the file is writable, and otherwise for reads.
     first: fs::File,
-    /// None where there is no second one to be had: the file lost its name before it was first read.
+    /// Holds `None` if there is no second handle, for example because the file was already
+    /// unlinked.
     reads: OnceLock<Option<fs::File>>,
     syncs: OnceLock<fs::File>,
     maps: map::Maps,
@@ -74,9 +75,9 @@ impl DiskFile {
 impl File for DiskFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let file = self.reader();
-        // A read may stop short in front of a sector that cannot be read. Asked again, the system says
-        // so; a caller that took the short read for the end of the file would take damage for a torn
-        // tail.
+        // A read may stop short before an unreadable sector, and only the next read reports the
+        // error. Treating the short read as the end of the file would mistake corruption for a torn
+        // write.
         let mut done = 0;
         while let Some(rest) = buf.get_mut(done..).filter(|rest| !rest.is_empty()) {
             match file.seek_read(rest, offset.saturating_add(done as u64))? {
@@ -92,8 +93,8 @@ impl File for DiskFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // DURABILITY: FlushFileBuffers, which writes all that the system keeps of the file, through
-        // whichever handle it came, with its length, and empties the disk's own cache. Never repeated.
+        // DURABILITY: `FlushFileBuffers` writes the file's length and its cached data from all
+        // handles, and flushes the drive's cache. It is never retried.
         self.syncer()?.sync_all()
     }
 
@@ -105,7 +106,7 @@ impl File for DiskFile {
         if len == 0 {
             return Ok(());
         }
-        // The length reserves the space. What was never written reads as zeros.
+        // Setting the length reserves the space. Unwritten ranges read as zeros.
         let file = self.writer()?;
         if file.metadata()?.len() < len { file.set_len(len) } else { Ok(()) }
     }
@@ -120,7 +121,7 @@ impl File for DiskFile {
 
     fn is_sole(&self) -> io::Result<bool> {
         let unmapped = Arc::strong_count(&self.maps) == 1;
-        // Whoever read through a map did so before it was counted out.
+        // Orders all reads through a dropped mapping before the caller's writes.
         fence(Ordering::Acquire);
         Ok(unmapped && system::links(&self.first)? == 1)
     }
@@ -128,12 +129,11 @@ impl File for DiskFile {
 
 /// Opens an existing regular file.
 pub(super) fn open(path: &Path, access: Access) -> io::Result<fs::File> {
-    // Looked at first because a directory cannot be opened like this; looked at again below because the
-    // name may stand for something else by then.
+    // Check the type first, because a directory cannot be opened this way. Check it again on the
+    // handle, because the file may be replaced in between.
     let found = fs::symlink_metadata(path)?;
     only_regular(found.file_type())?;
-    // A file may be a reparse point and no link, for example one whose equal blocks are shared: what it
-    // holds is read through it.
+    // Some reparse points, such as deduplicated files, are not links and must be followed.
     let plain = found.file_attributes() & FILE_ATTRIBUTE_REPARSE_POINT == 0;
     let flags = if plain { FILE_FLAG_OPEN_REPARSE_POINT } else { 0 };
     let mut options = fs::OpenOptions::new();
@@ -141,7 +141,7 @@ pub(super) fn open(path: &Path, access: Access) -> io::Result<fs::File> {
     regular(options.open(path)?)
 }
 
-/// Refuses a handle of anything but a regular file.
+/// Fails unless `file` is a regular file.
 pub(super) fn regular(file: fs::File) -> io::Result<fs::File> {
     only_regular(file.metadata()?.file_type())?;
     Ok(file)

@@ -1,13 +1,14 @@
-//! The log's lock on Windows: taken by whoever opens the log, and told to those who only look.
+//! The log's lock on Windows: acquired by the writer and queried by read-only tools.
 //!
-//! Above: [`super`]. Below: [`system`], [`holder`](crate::fs::holder), std.
+//! The system calls are in [`system`], and [`holder`](crate::fs::holder) parses the holder's text.
 //!
-//! One byte of the file `LOCK` is locked, far behind the text that names the holder: others cannot read
-//! what is locked. Those who only look share that byte for an instant, in which nobody can take it. So
-//! whoever takes it tries for a moment, which a process that was killed needs as well: Windows does not
-//! say when its locks go.
-//! INVARIANT: neither `LOCK` nor a directory of the log can be renamed or removed while the lock is held:
-//! the holder has handles of them that do not allow it.
+//! The lock covers one byte of `LOCK`, far past the text that describes the holder, because other
+//! processes cannot read locked bytes. A query briefly takes a shared lock on that byte, so
+//! acquisition retries for a moment. The retries are also needed after a process is killed, because
+//! Windows releases its locks after an unspecified delay.
+//!
+//! INVARIANT: while the lock is held, neither `LOCK` nor a directory of the log can be renamed or
+//! removed, because the holder has them open without `FILE_SHARE_DELETE`.
 
 use std::{
     env, fs, io,
@@ -28,14 +29,14 @@ use super::{
 };
 use crate::fs::{Access, LockState, holder};
 
-/// The file whose lock is the log's lock.
+/// Name of the lock file.
 pub(super) const LOCK: &str = "LOCK";
-/// More than this of `LOCK` is never read.
+/// Maximum number of bytes read from `LOCK`.
 pub(super) const HOLDER_LEN_MAX: usize = 256;
-/// How long a lock that another process has is tried for.
+/// How long to retry if another process holds the lock.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
-/// Others may read and write, and not remove or rename.
+/// Share mode that lets other processes read and write, but not delete or rename.
 const KEPT: u32 = FILE_SHARE_READ | FILE_SHARE_WRITE;
 
 /// The log's lock, held until dropped.
@@ -45,10 +46,10 @@ pub(super) struct Lock {
 }
 
 impl Lock {
-    /// Takes the lock in `root`, and holds `dirs`, the directories of the log.
+    /// Acquires the lock in `root` and keeps the log's directories `dirs` open.
     ///
     /// # Errors
-    /// `WouldBlock` where somebody has it.
+    /// `WouldBlock` if the lock is already held.
     pub(super) fn take(root: &Path, dirs: impl Iterator<Item = PathBuf>) -> io::Result<Self> {
         let file = open_lock(&root.join(LOCK))
             .map_err(|error| io::Error::new(error.kind(), format!("{LOCK}: {error}")))?;
@@ -59,8 +60,8 @@ impl Lock {
             }
             thread::sleep(PAUSE);
         }
-        // DURABILITY: not synced, and a failure (a full disk) is no matter: the text is for people,
-        // the lock is the system's.
+        // DURABILITY: not synced, and errors such as a full disk are ignored. The text is only
+        // informational; Windows enforces the lock.
         let _ = file.set_len(0).and_then(|()| file.seek_write(self_portrait().as_bytes(), 0));
         let kept = |path| {
             let mut options = fs::OpenOptions::new();
@@ -73,15 +74,15 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Still locked here; so that nobody is told of a holder that has gone in peace.
+        // Clear the text before unlocking, so that a clean exit leaves no stale holder.
         let _ = self.file.set_len(0);
-        // Closed files are unlocked too, but later.
+        // Closing the file also unlocks it, but only after an unspecified delay.
         let _ = unlock(&self.file, LockByte::Writer);
     }
 }
 
-/// Opens `LOCK`: for writing if possible; for reading on a read-only disk, and where a backup brought the
-/// file back read-only.
+/// Opens `LOCK` for writing if possible. Falls back to reading on a read-only file system, or if
+/// the file was restored from a backup without write permission.
 fn open_lock(path: &Path) -> io::Result<fs::File> {
     let with = |writes: bool| {
         let mut options = fs::OpenOptions::new();
@@ -91,7 +92,7 @@ fn open_lock(path: &Path) -> io::Result<fs::File> {
     match with(true) {
         Err(error) => match error.kind() {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                // Says what it is, if it is no file.
+                // Gives a more specific error if it is not a regular file.
                 open(path, Access::Read)?;
                 with(false).map_err(|_| error)
             }
@@ -102,7 +103,7 @@ fn open_lock(path: &Path) -> io::Result<fs::File> {
     .and_then(regular)
 }
 
-/// What the holder wrote into `LOCK`.
+/// Returns the holder's description from `LOCK`.
 pub(super) fn text(root: &Path) -> Option<String> {
     read(&open(&root.join(LOCK), Access::Read).ok()?)
 }
@@ -114,7 +115,7 @@ fn read(file: &fs::File) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Whether somebody holds the lock.
+/// Returns the state of the lock.
 pub(super) fn state(root: &Path) -> LockState {
     let file = match open(&root.join(LOCK), Access::Read) {
         Err(error) if error.kind() == ErrorKind::NotFound => return LockState::Free,
@@ -123,19 +124,19 @@ pub(super) fn state(root: &Path) -> LockState {
     };
     match try_lock(&file, LockByte::Writer, Share::Lookers) {
         Ok(true) => {
-            // Nobody can take it now, and whoever let go of it in peace removed the text before.
+            // No writer can acquire the lock now, and a clean release clears the text first.
             let text = read(&file);
             let _ = unlock(&file, LockByte::Writer);
             text.map_or(LockState::Free, LockState::Stale)
         }
         Ok(false) => {
-            LockState::Held(read(&file).unwrap_or_else(|| "a process that left no name".to_owned()))
+            LockState::Held(read(&file).unwrap_or_else(|| "an unidentified process".to_owned()))
         }
         Err(error) => LockState::Unknown(read(&file).unwrap_or_else(|| format!("{LOCK}: {error}"))),
     }
 }
 
-/// Whether the text names this very process, which will not end while it waits for itself.
+/// Returns whether the text describes this process, in which case waiting is pointless.
 fn is_own(text: &str) -> bool {
     holder::portrait(text).is_some_and(|who| who.pid == process::id() && who.host == host())
 }
@@ -145,7 +146,7 @@ fn host() -> String {
     env::var("COMPUTERNAME").unwrap_or_else(|_| "an unnamed host".to_owned())
 }
 
-/// What `LOCK` says about its holder.
+/// Returns the description of this process to write to `LOCK`.
 pub(super) fn self_portrait() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let (pid, host) = (process::id(), host());

@@ -1,7 +1,7 @@
-//! The calls of Windows that std does not offer, each behind a safe function.
+//! Safe wrappers for the Windows calls that std does not provide.
 //!
-//! Above: [`super`], [`super::file`], [`super::lock`]. Below: kernel32.
-#![expect(unsafe_code, reason = "no crate offers these; the argument stands at each block")]
+//! Used by [`super`], [`super::file`] and [`super::lock`].
+#![expect(unsafe_code, reason = "these calls have no safe wrappers; see the SAFETY comments")]
 
 use std::{
     fs::{self, File},
@@ -34,24 +34,24 @@ pub(super) enum LockByte {
     Pin,
 }
 
-/// Who else may have a lock at the same time.
+/// Whether a lock is exclusive or shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Share {
-    /// The lock of who opens a log.
+    /// Exclusive. Used to open a log and to probe for pins.
     Nobody,
-    /// That of who only looks whether it is free.
+    /// Shared. Used to query the writer's lock and to take a pin.
     Lookers,
 }
 
-/// Locks the byte; false where somebody has it.
+/// Tries to lock the byte. Returns false if a conflicting lock is held.
 pub(super) fn try_lock(file: &File, byte: LockByte, share: Share) -> io::Result<bool> {
     let flags = match share {
         Share::Nobody => LOCKFILE_FAIL_IMMEDIATELY | LOCKFILE_EXCLUSIVE_LOCK,
         Share::Lookers => LOCKFILE_FAIL_IMMEDIATELY,
     };
     let mut place = place(byte);
-    // SAFETY: the handle is open as long as `file` is borrowed, and std opens files for calls that are
-    // over when they return, so `place` outlives the call.
+    // SAFETY: the handle stays open while `file` is borrowed. std opens files for synchronous I/O,
+    // so `place` outlives the operation.
     let done = unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut place) };
     match succeeded(done) {
         Ok(()) => Ok(true),
@@ -60,7 +60,7 @@ pub(super) fn try_lock(file: &File, byte: LockByte, share: Share) -> io::Result<
     }
 }
 
-/// Lets go of the byte.
+/// Unlocks the byte.
 pub(super) fn unlock(file: &File, byte: LockByte) -> io::Result<()> {
     let mut place = place(byte);
     // SAFETY: as in `try_lock`.
@@ -72,35 +72,35 @@ fn place(byte: LockByte) -> OVERLAPPED {
     OVERLAPPED { Anonymous: OVERLAPPED_0 { Anonymous: at }, ..OVERLAPPED::default() }
 }
 
-/// How many names the file has.
+/// Returns the number of hard links of the file.
 pub(super) fn links(file: &File) -> io::Result<u32> {
     let mut found = BY_HANDLE_FILE_INFORMATION::default();
-    // SAFETY: the handle is open as long as `file` is borrowed; `found` is what the call fills.
+    // SAFETY: the handle stays open while `file` is borrowed, and `found` has the expected type.
     succeeded(unsafe { GetFileInformationByHandle(file.as_raw_handle(), &raw mut found) })?;
     Ok(found.nNumberOfLinks)
 }
 
-/// Opens the file behind a handle once more, whatever its name is now: calls on one handle do not wait
-/// for those on the other.
+/// Opens a second handle of the same file, regardless of its current name. Calls on the two handles
+/// do not block each other.
 pub(super) fn open_again(file: &File, access: u32) -> io::Result<File> {
     let share = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
-    // SAFETY: the handle is open as long as `file` is borrowed; no memory is handed over.
+    // SAFETY: the handle stays open while `file` is borrowed, and no pointers are passed.
     let handle = unsafe { ReOpenFile(file.as_raw_handle(), access, share, 0) };
     if handle == INVALID_HANDLE_VALUE || handle.is_null() {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the system just opened it, and nobody else knows it.
+    // SAFETY: the handle was just opened and has no other owner.
     Ok(unsafe { OwnedHandle::from_raw_handle(handle) }.into())
 }
 
-/// Bytes that this user may still write on the disk of a directory.
+/// Returns the bytes available to this user on the volume of `dir`.
 pub(super) fn free_space(dir: &Path) -> io::Result<u64> {
-    // The form without a limit on its length, if it is to be had, and the end that a network drive wants.
+    // Prefer the extended-length path, and add the trailing separator that network shares require.
     let path = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_path_buf()).join("");
     let path: Vec<u16> = path.as_os_str().encode_wide().chain([0]).collect();
     let mut free = 0;
-    // SAFETY: `path` ends with a zero and outlives the call, as does `free`; the other two results are
-    // not asked for.
+    // SAFETY: `path` is null-terminated, and it and `free` outlive the call. The other two outputs
+    // are optional.
     succeeded(unsafe {
         GetDiskFreeSpaceExW(path.as_ptr(), &raw mut free, ptr::null_mut(), ptr::null_mut())
     })?;

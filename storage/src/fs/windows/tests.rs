@@ -1,4 +1,4 @@
-//! What Windows must do for us, and what must be refused.
+//! Tests the Windows backend against the operating system, including the cases it must reject.
 
 use std::{
     os::windows::fs::{symlink_dir, symlink_file},
@@ -31,7 +31,7 @@ fn a_missing_directory_is_no_error_before_it_is_used() {
     assert!(found.iter().all(|found| found.kind == Kind::Directory), "{found:?}");
 }
 
-/// Messages name the root as it was given; the working directory is looked at once.
+/// Messages show the root as given. The working directory is read only once.
 #[test]
 fn a_relative_root_is_made_absolute_and_shown_as_it_was_given() {
     let disk = DiskFs::new("some/log");
@@ -71,8 +71,8 @@ fn names_that_lead_elsewhere_are_refused() {
     }
 }
 
-/// Whether a link could be made: Windows allows it to administrators and in its developer mode. (Wine
-/// says that it made one, and did not.)
+/// Returns whether a link was created. Windows requires administrator rights or developer mode, and
+/// Wine reports success without creating one.
 fn linked(made: io::Result<()>, path: &Path) -> bool {
     match made {
         Err(error) if error.raw_os_error() == Some(1314) => false,
@@ -101,8 +101,8 @@ fn links_and_directories_are_listed_and_never_opened() {
     }
 }
 
-/// An operator keeps the snapshots on a larger disk. All that lies in `tmp/` is removed at each open: that
-/// must be nobody else's.
+/// An operator may keep snapshots on a larger disk. Every open empties `tmp/`, so it must not be a
+/// link to a directory with other files.
 #[test]
 fn snapshots_may_lie_behind_a_link_and_tmp_may_not() {
     let dir = tempfile::tempdir().unwrap();
@@ -133,7 +133,7 @@ fn what_stands_in_the_way_of_a_sub_directory_is_named() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("snapshots"), "").unwrap();
     let error = DiskFs::new(dir.path()).make_dirs().unwrap_err();
-    let expected = "snapshots/ is not a directory, nor a link to one";
+    let expected = "snapshots/ is neither a directory nor a link to one";
     assert_eq!((error.kind(), &*error.to_string()), (ErrorKind::NotADirectory, expected));
 }
 
@@ -147,19 +147,19 @@ fn one_holder_at_a_time_and_the_text_goes_with_it() {
     for second in [&disk, &other] {
         let start = Instant::now();
         assert_eq!(second.lock().map(drop).unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert!(start.elapsed() < Duration::from_millis(500), "it will not end meanwhile");
+        assert!(start.elapsed() < Duration::from_millis(500), "no retry if this process holds it");
     }
     let text = other.lock_holder().unwrap();
     assert!(text.starts_with(&format!("process {} on ", process::id())), "{text}");
     assert_eq!(other.lock_state(), LockState::Held(self_portrait().trim().to_owned()));
-    assert!(fs::remove_file(path.join("LOCK")).is_err(), "its holder keeps it");
-    assert!(fs::rename(&path, dir.path().join("moved")).is_err(), "its holder keeps it");
+    assert!(fs::remove_file(path.join("LOCK")).is_err(), "the lock holder has it open");
+    assert!(fs::rename(&path, dir.path().join("moved")).is_err(), "the lock holder has it open");
     drop(lock);
     assert_eq!((other.lock_holder(), other.lock_state()), (None, LockState::Free));
     other.lock().unwrap();
 }
 
-/// What a killed process leaves; and a file that is no lock of ours.
+/// Covers the text that a killed process leaves, and an unrelated file named `LOCK`.
 #[test]
 fn a_text_without_a_lock_is_stale_and_is_not_read_whole() {
     let (dir, disk) = made();
@@ -171,7 +171,7 @@ fn a_text_without_a_lock_is_stale_and_is_not_read_whole() {
     assert_eq!(disk.lock_holder().unwrap().len(), HOLDER_LEN_MAX);
 }
 
-/// Asking must not keep out a node that starts just then.
+/// A query must not make a concurrent attempt to acquire the lock fail.
 #[test]
 fn who_looks_at_the_lock_keeps_nobody_from_taking_it() {
     let (dir, disk) = made();
@@ -187,7 +187,7 @@ fn who_looks_at_the_lock_keeps_nobody_from_taking_it() {
     });
 }
 
-/// The other half of the test below, in a process of its own.
+/// The child process of the next test.
 #[test]
 fn holds_a_lock_until_it_is_killed() {
     let Some(dir) = std::env::var_os("HARDLOG_TEST_LOCK") else { return };
@@ -215,7 +215,7 @@ fn the_lock_of_a_killed_process_is_taken() {
     child.wait().unwrap();
 }
 
-/// A virus scanner opens what is new, and allows nobody to rename or remove it meanwhile.
+/// A virus scanner opens new files in a mode that blocks renames and deletions.
 #[test]
 fn a_file_that_another_program_holds_for_a_moment_is_renamed_and_removed_all_the_same() {
     let (dir, disk) = made();

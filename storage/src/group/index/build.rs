@@ -1,9 +1,9 @@
-//! The map of a log out of what its sealed segments say, the newest first.
+//! Builds the index of a log from its sealed segments, newest first.
 //!
-//! An open goes back along the chain. What a segment says goes into the maps at once: with many groups, a list
-//! of it for each of them would take longer to keep than to read.
+//! Recovery walks the segment chain backwards and merges each segment into the builders at once.
+//! With many groups, keeping an intermediate list per group would cost more than reading it.
 //!
-//! Above: `open`. Below: `index`.
+//! Used by `open`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,10 +15,10 @@ use crate::{
     segment::Segment,
 };
 
-/// A map in the making.
+/// Builder for an [`EntryIndex`].
 #[derive(Debug)]
 pub(crate) struct EntryIndexBuilder {
-    /// A newer segment dropped everything from here on.
+    /// Entries from this index on were truncated by a newer segment.
     clip: Index,
     spans: Vec<SealedSpan>,
     runs: Vec<TermRun>,
@@ -34,7 +34,7 @@ impl Default for EntryIndexBuilder {
 }
 
 impl EntryIndexBuilder {
-    /// Adds the segment before those that were added. `stored` are its rows, where they are not in the summary.
+    /// Adds the next older segment. `lazy_rows` supplies its rows if `segment_index` omits them.
     pub(crate) fn add(
         &mut self,
         segment: &Arc<Segment>,
@@ -59,13 +59,13 @@ impl EntryIndexBuilder {
         self.clip = clip.min(summary.lowest_truncation.unwrap_or(Index::MAX));
     }
 
-    /// The map, before anything in `active` counts.
+    /// Returns the index as of the start of `active`.
     pub(crate) fn build(self, active: Arc<Segment>) -> EntryIndex {
         let Self { mut spans, mut runs, mut refills, rewritten: carried, .. } = self;
         let mut map = EntryIndex::new(active);
         spans.reverse();
         runs.reverse();
-        // The newest place counts. Where both are there, they tell of the same entries.
+        // The newest location wins. A rewrite and its original describe the same entries.
         for (segment, moved) in carried.iter().rev() {
             let EntryId { index: first, term, tag } = moved.first;
             runs.push(TermRun { first, term, tag });

@@ -1,8 +1,8 @@
-//! The `.idx` file beside a sealed segment ↔ bytes. Pure.
+//! Encodes and decodes the `.idx` file of a sealed segment in a single-log store. Does no I/O.
 //!
-//! Derived, never needed for correctness: where it is missing, bad or of another segment, the
-//! segment is scanned. It counts only if it agrees with the segment's own header and with what the
-//! successor says of the segment's end. (FORMAT.md, "Index file".)
+//! An index file is only a cache. If it is missing, corrupt or belongs to another segment, the
+//! segment is scanned instead. It is used only if it matches the segment's header and the sealed
+//! length recorded by the successor. See "Index file" in docs/format.md.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
@@ -15,36 +15,36 @@ use crate::{
 
 pub(super) const INDEX_MAGIC: [u8; 8] = *b"hlindex\n";
 const VERSION: u32 = 1;
-/// Bytes before the tables.
+/// Length of the fixed part that precedes the tables.
 pub(crate) const FIXED_LEN: usize = 112;
-/// Limit of an index file; a larger one is ignored.
+/// Maximum length of an index file. Larger files are ignored.
 pub(super) const INDEX_FILE_MAX: u64 = 256 << 20;
 
-/// Which segment an index file speaks of, and in which state.
+/// Identifies the segment that an index file describes, and the point at which it was sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentIdentity {
     pub(crate) log_id: LogId,
     pub(crate) id: SegmentId,
     pub(crate) salt: u64,
-    /// P of the segment.
+    /// The sealed length of the segment.
     pub(crate) end: u64,
     pub(crate) last_seq: u64,
 }
 
 impl SegmentIdentity {
-    /// The segment with this header, which was sealed at `end` behind the batch `last_seq`.
+    /// Returns the identity of a segment that was sealed at offset `end`, after batch `last_seq`.
     pub(crate) const fn of(header: &SegmentHeader, (end, last_seq): (u64, u64)) -> Self {
         Self { log_id: header.log_id, id: header.id, salt: header.salt, end, last_seq }
     }
 
-    /// What the index file states of a segment with bad payloads. No successor agrees with it, so each
-    /// open scans the segment and finds them.
+    /// Returns the identity to record for a segment with corrupt payloads. It matches no successor,
+    /// so every open scans the segment and finds the corruption again.
     pub(crate) const fn damaged(self) -> Self {
         Self { last_seq: 0, ..self }
     }
 }
 
-/// The whole file.
+/// Encodes a complete index file.
 pub(crate) fn encode(identity: &SegmentIdentity, summary: &SegmentIndex) -> Vec<u8> {
     let (rows, runs, refills) = (&summary.rows, &summary.runs, &summary.refills);
     let mut out =
@@ -65,7 +65,7 @@ pub(crate) fn encode(identity: &SegmentIdentity, summary: &SegmentIndex) -> Vec<
     out
 }
 
-/// Rows, term runs and refills.
+/// Appends the tables of rows, term runs and refills to `out`.
 pub(super) fn write_tables(out: &mut Vec<u8>, summary: &SegmentIndex) {
     for row in &summary.rows {
         u64s(out, &[row.first]);
@@ -80,7 +80,8 @@ pub(super) fn write_tables(out: &mut Vec<u8>, summary: &SegmentIndex) {
     }
 }
 
-/// Whether a file of `len` bytes that begins so can be an index: asked before so much is allocated.
+/// Returns whether a file of `len` bytes that starts with `prefix` could be an index file. Call
+/// this before allocating a buffer for it.
 pub(crate) fn is_plausible(front: &[u8], len: u64) -> bool {
     let Some(fixed) = front.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX) else {
         return false;
@@ -91,7 +92,7 @@ pub(crate) fn is_plausible(front: &[u8], len: u64) -> bool {
     fixed[..8] == INDEX_MAGIC && sum == Some(len)
 }
 
-/// A file whose checksum holds, whose lengths fit, and whose rows and runs rise.
+/// An index file with a valid checksum, consistent lengths, and sorted rows and runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VerifiedIndexFile<'a> {
     pub(crate) identity: SegmentIdentity,
@@ -100,7 +101,7 @@ pub(crate) struct VerifiedIndexFile<'a> {
     tables: IndexTables<'a>,
 }
 
-/// The tables of an index file. They may say anything before [`IndexTables::is_ordered`] was asked.
+/// The tables of an index file. Untrusted until [`IndexTables::is_ordered`] has accepted them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IndexTables<'a> {
     rows: &'a [[u8; 16]],
@@ -108,7 +109,7 @@ pub(super) struct IndexTables<'a> {
     refills: &'a [[u8; 16]],
 }
 
-/// Checks a whole file.
+/// Verifies a complete index file.
 pub(crate) fn check(bytes: &[u8]) -> Option<VerifiedIndexFile<'_>> {
     let (content, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     let fixed = content.get(..FIXED_LEN)?;
@@ -134,12 +135,12 @@ pub(crate) fn check(bytes: &[u8]) -> Option<VerifiedIndexFile<'_>> {
 }
 
 impl VerifiedIndexFile<'_> {
-    /// Everything.
+    /// Decodes the whole file.
     pub(crate) fn segment_index(&self) -> (SegmentIdentity, SegmentIndex) {
         (self.identity, SegmentIndex { rows: self.rows(), ..self.without_rows() })
     }
 
-    /// Everything but the rows, which are most of it.
+    /// Decodes everything except the rows, which make up most of the file.
     pub(crate) fn without_rows(&self) -> SegmentIndex {
         self.tables.without_rows(self.next, self.lowest_cut)
     }
@@ -148,19 +149,19 @@ impl VerifiedIndexFile<'_> {
         self.tables.rows()
     }
 
-    /// The entries of which there are rows, if there are any.
+    /// Returns the half-open range of indexes that the rows cover, or `None` if there are no rows.
     pub(crate) fn entries(&self) -> Option<(Index, Index)> {
         self.tables.first().map(|first| (first, self.next))
     }
 
-    /// Offset of the last batch that begins a row.
+    /// Returns the offset of the last row.
     pub(crate) fn last_offset(&self) -> Option<u64> {
         self.tables.rows.last().map(|last| row(last).offset.into())
     }
 }
 
 impl<'a> IndexTables<'a> {
-    /// Tables with so many rows, term runs and refills, which must fill `bytes`.
+    /// Splits `bytes` into tables with the given counts. Fails unless they fill it exactly.
     pub(super) fn split(bytes: &'a [u8], [rows, runs, refills]: [u64; 3]) -> Option<Self> {
         let len = |count: u64, each: usize| usize::try_from(count).ok()?.checked_mul(each);
         let (rows, bytes) = bytes.split_at_checked(len(rows, 16)?)?;
@@ -192,7 +193,7 @@ impl<'a> IndexTables<'a> {
         }
     }
 
-    /// Rows and runs must rise: a lookup searches them by halves.
+    /// Returns whether rows and runs are strictly increasing, as binary search requires.
     pub(super) fn is_ordered(&self, next: Index) -> bool {
         let (rows, runs) = (self.rows.iter().map(row), self.runs.iter().map(run));
         rows.is_sorted_by(|a, b| a.first < b.first && a.offset < b.offset)

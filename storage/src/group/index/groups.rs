@@ -1,11 +1,12 @@
-//! The `.idx` file of a segment in which many groups wrote ↔ bytes. Pure.
+//! Encodes and decodes the `.idx` file of a segment in a multi-group store. Does no I/O.
 //!
 //! ```text
-//!   identity │ a row for each group │ their term runs, refills … │ CRC │ rows of one group │ of the next │ …
-//!   ╰──────────── the front: an open reads this ────────────────────────╯ ╰─ read when somebody looks there
+//!   identity │ group list │ term runs, refills, rewrites │ CRC │ rows of a group │ …
+//!   ╰──────────────── prefix: read on open ───────────────────╯ ╰─ read on first use
 //! ```
 //!
-//! It is derived and agrees with a segment like version 1 (`file`), which single logs have.
+//! This is version 2 of the format. Like version 1 (`file`), which single logs use, it is only a
+//! cache and must match the identity of its segment.
 
 use std::ops::Range;
 
@@ -22,24 +23,24 @@ use crate::{
 };
 
 const VERSION: u32 = 2;
-/// Bytes before the list of groups.
+/// Length of the fixed part that precedes the group list.
 pub(crate) const FIXED_LEN: usize = 80;
-/// Bytes of a group in the list.
+/// Length of one element of the group list.
 const LISTED: usize = 60;
-/// Bytes of a run of carried entries.
+/// Encoded length of a run of rewritten entries.
 const MOVED: usize = 40;
 
-/// The front of a file.
+/// The decoded prefix of an index file: everything except the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IndexPrefix {
     pub(crate) identity: SegmentIdentity,
-    /// Offset of the last batch that begins a row; 0 where none does.
+    /// Highest offset of any row, or 0 if there are no rows.
     pub(crate) last: u64,
-    /// In the order of their numbers.
+    /// Sorted by group number.
     pub(crate) groups: Vec<GroupListing>,
 }
 
-/// What the front says of a group that wrote in the segment.
+/// The part of the prefix that describes one group with changes in the segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupListing {
     pub(crate) number: GroupNumber,
@@ -48,13 +49,13 @@ pub(crate) struct GroupListing {
     pub(crate) rows: RowsInfo,
 }
 
-/// What is known of a group's rows without reading them, and where they stand in the file.
+/// A summary of a group's rows, and their position in the index file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RowsInfo {
-    /// Index of the first entry, and one past the last: the same where there are no rows.
+    /// The rows cover `first..next`, which is empty if there are no rows.
     pub(crate) first: Index,
     pub(crate) next: Index,
-    /// Payload bytes, where no truncation cut a row.
+    /// Total payload size of the rows that were not partly truncated.
     pub(crate) bytes: u64,
     count: u32,
     crc: u32,
@@ -62,14 +63,14 @@ pub(crate) struct RowsInfo {
 }
 
 impl SegmentIndex {
-    /// Whether a segment brought nothing to a group.
+    /// Returns whether the segment leaves the group's index unchanged.
     pub(crate) fn is_empty(&self) -> bool {
         let Self { rows, refills, rewritten: carried, lowest_truncation: lowest_cut, .. } = self;
         rows.is_empty() && refills.is_empty() && carried.is_empty() && lowest_cut.is_none()
     }
 }
 
-/// The whole file; `groups` in the order of their numbers.
+/// Encodes a complete index file. `groups` must be sorted by group number.
 pub(crate) fn encode(
     identity: &SegmentIdentity,
     groups: &[(GroupNumber, SegmentIndex)],
@@ -121,8 +122,8 @@ const fn words(identity: &SegmentIdentity) -> [u64; 4] {
     [identity.id, identity.salt, identity.end, identity.last_seq]
 }
 
-/// Bytes of the front in a file of `len` bytes that begins with `fixed`, if it can be such an index: asked
-/// before so much is allocated.
+/// Returns the prefix length of a file of `len` bytes that starts with `fixed`, or `None` if it
+/// cannot be a version 2 index file. Call this before allocating a buffer for the prefix.
 pub(crate) fn prefix_len(fixed: &[u8], len: u64) -> Option<usize> {
     let fixed = fixed.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX)?;
     let is_ours = fixed[..8] == INDEX_MAGIC && LE::read_u32(&fixed[8..12]) == VERSION;
@@ -131,7 +132,7 @@ pub(crate) fn prefix_len(fixed: &[u8], len: u64) -> Option<usize> {
     usize::try_from(front).ok().filter(|_| fits)
 }
 
-/// Checks the front of a file of `len` bytes. The rows of all groups fill the rest of it.
+/// Verifies and decodes the prefix of a file of `len` bytes. The rows must fill the rest exactly.
 pub(crate) fn decode_prefix(bytes: &[u8], len: u64) -> Option<IndexPrefix> {
     let (content, crc) = bytes.split_at_checked(prefix_len(bytes, len)? - 4)?;
     if crc.len() != 4 || LE::read_u32(crc) != crc32fast::hash(content) {
@@ -158,8 +159,8 @@ pub(crate) fn decode_prefix(bytes: &[u8], len: u64) -> Option<IndexPrefix> {
     (is_ordered && rest.is_empty() && at == len).then_some(IndexPrefix { identity, last, groups })
 }
 
-/// A group of the list. Its term runs, refills and carried entries stand first in `tables`; returns what stands
-/// behind them.
+/// Decodes one element of the group list. `tables` starts with the group's term runs, refills and
+/// rewritten runs, and the remainder is returned. `at` is the file offset of the group's rows.
 fn listed<'a>(row: &[u8; LISTED], tables: &'a [u8], at: u64) -> Option<(GroupListing, &'a [u8])> {
     let (mut words, mut counts) = ([0; 4], [0; 5]);
     LE::read_u64_into(&row[8..40], &mut words);
@@ -192,7 +193,7 @@ fn moved(bytes: &[u8; MOVED]) -> RewrittenRun {
     RewrittenRun { first: EntryId { index, term, tag }, next, offset, bytes }
 }
 
-/// Has a whole file speak of another state of its segment. None where it is no such index.
+/// Replaces the segment identity in an encoded file. Returns `None` if its prefix is invalid.
 pub(crate) fn set_identity(bytes: &mut [u8], identity: &SegmentIdentity) -> Option<()> {
     let len = bytes.len() as u64;
     let end = prefix_len(bytes, len)? - 4;
@@ -204,7 +205,7 @@ pub(crate) fn set_identity(bytes: &mut [u8], identity: &SegmentIdentity) -> Opti
 }
 
 impl RowsInfo {
-    /// Those of a log that has its segment to itself: the index file has no others.
+    /// Describes rows that have no byte range of their own: those of a single log, or in memory.
     pub(crate) const fn of_log((first, next): (Index, Index), bytes: u64) -> Self {
         Self { first, next, bytes, count: 0, crc: 0, at: 0 }
     }
@@ -213,7 +214,7 @@ impl RowsInfo {
         self.at..self.at + 16 * u64::from(self.count)
     }
 
-    /// The rows, if the bytes at their [`place`](Self::byte_range) are those.
+    /// Decodes the rows from the bytes at [`Self::byte_range`]. Returns `None` if they are invalid.
     pub(crate) fn read(&self, bytes: &[u8]) -> Option<Vec<IndexRow>> {
         let tables = IndexTables::split(bytes, [self.count.into(), 0, 0])?;
         let fits = crc32fast::hash(bytes) == self.crc
@@ -233,7 +234,7 @@ mod tests {
     const IDENTITY: SegmentIdentity =
         SegmentIdentity { log_id: LogId([7; 16]), id: 1, salt: 2, end: 3, last_seq: 4 };
 
-    /// Some groups, with as many rows, runs and refills as the numbers say.
+    /// Builds group indexes with the given numbers of rows, runs and refills.
     fn summaries(groups: &[(u32, [u8; 3], bool)]) -> Vec<(GroupNumber, SegmentIndex)> {
         let summary = |&(number, [rows, runs, refills], is_cut): &(u32, [u8; 3], bool)| {
             let row = |i: u8| IndexRow { first: i.into(), offset: 9000 + u32::from(i), bytes: 5 };
@@ -259,7 +260,7 @@ mod tests {
         encode(&IDENTITY, groups)
     }
 
-    /// Of each group what the file says of it, or None where its rows do not check.
+    /// The decoded index of each group, or `None` if its rows are invalid.
     type Found = Vec<(GroupNumber, Option<SegmentIndex>)>;
 
     fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, Found)> {

@@ -1,14 +1,14 @@
-//! The rows of a sealed segment. Those sealed before the open stay on disk until somebody looks there.
+//! The index rows of a sealed segment, loaded on first use if it was sealed before the log opened.
 //!
-//! An open checks the whole index file of each sealed segment, but the rows are most of what it says,
-//! and most segments are not read soon: to keep them all took more time than to check them, since
-//! fresh memory is dear to touch first.
+//! Opening verifies the index file of each sealed segment but does not keep the rows. They make up
+//! most of the file, most segments are not read soon, and the page faults for that much new memory
+//! cost more than the verification. `open::chain` implements the loading.
 //!
-//! Above: `index`. Below: `open::chain`, which loads the rows.
-//! INVARIANT: what is loaded is what was checked at open: a sealed segment never changes. Where the
-//! index file is gone or has rotted since, the segment itself is scanned, as at open.
-//! It does not try twice at once: readers of one segment wait for the first of them. After a failure
-//! the next one tries again.
+//! Concurrent readers of a segment wait for the first one to load the rows. If loading fails, the
+//! next reader tries again.
+//!
+//! INVARIANT: the loaded rows are the ones seen on open, because sealed segments are immutable. If
+//! the index file has been deleted or corrupted since, the segment is scanned instead.
 
 use std::{
     fmt,
@@ -18,33 +18,34 @@ use std::{
 use super::{Index, IndexRow, groups::RowsInfo};
 use crate::{batch::groups::GroupNumber, error::Result};
 
-/// Reads rows of one segment.
+/// Loads index rows of one segment.
 pub(crate) trait LoadRows: Send + Sync {
-    /// Those of a group, which are as `about` says.
+    /// Loads the rows of the group `number`, which `info` describes.
     ///
     /// # Errors
     /// `Io`, `Corrupt`.
     fn load(&self, number: GroupNumber, about: &RowsInfo) -> Result<Vec<IndexRow>>;
 }
 
-/// The rows, or how to get them.
+/// Index rows that are either in memory or can be loaded on demand.
 pub(crate) struct LazyRows {
     pub(crate) info: RowsInfo,
     number: GroupNumber,
     loading: Mutex<()>,
     rows: OnceLock<Box<[IndexRow]>>,
-    /// All groups in a segment share it: there may be ten thousand. None where the rows were never on disk.
+    /// Shared by all groups in a segment, of which there may be ten thousand. `None` if the rows
+    /// were in memory from the start.
     load: Option<Arc<dyn LoadRows>>,
 }
 
 impl LazyRows {
-    /// Rows of a group, which `load` can read.
+    /// Creates rows that `load` will read on first use.
     pub(crate) fn new(number: GroupNumber, about: RowsInfo, load: Arc<dyn LoadRows>) -> Self {
         let (loading, rows) = (Mutex::new(()), OnceLock::new());
         Self { info: about, number, loading, rows, load: Some(load) }
     }
 
-    /// Rows that need not be loaded, up to the index `next`, if there are any.
+    /// Wraps rows that end before the index `next`. Returns `None` if `rows` is empty.
     pub(crate) fn in_memory(rows: Vec<IndexRow>, next: Index) -> Option<Arc<Self>> {
         let first = rows.first()?.first;
         let bytes = rows.iter().filter_map(IndexRow::payload_bytes).sum();
@@ -53,7 +54,7 @@ impl LazyRows {
         Some(Arc::new(Self { info: about, number: 0, loading, rows, load: None }))
     }
 
-    /// The rows, loaded now where that was not done before.
+    /// Returns the rows, loading them if necessary.
     ///
     /// # Errors
     /// `Io`, `Corrupt`.
@@ -73,8 +74,8 @@ impl LazyRows {
 impl fmt::Debug for LazyRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.rows.get().map(|rows| rows.len());
-        f.debug_struct("Stored")
-            .field("about", &self.info)
+        f.debug_struct("LazyRows")
+            .field("info", &self.info)
             .field("rows", &count)
             .finish_non_exhaustive()
     }

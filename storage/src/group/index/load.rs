@@ -1,7 +1,6 @@
-//! Reads the `.idx` file beside a segment.
+//! Reads `.idx` files, which let callers avoid scanning sealed segments.
 //!
-//! Above: whoever wants to spare the scan of a sealed segment. Below: `file`, the `Fs`. One that is
-//! missing, too large or bad is none.
+//! All functions return `None` if the file is missing, unreadable, too large or corrupt.
 
 use super::{
     IndexRow, SegmentIndex,
@@ -13,14 +12,13 @@ use crate::{
     layout::{SegmentId, index_name},
 };
 
-/// The index file of segment `id`, if it is there and checks.
+/// Reads and verifies the single-log index file of segment `id`.
 pub(crate) fn read_index(fs: &dyn Fs, id: SegmentId) -> Option<(SegmentIdentity, SegmentIndex)> {
     let mut buf = Vec::new();
     read_index_into(fs, id, &mut buf).map(|checked| checked.segment_index())
 }
 
-/// As [`read_index`], through a buffer for many of them: the first touch of fresh memory takes longer
-/// than reading an index into it.
+/// Like [`read_index`], but reuses `buf`. Faulting in a new buffer takes longer than the read.
 pub(crate) fn read_index_into<'a>(
     fs: &dyn Fs,
     id: SegmentId,
@@ -38,7 +36,7 @@ pub(crate) fn read_index_into<'a>(
     check(&buf[..read])
 }
 
-/// The front of the index file of segment `id`, in which many groups wrote, if it is there and checks.
+/// Reads and verifies the prefix of the multi-group index file of segment `id`.
 pub(crate) fn read_prefix(fs: &dyn Fs, id: SegmentId) -> Option<IndexPrefix> {
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
     let len = file.len().ok()?;
@@ -49,7 +47,7 @@ pub(crate) fn read_prefix(fs: &dyn Fs, id: SegmentId) -> Option<IndexPrefix> {
     decode_prefix(&bytes[..read], len)
 }
 
-/// The rows of one group in that file, if they are still what its front said.
+/// Reads one group's rows from a multi-group index file and verifies them against `rows`.
 pub(crate) fn read_rows(fs: &dyn Fs, id: SegmentId, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
     let place = rows.byte_range();
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
@@ -59,7 +57,7 @@ pub(crate) fn read_rows(fs: &dyn Fs, id: SegmentId, rows: &RowsInfo) -> Option<V
     rows.read(&bytes[..read])
 }
 
-/// The index file of segment `id`, in which many groups wrote, as it is to speak of another state of that.
+/// Returns the multi-group index file of segment `id` with its identity replaced by `identity`.
 pub(crate) fn read_with_identity(
     fs: &dyn Fs,
     id: SegmentId,

@@ -1,11 +1,11 @@
-//! Entries that were carried out of old segments: in which batch their bytes stand now.
+//! Tracks the new locations of live entries that were rewritten out of old segments.
 //!
 //! ```text
-//!   window   1 ......................... 90
-//!   carried  [ 1..=20 in 7 ][ 21..=40 in 7 ]     the segments that held them may be gone
+//!   log        1 ......................... 90
+//!   rewritten  [ 1..=20 in 7 ][ 21..=40 in 7 ]   the original segments may be deleted
 //! ```
 //!
-//! Above: `index`, which asks here first: the newest place counts. Below: memory.
+//! Index lookups check these runs first, because the newest location of an entry wins.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,27 +17,28 @@ use crate::{
     segment::Segment,
 };
 
-/// Entries of one term and tag that a batch carried.
+/// Consecutive entries with the same term and tag that one batch rewrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RewrittenRun {
     pub(crate) first: EntryId,
-    /// One past the last that counts here.
+    /// One past the last live index in this run.
     pub(crate) next: Index,
     /// Offset of the batch.
     pub(crate) offset: u32,
-    /// Payload bytes of those that were carried together, also where fewer count by now.
+    /// Payload size of the run as written, including entries that are no longer live.
     pub(crate) bytes: u32,
 }
 
 impl RewrittenRun {
     pub(crate) fn of(run: &AppendedRun, offset: u64) -> Self {
-        let offset = u32::try_from(offset).expect("a segment is at most 1 GiB and a window long");
+        let offset =
+            u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation");
         let bytes = u32::try_from(run.bytes).unwrap_or(u32::MAX);
         Self { first: run.first, next: run.last().index + 1, offset, bytes }
     }
 }
 
-/// All that were carried, by their first index. None overlap. Cloning takes a version that never changes.
+/// Non-overlapping rewritten runs, keyed by first index. A clone is an immutable snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RewrittenRuns(Arc<BTreeMap<Index, (Arc<Segment>, RewrittenRun)>>);
 
@@ -46,29 +47,29 @@ impl RewrittenRuns {
         self.0.is_empty()
     }
 
-    /// Those with `index`.
+    /// Returns the run that contains `index`.
     pub(super) fn at(&self, index: Index) -> Option<&(Arc<Segment>, RewrittenRun)> {
         let (_, found) = self.0.range(..=index).next_back()?;
         (index < found.1.next).then_some(found)
     }
 
-    /// The first index behind `index` where others begin; `Index::MAX` where there are none.
+    /// Returns the start of the first run after `index`, or `Index::MAX` if there is none.
     pub(super) fn next_start_after(&self, index: Index) -> Index {
         let behind = index.saturating_add(1)..;
         self.0.range(behind).next().map_or(Index::MAX, |(&first, _)| first)
     }
 
-    /// Those that stand in a segment.
+    /// Returns the runs stored in `segment`.
     pub(super) fn in_segment(&self, segment: SegmentId) -> impl Iterator<Item = &RewrittenRun> {
         self.0.values().filter(move |(at, _)| at.id() == segment).map(|(_, moved)| moved)
     }
 
-    /// The oldest segment that has any.
+    /// Returns the oldest segment that contains a run.
     pub(super) fn oldest(&self) -> Option<SegmentId> {
         self.0.values().map(|(segment, _)| segment.id()).min()
     }
 
-    /// These stand in `segment` from now on, wherever they stood before.
+    /// Records a run in `segment`, replacing the overlapping parts of existing runs.
     pub(super) fn insert(&mut self, segment: &Arc<Segment>, moved: RewrittenRun) {
         let (first, next) = (moved.first.index, moved.next);
         let all = Arc::make_mut(&mut self.0);
@@ -95,7 +96,7 @@ impl RewrittenRuns {
         Arc::make_mut(&mut self.0).retain(|_, (segment, _)| segment.id() >= oldest);
     }
 
-    /// Everything from `from` on is gone.
+    /// Removes all entries from `from` on.
     pub(super) fn truncate(&mut self, from: Index) {
         if self.0.last_key_value().is_none_or(|(_, (_, last))| last.next <= from) {
             return;
@@ -108,7 +109,7 @@ impl RewrittenRuns {
         }
     }
 
-    /// Everything before `first` is gone.
+    /// Removes the runs that lie entirely before `first`.
     pub(super) fn trim(&mut self, first: Index) {
         if self.0.first_key_value().is_some_and(|(_, (_, oldest))| oldest.next <= first) {
             Arc::make_mut(&mut self.0).retain(|_, (_, moved)| moved.next > first);
@@ -117,7 +118,7 @@ impl RewrittenRuns {
 }
 
 impl SealedSpan {
-    /// Payload bytes of so many of its entries, about.
+    /// Estimates the payload size of `count` entries of this span.
     fn bytes_of(&self, count: u64) -> u64 {
         let RowsInfo { first, next, bytes, .. } = self.rows.info;
         let part = u128::from(count) * u128::from(bytes) / u128::from(next - first).max(1);
@@ -126,12 +127,13 @@ impl SealedSpan {
 }
 
 impl EntryIndex {
-    /// Whether an entry that cannot be read was carried without its bytes, so that none stand in its file.
+    /// Returns whether an unreadable entry was rewritten without its payload. A run whose payloads
+    /// are all empty gives the same result.
     pub(crate) fn is_payload_lost(&self, index: Index) -> bool {
         self.rewritten.at(index).is_some_and(|(_, moved)| moved.bytes == 0)
     }
 
-    /// The oldest sealed segment with an entry that counts.
+    /// Returns the oldest sealed segment that contains a live entry.
     pub(crate) fn oldest(&self) -> Option<SegmentId> {
         let newest = self.active.sealed().is_none().then(|| self.active.id());
         let own = self.active_rows.lo.map(|_| self.active.id());
@@ -140,20 +142,20 @@ impl EntryIndex {
         all.filter(|&id| Some(id) != newest).min()
     }
 
-    /// The lowest index in a sealed segment or carried from one, and one past the highest.
+    /// Returns the smallest half-open range that covers all sealed spans and rewritten runs.
     pub(crate) fn sealed_bounds(&self) -> Option<(Index, Index)> {
         let sealed = self.sealed.iter().map(|span| (span.rows.info.first, span.hi));
         let carried = self.rewritten.0.values().map(|(_, moved)| (moved.first.index, moved.next));
         sealed.chain(carried).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
 
-    /// Something is missing behind the last batch: the next one with entries begins a row.
+    /// Makes the next append start a new row. Called when a gap follows the last batch.
     pub(crate) const fn end_row(&mut self) {
         self.row_due = true;
     }
 
-    /// The first entries of the window `first..` that count in a sealed segment: one index, and one past the
-    /// last.
+    /// Returns a half-open range of live entries in a sealed segment: its first rewritten run, or
+    /// else its first appended entries that have not been rewritten. The log starts at `first`.
     pub(crate) fn first_live_range(
         &self,
         segment: SegmentId,
@@ -212,15 +214,16 @@ impl EntryIndex {
         }
     }
 
-    /// The bytes of entries of the window `first..` now stand in the batch at `offset` of the active segment.
+    /// Records that the batch at `offset` of the active segment rewrote `run`. The log starts at
+    /// `first`.
     pub(crate) fn record_rewrite(&mut self, first: Index, run: &AppendedRun, offset: u64) {
         let moved = RewrittenRun::of(run, offset);
         self.rewritten.insert(&self.active, moved);
-        // Else what is left of an older run below the window would hold up its file.
+        // Otherwise the trimmed remainder of an older run would keep its segment alive.
         self.rewritten.trim(first);
         let EntryId { index, term, tag } = run.first;
         if self.id(index) != Some(run.first) {
-            // An open replays it, and the segment that knew the ids is gone.
+            // During recovery, the segment that recorded these IDs may already be deleted.
             let at = self.runs.partition_point(|run| run.first <= index);
             Arc::make_mut(&mut self.runs).insert(at, TermRun { first: index, term, tag });
         }
@@ -231,14 +234,14 @@ impl EntryIndex {
         self.release_rewritten(first);
     }
 
-    /// Lets go of the segments before `oldest`, where nothing counts any more.
+    /// Drops all references to segments before `oldest`, which contain no live entries.
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
         Arc::make_mut(&mut self.sealed).retain(|span| span.segment.id() >= oldest);
         Arc::make_mut(&mut self.refills).retain(|_, (segment, _)| segment.id() >= oldest);
         self.rewritten.release_before(oldest);
     }
 
-    /// Lets go of segments all of whose entries of the window `first..` were carried.
+    /// Drops the spans whose entries from `first` on have all been rewritten.
     pub(crate) fn release_rewritten(&mut self, first: Index) {
         let is_spent = |span: &SealedSpan| {
             let mut at = span.rows.info.first.max(first);

@@ -1,4 +1,4 @@
-//! The map against a naive model that remembers where each entry is, and the `.idx` codec.
+//! Tests the index against a model that stores the location of every entry, and the `.idx` codec.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -30,7 +30,7 @@ enum Act {
         term: u64,
         tag: u64,
     },
-    /// From this share of the window on, in 256ths.
+    /// Truncates at this fraction of the log, in 256ths.
     Truncate(u8),
     Trim(u8),
     TrimBeyond(u64),
@@ -64,7 +64,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// Where the bytes of an entry are: segment and offset of the batch.
+/// The location of an entry: segment ID and batch offset.
 type Place = (u64, u64);
 
 #[derive(Clone, Debug, Default)]
@@ -74,7 +74,7 @@ struct Model {
     term: u64,
     entries: BTreeMap<u64, (Place, EntryId)>,
     refills: BTreeMap<u64, Place>,
-    /// All runs ever written, batch by batch.
+    /// Every run ever written, by batch.
     written: BTreeMap<Place, Vec<std::ops::Range<u64>>>,
 }
 
@@ -83,7 +83,7 @@ impl Model {
         self.first + (self.next - self.first) * u64::from(share) / 256
     }
 
-    /// Takes the act, and says what step a batch at `here` holds for it.
+    /// Applies `act` and returns the change that a batch at `here` would record for it.
     fn act(&mut self, act: &Act, here: Place) -> Option<Change> {
         Some(match *act {
             Act::Append { count, term, tag } => {
@@ -132,18 +132,22 @@ impl Model {
     }
 
     fn check(&self, map: &EntryIndex, what: &str) {
-        assert!(map.covers(self.first, self.next), "{what}: a hole in {self:?}");
+        assert!(map.covers(self.first, self.next), "{what}: a gap in {self:?}");
         for (&index, &((segment, offset), id)) in &self.entries {
             assert_eq!(map.id(index), Some(id), "{what}: id of {index}");
-            let stretch = map.find(index, self.next).unwrap().expect("in the window");
+            let stretch = map.find(index, self.next).unwrap().expect("a live entry");
             assert_eq!(stretch.segment.id(), segment, "{what}: segment of {index}");
             assert!(stretch.row.first <= index && index < stretch.next, "{what}: row of {index}");
-            // Readers take the first batch of the stretch that holds the index.
+            // Readers use the first batch in the row that contains the index.
             let from = (segment, u64::from(stretch.row.offset));
             let to = (segment, stretch.end.map_or(u64::MAX, u64::from));
             let holds = |runs: &[std::ops::Range<u64>]| runs.iter().any(|run| run.contains(&index));
             let first = self.written.range(from..to).find(|(_, runs)| holds(runs));
-            assert_eq!(first.map(|(place, _)| place.1), Some(offset), "{what}: place of {index}");
+            assert_eq!(
+                first.map(|(place, _)| place.1),
+                Some(offset),
+                "{what}: location of {index}"
+            );
             let refill =
                 map.refill_location(index).map(|(segment, at)| (segment.id(), u64::from(at)));
             assert_eq!(refill, self.refills.get(&index).copied(), "{what}: refill of {index}");
@@ -181,10 +185,10 @@ fn identity(segment: &Segment) -> SegmentIdentity {
     SegmentIdentity { log_id, id, salt, end: 9000, last_seq: 3 }
 }
 
-/// What a sealed segment brought.
+/// A sealed segment and its index.
 type Part = (Arc<Segment>, SegmentIndex);
 
-/// Rows that somebody else has.
+/// Loads rows by calling a closure.
 struct Disk<F>(F);
 
 impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for Disk<F> {
@@ -199,7 +203,7 @@ fn from_sealed(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
     map.build(Arc::clone(active))
 }
 
-/// As an open leaves it: the rows are loaded when somebody needs them.
+/// Builds the index as recovery does, with rows that are loaded on first use.
 fn from_disk(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
     let mut map = EntryIndexBuilder::default();
     for (segment, summary) in parts.iter().rev() {
@@ -213,7 +217,8 @@ fn from_disk(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
     map.build(Arc::clone(active))
 }
 
-/// Plays the events on the map and the model; checks each, and what the index files say, too.
+/// Applies the events to the index and the model, and compares them after each event. At each
+/// rotation, also checks indexes rebuilt from the sealed segments.
 fn play(events: &[Event]) {
     let mut map = EntryIndex::new(segment(1));
     let mut model = Model { first: 1, next: 1, ..Model::default() };
@@ -246,7 +251,7 @@ fn play(events: &[Event]) {
                 let rebuilt = from_disk(&parts, &next);
                 model.check(&rebuilt, "with rows on disk");
                 if id.is_multiple_of(2) {
-                    // What comes cuts rows that are not loaded, too.
+                    // Let later truncations hit rows that are not loaded yet.
                     map = from_disk(&parts, &map.active);
                 }
             }
@@ -267,8 +272,8 @@ fn a_batch_that_drops_what_it_brought_and_brings_it_again_is_found() {
     play(&[batch(&plain), batch(&again), batch(&plain), Event::Rotate, batch(&again)]);
 }
 
-/// The next batch joined the row of the one that holds dropped entries, and a reader who looked for
-/// entry 5 was handed the dropped one.
+/// Regression test: the next batch joined a row that contained dropped entries, so a read of entry
+/// 5 returned the dropped one.
 #[test]
 fn a_batch_that_dropped_what_it_brought_ends_its_row() {
     let append = |count| Act::Append { count, term: 0, tag: 0 };
@@ -279,8 +284,8 @@ fn a_batch_that_dropped_what_it_brought_ends_its_row() {
     play(&[batch(&[append(4)]), batch(&drops), batch(&[append(4)]), Event::Rotate]);
 }
 
-/// The third act began a row of its own, so the row that holds entry 2 ended before the batch that
-/// holds it: payload damage there was called harmless.
+/// Regression test: the third action started a new row, so the row of entry 2 ended before its
+/// batch. Payload corruption in that batch was then reported as harmless.
 #[test]
 fn a_batch_that_drops_a_part_of_what_it_brought_stays_in_its_row() {
     let first = vec![Act::Append { count: 1, term: 0, tag: 0 }];
@@ -338,7 +343,7 @@ fn an_index_file_with_any_bit_flipped_or_any_part_missing_is_ignored() {
     assert_eq!(decode(&longer), None);
 }
 
-/// Changes one field and makes the checksum fit.
+/// Overwrites one field, recomputes the checksum and decodes the file.
 fn bent(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
     let (identity, summary) = sample();
     let mut bytes = encode(&identity, &summary);
@@ -351,7 +356,7 @@ fn bent(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
 
 #[test]
 fn counts_and_orders_that_lie_under_a_good_checksum_are_ignored() {
-    assert!(bent(80, 4).is_some(), "nothing was bent");
+    assert!(bent(80, 4).is_some(), "the original value is accepted");
     for (at, value, what) in [
         (8, 2, "another version"),
         (88, 3, "more rows than there are"),
@@ -360,9 +365,9 @@ fn counts_and_orders_that_lie_under_a_good_checksum_are_ignored() {
         (96, u64::MAX / 24 + 1, "runs whose bytes overflow"),
         (96, 1, "fewer runs than there are"),
         (104, u64::MAX, "the most refills"),
-        (112, 9, "rows that do not rise"),
+        (112, 9, "rows that are not sorted"),
         (64, 9, "a row beyond the end"),
-        (144, 8, "runs that do not rise"),
+        (144, 8, "runs that are not sorted"),
     ] {
         assert_eq!(bent(at, value), None, "{what}");
     }

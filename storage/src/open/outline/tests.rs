@@ -1,4 +1,4 @@
-//! Each row of the verdict table reached by a segment built for it, and what else the outline says.
+//! Tests each row of the verdict table with a purpose-built segment, and the rest of the outline.
 
 use super::*;
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 fn read(tape: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
     let file = CountingFile::of(tape).file(tape.header);
     let outline = read_segment(&file, sealed)?;
-    // Where there are many groups, somebody else says whom damage stops.
+    // A multi-group scan returns losses instead of failing. Convert them to the single-log error.
     let SegmentLoss { first, gaps, slots, .. } = &outline.lost;
     let missing = outline.missing_markers.first().map_or(0, |missing| missing.from);
     let at = gaps.first().map_or(missing, |gap| gap.from);
@@ -44,7 +44,7 @@ fn term(term: u64) -> HardState {
     HardState { term, vote: Some(2), commit: 0 }
 }
 
-/// A batch that changes a promise, and its marker: where each begins.
+/// Writes a hard state change and its marker, and returns their offsets.
 fn vote(tape: &mut TestSegment, number: u64) -> (u64, u64) {
     tape.state.hard_state = term(number);
     let at = tape.batch(&[Op::HardState(term(number))]);
@@ -85,7 +85,7 @@ fn row_2_what_lies_before_the_stated_end_was_durable() {
     let bad = tape.entry(2, 10);
     tape.entry(3, 10);
     let p = tape.at;
-    assert_eq!(ended(&read(&tape, Some(p)).expect("whole")), (p, None, Verdict::CleanEnd));
+    assert_eq!(ended(&read(&tape, Some(p)).expect("intact")), (p, None, Verdict::CleanEnd));
     tape.flip(bad + 8);
     assert_eq!(ended(&open(&tape)).2, Verdict::Unproven, "without a successor it is unproven");
     let evidence = Evidence::SealedEnd(p);
@@ -115,7 +115,7 @@ fn nothing_beyond_the_stated_end_counts() {
     let p = tape.at;
     tape.durable = 1;
     vote(&mut tape, 9);
-    let outline = read(&tape, Some(p)).expect("whole");
+    let outline = read(&tape, Some(p)).expect("intact");
     assert_eq!(
         (outline.ending.valid_end, outline.ending.seq, outline.ending.header_count),
         (p, 1, 0)
@@ -135,13 +135,13 @@ fn row_3_a_later_head_that_states_it_durable_is_proof() {
         tape.flip(bad + 8);
         let evidence = Evidence::LaterBatch { offset: proof, durable: 2 };
         assert_eq!(refused(&tape, None), (bad, Reason::BatchHead, evidence));
-        // Zeros in the place of the batch are no less damage.
+        // Zeroing the batch is corruption too.
         tape.zero(bad, bad + 104);
         assert_eq!(refused(&tape, None), (bad, Reason::BatchHead, evidence));
     }
 }
 
-/// The marker carries the sequence of the batch that is gone: it must not be taken for that batch.
+/// The marker has the sequence number of the lost batch, but must not be mistaken for it.
 #[test]
 fn row_3_a_marker_is_no_excuse_for_the_batch_before_it() {
     let mut tape = TestSegment::fresh();
@@ -177,7 +177,7 @@ fn row_4_zeros_behind_a_batch_are_a_clean_end() {
     assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
     vote(&mut tape, 1);
     assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
-    // The vote of the same value changes nothing, so no marker was due.
+    // Repeating the same vote changes nothing, so no marker is expected.
     tape.batch(&[Op::HardState(HardState { commit: 5, ..term(1) })]);
     assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
 }
@@ -213,7 +213,11 @@ fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
     let outline = open(&tape);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
     assert_eq!((outline.ending.header_count, outline.ending.dropped), (2, end - torn));
-    assert_eq!((outline.ending.seq, outline.durable), (1, 1), "stated behind X: {last:#x}");
+    assert_eq!(
+        (outline.ending.seq, outline.durable),
+        (1, 1),
+        "recorded past the end of valid data: {last:#x}"
+    );
     // A single byte where zeros should be is enough.
     let mut tape = TestSegment::fresh();
     let x = tape.at;
@@ -278,7 +282,7 @@ fn a_slot_that_rotted_is_no_payload() {
 fn a_valid_batch_that_no_version_writes_is_refused() {
     let mut tape = TestSegment::fresh();
     let at = tape.batch(&[Op::SnapshotMark(SnapshotMark::default())]);
-    // A kind that nobody knows, under a good checksum.
+    // An unknown section kind with a valid checksum.
     let mut bytes = tape.bytes[usize::try_from(at).expect("small")..][..96].to_vec();
     bytes[40] = 0x77;
     let place = crate::batch::HeaderParams {
@@ -304,14 +308,14 @@ fn p_is_the_end_of_what_is_proven_before_the_page_of_the_first_unproven_byte() {
             .expect("one")
             .end
     };
-    // Nothing is proven but what the file was born with: State, and its marker if it ends in time.
+    // Only the initially synced part is proven: State, and its marker if that ends early enough.
     let mut tape = TestSegment::fresh();
     let state_end = tape.initial_offsets.0;
     assert_eq!(p_of(&tape), state_end, "the marker shares its page with what comes next");
     tape.next_page();
     let proven = tape.at;
     tape.entry(1, 10);
-    assert_eq!(p_of(&tape), state_end, "nothing states the first batch durable");
+    assert_eq!(p_of(&tape), state_end, "the first batch is not proven durable");
     tape.durable = 1;
     tape.entry(2, 10);
     assert_eq!(p_of(&tape), proven, "entry 1 shares its page with entry 2, so only batch 1");
@@ -323,7 +327,7 @@ fn p_is_the_end_of_what_is_proven_before_the_page_of_the_first_unproven_byte() {
     assert_eq!(p_of(&tape), last);
 }
 
-/// With group 0 alone a directory of many groups is judged as a single log is.
+/// A multi-group store that contains only group 0 gets the same verdicts as a single log.
 #[test]
 fn the_feature_of_groups_changes_no_verdict() {
     with_groups(&[

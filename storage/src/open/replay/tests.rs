@@ -1,4 +1,4 @@
-//! Directories of many groups, written with the codec alone, and what an open makes of them.
+//! Tests recovery of multi-group directories that are built directly with the codec.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -34,10 +34,10 @@ use crate::{
     },
 };
 
-/// Bytes of a segment.
+/// Length of a segment.
 const LEN: usize = 256 << 10;
 
-/// What a group holds: a plain list, which knows nothing of files.
+/// The model of a group's log: a plain list of entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Log {
     key: u64,
@@ -63,21 +63,21 @@ impl Log {
     }
 }
 
-/// A directory and its writer, as simple as can be: each segment but the last is on the disk.
+/// A minimal writer. All segments except the last are on the simulated disk.
 struct Store {
     fs: SimFs,
     tape: TestSegment,
     logs: BTreeMap<GroupNumber, Log>,
-    /// Where the entries of each group stand.
+    /// The segment of each entry.
     places: BTreeMap<(GroupNumber, u64), u64>,
     next: GroupNumber,
     oldest: u64,
-    /// Since the last marker.
+    /// Groups created, and below those destroyed, since the last marker.
     created: Vec<(GroupNumber, NewGroup)>,
     destroyed: Vec<GroupNumber>,
 }
 
-/// One thing that happens to a group.
+/// One operation on a group.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Append(u8),
@@ -143,7 +143,7 @@ impl Store {
         self.fs.write_file(Dir::Root, &segment_name(self.tape.header.id), &self.tape.file());
     }
 
-    /// A marker; `all`: of all groups.
+    /// Writes a marker. If `all` is set, it lists every group.
     fn marker(&mut self, all: bool) -> u64 {
         let states: Vec<(GroupNumber, LogState)> =
             self.logs.iter().map(|(&number, log)| (number, log.state())).collect();
@@ -191,11 +191,11 @@ impl Store {
         self.marker(false);
     }
 
-    /// One batch of all these steps, each of another group.
+    /// Writes the steps as one batch. Each step must be for a different group.
     fn write(&mut self, steps: &[(GroupNumber, Step)]) -> u64 {
         let (mut ops, mut votes) = (Vec::new(), false);
         for &(number, step) in steps {
-            let log = self.logs.get_mut(&number).expect("it lives");
+            let log = self.logs.get_mut(&number).expect("the group exists");
             let (len, next) = (log.entries.len() as u64, log.next());
             ops.push(match step {
                 Step::Append(count) => {
@@ -249,7 +249,7 @@ impl Store {
     }
 }
 
-/// What an open found, read entry by entry from where its map says that they stand.
+/// Returns the recovered logs, reading each entry from the location in the index.
 fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, Log> {
     let own = (0, 0, &opened.newest.group0);
     let others = opened.newest.others.iter().map(|(&n, other)| (n, other.key, &other.version));
@@ -263,12 +263,15 @@ fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, Log> {
 }
 
 fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
-    let stretch =
-        version.index.find(index, version.state.next).expect("in memory").expect("a hole");
+    let stretch = version
+        .index
+        .find(index, version.state.next)
+        .expect("in memory")
+        .expect("the entry is indexed");
     let segment = stretch.segment;
     let offset = u64::from(stretch.row.offset);
     let mut scan = Scan::new(&*segment.file, segment.read_context(LEN as u64), BATCHES_OFFSET, 0);
-    // The sequence before that batch is what its head says.
+    // Take the starting sequence number from the batch header.
     let bytes = &mut [0; 40];
     segment.file.read_at(bytes, offset).expect("reads");
     let seq = u64::from_le_bytes(bytes[16..24].try_into().expect("eight"));
@@ -277,10 +280,10 @@ fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
         let (ScanStep::Batch(at), bytes) = scan.next().expect("reads") else {
             panic!("entry {index} of group {number} is not there")
         };
-        for told in GroupSections::of(&at.header, bytes) {
-            let told = told.expect("known");
-            let SectionBody::Log(Section::Entries(run)) = told.body else { continue };
-            if told.number == number && (run.first.index..=run.last()).contains(&index) {
+        for section in GroupSections::of(&at.header, bytes) {
+            let section = section.expect("known");
+            let SectionBody::Log(Section::Entries(run)) = section.body else { continue };
+            if section.number == number && (run.first.index..=run.last()).contains(&index) {
                 let i = u32::try_from(index - run.first.index).expect("small");
                 let id = run.id(index);
                 assert_eq!(version.index.id(index), Some(id));
@@ -318,7 +321,8 @@ fn steps() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What is done to a store: a batch of up to three groups, or one of 0 add, 1 remove, 2 rotate, 3 marker.
+/// An action code and its steps. 0 adds a group, 1 removes one, 2 rotates and 3 writes a marker.
+/// Any other code writes a batch for up to three groups.
 type Doing = (u8, Vec<(u8, Step)>);
 
 fn perform(store: &mut Store, (what, steps): &Doing) {
@@ -351,7 +355,7 @@ proptest! {
     }
 }
 
-/// Groups that a tool finds to be hit, which asks no open.
+/// Returns the affected groups as the inspection tools compute them, without recovery.
 fn told(store: &Store) -> Vec<GroupNumber> {
     let fs: &dyn Fs = &store.fs;
     let segment = SegmentFile::open_any(fs, store.tape.header.id).expect("opens");
@@ -385,7 +389,7 @@ fn a_gap_stops_the_groups_that_wrote_there_and_no_others() {
     let found = found(&opened);
     assert_eq!((&found[&b], &found[&0]), (&store.logs[&b], &store.logs[&0]));
     assert_eq!(found[&a].entries, before[&a].entries, "as it was before");
-    assert_eq!(found[&c].hard, store.logs[&c].hard, "a promise is never forgotten");
+    assert_eq!(found[&c].hard, store.logs[&c].hard, "hard state is never lost");
     assert_eq!(opened.quarantined, [1].into());
 }
 

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Entries of the sealed segment.
+/// Number of entries in the sealed segment.
 const COUNT: u64 = 40;
 const SEALED: &str = "00000000000000000001.wal";
 
@@ -31,7 +31,7 @@ fn lack(index: Index) -> Lack {
     Lack::new(EntryId::new(index, 1), Some(crc32fast::hash(&entry(index).payload)))
 }
 
-/// A log with a sealed segment that has an index file, opened since.
+/// Creates a closed log with one sealed segment and its index file.
 fn sealed() -> SimFs {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -46,7 +46,7 @@ fn sealed() -> SimFs {
     fs
 }
 
-/// Where the payload of `index` stands.
+/// Returns the file offset of the payload of `index`.
 fn place(fs: &SimFs, index: Index) -> u64 {
     let (bytes, payload) = (fs.read_file(Dir::Root, SEALED).unwrap(), entry(index).payload);
     bytes.windows(payload.len()).position(|window| window == payload).unwrap() as u64
@@ -61,7 +61,7 @@ fn a_hole_is_found_by_a_read_and_then_by_each_open_until_it_is_refilled() {
     let fs = sealed();
     rot(&fs, 7);
     let (log, faulty) = open(&fs);
-    assert_eq!((faulty, log.lacks()), (vec![], vec![]), "the open believes the index file");
+    assert_eq!((faulty, log.lacks()), (vec![], vec![]), "recovery trusts the index file");
     assert!(matches!(log.at(7), Err(Error::Faulty { id }) if id == lack(7).id));
     assert_eq!(log.lacks(), [lack(7)]);
     log.sync().unwrap();
@@ -79,7 +79,7 @@ fn a_hole_is_found_by_a_read_and_then_by_each_open_until_it_is_refilled() {
     assert_eq!(refused(log.refill(&other)), Misfit::OtherBytes(7));
     let other = Entry::new(7, 2, entry(7).payload);
     assert_eq!(refused(log.refill(&other)), Misfit::NotFaulty(7));
-    assert_eq!(refused(log.refill(&entry(8))), Misfit::NotFaulty(8), "it is whole");
+    assert_eq!(refused(log.refill(&entry(8))), Misfit::NotFaulty(8), "entry 8 is intact");
     log.refill(&entry(7)).unwrap();
     assert_eq!((log.at(7).unwrap(), log.lacks()), (entry(7), vec![]));
     log.close().unwrap();
@@ -136,7 +136,7 @@ fn other_entries_in_the_place_close_a_hole() {
     assert_eq!(log.lacks(), [20, 30, 35].map(lack));
     log.truncate_from(30).unwrap();
     assert_eq!(log.lacks(), [lack(20)]);
-    // The same entries again, as a leader sends them.
+    // Append the same entries again, as a leader would.
     log.append(&(30..=36).map(entry).collect::<Vec<_>>()).unwrap();
     assert_eq!((log.lacks(), log.at(30).unwrap()), (vec![lack(20)], entry(30)));
     log.trim_before(21).unwrap();
@@ -152,7 +152,7 @@ fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_re
     let neighbours: Vec<Entry> = log.entries(1..7, u64::MAX).map(Result::unwrap).collect();
     assert_eq!(neighbours, (1..7).map(entry).collect::<Vec<_>>());
     for _ in 0..5 {
-        assert!(matches!(log.at(7), Err(Error::Io { .. })), "at once is once");
+        assert!(matches!(log.at(7), Err(Error::Io { .. })), "immediate retries count once");
     }
     assert_eq!(log.lacks(), []);
     std::thread::sleep(RETRY_INTERVAL);
@@ -160,7 +160,7 @@ fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_re
     std::thread::sleep(RETRY_INTERVAL);
     log.reader().published.retry_failed_reads(Instant::now());
     assert!(matches!(log.at(7), Err(Error::Faulty { .. })));
-    assert_eq!(log.lacks(), [lack(7)], "its checksum stands in another sector");
+    assert_eq!(log.lacks(), [lack(7)], "its checksum is in another sector");
     assert_eq!(log.at(8).unwrap(), entry(8));
 }
 
@@ -181,7 +181,7 @@ fn a_failure_that_passes_is_forgotten() {
         ),
         (vec![], vec![7])
     );
-    assert!(!holes.record_failure(8, start + 2 * RETRY_INTERVAL), "each entry by itself");
+    assert!(!holes.record_failure(8, start + 2 * RETRY_INTERVAL), "counted per entry");
     assert!(holes.record_failure(7, start + 2 * RETRY_INTERVAL));
 }
 
@@ -192,7 +192,7 @@ fn the_scrubber_finds_every_hole_behind_bad_payloads_bad_heads_and_unreadable_se
         let (log, _) = open(&fs);
         [3, 4, 38].iter().for_each(|&index| rot(&fs, index));
         if bad_head {
-            // The last byte of the table in front of the payload.
+            // The last byte of the entry table, which precedes the payload.
             fs.flip_bit(Dir::Root, SEALED, place(&fs, 12) - 1, 0);
         }
         if bad_sector {
@@ -244,7 +244,7 @@ fn a_batch_refills_beside_other_changes_and_never_with_other_bytes() {
     batch.append([entry(COUNT + 2)]).refill(entry(7));
     log.write(&batch).unwrap();
     assert_eq!((log.lacks(), log.at(7).unwrap()), (vec![], entry(7)));
-    // Its segment is scanned alone, and knows nothing of older entries.
+    // Without index files, the refill's segment is scanned without knowledge of older entries.
     log.rotate_now().unwrap();
     log.close().unwrap();
     let indexes = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".idx"));
@@ -252,7 +252,8 @@ fn a_batch_refills_beside_other_changes_and_never_with_other_bytes() {
     assert_eq!(open(&fs).0.at(7).unwrap(), entry(7));
 }
 
-/// The index file said that the segment must be scanned, for the bad payload. The scan ended at the bad head.
+/// Regression test: the corrupt payload marked the segment for a scan on open, and that scan then
+/// failed at the corrupt header.
 #[test]
 fn a_segment_with_a_bad_payload_and_a_bad_head_still_opens() {
     for reads in [[7, 12], [12, 7]] {
@@ -327,8 +328,8 @@ impl tracing::Subscriber for Errors {
 #[test]
 fn damage_of_many_entries_is_one_line() {
     let errors = Errors::default();
-    // With a single one, `tracing` would ask the thread that logs first, perhaps that of another test,
-    // whether anybody listens.
+    // With only one dispatcher, `tracing` would decide whether a callsite is enabled on the first
+    // thread that reaches it, which may belong to another test.
     let _another = tracing::Dispatch::new(Errors::default());
     let lines = || errors.0.swap(0, Ordering::Relaxed);
     tracing::subscriber::with_default(errors.clone(), || {

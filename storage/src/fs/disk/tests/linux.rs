@@ -1,11 +1,11 @@
-//! What only Linux shows: `/proc` stands for other mounts, and tells of locks, processes and descriptors.
+//! Linux-only tests. `/proc` serves as another mount, and exposes locks, processes and descriptors.
 
 use super::{
     super::{dirs::DIR_FLAGS, lock::self_portrait},
     *,
 };
 
-/// `/proc` stands for any other mount, and for a file system that syncs no directory, as squashfs.
+/// `/proc` stands in for another mount and for a file system that cannot sync directories.
 #[test]
 fn other_mounts_are_told_apart_and_a_parent_that_cannot_be_synced_is_let_off() {
     let (_dir, disk) = made();
@@ -16,11 +16,11 @@ fn other_mounts_are_told_apart_and_a_parent_that_cannot_be_synced_is_let_off() {
     disk.dirs().sync_parent(Path::new("/proc/self"), false).unwrap();
     assert!(
         disk.dirs().sync_parent(Path::new("/proc/self"), true).is_err(),
-        "made there: its name is lost"
+        "the entry of a new directory must be synced"
     );
 }
 
-/// What is written beside a mount point is hidden once the disk is back.
+/// Files written under an unmounted mount point would be hidden once the disk is mounted again.
 #[test]
 fn a_sub_directory_does_not_move_to_another_disk_while_the_log_is_open() {
     let (dir, disk) = made();
@@ -28,10 +28,10 @@ fn a_sub_directory_does_not_move_to_another_disk_while_the_log_is_open() {
     fs::remove_dir(&path).unwrap();
     symlink("/proc", &path).unwrap();
     let error = disk.create(Dir::Snapshots, "a").unwrap_err();
-    assert!(error.to_string().starts_with("snapshots/ lies on another disk"), "{error}");
+    assert!(error.to_string().starts_with("snapshots/ moved to another device"), "{error}");
 }
 
-/// Asking is not trying: somebody who takes the lock at that instant must get it.
+/// A query must not make a concurrent attempt to acquire the lock fail.
 #[test]
 fn the_state_of_the_lock_is_told_without_taking_it() {
     let (dir, disk) = made();
@@ -40,7 +40,7 @@ fn the_state_of_the_lock_is_told_without_taking_it() {
     assert_eq!(other.lock_state(), LockState::Free);
     let lock = disk.lock().unwrap();
     assert_eq!(other.lock_state(), LockState::Held(self_portrait(true).trim().to_owned()));
-    // A full disk: the lock is held and its holder could not write who it is.
+    // On a full disk, the holder cannot write its description.
     fs::write(&path, "").unwrap();
     let nameless = LockState::Held(format!("process {}", std::process::id()));
     assert_eq!(other.lock_state(), nameless);
@@ -53,8 +53,8 @@ fn the_state_of_the_lock_is_told_without_taking_it() {
         .replace(&format!("process {} ", std::process::id()), &format!("process {} ", child.id()));
     fs::write(&path, &dead).unwrap();
     assert_eq!(other.lock_state(), LockState::Stale(dead.trim().to_owned()));
-    // Without a record lock only processes tell. One that is younger than the lock was given the number
-    // of one that is gone; in a container that one may live elsewhere.
+    // Without a record lock, only the process table helps. A process younger than the lock has
+    // reused the holder's ID. Inside a container, the holder may still be running outside of it.
     let young = "process 1 on ".to_owned() + mine.split(" on ").nth(1).unwrap();
     let young = young.split(", since ").next().unwrap().to_owned() + ", since 1 (long ago)";
     fs::write(&path, &young).unwrap();
@@ -65,8 +65,7 @@ fn the_state_of_the_lock_is_told_without_taking_it() {
     assert_eq!(other.lock_state(), LockState::Unknown(elsewhere.to_owned()));
 }
 
-/// Another container has a table of processes and of locks of its own: there the holder's number is
-/// that of another process, or of none.
+/// In another container, the holder's process ID belongs to a different process or to none.
 #[test]
 fn a_lock_is_seen_from_where_its_process_is_not() {
     let (dir, disk) = made();
@@ -83,7 +82,7 @@ fn a_lock_is_seen_from_where_its_process_is_not() {
     }
 }
 
-/// Descriptors of this process that lead into `dir`.
+/// Counts this process's descriptors for paths under `dir`.
 fn descriptors(dir: &Path) -> usize {
     let links = fs::read_dir("/proc/self/fd").unwrap().flatten();
     links.filter(|link| fs::read_link(link.path()).is_ok_and(|to| to.starts_with(dir))).count()
@@ -111,7 +110,7 @@ fn files_at_rest_are_read_with_few_descriptors_and_need_none_unread() {
     files[50].write_at(b"x", 0).unwrap();
     disk.close_idle();
     disk.close_idle();
-    assert_eq!(descriptors(dir.path()), 2, "the root, and what was written");
+    assert_eq!(descriptors(dir.path()), 2, "the root and the written file");
 }
 
 #[test]
@@ -138,6 +137,6 @@ fn a_file_at_rest_is_found_again_or_the_error_says_why_not() {
         assert_eq!(read.unwrap_err().kind(), ErrorKind::NotFound);
         fs::rename(dir.path().join("another"), &path).unwrap();
         let error = file.read_at(&mut bytes, 0).unwrap_err();
-        assert_eq!(error.to_string(), "a: another file has its name since it was opened");
+        assert_eq!(error.to_string(), "a: the file was replaced after it was opened");
     }
 }

@@ -1,8 +1,8 @@
-//! Faults that are planned, damage that is done by hand, and the hook.
+//! Tests fault injection, direct corruption and the step hook.
 
 use super::*;
 
-/// A short history that makes each kind of call that mutates.
+/// A short workload that makes every kind of mutating call.
 fn history(sim: &SimFs) -> io::Result<()> {
     let file = sim.create(Dir::Tmp, "t")?;
     file.allocate(1024)?;
@@ -41,7 +41,7 @@ fn the_hook_sees_the_disk_after_each_call() {
     sim.on_step(move |sim, step| {
         sim.kill_image().make_dirs().unwrap();
         let images = sim.crash_images(Model::Strict, 1000, &mut Rng::new(1));
-        // A call by the hook itself, which must neither hang nor call the hook again.
+        // A call from the hook must neither deadlock nor trigger the hook again.
         assert!(sim.unlink(Dir::Quarantine, "missing").is_err());
         log.lock().unwrap().push(format!("{step} -> {} states, {}", images.len(), describe(sim)));
     });
@@ -67,7 +67,7 @@ fn calls_of_other_threads_wait_for_the_hook() {
     let file = sim.create(Dir::Root, "f").unwrap();
     sim.on_step(|sim, step| {
         thread::yield_now();
-        assert_eq!(sim.ops(), step.number + 1, "nobody else's call came between");
+        assert_eq!(sim.ops(), step.number + 1, "no other call ran before the hook");
     });
     thread::scope(|scope| {
         for at in 0..4 {
@@ -84,7 +84,7 @@ fn calls_of_other_threads_wait_for_the_hook() {
 fn a_panic_in_the_hook_leaves_the_disk_usable() {
     let sim = made();
     let file = sim.create(Dir::Root, "f").unwrap();
-    sim.on_step(|_, _| panic!("a campaign found something"));
+    sim.on_step(|_, _| panic!("a check in the hook failed"));
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| file.sync()));
     assert!(caught.is_err());
     sim.clear_hook();
@@ -109,7 +109,7 @@ fn a_fault_strikes_its_call_once_or_from_then_on() {
         let sim = made();
         sim.inject(Fault { when, effect: Effect::Fail(EIO), lasting });
         let mut failed = Vec::new();
-        let file = sim.open(Dir::Root, "f", Access::Read); // no such file; a call all the same
+        let file = sim.open(Dir::Root, "f", Access::Read); // fails, but still counts as a call
         assert!(file.is_err());
         for name in ["a", "b", "c", "d"] {
             failed.push(sim.create(Dir::Root, name).is_err());
@@ -118,7 +118,7 @@ fn a_fault_strikes_its_call_once_or_from_then_on() {
         let failed: String = failed.iter().map(|failed| if *failed { 'x' } else { '.' }).collect();
         (failed, sim.struck())
     };
-    // Calls 0 and 1 are those to make the directories and to open.
+    // Call 0 creates the directories, and call 1 is the open.
     assert_eq!(strike(When::Any(4), false), ("..x.....".to_owned(), 1));
     assert_eq!(strike(When::Any(4), true), ("..xxxxxx".to_owned(), 6));
     assert_eq!(strike(When::Mutating(2), false), ("....x...".to_owned(), 1));
@@ -201,7 +201,7 @@ fn writes_can_be_short_or_torn() {
     assert_eq!(file.len().unwrap(), 512);
     assert_eq!(file.write_at(&bytes, 512).unwrap_err().raw_os_error(), Some(ENOSPC));
     assert_eq!(file.len().unwrap(), 512 + 600);
-    assert_eq!(file.write_at(&bytes, 0).unwrap(), 1024, "short of more than there is");
+    assert_eq!(file.write_at(&bytes, 0).unwrap(), 1024, "the limit exceeds the write");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn a_full_disk_takes_what_fits() {
         "short: the third page is missing"
     );
     assert_eq!(b.write_at(b"x", 8192).unwrap_err().raw_os_error(), Some(ENOSPC));
-    assert_eq!(b.write_at(b"y", 5000).unwrap(), 1, "space it has is its own");
+    assert_eq!(b.write_at(b"y", 5000).unwrap(), 1, "an overwrite needs no space");
     assert_eq!((sim.used(), sim.free_space().unwrap()), (4 * 4096, 0));
     sim.unlink(Dir::Root, "a").unwrap();
     assert_eq!(sim.free_space().unwrap(), 0, "a handle keeps the space");
@@ -249,7 +249,7 @@ fn a_full_disk_takes_what_fits() {
     b.allocate(4 * 4096).unwrap();
     assert_eq!(sim.free_space().unwrap(), 0);
     sim.set_capacity(Some(4096));
-    assert_eq!(sim.free_space().unwrap(), 0, "more used than there is");
+    assert_eq!(sim.free_space().unwrap(), 0, "usage exceeds the capacity");
     sim.set_capacity(None);
     assert_eq!(sim.free_space().unwrap(), UNBOUNDED);
     b.allocate(1 << 20).unwrap();
@@ -317,7 +317,10 @@ fn an_unreadable_sector_fails_reads_that_touch_it_until_written_whole() {
     }
     assert_eq!(file.map().unwrap_err().raw_os_error(), Some(EIO));
     let image = sim.crash_images(Model::Strict, 1, &mut Rng::new(1)).next().unwrap();
-    assert!(image.fs.open(Dir::Root, "f", Access::Read).unwrap().map().is_err(), "it stays so");
+    assert!(
+        image.fs.open(Dir::Root, "f", Access::Read).unwrap().map().is_err(),
+        "still unreadable"
+    );
     file.write_at(&[b'b'; 511], 1024).unwrap();
     assert!(file.map().is_err(), "a part of it is not enough");
     file.write_at(&[b'b'; 512], 1024).unwrap();
@@ -344,8 +347,8 @@ fn damage_reaches_what_is_live_what_is_durable_and_what_is_between() {
     assert_eq!(sim.durable_file(Dir::Root, "f").unwrap(), bytes);
 }
 
-/// Two settled files that nobody has open: in the middle of a swap one of them had no name, and the
-/// disk forgot it.
+/// Regression test: with no open handle, the file that was briefly unlinked during the swap was
+/// dropped.
 #[test]
 fn files_without_a_handle_can_be_swapped() {
     let sim = made();
@@ -371,7 +374,7 @@ fn files_can_be_replaced_cut_swapped_and_removed_by_hand() {
     assert_eq!(states(&sim, Model::Strict), set(["f=g0 s/g=b[188:c]"]));
     sim.remove_file(Dir::Root, "f");
     assert_eq!(states(&sim, Model::Strict), set(["s/g=b[188:c]"]));
-    assert_eq!(file.len().unwrap(), 700, "its handle went along with the bytes");
+    assert_eq!(file.len().unwrap(), 700, "the handle follows the inode");
     let calls = (sim.calls(), sim.ops());
     sim.settle();
     assert_eq!((sim.calls(), sim.ops()), calls, "none of this is a call");
@@ -386,7 +389,7 @@ fn settling_leaves_one_state() {
     sim.create(Dir::Tmp, "t").unwrap();
     sim.settle();
     assert_eq!(states(&sim, Model::Strict), set(["f=bbbb t/t="]));
-    assert_eq!(sim.crash_images(Model::Strict, 10, &mut Rng::new(1)).len(), 1, "nor is any harmed");
+    assert_eq!(sim.crash_images(Model::Strict, 10, &mut Rng::new(1)).len(), 1, "no corrupt states");
     file.sync().unwrap();
 }
 

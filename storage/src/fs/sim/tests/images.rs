@@ -1,4 +1,4 @@
-//! Which states a power cut may leave: counted and spelled out by hand.
+//! Compares the generated crash states with explicitly listed ones.
 
 use super::*;
 
@@ -82,7 +82,7 @@ fn a_name_is_lost_without_a_sync_of_its_directory() {
     file.write_at(&sector(b'a'), 0).unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["", "f=", "f=0", "f=a"]));
     file.sync().unwrap();
-    assert_eq!(states(&sim, Model::Strict), set(["", "f=a"]), "the bytes are, the name is not");
+    assert_eq!(states(&sim, Model::Strict), set(["", "f=a"]), "only the contents are durable");
     assert_eq!(states(&sim, Model::Journal), set(["", "f=a"]));
     sim.sync_dir(Dir::Tmp).unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["", "f=a"]), "another directory's sync");
@@ -240,7 +240,7 @@ fn a_failed_sync_and_then_a_good_one_make_nothing_durable() {
     assert_eq!(file.sync().unwrap_err().raw_os_error(), Some(EIO));
     file.sync().unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["f=a", "f=b"]));
-    // Only a new write makes the page dirty, and a good sync then takes all of it along.
+    // Only a new write dirties the page again, and a successful sync then writes all of it.
     file.write_at(&sector(b'c'), 512).unwrap();
     file.sync().unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["f=bc"]));
@@ -255,7 +255,7 @@ fn a_length_whose_sync_failed_stays_unknown() {
     file.sync().unwrap_err();
     file.sync().unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["f=a", "f=a0"]));
-    // What is written there and synced brings the length along.
+    // Syncing a write to the extended range also persists the length.
     file.write_at(&sector(b'b'), 512).unwrap();
     file.sync().unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["f=ab"]));
@@ -305,7 +305,7 @@ fn a_failed_writeback_is_reported_to_one_sync_once() {
     file.sync().unwrap();
     assert_eq!(describe(&sim), "f=b", "readers still find it in the page cache");
     sim.evict_clean();
-    assert_eq!(describe(&sim), "f=a", "until it forgets");
+    assert_eq!(describe(&sim), "f=a", "until the page is evicted");
 }
 
 #[test]
@@ -320,7 +320,7 @@ fn the_page_cache_forgets_only_what_is_clean() {
     assert_eq!(states(&sim, Model::Strict).len(), 2);
 }
 
-/// 40 pending sectors and two lengths: far more states than anybody can look at.
+/// Creates a disk with 40 pending sectors and two lengths, which has too many states to enumerate.
 fn too_many() -> SimFs {
     let sim = made();
     let file = durable(&sim, "f", &vec![b'a'; 39 * 512]);
