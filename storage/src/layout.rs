@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_go_both_ways_at_the_extremes() {
+    fn names_round_trip_at_the_extremes() {
         for id in [0, 1, 99, u64::MAX] {
             assert_eq!(classify(Dir::Root, &segment_name(id)), Classified::Segment(id));
             assert_eq!(classify(Dir::Root, &index_name(id)), Classified::Index(id));

@@ -107,7 +107,7 @@ mod tests {
     struct Library(#[source] io::Error);
 
     #[test]
-    fn damage_is_recognised_after_every_way_round() {
+    fn corruption_is_recognized_through_every_wrapper() {
         let said = damage().to_string();
         let faulty = || Error::Faulty { id: EntryId::new(7, 2) };
         let wraps: [fn(Error) -> io::Error; 4] = [
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_the_system_keep_their_kind_and_say_no_empty_names() {
+    fn os_errors_keep_their_kind_and_print_no_empty_path() {
         let gone = || io::Error::from(ErrorKind::NotFound);
         let error = Error::from(gone());
         assert_eq!(error.to_string(), gone().to_string());

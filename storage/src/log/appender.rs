@@ -99,10 +99,10 @@ impl Log {
     pub fn appender(&self) -> Appender {
         let last = self.last_id().map_or(0, |id| id.term);
         let term = self.hard_state().term.max(last);
-        let rounds = WriteQueue::new(self.batch_max() - RUN_OVERHEAD_MAX);
+        let queue = WriteQueue::new(self.batch_max() - RUN_OVERHEAD_MAX);
         let (wal, log) = (Arc::clone(self.wal()), Arc::clone(&self.reader.published));
         let owner = Arc::downgrade(&self.owner);
-        Appender(Arc::new(AppenderInner { wal, log, owner, term, queue: rounds }))
+        Appender(Arc::new(AppenderInner { wal, log, owner, term, queue }))
     }
 }
 
@@ -113,18 +113,18 @@ impl Appender {
     /// `TooLarge` if the entry exceeds the batch limit, or `Invalid` if the log is in a later term;
     /// nothing was written. After `Full`, `Io` or `Poisoned`, the entry may or may not survive.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
-        let AppenderInner { wal, log, owner, term, queue: rounds } = &*self.0;
+        let AppenderInner { wal, log, owner, term, queue } = &*self.0;
         let entry = Entry::new(0, *term, payload); // the index is assigned at write time
         let size = entry_len(&entry);
         let (len, max) = (RUN_OVERHEAD_MAX + size, wal.options.batch_max);
         if len > max {
             return Err(Error::TooLarge { len, max });
         }
-        let (round, place) =
-            rounds.join((entry, size), |entries| write(wal, (log, owner), entries));
-        match round.outcome() {
-            Ok(first) => Ok(EntryId { index: first.index + place as u64, ..*first }),
-            Err(e) => Err(again(e)),
+        let (group, position) =
+            queue.join((entry, size), |entries| write(wal, (log, owner), entries));
+        match group.outcome() {
+            Ok(first) => Ok(EntryId { index: first.index + position as u64, ..*first }),
+            Err(e) => Err(copy_error(e)),
         }
     }
 
@@ -141,13 +141,13 @@ fn write(
     to: (&Arc<PublishedLog>, &Weak<()>),
     mut entries: Vec<Entry>,
 ) -> Result<EntryId> {
-    let unfinished = PoisonOnPanic(wal);
+    let guard = PoisonOnPanic(wal);
     let written = wal.write_next(to, &mut entries).and_then(|seq| match wal.sync() {
         // The log was closed concurrently, and its final sync covered this write.
         Err(_) if wal.watermark.durable() >= seq => Ok(()),
         synced => synced,
     });
-    std::mem::forget(unfinished);
+    std::mem::forget(guard);
     written.map(|()| entries[0].id)
 }
 
@@ -162,7 +162,7 @@ impl Drop for PoisonOnPanic<'_> {
 }
 
 /// Copies an error for one member of a write group.
-fn again(error: &Error) -> Error {
+fn copy_error(error: &Error) -> Error {
     let copy = |source: &io::Error| match source.raw_os_error() {
         Some(code) => io::Error::from_raw_os_error(code),
         None => io::Error::new(source.kind(), source.to_string()),

@@ -39,9 +39,9 @@ impl Syncer {
     /// The future panics if it is polled after it has resolved.
     pub fn wait_async(&self, ticket: Ticket) -> Durable {
         let state = Arc::new(Mutex::new(FutureState::Open(None)));
-        let told = Arc::clone(&state);
+        let shared = Arc::clone(&state);
         self.notify(ticket, move |result| {
-            let before = std::mem::replace(&mut *lock(&told), FutureState::Settled(result));
+            let before = std::mem::replace(&mut *lock(&shared), FutureState::Settled(result));
             if let FutureState::Open(Some(task)) = before {
                 task.wake();
             }
@@ -118,15 +118,15 @@ mod tests {
     }
 
     #[test]
-    fn without_a_thread_of_the_log_it_resolves_in_the_next_sync() {
+    fn without_background_threads_it_resolves_in_the_next_sync() {
         let fs = SimFs::new(2);
         let options = Options::new().background(false);
         let mut log = Log::create_on(Arc::new(fs.clone()), options).expect("creates");
         let ticket = log.append(&[Entry::new(1, 1, "a")]).expect("appends");
         let mut waits = pin!(log.syncer().wait_async(ticket));
-        let mut nobody = Context::from_waker(Waker::noop());
-        assert!(waits.as_mut().poll(&mut nobody).is_pending());
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(waits.as_mut().poll(&mut context).is_pending());
         log.syncer().sync().expect("syncs");
-        assert!(matches!(waits.as_mut().poll(&mut nobody), Poll::Ready(Ok(()))));
+        assert!(matches!(waits.as_mut().poll(&mut context), Poll::Ready(Ok(()))));
     }
 }

@@ -64,7 +64,7 @@ pub struct Groups {
 #[derive(Debug)]
 #[must_use = "files can be deleted again once the hold is dropped"]
 pub struct Hold {
-    _share: Arc<()>,
+    _token: Arc<()>,
 }
 
 /// Information about a group, from [`Groups::list`].
@@ -147,9 +147,9 @@ impl Groups {
         let keys: Vec<u64> = keys.into_iter().collect();
         let mut sorted = keys.clone();
         sorted.sort_unstable();
-        let twice = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
-        let lives = keys.iter().copied().find(|&key| self.find(key).is_ok());
-        if let Some(key) = twice.or(lives) {
+        let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        let existing = keys.iter().copied().find(|&key| self.find(key).is_ok());
+        if let Some(key) = duplicate.or(existing) {
             self.find(key).map_or(Ok(()), |number| self.check(number))?;
             return Err(Error::Group { key, why: GroupError::Exists });
         }
@@ -174,8 +174,8 @@ impl Groups {
             let (log, part) = group_write(log, &[]);
             (log, GroupOps { created: Some(NewGroup { key, first }), ..part })
         };
-        let shares: Vec<GroupWrite<'_>> = logs.iter().zip(&keys).map(created).collect();
-        self.settle(&shares)?;
+        let writes: Vec<GroupWrite<'_>> = logs.iter().zip(&keys).map(created).collect();
+        self.settle(&writes)?;
         let handle = |(log, &key): (&Arc<PublishedLog>, _)| self.handle(key, log.number);
         logs.iter().zip(&keys).map(handle).collect()
     }
@@ -221,19 +221,19 @@ impl Groups {
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
         let parts: Vec<_> = parts.into_iter().filter(|(_, batch)| !batch.is_empty()).collect();
-        let mut shares: Vec<GroupWrite<'_>> = Vec::with_capacity(parts.len());
+        let mut writes: Vec<GroupWrite<'_>> = Vec::with_capacity(parts.len());
         for (log, batch) in &parts {
             if !Arc::ptr_eq(&log.engine, &self.engine) {
                 return Err(Error::Invalid(Misfit::OtherDirectory));
             }
             log.check_refills(&batch.ops)?;
-            shares.push(group_write(&log.reader.published, &batch.ops));
+            writes.push(group_write(&log.reader.published, &batch.ops));
         }
         let wal = self.engine.wal();
-        if shares.is_empty() {
+        if writes.is_empty() {
             return Ok(Ticket(wal.writer().stream.offsets().seq()));
         }
-        wal.write_groups(&shares, true).map(Ticket)
+        wal.write_groups(&writes, true).map(Ticket)
     }
 
     /// Durably clears [`Log::maybe_lost`] in all groups, normally with one batch and one sync.
@@ -243,17 +243,17 @@ impl Groups {
     pub fn acknowledge_loss(&self) -> Result<()> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let wal = self.engine.wal();
-        let is_told = |living: &&RegisteredGroup| {
-            living.corruption.is_none() && living.log.version().state.maybe_lost.is_some()
+        let has_loss = |group: &&RegisteredGroup| {
+            group.corruption.is_none() && group.log.version().state.maybe_lost.is_some()
         };
-        let told: Vec<_> =
-            wal.writer().groups.all().filter(is_told).map(|l| Arc::clone(&l.log)).collect();
+        let affected: Vec<_> =
+            wal.writer().groups.all().filter(has_loss).map(|l| Arc::clone(&l.log)).collect();
         // Each group needs a section header, so very many groups need several batches.
         let most = usize::try_from(wal.options.batch_max / 32).unwrap_or(usize::MAX);
-        for logs in told.chunks(most.max(1)) {
-            let shares: Vec<_> =
+        for logs in affected.chunks(most.max(1)) {
+            let writes: Vec<_> =
                 logs.iter().map(|log| group_write(log, &[Op::AcknowledgeLoss])).collect();
-            self.settle(&shares)?;
+            self.settle(&writes)?;
         }
         Ok(())
     }
@@ -262,7 +262,7 @@ impl Groups {
     /// another program copies them. Writes continue, so disk usage grows. Unlike the pin of a
     /// backup, a hold also applies when the disk is full.
     pub fn hold(&self) -> Hold {
-        Hold { _share: self.engine.wal().hold() }
+        Hold { _token: self.engine.wal().hold() }
     }
 
     /// Rewrites the live entries of the oldest segment, so that a rotation deletes it. For tests.
@@ -285,7 +285,7 @@ impl Groups {
     pub fn list(&self) -> Vec<GroupInfo> {
         let root = self.engine.wal().root();
         let writer = self.engine.wal().writer();
-        let added = writer.groups.all().filter(|living| living.log.number != 0);
+        let added = writer.groups.all().filter(|group| group.log.number != 0);
         let info = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
             let Version { state, index: map, .. } = &*log.version();
             let damage = writer.groups.damage(log.number, (&root, writer.stream.chain()));
@@ -333,9 +333,9 @@ impl Groups {
     }
 
     /// Writes a batch and makes it durable.
-    fn settle(&self, shares: &[GroupWrite<'_>]) -> Result<()> {
+    fn settle(&self, writes: &[GroupWrite<'_>]) -> Result<()> {
         let wal = self.engine.wal();
-        let seq = wal.write_groups(shares, true)?;
+        let seq = wal.write_groups(writes, true)?;
         wal.watermark.wait(seq, &|| wal.sync())
     }
 }

@@ -448,14 +448,14 @@ impl Log {
 impl Wal {
     fn settle_durably(&self) -> Result<()> {
         self.sync()?;
-        let stated = {
+        let is_proven = {
             let mut writer = self.writer();
             writer.stream.check_poison()?;
             writer.stream.offsets().synced_marker_seq() >= writer.stream.offsets().seq()
                 || !self.marker(&mut writer)?
         };
         // DURABILITY: the marker, so that damage to the last batch is not taken for a torn write.
-        if !stated {
+        if !is_proven {
             self.sync()?;
         }
         Ok(())

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_keeps_what_agrees_and_replaces_what_conflicts() {
+    fn a_follower_keeps_matching_entries_and_replaces_conflicting_ones() {
         for (from_leader, wanted) in [
             // No new entries. A delayed request must not truncate later entries.
             (&[][..], &[(1, 1), (2, 1), (3, 1)][..]),

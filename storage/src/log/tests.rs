@@ -29,7 +29,7 @@ fn reopen(fs: &SimFs, log: Log) -> (Log, RecoveryReport) {
 }
 
 #[test]
-fn what_was_appended_is_read_back_before_and_after_a_reopen() {
+fn appended_entries_are_readable_before_and_after_a_reopen() {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
     assert_eq!((log.first_log_index(), log.last_log_index()), (1, None));
@@ -65,14 +65,14 @@ fn truncation_across_segments_and_new_terms_survive() {
     assert_eq!(all(&log), wanted);
     let (log, _) = reopen(&fs, log);
     assert_eq!(all(&log), wanted);
-    assert_eq!(log.term_at(299).expect("the id before the window"), 1);
+    assert_eq!(log.term_at(299).expect("the previous id is known"), 1);
     assert_eq!(log.term_at(700).expect("known"), 2);
     let (log, _) = reopen(&fs, log);
     assert_eq!(all(&log), wanted);
 }
 
 #[test]
-fn files_go_once_a_trim_is_provably_durable() {
+fn segments_are_deleted_once_a_trim_is_provably_durable() {
     let fs = SimFs::new(3);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
     log.append(&entries(1..5000, 1)).expect("appends");
@@ -80,7 +80,7 @@ fn files_go_once_a_trim_is_provably_durable() {
     let before = segments(&fs);
     log.trim_prefix(4900).expect("trims");
     log.sync().expect("syncs");
-    assert_eq!(segments(&fs), before, "nothing states the trim durable yet");
+    assert_eq!(segments(&fs), before, "no marker proves the trim yet");
     log.reclaim().expect("reclaims");
     assert!(segments(&fs) < before);
     let (log, report) = reopen(&fs, log);
@@ -112,7 +112,7 @@ fn hard_state_and_slots_survive_and_follow_figure_2() {
 }
 
 #[test]
-fn an_empty_log_may_begin_anywhere_and_trimming_past_the_end_resets_the_window() {
+fn an_empty_log_may_start_at_any_index_and_a_trim_past_the_end_empties_it() {
     for first in [0, 1, 77, u64::MAX - 1] {
         let fs = SimFs::new(5);
         let options = options().first_index(first);
@@ -145,7 +145,7 @@ fn an_empty_log_may_begin_anywhere_and_trimming_past_the_end_resets_the_window()
 }
 
 #[test]
-fn trimming_through_an_id_keeps_it_as_the_one_before_the_window() {
+fn trimming_through_an_id_keeps_it_as_the_previous_id() {
     let fs = SimFs::new(61);
     let through = |id| {
         let mut batch = Batch::new();
@@ -158,7 +158,7 @@ fn trimming_through_an_id_keeps_it_as_the_one_before_the_window() {
     assert!(matches!(stranger, Err(Error::Invalid(Misfit::BadPrevious))), "{stranger:?}");
     let nowhere = log.write(&through(EntryId::new(u64::MAX, 2)));
     assert!(matches!(nowhere, Err(Error::Invalid(Misfit::BadPrevious))), "{nowhere:?}");
-    log.write(&through(EntryId::new(4, 1))).expect("trims inside the window");
+    log.write(&through(EntryId::new(4, 1))).expect("trims within the log");
     let (mut log, _) = reopen(&fs, log);
     assert_eq!((log.prev_id(), all(&log)), (Some(EntryId::new(4, 1)), entries(5..10, 1)));
 
@@ -173,7 +173,7 @@ fn trimming_through_an_id_keeps_it_as_the_one_before_the_window() {
     // The same holds for a log whose first entry has no predecessor.
     log.reset(30, None).expect("resets");
     log.append(&entries(30..33, 4)).expect("appends");
-    log.write(&through(EntryId::new(29, 3))).expect("names the id before the window");
+    log.write(&through(EntryId::new(29, 3))).expect("sets the previous id");
     let (log, _) = reopen(&fs, log);
     assert_eq!((log.prev_id(), all(&log)), (Some(EntryId::new(29, 3)), entries(30..33, 4)));
 }
@@ -388,7 +388,7 @@ fn descriptors_do_not_grow_with_the_log_and_readers_of_trimmed_segments_read_on(
 /// Mapping is opt-in, because an unreadable mapped page raises SIGBUS. 32-bit systems never map,
 /// because a log can exceed the address space.
 #[test]
-fn only_who_chooses_maps_gets_them() {
+fn segments_are_mapped_only_in_mapped_read_mode() {
     let wide = usize::BITS == 64;
     for (options, mapped) in [(options(), false), (options().read_mode(ReadMode::Mapped), wide)] {
         let fs = SimFs::new(5);

@@ -97,10 +97,10 @@ impl FilePool {
     /// DURABILITY: the caller has synced the root directory since listing them, because one of them
     /// may have had a segment's name there.
     pub(crate) fn adopt(&mut self, names: Vec<String>) -> Vec<String> {
-        let mut gone = Vec::new();
+        let mut deleted = Vec::new();
         for name in names {
             let blank = if self.ready.len() < self.options.reuse_files {
-                found(&*self.fs, &name).unwrap_or_else(|e| {
+                recycle_leftover(&*self.fs, &name).unwrap_or_else(|e| {
                     tracing::debug!(name, error = %e, "cannot recycle a file in tmp/; deleting it");
                     None
                 })
@@ -111,13 +111,13 @@ impl FilePool {
                 Some(blank) => self.ready.push(blank),
                 None => {
                     remove(&*self.fs, &name);
-                    gone.push(format!("tmp/{name}"));
+                    deleted.push(format!("tmp/{name}"));
                 }
             }
         }
         // Use the file with the most written blocks first.
         self.ready.sort_by_key(|blank| blank.len);
-        gone
+        deleted
     }
 
     /// Moves a trimmed segment's file to `tmp/` for recycling. `active` is the active segment.
@@ -166,19 +166,19 @@ impl FilePool {
     pub(crate) fn release_all(&mut self) -> bool {
         let ready = std::mem::take(&mut self.ready).into_iter().map(|blank| blank.name);
         let waiting = std::mem::take(&mut self.waiting).into_iter().map(|file| file.name);
-        let gone: Vec<String> = ready.chain(waiting).collect();
-        gone.iter().for_each(|name| remove(&*self.fs, name));
-        !gone.is_empty()
+        let deleted: Vec<String> = ready.chain(waiting).collect();
+        deleted.iter().for_each(|name| remove(&*self.fs, name));
+        !deleted.is_empty()
     }
 
     /// Takes the oldest file that may be overwritten, given that `active` is the active segment.
     pub(crate) fn take_recyclable(&mut self, active: SegmentId) -> Option<TrimmedFile> {
         // DURABILITY: the rename is durable once a later rotation, or the background worker, has
         // synced the directory.
-        let unnamed = |file: &TrimmedFile| {
+        let is_recyclable = |file: &TrimmedFile| {
             file.is_recyclable(active) || self.options.omit_sync == Some(SyncPoint::LostName)
         };
-        let at = self.waiting.iter().position(|file| unnamed(file) && !file.is_held())?;
+        let at = self.waiting.iter().position(|file| is_recyclable(file) && !file.is_held())?;
         Some(self.waiting.remove(at))
     }
 
@@ -207,7 +207,7 @@ pub(crate) fn reuse(
     mut next: impl FnMut() -> Option<TrimmedFile>,
 ) -> Option<BlankFile> {
     while let Some(TrimmedFile { name, segment, .. }) = next() {
-        match blank_anew(fs, &name, segment) {
+        match recycle_segment(fs, &name, segment) {
             Ok(Some(blank)) => return Some(blank),
             Ok(None) => {}
             Err(e) => tracing::debug!(name, error = %e, "failed to recycle a trimmed file"),
@@ -220,7 +220,7 @@ pub(crate) fn reuse(
 /// Recycles a file that an earlier process left in `tmp/`. Returns `None` if its written length is
 /// unknown or it has a second name: after a power cut during a rename, that name may be the newest
 /// segment.
-fn found(fs: &dyn Fs, name: &str) -> Result<Option<BlankFile>> {
+fn recycle_leftover(fs: &dyn Fs, name: &str) -> Result<Option<BlankFile>> {
     let wrap = |e| Error::io("reuse", fs.root().join(Dir::Tmp.name()).join(name), e);
     let file = fs.open(Dir::Tmp, name, Access::ReadWrite).map_err(wrap)?;
     if !file.is_sole().map_err(wrap)? {
@@ -239,7 +239,7 @@ fn clear_headers(file: &dyn File) -> std::io::Result<()> {
 }
 
 /// Recycles the file of `segment`. Returns `None` if it still has a reader or a second name.
-fn blank_anew(fs: &dyn Fs, name: &str, segment: Arc<Segment>) -> Result<Option<BlankFile>> {
+fn recycle_segment(fs: &dyn Fs, name: &str, segment: Arc<Segment>) -> Result<Option<BlankFile>> {
     let id = segment.id();
     let Some(segment) = Arc::into_inner(segment) else { return Ok(None) };
     let wrap = |e| Error::io("reuse", fs.root().join(Dir::Tmp.name()).join(name), e);

@@ -40,7 +40,7 @@ const AHEAD_MAX: u64 = 8 << 20;
 /// From this many bytes per sync, zero-filling costs more than allocating blocks during the sync.
 const LARGE_SYNC_LEN: u64 = 256 << 10;
 /// Writeback is started early whenever this many bytes have accumulated.
-const EARLY: u64 = 4 << 20;
+const WRITEBACK_LEN: u64 = 4 << 20;
 
 /// The chain of segments and the writer's position in it.
 #[derive(Debug)]
@@ -116,12 +116,12 @@ pub(crate) struct WrittenBatch {
 
 impl Stream {
     /// Creates a stream positioned at `offsets` in the last segment of the non-empty `chain`.
-    pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, reach: WriteOffsets) -> Self {
+    pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, offsets: WriteOffsets) -> Self {
         Self {
             options: options.clone(),
             chain,
-            writeback_end: reach.end(),
-            offsets: reach,
+            writeback_end: offsets.end(),
+            offsets,
             halt: None,
             growth: Growth::WholeSegment,
             syncing: false,
@@ -184,8 +184,8 @@ impl Stream {
 
     /// Like [`Self::has_large_syncs`], after writing `more` bytes.
     fn would_have_large_syncs(&self, more: u64) -> bool {
-        let much = LARGE_SYNC_LEN.min(self.options.segment_size / 16);
-        self.last_sync_bytes.max(self.offsets.unsynced() + more) >= much
+        let threshold = LARGE_SYNC_LEN.min(self.options.segment_size / 16);
+        self.last_sync_bytes.max(self.offsets.unsynced() + more) >= threshold
     }
 
     /// How far to zero-fill past the last batch. It starts small, because the next sync has to
@@ -279,7 +279,7 @@ impl Stream {
     pub(crate) fn append(
         &mut self,
         mut bytes: EncodedBatch,
-        vow: Option<Vec<u8>>,
+        marker: Option<Vec<u8>>,
     ) -> Result<WrittenBatch> {
         let (segment, salt) = (self.active().id(), self.active().header.salt);
         let (offset, seq, durable) =
@@ -288,7 +288,7 @@ impl Stream {
         let len = bytes.len();
         let end = offset + len as u64;
         let (mut last, mut marked) = (end, None);
-        if let Some(mut marker) = vow {
+        if let Some(mut marker) = marker {
             let at = marker_offset(end);
             // Pad, so that no later write touches the block that holds the hard state.
             pad_to_block(&mut marker, at, self.offsets.block());
@@ -298,19 +298,19 @@ impl Stream {
             last = at + marker.len() as u64;
             marked = Some(last);
         }
-        self.give(&mut bytes, offset, (last, seq))?;
+        self.write_or_buffer(&mut bytes, offset, (last, seq))?;
         self.offsets.record_batch(end);
         if let Some(end) = marked {
             self.offsets.record_marker(end);
         }
-        self.begin_early();
+        self.start_writeback();
         Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
     }
 
     /// Starts writeback if a lot of data has accumulated for the next sync.
-    fn begin_early(&mut self) {
+    fn start_writeback(&mut self) {
         let (from, end) = (self.writeback_end, self.offsets.end());
-        if end - from >= EARLY {
+        if end - from >= WRITEBACK_LEN {
             let _io = self.pending_io.begin(IoSlot::Writer);
             // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
             self.active().file.write_back(from, end - from);
@@ -323,14 +323,14 @@ impl Stream {
     ///
     /// # Errors
     /// `Io`: the segment is now unwritable.
-    pub(crate) fn marker(&mut self, mut promises: Vec<u8>) -> Result<bool> {
+    pub(crate) fn marker(&mut self, mut marker: Vec<u8>) -> Result<bool> {
         if self.halt.is_some() {
             return Ok(false);
         }
         let (offset, salt) = (marker_offset(self.offsets.end()), self.active().header.salt);
         let (seq, durable) = (self.offsets.seq(), self.offsets.durable());
-        seal(&mut promises, HeaderParams { salt, offset, seq, durable, marker: true });
-        let end = offset + promises.len() as u64;
+        seal(&mut marker, HeaderParams { salt, offset, seq, durable, marker: true });
+        let end = offset + marker.len() as u64;
         let (need, size) = (self.written_to(end), self.options.segment_size);
         // Without a background worker, the space may not be preallocated yet.
         if self.active().preallocated_len() < need
@@ -343,14 +343,14 @@ impl Stream {
             return Ok(false);
         }
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.
-        self.give(&mut promises.into(), offset, (end, seq))?;
+        self.write_or_buffer(&mut marker.into(), offset, (end, seq))?;
         self.offsets.record_marker(end);
         Ok(true)
     }
 
     /// Appends the trailer and writes `bytes`, or buffers them while a sync is running. `end` and
     /// `seq` describe the last batch or marker.
-    fn give(
+    fn write_or_buffer(
         &mut self,
         bytes: &mut EncodedBatch,
         offset: u64,
@@ -358,9 +358,9 @@ impl Stream {
     ) -> Result<()> {
         self.offsets.mark_dirty(offset);
         let segment = self.active();
-        let reused = segment.header.recycled;
+        let recycled = segment.header.recycled;
         bytes.fill_to(bytes.len() + BATCH_HEADER_LEN);
-        if reused {
+        if recycled {
             let mark = EndMark { seq, tail_checksum: segment.tail_checksum(untouched_from(end)) };
             let mark = mark.encode(segment.header.salt, end + BATCH_HEADER_LEN as u64);
             bytes.extend(&mark);
@@ -368,7 +368,7 @@ impl Stream {
         let syncing = self.syncing || self.options.gather_always;
         let keep = syncing && self.buffer.accepts(bytes.len());
         // Pad small writes in the write buffer, because the batch's own allocation is cached.
-        if keep || bytes.len() < LARGE_BATCH_LEN && (reused || !self.buffer.is_empty()) {
+        if keep || bytes.len() < LARGE_BATCH_LEN && (recycled || !self.buffer.is_empty()) {
             self.buffer.add(bytes.as_contiguous(), offset);
             return if keep { Ok(()) } else { self.flush() };
         }
@@ -436,10 +436,10 @@ impl Stream {
     /// Seals the active segment and switches to `next`, which is durable under its final name.
     /// `sealed` holds the sealed length and the last sequence number within it. `next` contains
     /// copies of all later batches.
-    pub(crate) fn switch_segment(&mut self, p: (u64, u64), next: Arc<Segment>) {
+    pub(crate) fn switch_segment(&mut self, sealed: (u64, u64), next: Arc<Segment>) {
         // The successor already has the buffered batches, from the batch cache.
         self.buffer.clear();
-        self.active().seal(p.0, p.1);
+        self.active().seal(sealed.0, sealed.1);
         self.offsets = WriteOffsets::new(
             self.offsets.block(),
             self.offsets.seq(),
@@ -480,7 +480,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_space_ahead_grows_with_what_was_written() {
+    fn zero_filling_grows_with_the_bytes_written() {
         assert_eq!(ahead(0), AHEAD_MIN);
         assert_eq!(ahead(1 << 20), AHEAD_MIN + (1 << 20));
         assert_eq!(ahead(100 << 20), AHEAD_MAX);

@@ -144,64 +144,64 @@ mod tests {
 
     /// State and a marker up to 13000, then a batch up to `end`.
     fn written(end: u64) -> WriteOffsets {
-        let mut reach = WriteOffsets::new(BLOCK, 7, 13_000);
-        reach.mark_dirty(13_000);
-        reach.record_batch(end);
-        reach
+        let mut offsets = WriteOffsets::new(BLOCK, 7, 13_000);
+        offsets.mark_dirty(13_000);
+        offsets.record_batch(end);
+        offsets
     }
 
     #[test]
     fn a_sync_covers_what_was_written_before_it_began() {
-        let mut reach = written(14_000);
-        let covered = reach.sync_coverage();
-        assert_eq!((reach.seq(), reach.durable(), reach.unsynced()), (8, 7, 1000));
-        reach.mark_dirty(14_000);
-        reach.record_batch(15_000);
-        reach.record_sync(covered);
-        assert_eq!((reach.seq(), reach.durable(), reach.unsynced()), (9, 8, 1000));
-        reach.record_sync(reach.sync_coverage());
-        assert!(reach.durable() == 9 && !reach.is_dirty() && reach.unsynced() == 0);
+        let mut offsets = written(14_000);
+        let covered = offsets.sync_coverage();
+        assert_eq!((offsets.seq(), offsets.durable(), offsets.unsynced()), (8, 7, 1000));
+        offsets.mark_dirty(14_000);
+        offsets.record_batch(15_000);
+        offsets.record_sync(covered);
+        assert_eq!((offsets.seq(), offsets.durable(), offsets.unsynced()), (9, 8, 1000));
+        offsets.record_sync(offsets.sync_coverage());
+        assert!(offsets.durable() == 9 && !offsets.is_dirty() && offsets.unsynced() == 0);
     }
 
     #[test]
-    fn a_marker_says_what_is_durable_and_is_believed_once_it_is_durable_itself() {
-        let mut reach = written(14_000);
-        reach.mark_dirty(16_384);
-        reach.record_marker(16_500);
+    fn a_marker_records_the_durable_sequence_and_is_proof_once_synced() {
+        let mut offsets = written(14_000);
+        offsets.mark_dirty(16_384);
+        offsets.record_marker(16_500);
         assert_eq!(
-            (reach.marker_seq(), reach.synced_marker_seq()),
+            (offsets.marker_seq(), offsets.synced_marker_seq()),
             (7, 7),
             "the batch is not durable yet"
         );
-        reach.record_sync(reach.sync_coverage());
-        reach.mark_dirty(20_480);
-        reach.record_marker(20_600);
-        assert_eq!((reach.marker_seq(), reach.synced_marker_seq()), (8, 7));
-        reach.record_sync(reach.sync_coverage());
-        assert_eq!((reach.marker_seq(), reach.synced_marker_seq()), (8, 8));
+        offsets.record_sync(offsets.sync_coverage());
+        offsets.mark_dirty(20_480);
+        offsets.record_marker(20_600);
+        assert_eq!((offsets.marker_seq(), offsets.synced_marker_seq()), (8, 7));
+        offsets.record_sync(offsets.sync_coverage());
+        assert_eq!((offsets.marker_seq(), offsets.synced_marker_seq()), (8, 8));
     }
 
     #[test]
-    fn p_lies_before_the_block_of_the_first_byte_that_is_not_durable() {
-        let mut reach = written(14_000);
-        assert_eq!(reach.sealable_end(), 12_288, "the marker's block may be harmed");
-        reach.record_sync(reach.sync_coverage());
+    fn the_sealable_end_precedes_the_first_dirty_block() {
+        let mut offsets = written(14_000);
+        assert_eq!(offsets.sealable_end(), 12_288, "the marker's block may be damaged");
+        offsets.record_sync(offsets.sync_coverage());
         assert_eq!(
-            (reach.sealable_end(), reach.stable_end()),
+            (offsets.sealable_end(), offsets.stable_end()),
             (12_288, 12_288),
             "the next batch begins there"
         );
         // A marker does not dirty the blocks of earlier batches.
-        reach.mark_dirty(16_384);
-        assert_eq!((reach.sealable_end(), reach.stable_end()), (14_000, 12_288));
-        reach.record_marker(16_500);
-        assert_eq!(reach.sealable_end(), 14_000);
+        offsets.mark_dirty(16_384);
+        assert_eq!((offsets.sealable_end(), offsets.stable_end()), (14_000, 12_288));
+        offsets.record_marker(16_500);
+        assert_eq!(offsets.sealable_end(), 14_000);
     }
 
     #[test]
-    fn what_an_open_finds_behind_p_is_not_proven() {
-        let reach = WriteOffsets::new(BLOCK, 7, 13_000).with_unsynced(9, 30_000);
-        assert_eq!((reach.seq(), reach.end(), reach.durable()), (9, 30_000, 7));
-        assert_eq!(reach.sealable_end(), 13_000);
+    fn the_unsynced_tail_found_by_an_open_is_not_durable() {
+        let offsets = WriteOffsets::new(BLOCK, 7, 13_000).with_unsynced(9, 30_000);
+        assert_eq!((offsets.seq(), offsets.end(), offsets.durable()), (9, 30_000, 7));
+        assert_eq!(offsets.sealable_end(), 13_000);
     }
 }

@@ -71,9 +71,10 @@ mod prim {
     }
 }
 
-/// The flusher takes over at this many waiters, and leads while there are at least [`FEW`].
+/// The flusher takes over at this many waiters, and leads while there are at least
+/// [`FLUSHER_KEEP_MIN`].
 const FLUSHER_WAITERS_MIN: usize = if cfg!(loom) { 2 } else { 16 };
-const FEW: usize = 2;
+const FLUSHER_KEEP_MIN: usize = 2;
 
 /// Signals to a group's first waiter: none yet, lead the sync, or wake the other waiters.
 const NOTHING: u8 = 0;
@@ -89,7 +90,7 @@ pub(crate) struct Watermark {
     /// Wakes the callback thread.
     work: Condvar,
     /// Wakes the flusher.
-    commit_delay: Condvar,
+    flusher_wake: Condvar,
     /// There were enough waiters for a flusher, but none is running.
     needs_flusher: AtomicBool,
 }
@@ -122,7 +123,7 @@ enum FlusherState {
 /// The group of waiters for a sync that has not started.
 #[derive(Default)]
 struct PendingSync {
-    round: Arc<SyncOutcome>,
+    group: Arc<SyncOutcome>,
     first: Option<Thread>,
     count: usize,
 }
@@ -131,7 +132,7 @@ struct PendingSync {
 #[derive(Default)]
 struct SyncOutcome {
     /// The signal to the first waiter.
-    call: AtomicU8,
+    signal: AtomicU8,
     ended: WriteGroup<()>,
 }
 
@@ -159,20 +160,20 @@ impl SyncQueue {
     fn begin(&mut self) -> RunningSync {
         self.is_led = true;
         self.expected.record_start(self.next.count);
-        RunningSync { ours: std::mem::take(&mut self.next), begun: Instant::now() }
+        RunningSync { waiters: std::mem::take(&mut self.next), begun: Instant::now() }
     }
 
     /// Gives up leadership and signals the next group's first waiter, if there is one.
     fn free(&mut self, ended: &RunningSync) {
-        self.expected.record_end(ended.ours.count, self.next.count, ended.begun.elapsed());
+        self.expected.record_end(ended.waiters.count, self.next.count, ended.begun.elapsed());
         self.is_led = false;
-        self.next.call(LEAD);
+        self.next.signal(LEAD);
     }
 }
 
 /// The waiters and start time of a running sync.
 struct RunningSync {
-    ours: PendingSync,
+    waiters: PendingSync,
     begun: Instant,
 }
 
@@ -182,13 +183,13 @@ impl PendingSync {
         let is_first = self.first.is_none();
         self.first.get_or_insert_with(thread::current);
         self.count += 1;
-        (Arc::clone(&self.round), is_first)
+        (Arc::clone(&self.group), is_first)
     }
 
     /// Signals the first waiter, if there is one.
-    fn call(&self, what: u8) {
+    fn signal(&self, what: u8) {
         if let Some(first) = &self.first {
-            self.round.call.store(what, Ordering::Release);
+            self.group.signal.store(what, Ordering::Release);
             first.unpark();
         }
     }
@@ -196,9 +197,9 @@ impl PendingSync {
 
 impl SyncOutcome {
     /// Blocks the first waiter until it is signaled, and returns the signal.
-    fn called(&self) -> u8 {
+    fn wait_for_signal(&self) -> u8 {
         loop {
-            match self.call.load(Ordering::Acquire) {
+            match self.signal.load(Ordering::Acquire) {
                 NOTHING => thread::park(),
                 what => return what,
             }
@@ -212,7 +213,7 @@ impl Watermark {
             durable: AtomicU64::new(durable),
             queue: Mutex::new(SyncQueue::new()),
             work: Condvar::new(),
-            commit_delay: Condvar::new(),
+            flusher_wake: Condvar::new(),
             needs_flusher: AtomicBool::new(false),
         }
     }
@@ -240,7 +241,7 @@ impl Watermark {
             if let Some(result) = self.outcome(&queue, ticket) {
                 return result;
             }
-            let (round, is_first) = queue.next.join();
+            let (group, is_first) = queue.next.join();
             let led = if queue.is_due() {
                 let led = queue.begin();
                 drop(queue);
@@ -248,7 +249,7 @@ impl Watermark {
             } else {
                 let is_free = !queue.is_led;
                 drop(queue);
-                self.share(&round, (is_first, is_free), sync)
+                self.wait_for_group(&group, (is_first, is_free), sync)
             };
             // A failure is irrelevant if this ticket became durable anyway.
             if let Err(e) = led
@@ -261,17 +262,17 @@ impl Watermark {
     }
 
     /// Waits for a group's sync. The first waiter leads it unless another thread does.
-    fn share(
+    fn wait_for_group(
         &self,
-        round: &Arc<SyncOutcome>,
+        group: &Arc<SyncOutcome>,
         (is_first, is_free): (bool, bool),
         sync: &dyn Fn() -> Result<()>,
     ) -> Result<()> {
-        if is_first && !is_free && round.called() == WAKE {
-            round.ended.end(Ok(()));
+        if is_first && !is_free && group.wait_for_signal() == WAKE {
+            group.ended.end(Ok(()));
         } else if is_first {
             let mut queue = self.lock();
-            let is_next = |queue: &SyncQueue| Arc::ptr_eq(&queue.next.round, round);
+            let is_next = |queue: &SyncQueue| Arc::ptr_eq(&queue.next.group, group);
             if is_next(&queue) && !queue.is_due() {
                 let until = queue.expected.until;
                 drop(queue);
@@ -284,7 +285,7 @@ impl Watermark {
                 return self.lead(led, sync);
             }
         }
-        let _ = round.ended.outcome();
+        let _ = group.ended.outcome();
         Ok(())
     }
 
@@ -297,14 +298,14 @@ impl Watermark {
     }
 
     /// Hands leadership to the flusher if there are many waiters, and otherwise to a waiter.
-    fn hand_on(&self, ended: &RunningSync) {
+    fn hand_off(&self, ended: &RunningSync) {
         let mut queue = self.lock();
         if queue.next.count >= FLUSHER_WAITERS_MIN {
             match queue.flusher {
                 FlusherState::Idle => {
                     queue.flusher = FlusherState::Leads;
                     drop(queue);
-                    return self.commit_delay.notify_one();
+                    return self.flusher_wake.notify_one();
                 }
                 FlusherState::Missing => self.needs_flusher.store(true, Ordering::Relaxed),
                 FlusherState::Leads => {}
@@ -333,8 +334,8 @@ impl Watermark {
                 queue.expected.reset();
                 let led = queue.begin();
                 drop(queue);
-                let mut lead = FlusherLeader { watermark: self, led, is_well: None };
-                lead.is_well = Some(sync().is_ok());
+                let mut lead = FlusherLeader { watermark: self, led, succeeded: None };
+                lead.succeeded = Some(sync().is_ok());
                 drop(lead);
                 queue = self.lock();
             } else if queue.closed {
@@ -343,7 +344,7 @@ impl Watermark {
                 return;
             } else {
                 queue = self
-                    .commit_delay
+                    .flusher_wake
                     .wait(queue)
                     .unwrap_or_else(std::sync::PoisonError::into_inner);
             }
@@ -449,7 +450,7 @@ impl Watermark {
         queue.failed.get_or_insert_with(|| "the log was closed".to_owned());
         drop(queue);
         self.work.notify_all();
-        self.commit_delay.notify_all();
+        self.flusher_wake.notify_all();
     }
 
     fn lock(&self) -> MutexGuard<'_, SyncQueue> {
@@ -465,10 +466,10 @@ struct SyncLeader<'a> {
 
 impl Drop for SyncLeader<'_> {
     fn drop(&mut self) {
-        self.watermark.hand_on(&self.led);
-        self.led.ours.round.ended.end(Ok(()));
+        self.watermark.hand_off(&self.led);
+        self.led.waiters.group.ended.end(Ok(()));
         // The first waiter may be another thread, which is still parked.
-        self.led.ours.call(WAKE);
+        self.led.waiters.signal(WAKE);
     }
 }
 
@@ -477,20 +478,20 @@ struct FlusherLeader<'a> {
     watermark: &'a Watermark,
     led: RunningSync,
     /// Whether the sync succeeded; `None` if it panicked.
-    is_well: Option<bool>,
+    succeeded: Option<bool>,
 }
 
 impl Drop for FlusherLeader<'_> {
     fn drop(&mut self) {
         let mut queue = self.watermark.lock();
         // After an error, the waiters retry the sync themselves to get their own result.
-        if self.is_well != Some(true) || queue.next.count < FEW {
+        if self.succeeded != Some(true) || queue.next.count < FLUSHER_KEEP_MIN {
             queue.flusher =
-                if self.is_well.is_some() { FlusherState::Idle } else { FlusherState::Missing };
+                if self.succeeded.is_some() { FlusherState::Idle } else { FlusherState::Missing };
             queue.free(&self.led);
         }
         drop(queue);
-        self.led.ours.call(WAKE);
+        self.led.waiters.signal(WAKE);
     }
 }
 

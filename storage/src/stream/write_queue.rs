@@ -118,18 +118,18 @@ struct QueueState<T, V> {
     next: Arc<WriteGroup<V>>,
     /// The number of threads on standby, and the number that found the next group full.
     standing_by: usize,
-    outside: usize,
-    crowd: CommitDelay,
+    blocked: usize,
+    delay: CommitDelay,
 }
 
 impl<T, V> QueueState<T, V> {
     /// Whether the next group can be written without delay.
     fn is_due(&self) -> bool {
-        !self.is_led && self.crowd.is_complete(self.items.len())
+        !self.is_led && self.delay.is_complete(self.items.len())
     }
 
-    fn is_next(&self, round: &Arc<WriteGroup<V>>) -> bool {
-        Arc::ptr_eq(&self.next, round)
+    fn is_next(&self, group: &Arc<WriteGroup<V>>) -> bool {
+        Arc::ptr_eq(&self.next, group)
     }
 }
 
@@ -162,8 +162,8 @@ impl<T, V> WriteQueue<T, V> {
             size: 0,
             next: Arc::default(),
             standing_by: 0,
-            outside: 0,
-            crowd: CommitDelay::new(),
+            blocked: 0,
+            delay: CommitDelay::new(),
         };
         Self { max, queue: Mutex::new(queue), turn: Condvar::new(), room: Condvar::new() }
     }
@@ -177,39 +177,39 @@ impl<T, V> WriteQueue<T, V> {
     ) -> (Arc<WriteGroup<V>>, usize) {
         let mut queue = self.lock();
         while !queue.items.is_empty() && queue.size + size > self.max {
-            queue.outside += 1;
+            queue.blocked += 1;
             queue = wait(&self.room, queue);
-            queue.outside -= 1;
+            queue.blocked -= 1;
         }
-        let place = queue.items.len();
+        let position = queue.items.len();
         queue.items.push(item);
         queue.size += size;
-        let round = Arc::clone(&queue.next);
+        let group = Arc::clone(&queue.next);
         let mut leads = queue.is_due();
-        if !leads && place == 0 {
-            queue = self.stand_by(queue, &round);
-            leads = queue.is_next(&round);
+        if !leads && position == 0 {
+            queue = self.stand_by(queue, &group);
+            leads = queue.is_next(&group);
         }
         if leads {
             let (items, lead) = self.begin(queue);
             lead.end(write(items));
         }
-        (round, place)
+        (group, position)
     }
 
     /// Waits until another thread leads `group`, or the caller has to.
     fn stand_by<'a>(
         &'a self,
         mut queue: MutexGuard<'a, QueueState<T, V>>,
-        round: &Arc<WriteGroup<V>>,
+        group: &Arc<WriteGroup<V>>,
     ) -> MutexGuard<'a, QueueState<T, V>> {
         queue.standing_by += 1;
-        while queue.is_next(round) && queue.is_led {
+        while queue.is_next(group) && queue.is_led {
             queue = wait(&self.turn, queue);
         }
-        if queue.is_next(round) && !queue.is_due() {
-            let until = queue.crowd.until;
-            let is_taken = |queue: &QueueState<T, V>| !queue.is_next(round);
+        if queue.is_next(group) && !queue.is_due() {
+            let until = queue.delay.until;
+            let is_taken = |queue: &QueueState<T, V>| !queue.is_next(group);
             queue = wait_until((&self.queue, &self.turn), queue, until, is_taken);
         }
         queue.standing_by -= 1;
@@ -226,15 +226,15 @@ impl<T, V> WriteQueue<T, V> {
         // The next group is likely to be about as large.
         let room = Vec::with_capacity(queue.items.len());
         let items = std::mem::replace(&mut queue.items, room);
-        let round = std::mem::take(&mut queue.next);
-        queue.crowd.record_start(items.len());
-        let outside = queue.outside > 0;
+        let group = std::mem::take(&mut queue.next);
+        queue.delay.record_start(items.len());
+        let blocked = queue.blocked > 0;
         drop(queue);
-        if outside {
+        if blocked {
             self.room.notify_all();
         }
         let (size, begun) = (items.len(), Instant::now());
-        (items, GroupLeader { rounds: self, round, size, begun, outcome: None })
+        (items, GroupLeader { write_queue: self, group, size, begun, outcome: None })
     }
 
     /// The number of items in the next group.
@@ -253,8 +253,8 @@ fn wait<'a, Q>(changed: &Condvar, queue: MutexGuard<'a, Q>) -> MutexGuard<'a, Q>
 
 /// Leadership of a group. Dropping it completes the group, even after a panic.
 struct GroupLeader<'a, T, V> {
-    rounds: &'a WriteQueue<T, V>,
-    round: Arc<WriteGroup<V>>,
+    write_queue: &'a WriteQueue<T, V>,
+    group: Arc<WriteGroup<V>>,
     size: usize,
     begun: Instant,
     outcome: Option<Result<V>>,
@@ -268,18 +268,18 @@ impl<T, V> GroupLeader<'_, T, V> {
 
 impl<T, V> Drop for GroupLeader<'_, T, V> {
     fn drop(&mut self) {
-        let mut queue = self.rounds.lock();
+        let mut queue = self.write_queue.lock();
         queue.is_led = false;
         let waiting = queue.items.len();
-        queue.crowd.record_end(self.size, waiting, self.begun.elapsed());
+        queue.delay.record_end(self.size, waiting, self.begun.elapsed());
         let standing_by = queue.standing_by > 0;
         drop(queue);
         // Hand off first, so that the disk does not idle while the members are woken.
         if standing_by {
-            self.rounds.turn.notify_all();
+            self.write_queue.turn.notify_all();
         }
         let panicked = || Err(Error::Poisoned { why: "the writing thread panicked".to_owned() });
-        self.round.end(self.outcome.take().unwrap_or_else(panicked));
+        self.group.end(self.outcome.take().unwrap_or_else(panicked));
     }
 }
 
@@ -294,7 +294,7 @@ pub(super) struct CommitDelay {
     /// How many of the expected threads were already waiting.
     waited: usize,
     /// Consecutive delays that too few threads joined, and groups since the last delay.
-    in_vain: u32,
+    misses: u32,
     since: u32,
 }
 
@@ -302,10 +302,10 @@ impl CommitDelay {
     /// The shortest delay. The operating system does not sleep for much less anyway.
     const LEAST: Duration = Duration::from_micros(50);
     /// Limits the backoff, so that one group in 64 is still delayed.
-    const IN_VAIN_MAX: u32 = 6;
+    const MISSES_MAX: u32 = 6;
 
     pub(super) fn new() -> Self {
-        Self { expected: 0, until: Instant::now(), waited: 0, in_vain: 0, since: 0 }
+        Self { expected: 0, until: Instant::now(), waited: 0, misses: 0, since: 0 }
     }
 
     /// Whether a group of `size` need not wait any longer.
@@ -321,7 +321,7 @@ impl CommitDelay {
     /// Records that a group of `size` ended after `took`, with `waiting` threads in the next one.
     pub(super) fn record_end(&mut self, size: usize, waiting: usize, took: Duration) {
         self.since += 1;
-        if self.since < 1 << self.in_vain {
+        if self.since < 1 << self.misses {
             self.expected = 0;
             return;
         }
@@ -333,7 +333,7 @@ impl CommitDelay {
     pub(super) fn record_start(&mut self, size: usize) {
         if self.expected > 0 {
             let enough = (size - self.waited) * 2 >= self.expected - self.waited;
-            self.in_vain = if enough { 0 } else { (self.in_vain + 1).min(Self::IN_VAIN_MAX) };
+            self.misses = if enough { 0 } else { (self.misses + 1).min(Self::MISSES_MAX) };
         }
     }
 }
@@ -349,16 +349,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_that_expects_others_in_vain_soon_does_so_rarely() {
-        let mut crowd = CommitDelay::new();
+    fn the_commit_delay_backs_off_if_threads_do_not_return() {
+        let mut delay = CommitDelay::new();
         let mut expects = |back: usize| {
-            let round = |_: &u32| {
-                crowd.record_end(4, 4, Duration::from_millis(8));
-                let expects = crowd.expected > 0;
-                crowd.record_start(4 + back);
+            let group = |_: &u32| {
+                delay.record_end(4, 4, Duration::from_millis(8));
+                let expects = delay.expected > 0;
+                delay.record_start(4 + back);
                 expects
             };
-            (0..640).filter(round).count()
+            (0..640).filter(group).count()
         };
         assert_eq!(expects(4), 640, "they come back each time");
         assert!(expects(1) < 20);
@@ -366,12 +366,12 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_alone_waits_for_nobody() {
-        let rounds = WriteQueue::new(1);
+    fn a_single_thread_is_never_delayed() {
+        let write_queue = WriteQueue::new(1);
         for n in 0..10 {
-            let (round, place) = rounds.join((n, 1), |items| Ok(items[0]));
-            assert!(matches!(round.outcome(), Ok(told) if (*told, place) == (n, 0)));
-            assert_eq!(rounds.lock().crowd.expected, 1);
+            let (group, position) = write_queue.join((n, 1), |items| Ok(items[0]));
+            assert!(matches!(group.outcome(), Ok(value) if (*value, position) == (n, 0)));
+            assert_eq!(write_queue.lock().delay.expected, 1);
         }
     }
 }

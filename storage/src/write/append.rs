@@ -48,20 +48,20 @@ impl Wal {
     /// Writes a batch to one group and returns its sequence number. `wait` allows blocking on a
     /// sync or a rotation.
     pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: bool) -> Result<u64> {
-        let (share, max) = (group_write(log, ops), self.options.batch_max);
+        let (write, max) = (group_write(log, ops), self.options.batch_max);
         let check = |writer: &Writer| writer.stream.check_poison();
-        self.write_planned(&[share], wait, check, || match log.number {
+        self.write_planned(&[write], wait, check, || match log.number {
             0 => log.version().plan(ops, max),
-            _ => plan_single(share.1, &log.version(), max),
+            _ => plan_single(write.1, &log.version(), max),
         })
     }
 
     /// Writes one atomic batch for several groups.
-    pub(crate) fn write_groups(&self, shares: &[GroupWrite<'_>], wait: bool) -> Result<u64> {
-        let parts: Vec<GroupOps<'_>> = shares.iter().map(|(_, part)| *part).collect();
+    pub(crate) fn write_groups(&self, writes: &[GroupWrite<'_>], wait: bool) -> Result<u64> {
+        let parts: Vec<GroupOps<'_>> = writes.iter().map(|(_, part)| *part).collect();
         let check = |writer: &Writer| writer.stream.check_poison();
-        self.write_planned(shares, wait, check, || {
-            let before: Vec<Arc<Version>> = shares.iter().map(|(log, _)| log.version()).collect();
+        self.write_planned(writes, wait, check, || {
+            let before: Vec<Arc<Version>> = writes.iter().map(|(log, _)| log.version()).collect();
             plan_groups(&parts, &before, self.options.batch_max)
         })
     }
@@ -102,7 +102,7 @@ impl Wal {
     /// Writes the batch that `plan` builds from the groups' current versions, unless `check` fails.
     fn write_planned(
         &self,
-        shares: &[GroupWrite<'_>],
+        writes: &[GroupWrite<'_>],
         wait: bool,
         check: impl Fn(&Writer) -> Result<()>,
         mut plan: impl FnMut() -> Result<PlannedBatch>,
@@ -113,17 +113,17 @@ impl Wal {
         let mut planned = plan();
         let writer = self.with_room(wait, |writer| {
             check(writer)?;
-            if !planned.as_ref().is_ok_and(|draft| is_newest(shares, draft)) {
+            if !planned.as_ref().is_ok_and(|draft| is_newest(writes, draft)) {
                 // Another thread has written to one of the groups since.
                 planned = plan();
             }
             let Ok(draft) = &mut planned else { return Ok(None) };
             if !draft.is_plain_append() {
                 draft.validate(writer.groups.is_multi_group())?;
-                self.make_state_fit(writer, shares, draft)?;
+                self.make_state_fit(writer, writes, draft)?;
             }
             if writer.groups.is_multi_group() {
-                writer.vow(shares, draft);
+                writer.plan_marker(writes, draft);
             } else if let Some(marker) = &mut draft.marker {
                 *marker = encode(&hard_state_ops(&draft.effect.after), u64::MAX)?;
             }
@@ -132,10 +132,10 @@ impl Wal {
         })?;
         let draft = planned?;
         let mut writer = writer.expect("a valid plan has been given room");
-        match self.put(&mut writer, shares, draft) {
-            Ok((seq, gone)) => {
+        match self.put(&mut writer, writes, draft) {
+            Ok((seq, evicted)) => {
                 drop(writer);
-                drop(gone);
+                drop(evicted);
                 Ok(seq)
             }
             Err(e) => {
@@ -154,7 +154,7 @@ impl Wal {
     fn make_state_fit(
         &self,
         writer: &mut Writer,
-        shares: &[GroupWrite<'_>],
+        writes: &[GroupWrite<'_>],
         draft: &mut PlannedBatch,
     ) -> Result<()> {
         let growth = |((log, part), effect): (&GroupWrite<'_>, &Effect)| {
@@ -163,7 +163,7 @@ impl Wal {
             let after = if part.is_destroyed { 0 } else { state_bytes_of(&effect.after) };
             after.cast_signed() - before.cast_signed()
         };
-        draft.growth = shares.iter().zip(draft.effects()).map(growth).sum();
+        draft.growth = writes.iter().zip(draft.effects()).map(growth).sum();
         if draft.growth <= 0 {
             return Ok(());
         }
@@ -173,7 +173,7 @@ impl Wal {
             let what = "the combined metadata of all groups would exceed half a segment or 64 MiB";
             return Err(Error::Options { what });
         }
-        let adds_groups = shares.iter().any(|(_, part)| part.created.is_some());
+        let adds_groups = writes.iter().any(|(_, part)| part.created.is_some());
         self.reserve_state(writer, len, adds_groups)
     }
 
@@ -187,12 +187,12 @@ impl Wal {
     pub(super) fn with_room(
         &self,
         wait: bool,
-        mut look: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
+        mut request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
     ) -> Result<Option<MutexGuard<'_, Writer>>> {
         let mut has_reclaimed = false;
         loop {
             let mut writer = self.writer();
-            let Some((len, need)) = look(&mut writer)? else { return Ok(None) };
+            let Some((len, need)) = request(&mut writer)? else { return Ok(None) };
             let room = match self.admit(&mut writer, len, need) {
                 Ok(Room::Here) => return Ok(Some(writer)),
                 room => room,
@@ -243,16 +243,16 @@ impl Wal {
     fn put(
         &self,
         writer: &mut Writer,
-        shares: &[GroupWrite<'_>],
+        writes: &[GroupWrite<'_>],
         draft: PlannedBatch,
     ) -> Result<(u64, Option<CachedBatch>)> {
-        let PlannedBatch { mut bytes, marker: vow, effect, others, growth, .. } = draft;
-        let (len, is_marked) = (bytes.len(), vow.is_some());
+        let PlannedBatch { mut bytes, marker, effect, others, growth, .. } = draft;
+        let (len, is_marked) = (bytes.len(), marker.is_some());
         if writer.groups.is_multi_group() {
             let seq = writer.stream.offsets().seq() + 1;
             let effects = std::iter::once(&effect).chain(&others);
             // The batch's sections are in the same order.
-            let mut parts = shares.iter().zip(effects).peekable();
+            let mut parts = writes.iter().zip(effects).peekable();
             relink(bytes.prefix_mut(), |number| {
                 while parts.next_if(|((log, _), _)| log.number != number).is_some() {}
                 match parts.peek().expect("every section belongs to a written group").1.before {
@@ -262,17 +262,18 @@ impl Wal {
                 }
             });
         }
-        let WrittenBatch { segment, offset, end, seq, bytes } = writer.stream.append(bytes, vow)?;
+        let WrittenBatch { segment, offset, end, seq, bytes } =
+            writer.stream.append(bytes, marker)?;
         writer.state_len = writer.state_len.saturating_add_signed(growth);
-        let (first, rest) = shares.split_first().expect("a batch has at least one group");
+        let (first, rest) = writes.split_first().expect("a batch has at least one group");
         let before = writer.log_before(first);
         let mut replaced = ReplacedVersions::one(first.0.number, Arc::clone(&before));
-        rest.iter().for_each(|share| replaced.and(share.0.number, writer.log_before(share)));
-        let kept = CachedBatch { segment, offset, end, seq, bytes, before: replaced };
-        let gone = self.read_shared.cache_batch(kept, writer.stream.offsets().stable_end());
-        writer.take_effect(first, &before, effect, (seq, offset));
-        for (share, effect) in rest.iter().zip(others) {
-            writer.take_effect(share, &share.0.version(), effect, (seq, offset));
+        rest.iter().for_each(|write| replaced.and(write.0.number, writer.log_before(write)));
+        let cached = CachedBatch { segment, offset, end, seq, bytes, before: replaced };
+        let evicted = self.read_shared.cache_batch(cached, writer.stream.offsets().stable_end());
+        writer.apply_effect(first, &before, effect, (seq, offset));
+        for (write, effect) in rest.iter().zip(others) {
+            writer.apply_effect(write, &write.0.version(), effect, (seq, offset));
         }
         if is_marked {
             writer.groups.record_marker(seq);
@@ -288,25 +289,25 @@ impl Wal {
             }
         }
         metrics::batch_written(len);
-        Ok((seq, gone))
+        Ok((seq, evicted))
     }
 }
 
 /// Whether none of the groups has changed since the batch was planned.
-fn is_newest(shares: &[GroupWrite<'_>], draft: &PlannedBatch) -> bool {
-    shares.iter().zip(draft.effects()).all(|((log, _), effect)| log.seq() == effect.before)
+fn is_newest(writes: &[GroupWrite<'_>], draft: &PlannedBatch) -> bool {
+    writes.iter().zip(draft.effects()).all(|((log, _), effect)| log.seq() == effect.before)
 }
 
 impl Writer {
     /// In a multi-group directory, builds the marker that follows a batch, if one is due.
-    fn vow(&mut self, shares: &[GroupWrite<'_>], draft: &mut PlannedBatch) {
-        let reach = self.stream.offsets();
-        let (seq, is_far) = (reach.seq() + 1, self.groups.is_marker_due(reach.end()));
+    fn plan_marker(&mut self, writes: &[GroupWrite<'_>], draft: &mut PlannedBatch) {
+        let offsets = self.stream.offsets();
+        let (seq, is_due) = (offsets.seq() + 1, self.groups.is_marker_due(offsets.end()));
         if draft.marker.is_some()
-            || is_far
-            || shares.iter().any(|(log, _)| seq_distance(seq, log.seq()) >= IDLE_SEQS)
+            || is_due
+            || writes.iter().any(|(log, _)| seq_distance(seq, log.seq()) >= IDLE_SEQS)
         {
-            let parts = shares.iter().map(|(_, part)| part);
+            let parts = writes.iter().map(|(_, part)| part);
             let batch: Vec<_> = parts.zip(draft.effects()).collect();
             draft.marker = Some(self.groups.marker(seq, &batch));
         }
@@ -326,12 +327,16 @@ impl Writer {
     #[inline(always)]
     pub(super) fn current_version(&self, log: &PublishedLog) -> Arc<Version> {
         let version = log.version();
-        if version.is_active(self.stream.active()) { version } else { self.move_on(log, &version) }
+        if version.is_active(self.stream.active()) {
+            version
+        } else {
+            self.advance_group(log, &version)
+        }
     }
 
     /// Advances a group that has not written since a rotation to the active segment.
     #[cold]
-    fn move_on(&self, log: &PublishedLog, version: &Version) -> Arc<Version> {
+    fn advance_group(&self, log: &PublishedLog, version: &Version) -> Arc<Version> {
         let next = Arc::new(version.in_successor(self.stream.active()));
         log.publish(Arc::clone(&next));
         next
@@ -347,7 +352,7 @@ impl Writer {
     /// Publishes a group's version after the batch that was written with `seq` at `offset`.
     // Inlined because it is on the hot path of every append.
     #[inline(always)]
-    fn take_effect(
+    fn apply_effect(
         &mut self,
         &(log, GroupOps { created, is_destroyed, .. }): &GroupWrite<'_>,
         before: &Version,

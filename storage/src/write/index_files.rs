@@ -40,7 +40,7 @@ impl Wal {
         identity: SegmentIdentity,
         summaries: &[(GroupNumber, SegmentIndex)],
     ) -> Vec<u8> {
-        let identity = self.stated(identity);
+        let identity = self.with_damage_flag(identity);
         match summaries {
             [(_, own), ..] if !segment.header.groups => encode_index(&identity, own),
             _ => groups::encode(&identity, summaries),
@@ -48,14 +48,15 @@ impl Wal {
     }
 
     /// Flags `identity` as damaged if the segment is known to have faulty entries.
-    fn stated(&self, identity: SegmentIdentity) -> SegmentIdentity {
+    fn with_damage_flag(&self, identity: SegmentIdentity) -> SegmentIdentity {
         if self.group0.faulty.is_marked(identity.id) { identity.damaged() } else { identity }
     }
 
     /// Re-encodes the index file of a sealed segment with its current damage flag.
-    fn index_again(&self, segment: &Segment) -> Option<Vec<u8>> {
+    fn reencode_index(&self, segment: &Segment) -> Option<Vec<u8>> {
         // The existing file may already be flagged.
-        let identity = self.stated(SegmentIdentity::of(&segment.header, segment.sealed()?));
+        let identity =
+            self.with_damage_flag(SegmentIdentity::of(&segment.header, segment.sealed()?));
         if segment.header.groups {
             return read_with_identity(&*self.fs, segment.id(), &identity);
         }
@@ -72,7 +73,7 @@ impl Wal {
         }
         for segment in self.sealed_segments().iter().filter(|s| unwritten.contains(&s.id())) {
             let (id, is_scanned) = (segment.id(), self.group0.faulty.is_marked(segment.id()));
-            if let Some(index) = self.index_again(segment) {
+            if let Some(index) = self.reencode_index(segment) {
                 self.write_index(id, &index);
                 // DURABILITY: otherwise a power cut could restore the old index file, which
                 // describes the segment as intact.

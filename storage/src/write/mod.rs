@@ -109,21 +109,21 @@ impl Wal {
         (fs, options): (Arc<dyn Fs>, Options),
         log_id: LogId,
         stream: Stream,
-        (roster, recent): (GroupList, BatchCache),
+        (groups, recent): (GroupList, BatchCache),
     ) -> Self {
         let snapshots = SnapshotStore::new(Arc::clone(&fs), log_id, &options);
         let root = fs.root().to_path_buf();
-        let mut memory = ReadShared::new(root, &options, recent);
-        memory.pending_io = Arc::clone(&stream.pending_io);
-        let memory = Arc::new(memory);
+        let mut read_shared = ReadShared::new(root, &options, recent);
+        read_shared.pending_io = Arc::clone(&stream.pending_io);
+        let read_shared = Arc::new(read_shared);
         let oldest = stream.chain()[0].id();
-        let members = GroupRegistry::new(roster, &memory, oldest);
-        let published = Arc::clone(members.group0());
+        let registry = GroupRegistry::new(groups, &read_shared, oldest);
+        let published = Arc::clone(registry.group0());
         let durable = stream.offsets().durable();
-        let state_len = members.logs().map(|log| state_bytes_of(&log.version().state)).sum();
+        let state_len = registry.logs().map(|log| state_bytes_of(&log.version().state)).sum();
         let writer = Writer {
             stream,
-            groups: members,
+            groups: registry,
             retention: Retention::new(oldest),
             file_pool: FilePool::new(&fs, &options),
             tasks: PendingTasks::default(),
@@ -139,7 +139,7 @@ impl Wal {
             reclaiming: Mutex::new(()),
             sync_lock: Mutex::new(()),
             writer: Mutex::new(writer),
-            read_shared: memory,
+            read_shared,
             group0: published,
             wake: Wake::default(),
             scrub_wake: Wake::default(),
@@ -179,7 +179,7 @@ impl Wal {
             let _reclaiming = self.reclaiming();
             // Wait for a running sync: if it fails, it creates a segment, and that must not happen
             // after the directory lock is released.
-            let (_lane, mut writer) = (self.sync_lock(), self.writer());
+            let (_sync_guard, mut writer) = (self.sync_lock(), self.writer());
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }

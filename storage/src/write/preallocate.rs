@@ -53,7 +53,7 @@ impl Wal {
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(self.writer().tasks.writes());
         report("preallocate the next segment", self.prepare_next_file(partial, is_idle));
-        report("checksum a recycled segment", self.sum_active());
+        report("checksum a recycled segment", self.checksum_active());
     }
 
     fn fill_ahead(&self) -> Result<()> {
@@ -86,32 +86,32 @@ impl Wal {
             }
             self.writer().file_pool.synced(newest);
         }
-        if self.writer().file_pool.is_ready() || partial.as_ref().is_some_and(|half| half.recycled)
+        if self.writer().file_pool.is_ready() || partial.as_ref().is_some_and(|next| next.recycled)
         {
             return Ok(());
         }
-        let Some(mut spare) = reuse(&*self.fs, || self.writer().take_recyclable()) else {
+        let Some(mut blank) = reuse(&*self.fs, || self.writer().take_recyclable()) else {
             return Ok(());
         };
-        if let Some(half) = partial.take() {
+        if let Some(next) = partial.take() {
             // DURABILITY: no sync: nothing relies on a name in tmp/.
-            let _ = self.fs.unlink(Dir::Tmp, &half.name);
+            let _ = self.fs.unlink(Dir::Tmp, &next.name);
         }
-        if let Err(e) = spare.read_page_checksums(&*self.fs, |read| self.may_read_on(read)) {
-            let _ = self.fs.unlink(Dir::Tmp, &spare.name);
+        if let Err(e) = blank.read_page_checksums(&*self.fs, |read| self.keep_reading(read)) {
+            let _ = self.fs.unlink(Dir::Tmp, &blank.name);
             return Err(e);
         }
-        if spare.len >= self.options.segment_size {
-            self.writer().file_pool.put(spare);
+        if blank.len >= self.options.segment_size {
+            self.writer().file_pool.put(blank);
         } else {
-            *partial = Some(spare);
+            *partial = Some(blank);
         }
         Ok(())
     }
 
     /// Computes the checksums of the stale pages after the write offset, if the active segment is a
     /// recycled file that has not been read yet.
-    fn sum_active(&self) -> Result<()> {
+    fn checksum_active(&self) -> Result<()> {
         let (segment, end) = {
             let stream = &self.writer().stream;
             (Arc::clone(stream.active()), stream.offsets().end())
@@ -123,7 +123,7 @@ impl Wal {
         let from = untouched_from(end);
         let read = segment.file.len();
         let read = read.and_then(|len| {
-            PageChecksums::read(&*segment.file, from, len, |read| self.may_read_on(read))
+            PageChecksums::read(&*segment.file, from, len, |read| self.keep_reading(read))
         });
         match read {
             Ok(sums) => {
@@ -147,7 +147,7 @@ impl Wal {
     }
 
     /// Runs urgent tasks during a long read. Returns false if the worker should stop.
-    fn may_read_on(&self, read: u64) -> bool {
+    fn keep_reading(&self, read: u64) -> bool {
         if read % (4 << 20) < 256 << 10 {
             report("unblock try_write", self.unblock_writers());
             report("zero-fill the active segment", self.fill_ahead());
@@ -161,31 +161,31 @@ impl Wal {
     /// immediately.
     fn prepare_next_file(&self, partial: &mut Option<BlankFile>, idle: bool) -> Result<()> {
         let Some(due) = self.next_file_due(idle) else { return Ok(()) };
-        let mut half = match partial.take() {
-            Some(half) => half,
+        let mut next = match partial.take() {
+            Some(next) => next,
             None => self.begin_next_file()?,
         };
         let len = self.options.segment_size;
-        while half.len < due && !self.wake.is_stopped() {
-            let (step, is_late) = fill_amount(due - half.len, idle);
-            let to = len.min(half.len + step);
-            let filled = fill(&*half.file, half.len, to).and_then(|()| {
-                half.file.write_back(half.len, to - half.len);
+        while next.len < due && !self.wake.is_stopped() {
+            let (step, is_late) = fill_amount(due - next.len, idle);
+            let to = len.min(next.len + step);
+            let filled = fill(&*next.file, next.len, to).and_then(|()| {
+                next.file.write_back(next.len, to - next.len);
                 // DURABILITY: for performance only: the zeros reach the disk before batches replace
                 // them, and a sync of batches waits for at most one step.
-                if is_late || to == len { half.file.sync() } else { Ok(()) }
+                if is_late || to == len { next.file.sync() } else { Ok(()) }
             });
             if let Err(e) = filled {
-                let _ = self.fs.unlink(Dir::Tmp, &half.name);
-                let path = self.root().join(Dir::Tmp.name()).join(&half.name);
+                let _ = self.fs.unlink(Dir::Tmp, &next.name);
+                let path = self.root().join(Dir::Tmp.name()).join(&next.name);
                 return Err(Error::io("prepare", path, e));
             }
-            half.len = to;
+            next.len = to;
         }
-        if half.len >= len {
-            self.writer().file_pool.put(half);
+        if next.len >= len {
+            self.writer().file_pool.put(next);
         } else {
-            *partial = Some(half);
+            *partial = Some(next);
         }
         Ok(())
     }

@@ -36,14 +36,14 @@ pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     for &id in segments {
         let name = segment_name(id);
-        keep_one(fs, &name)
+        quarantine_one(fs, &name)
             .map_err(|e| Error::io("quarantine a segment as", dir().join(&name), e))?;
     }
     // DURABILITY: the new names, before State records the corruption and releases the originals.
     fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", dir(), e))
 }
 
-fn keep_one(fs: &dyn Fs, name: &str) -> io::Result<()> {
+fn quarantine_one(fs: &dyn Fs, name: &str) -> io::Result<()> {
     let mut kept = name.to_owned();
     for number in 2..MAX {
         match fs.open(Dir::Quarantine, &kept, Access::Read) {
@@ -53,7 +53,7 @@ fn keep_one(fs: &dyn Fs, name: &str) -> io::Result<()> {
                     .or_else(|_| copy(fs, name, &kept));
             }
             // An interrupted open has already quarantined this file.
-            Ok(_) if front(fs, Dir::Quarantine, &kept)? == front(fs, Dir::Root, name)? => {
+            Ok(_) if headers(fs, Dir::Quarantine, &kept)? == headers(fs, Dir::Root, name)? => {
                 return Ok(());
             }
             Ok(_) => kept = format!("{name}.{number}"),
@@ -64,11 +64,11 @@ fn keep_one(fs: &dyn Fs, name: &str) -> io::Result<()> {
 }
 
 /// Reads the segment headers, whose random salt identifies the file.
-fn front(fs: &dyn Fs, dir: Dir, name: &str) -> io::Result<Vec<u8>> {
-    let mut front = vec![0; usize::try_from(BATCHES_OFFSET).unwrap_or_default()];
-    let read = read_full(&*fs.open(dir, name, Access::Read)?, &mut front, 0)?;
-    front.truncate(read);
-    Ok(front)
+fn headers(fs: &dyn Fs, dir: Dir, name: &str) -> io::Result<Vec<u8>> {
+    let mut headers = vec![0; usize::try_from(BATCHES_OFFSET).unwrap_or_default()];
+    let read = read_full(&*fs.open(dir, name, Access::Read)?, &mut headers, 0)?;
+    headers.truncate(read);
+    Ok(headers)
 }
 
 /// Copies a file, if `quarantine/` is on another disk or the file system has no hard links.
@@ -113,7 +113,7 @@ mod tests {
     use crate::fs::sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When};
 
     #[test]
-    fn a_file_keeps_one_more_name_or_a_copy_of_its_own() {
+    fn a_quarantined_file_is_linked_or_copied_once() {
         let fs = SimFs::new(1);
         fs.make_dirs().expect("makes them");
         let bytes: Vec<u8> = (0..3 << 20).map(|i: u32| (i % 251) as u8).collect();
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_survives_every_power_cut() {
+    fn a_quarantined_file_survives_every_power_cut() {
         for is_linked in [true, false] {
             let fs = SimFs::new(1);
             fs.make_dirs().expect("makes them");

@@ -96,17 +96,17 @@ impl Wal {
         let size = self.options.segment_size;
         let mut writer = self.writer();
         self.delete_segments(&mut writer);
-        let Writer { stream, groups: members, retention, tasks: chores, full, .. } = &*writer;
+        let Writer { stream, groups, retention, tasks, full, .. } = &*writer;
         let end = stream.offsets().end();
         let position = stream.active().id().wrapping_mul(size).wrapping_add(end);
-        let interval = SCAN_INTERVAL + SCAN_PER_GROUP * members.count();
+        let interval = SCAN_INTERVAL + SCAN_PER_GROUP * groups.count();
         let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, interval);
         // Deleting snapshots lists their directory, which is slow with many groups.
         let checks_snapshots = pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
         let needs_proof = retention.trim_frees_segment(stream.chain())
             || checks_snapshots && retention.has_unproven_snapshots();
-        let needs_pass = full.is_some() && is_scan_due && !chores.is_exhausted;
-        let may_rewrite = full.is_none() && members.is_multi_group() && stream.chain().len() > 1;
+        let needs_pass = full.is_some() && is_scan_due && !tasks.is_exhausted;
+        let may_rewrite = full.is_none() && groups.is_multi_group() && stream.chain().len() > 1;
         if is_scan_due {
             self.top_up_pool(&mut writer);
         }

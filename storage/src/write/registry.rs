@@ -47,7 +47,7 @@ pub(crate) struct RegisteredGroup {
 #[derive(Debug)]
 pub(crate) struct GroupRegistry {
     /// The groups by number. Group 0 always exists.
-    living: BTreeMap<GroupNumber, RegisteredGroup>,
+    registered: BTreeMap<GroupNumber, RegisteredGroup>,
     /// The numbers of the added groups, by key.
     keys: BTreeMap<u64, GroupNumber>,
     /// The next group number, or `None` for a single log.
@@ -56,23 +56,23 @@ pub(crate) struct GroupRegistry {
     oldest: SegmentId,
     /// Sequence of the last marker, and the groups that wrote since.
     marker: u64,
-    wrote: Vec<GroupNumber>,
+    writers: Vec<GroupNumber>,
     /// The offset of the first batch after that marker.
     marked_at: Option<u64>,
 }
 
 impl GroupRegistry {
-    pub(super) fn new(roster: GroupList, memory: &Arc<ReadShared>, oldest: SegmentId) -> Self {
-        let GroupList { groups: members, next } = roster;
-        let living =
-            members.into_iter().map(|GroupEntry { number, key, corruption: harm, version }| {
-                let log = Arc::new(PublishedLog::new(number, Arc::clone(memory), version));
-                (number, RegisteredGroup { key, log, corruption: harm, owner: Weak::new() })
+    pub(super) fn new(list: GroupList, read_shared: &Arc<ReadShared>, oldest: SegmentId) -> Self {
+        let GroupList { groups, next } = list;
+        let registered =
+            groups.into_iter().map(|GroupEntry { number, key, corruption, version }| {
+                let log = Arc::new(PublishedLog::new(number, Arc::clone(read_shared), version));
+                (number, RegisteredGroup { key, log, corruption, owner: Weak::new() })
             });
-        let living: BTreeMap<_, _> = living.collect();
-        let added = living.iter().filter(|(number, _)| **number != 0);
-        let keys = added.map(|(&number, living)| (living.key, number)).collect();
-        Self { living, keys, next, oldest, marker: 0, wrote: Vec::new(), marked_at: None }
+        let registered: BTreeMap<_, _> = registered.collect();
+        let added = registered.iter().filter(|(number, _)| **number != 0);
+        let keys = added.map(|(&number, registered)| (registered.key, number)).collect();
+        Self { registered, keys, next, oldest, marker: 0, writers: Vec::new(), marked_at: None }
     }
 
     /// Whether the directory uses the multi-group format.
@@ -87,22 +87,22 @@ impl GroupRegistry {
 
     /// The number of groups, including group 0.
     pub(super) fn count(&self) -> u32 {
-        u32::try_from(self.living.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.registered.len()).unwrap_or(u32::MAX)
     }
 
     /// The default log, which every directory has.
     pub(super) fn group0(&self) -> &Arc<PublishedLog> {
-        &self.living[&0].log
+        &self.registered[&0].log
     }
 
     /// The logs of all groups, in the order of their numbers.
     pub(crate) fn logs(&self) -> impl Iterator<Item = &Arc<PublishedLog>> {
-        self.living.values().map(|living| &living.log)
+        self.registered.values().map(|registered| &registered.log)
     }
 
     /// All groups, in the order of their numbers.
     pub(crate) fn all(&self) -> impl Iterator<Item = &RegisteredGroup> {
-        self.living.values()
+        self.registered.values()
     }
 
     /// Describes a group's corruption, if any. `chain` holds the segments in use under `root`.
@@ -111,8 +111,8 @@ impl GroupRegistry {
         number: GroupNumber,
         (root, chain): (&Path, &[Arc<Segment>]),
     ) -> Option<Damage> {
-        let RegisteredGroup { key, log, corruption: harm, .. } = self.living.get(&number)?;
-        let GroupCorruption { segment, offset, reason } = (*harm)?;
+        let RegisteredGroup { key, log, corruption, .. } = self.registered.get(&number)?;
+        let GroupCorruption { segment, offset, reason } = (*corruption)?;
         let (file, evidence) = match (reason, log.version().state.mark) {
             (Reason::MissingSnapshot, Some(mark)) => {
                 let name = group_snapshot_name(number, mark.id.index, mark.id.term);
@@ -126,13 +126,13 @@ impl GroupRegistry {
             }
         };
         let group = (number != 0).then_some(*key);
-        let (indexes, is_untold) = (None, false);
-        Some(Damage { file, offset, indexes, reason, evidence, group, is_unattributed: is_untold })
+        let (indexes, is_unattributed) = (None, false);
+        Some(Damage { file, offset, indexes, reason, evidence, group, is_unattributed })
     }
 
     /// The log of an existing group.
     pub(crate) fn log(&self, number: GroupNumber) -> Option<&Arc<PublishedLog>> {
-        self.living.get(&number).map(|living| &living.log)
+        self.registered.get(&number).map(|registered| &registered.log)
     }
 
     /// The logs of the groups from this number on.
@@ -140,7 +140,7 @@ impl GroupRegistry {
         &self,
         number: GroupNumber,
     ) -> impl Iterator<Item = &Arc<PublishedLog>> {
-        self.living.range(number..).map(|(_, living)| &living.log)
+        self.registered.range(number..).map(|(_, registered)| &registered.log)
     }
 
     /// The number of the group with this key.
@@ -153,13 +153,13 @@ impl GroupRegistry {
         &mut self,
         number: GroupNumber,
     ) -> Option<(Arc<PublishedLog>, HandleToken)> {
-        let living = self.living.get_mut(&number)?;
-        if living.owner.strong_count() > 0 {
+        let registered = self.registered.get_mut(&number)?;
+        if registered.owner.strong_count() > 0 {
             return None;
         }
         let owner = HandleToken::default();
-        living.owner = Arc::downgrade(&owner);
-        Some((Arc::clone(&living.log), owner))
+        registered.owner = Arc::downgrade(&owner);
+        Some((Arc::clone(&registered.log), owner))
     }
 
     /// Allocates `count` consecutive group numbers and returns the first, or `None` if exhausted.
@@ -173,12 +173,12 @@ impl GroupRegistry {
     /// been applied yet, and is empty otherwise.
     pub(super) fn marker(&self, seq: u64, batch: &[(&GroupOps<'_>, &Effect)]) -> Vec<u8> {
         let now: BTreeSet<GroupNumber> = batch.iter().map(|(part, _)| part.number).collect();
-        let before = self.wrote.iter().filter(|number| !now.contains(number));
+        let before = self.writers.iter().filter(|number| !now.contains(number));
         let before = before.filter_map(|number| {
-            Some((*number, seq_distance(seq, self.living.get(number)?.log.seq())))
+            Some((*number, seq_distance(seq, self.registered.get(number)?.log.seq())))
         });
         let parts = || batch.iter().map(|(part, _)| *part);
-        let promises =
+        let hard_states =
             batch.iter().filter(|(part, effect)| effect.changes_hard_state && !part.is_destroyed);
         encode(&MarkerSummary {
             since: Some(self.marker),
@@ -186,7 +186,7 @@ impl GroupRegistry {
             writers: before.chain(now.iter().map(|&number| (number, 0))).collect(),
             created: parts().filter_map(|part| Some((part.number, part.created?))).collect(),
             destroyed: parts().filter(|part| part.is_destroyed).map(|part| part.number).collect(),
-            hard_states: promises.map(|(part, effect)| (part.number, &effect.after)).collect(),
+            hard_states: hard_states.map(|(part, effect)| (part.number, &effect.after)).collect(),
         })
     }
 
@@ -197,38 +197,38 @@ impl GroupRegistry {
     /// Records that a marker was written after batch `seq`.
     pub(super) fn record_marker(&mut self, seq: u64) {
         self.marker = seq;
-        self.wrote.clear();
+        self.writers.clear();
         self.marked_at = None;
     }
 
     /// Whether the batch at offset `end` needs a marker because 1 MiB was written since the last
     /// one. If a page is damaged later, the marker identifies the groups that wrote to it.
     pub(super) fn is_marker_due(&mut self, end: u64) -> bool {
-        const FAR: u64 = 1 << 20;
+        const MARKER_INTERVAL: u64 = 1 << 20;
         let from = *self.marked_at.get_or_insert(end);
         // A lower offset is in a new segment, which starts with a marker.
-        end.saturating_sub(from) >= FAR
+        end.saturating_sub(from) >= MARKER_INTERVAL
     }
 
     /// Records that a group wrote a batch. `before` is its previous version.
     pub(super) fn record_write(&mut self, number: GroupNumber, before: &Version) {
         if self.is_multi_group() && before.seq <= self.marker {
-            self.wrote.push(number);
+            self.writers.push(number);
         }
     }
 
     /// Registers a new group.
     pub(super) fn add(&mut self, log: &Arc<PublishedLog>, created: NewGroup) {
-        let (key, log, harm) = (created.key, Arc::clone(log), None);
+        let (key, log, corruption) = (created.key, Arc::clone(log), None);
         let number = log.number;
-        let living = RegisteredGroup { key, log, corruption: harm, owner: Weak::new() };
-        self.living.insert(number, living);
+        let registered = RegisteredGroup { key, log, corruption, owner: Weak::new() };
+        self.registered.insert(number, registered);
         self.keys.insert(key, number);
     }
 
     /// Unregisters a removed group.
     pub(super) fn remove(&mut self, number: GroupNumber) {
-        if let Some(gone) = self.living.remove(&number) {
+        if let Some(gone) = self.registered.remove(&number) {
             self.keys.remove(&gone.key);
         }
     }

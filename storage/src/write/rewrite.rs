@@ -50,7 +50,12 @@ pub(super) struct UnreadableSegment {
 
 impl UnreadableSegment {
     /// Counts another attempt, unless the previous one was less than `pause` ago.
-    fn again(before: Option<Self>, segment: SegmentId, pause: Duration, now: Instant) -> Self {
+    fn next_attempt(
+        before: Option<Self>,
+        segment: SegmentId,
+        pause: Duration,
+        now: Instant,
+    ) -> Self {
         match before.filter(|before| before.segment == segment) {
             None => Self { segment, tries: 1, last: now },
             Some(before) if now - before.last < pause => before,
@@ -62,7 +67,7 @@ impl UnreadableSegment {
 /// One group's part of a rewrite batch.
 struct RewriteItem {
     log: Arc<PublishedLog>,
-    what: RewriteContent,
+    content: RewriteContent,
 }
 
 enum RewriteContent {
@@ -75,7 +80,7 @@ enum RewriteContent {
 impl RewriteItem {
     fn item(&self) -> RewriteOp<'_> {
         let number = self.log.number;
-        match &self.what {
+        match &self.content {
             RewriteContent::Entries(entries) => RewriteOp::Entries(number, entries),
             RewriteContent::Lost(Lack { id, checksum, .. }) => {
                 RewriteOp::Lost(number, *id, *checksum)
@@ -91,7 +96,7 @@ impl RewriteItem {
             bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
         };
         let kind = |entry: &Entry| (entry.id.term, entry.id.tag);
-        match &self.what {
+        match &self.content {
             RewriteContent::Entries(entries) => {
                 entries.chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
             }
@@ -100,14 +105,14 @@ impl RewriteItem {
     }
 
     fn ends(&self) -> (EntryId, EntryId) {
-        match &self.what {
+        match &self.content {
             RewriteContent::Entries(entries) => (entries[0].id, entries[entries.len() - 1].id),
             RewriteContent::Lost(lack) => (lack.id, lack.id),
         }
     }
 
     /// Whether all of the entries are still live in `segment`.
-    fn count_in(&self, segment: SegmentId) -> bool {
+    fn is_live_in(&self, segment: SegmentId) -> bool {
         let Version { state, index: map, .. } = &*self.log.version();
         let (first, last) = self.ends();
         let held = map.first_live_range(segment, state.first);
@@ -134,7 +139,7 @@ impl Wal {
     }
 
     pub(super) fn has_live_entries(&self, segment: SegmentId) -> bool {
-        self.held(segment, 0).next().is_some()
+        self.live_ranges(segment, 0).next().is_some()
     }
 
     /// Rewrites each group's first unreadable entry without its payload, once reading has failed
@@ -143,18 +148,18 @@ impl Wal {
         let (tries, is_full) = {
             // Without a background worker, every call to `reclaim` counts as an attempt.
             let pause = if self.options.background { PAUSE } else { Duration::ZERO };
-            let Writer { tasks: chores, full, .. } = &mut *self.writer();
-            let stuck = UnreadableSegment::again(chores.unreadable, from, pause, now);
-            (chores.unreadable.insert(stuck).tries, full.is_some())
+            let Writer { tasks, full, .. } = &mut *self.writer();
+            let attempts = UnreadableSegment::next_attempt(tasks.unreadable, from, pause, now);
+            (tasks.unreadable.insert(attempts).tries, full.is_some())
         };
         let is_due = tries >= TRIES && (is_full || self.usage().exceeds_limit(2));
         if !is_due || self.take_lost(from).is_empty() {
             return Ok(0);
         }
         quarantine::quarantine_segments(&*self.fs, &BTreeSet::from([from]))?;
-        let carried = self.rewrite_some(from, || self.take_lost(from))?;
-        tracing::error!(segment = from, count = carried, "abandoned unreadable entry payloads");
-        Ok(carried)
+        let rewritten = self.rewrite_some(from, || self.take_lost(from))?;
+        tracing::error!(segment = from, count = rewritten, "abandoned unreadable entry payloads");
+        Ok(rewritten)
     }
 
     /// Writes one batch with the items that `take` reads from the sealed segment `from`.
@@ -169,8 +174,8 @@ impl Wal {
             let bytes = encode_rewrite(&items, u64::MAX)?;
             let writer = self.with_room(true, |writer| {
                 writer.stream.check_poison()?;
-                let counts = taken.iter().all(|taken| taken.count_in(from));
-                Ok(counts.then_some((
+                let is_live = taken.iter().all(|taken| taken.is_live_in(from));
+                Ok(is_live.then_some((
                     WriteLen { batch: bytes.len(), marker: None },
                     SpaceClass::Rewrite,
                 )))
@@ -183,40 +188,40 @@ impl Wal {
             }
             let WrittenBatch { segment, offset, end, seq, bytes } =
                 writer.stream.append(bytes, None)?;
-            let kept = CachedBatch { segment, offset, end, seq, bytes, before };
-            drop(self.read_shared.cache_batch(kept, writer.stream.offsets().stable_end()));
-            let mut carried = 0;
+            let cached = CachedBatch { segment, offset, end, seq, bytes, before };
+            drop(self.read_shared.cache_batch(cached, writer.stream.offsets().stable_end()));
+            let mut rewritten = 0;
             for taken in &taken {
                 let mut after = Version::clone(&taken.log.version());
                 for run in taken.runs() {
                     after.record_rewrite(&run, offset);
-                    carried += run.bytes + run.count;
+                    rewritten += run.bytes + run.count;
                 }
                 taken.log.publish(Arc::new(after));
             }
             writer.tasks.has_released = true;
-            return Ok(carried);
+            return Ok(rewritten);
         }
     }
 
     /// The groups from number `first` on that have live entries in a sealed segment, each with its
     /// first live index range there. Empty for a single log, which is never rewritten.
-    fn held(
+    fn live_ranges(
         &self,
         from: SegmentId,
         first: GroupNumber,
     ) -> impl Iterator<Item = (Arc<PublishedLog>, (u64, u64))> {
         /// The number of groups that are collected while the writer lock is held once.
-        const SOME: usize = 256;
+        const STEP: usize = 256;
         let mut next = self.writer().groups.is_multi_group().then_some(first);
-        let some = move || {
-            let members = &self.writer().groups;
-            let mut logs = members.logs_from(next?);
-            let some: Vec<_> = logs.by_ref().take(SOME).cloned().collect();
+        let next_step = move || {
+            let groups = &self.writer().groups;
+            let mut logs = groups.logs_from(next?);
+            let chunk: Vec<_> = logs.by_ref().take(STEP).cloned().collect();
             next = logs.next().map(|log| log.number);
-            Some(some)
+            Some(chunk)
         };
-        std::iter::from_fn(some).flatten().filter_map(move |log| {
+        std::iter::from_fn(next_step).flatten().filter_map(move |log| {
             let version = log.version();
             let held = version.index.first_live_range(from, version.state.first)?;
             Some((log, held))
@@ -238,7 +243,7 @@ impl Wal {
 
     fn take_following(&self, from: SegmentId, first: GroupNumber) -> Vec<RewriteItem> {
         let (mut taken, mut left) = (Vec::new(), BATCH.min(self.options.segment_size / 16));
-        for (log, (first, next)) in self.held(from, first) {
+        for (log, (first, next)) in self.live_ranges(from, first) {
             let reader = LogReader { published: Arc::clone(&log) };
             // An unreadable entry retains this segment and all later ones until it is abandoned.
             // The count is limited too, because empty entries do not use up the byte limit.
@@ -251,11 +256,11 @@ impl Wal {
                 break;
             }
             if !entries.is_empty() {
-                taken.push(RewriteItem { log, what: RewriteContent::Entries(entries) });
+                taken.push(RewriteItem { log, content: RewriteContent::Entries(entries) });
             } else if log.version().index.is_payload_lost(first)
                 && let Some(lack) = log.faulty_entry(first)
             {
-                taken.push(RewriteItem { log, what: RewriteContent::Lost(lack) });
+                taken.push(RewriteItem { log, content: RewriteContent::Lost(lack) });
             }
             left = left.saturating_sub(read);
             if left == 0 {
@@ -268,10 +273,10 @@ impl Wal {
     /// Each group's first live entry in a segment, if that entry is known to be faulty.
     fn take_lost(&self, from: SegmentId) -> Vec<RewriteItem> {
         let lost = |(log, (first, _)): (Arc<PublishedLog>, _)| {
-            let what = RewriteContent::Lost(log.faulty_entry(first)?);
-            Some(RewriteItem { log, what })
+            let content = RewriteContent::Lost(log.faulty_entry(first)?);
+            Some(RewriteItem { log, content })
         };
-        self.held(from, 0).filter_map(lost).collect()
+        self.live_ranges(from, 0).filter_map(lost).collect()
     }
 }
 

@@ -28,7 +28,7 @@ use crate::{
 /// The interval between checks for work.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Each segment is scrubbed again after this interval.
-const AGAIN: Duration = Duration::from_secs(24 * 3600);
+const RESCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// When a segment was last scrubbed.
 struct ScrubRecord {
@@ -54,7 +54,9 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         let sealed = wal.sealed_segments();
         seen.retain(|s| sealed.iter().any(|segment| segment.id() == s.id));
         let due = sealed.iter().find(|segment| {
-            seen.iter().find(|s| s.id == segment.id()).is_none_or(|s| s.at.elapsed() > AGAIN)
+            seen.iter()
+                .find(|s| s.id == segment.id())
+                .is_none_or(|s| s.at.elapsed() > RESCRUB_INTERVAL)
         });
         let oldest = seen.iter().map(|s| s.at.elapsed()).max();
         let age = if due.is_some() { Some(started.elapsed()) } else { oldest };
@@ -118,7 +120,7 @@ impl Wal {
                 Ok((ScanStep::Batch(_), _)) => None,
                 Ok((ScanStep::BadBody(at), bytes)) => {
                     let bad = segment.read_context(end).bad_bodies(&at.header, bytes);
-                    self.look_at(&bad.map(|bad| bad.payloads).unwrap_or_default());
+                    self.record_faulty(&bad.map(|bad| bad.payloads).unwrap_or_default());
                     scan.skip_to(at.end(), at.header.seq);
                     Some(scrub_damage(segment, at.offset, Reason::Payload))
                 }
@@ -152,15 +154,15 @@ impl Wal {
         if let Some(damage) = damage {
             return Err(damage);
         }
-        let whole = scan.offset >= end && self.options.read_mode == ReadMode::Mapped;
-        if whole && segment.mapped().is_none() {
+        let is_complete = scan.offset >= end && self.options.read_mode == ReadMode::Mapped;
+        if is_complete && segment.mapped().is_none() {
             segment.map()?;
         }
         Ok(())
     }
 
     /// Reads the live entries among a batch's damaged payloads, which records them as faulty.
-    fn look_at(&self, bad: &[BadPayload]) {
+    fn record_faulty(&self, bad: &[BadPayload]) {
         for log in self.logs() {
             let version = log.version();
             let window = version.state.first..version.state.next;
@@ -185,22 +187,22 @@ fn next_row(log: &PublishedLog, segment: &Segment, offset: u64) -> Option<(u64, 
     let version = log.version();
     let (mut at, hi) = version.index.span(segment.id(), version.state.first)?;
     while at < hi {
-        let stretch = version.index.find(at, version.state.next).ok()??;
-        let row = u64::from(stretch.row.offset);
+        let location = version.index.find(at, version.state.next).ok()??;
+        let row = u64::from(location.row.offset);
         if row > offset {
-            let mut head = [0; BATCH_HEADER_LEN];
-            let read = read_full(&*segment.file, &mut head, row).ok();
-            let head = read.and_then(|_| BatchHeader::peek(&head, segment.header.salt, row));
-            if let Some(head) = head {
-                return Some((row, head.seq.wrapping_sub(1)));
+            let mut header = [0; BATCH_HEADER_LEN];
+            let read = read_full(&*segment.file, &mut header, row).ok();
+            let header = read.and_then(|_| BatchHeader::peek(&header, segment.header.salt, row));
+            if let Some(header) = header {
+                return Some((row, header.seq.wrapping_sub(1)));
             }
         }
-        if stretch.end.is_none_or(|end| u64::from(end) > offset) {
-            for index in at..stretch.next {
+        if location.end.is_none_or(|end| u64::from(end) > offset) {
+            for index in at..location.next {
                 let _ = log.read(&version, index);
             }
         }
-        at = stretch.next;
+        at = location.next;
     }
     None
 }

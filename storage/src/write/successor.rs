@@ -62,17 +62,17 @@ pub(crate) struct Handover {
 impl Handover {
     /// Whether the successor follows `old`, as opposed to replacing it.
     fn has_predecessor(&self, old: &Segment) -> bool {
-        self.predecessor.is_some_and(|p| p.id == old.id())
+        self.predecessor.is_some_and(|pred| pred.id == old.id())
     }
 
     fn tail_len(&self) -> u64 {
-        self.tail.iter().map(|kept| kept.bytes.len() as u64).sum()
+        self.tail.iter().map(|cached| cached.bytes.len() as u64).sum()
     }
 
     /// The versions at the sealed length, for the groups that wrote in the tail.
     fn at_sealed_len(&self) -> BTreeMap<GroupNumber, Arc<Version>> {
         let mut first = BTreeMap::new();
-        for (number, version) in self.tail.iter().flat_map(|kept| kept.before.all()) {
+        for (number, version) in self.tail.iter().flat_map(|cached| cached.before.all()) {
             first.entry(*number).or_insert_with(|| Arc::clone(version));
         }
         first
@@ -97,11 +97,11 @@ impl Wal {
 
     /// Rotates if `left` is still active, so that concurrent callers create only one segment.
     pub(super) fn rotate_if_active(&self, left: SegmentId, need: SpaceClass) -> Result<()> {
-        let (lane, mut writer) = (self.sync_lock(), self.writer());
+        let (sync_guard, mut writer) = (self.sync_lock(), self.writer());
         if writer.stream.active().id() != left {
             return Ok(());
         }
-        self.rotate_from(&lane, &mut writer, need)
+        self.rotate_from(&sync_guard, &mut writer, need)
     }
 
     /// Switches to the multi-group format by rotating to a segment in that format.
@@ -109,37 +109,37 @@ impl Wal {
     /// # Errors
     /// As [`Self::rotate`]. The directory then remains a single log.
     pub(crate) fn enable_groups(&self) -> Result<()> {
-        let (lane, mut writer) = (self.sync_lock(), self.writer());
+        let (sync_guard, mut writer) = (self.sync_lock(), self.writer());
         if writer.groups.is_multi_group() {
             return Ok(());
         }
         writer.groups.enable_groups(true);
-        let begun = self.rotate_from(&lane, &mut writer, SpaceClass::Vote);
+        let created = self.rotate_from(&sync_guard, &mut writer, SpaceClass::Vote);
         if !writer.stream.active().header.groups {
             writer.groups.enable_groups(false);
         }
-        begun
+        created
     }
 
     fn rotate_from(
         &self,
-        lane: &SyncGuard<'_>,
+        sync_guard: &SyncGuard<'_>,
         writer: &mut Writer,
         need: SpaceClass,
     ) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = writer.stream.active().id()).entered();
         writer.stream.check_poison()?;
         if writer.stream.halted().is_some() {
-            return self.succeed(writer, self.after_failure(writer), need);
+            return self.switch_to_successor(writer, self.after_failure(writer), need);
         }
         let started = std::time::Instant::now();
         if writer.stream.flush().is_err() {
-            return self.replace_failed_segment(lane, writer);
+            return self.replace_failed_segment(sync_guard, writer);
         }
         if writer.stream.offsets().is_dirty() {
             // DURABILITY: the successor's header will record that this whole segment is durable.
             if let Err(e) = self.sync_file(writer.stream.active(), SyncPoint::Seal) {
-                return self.sync_failed(lane, writer, &e);
+                return self.sync_failed(sync_guard, writer, &e);
             }
             let covered = writer.stream.offsets().sync_coverage();
             drop(self.synced(writer, covered));
@@ -147,11 +147,11 @@ impl Wal {
         if self.is_removed(writer) {
             return self.restore(writer);
         }
-        let reach = writer.stream.offsets();
-        let p = DurablePoint { end: reach.end(), seq: reach.seq() };
-        let predecessor = named(&writer.stream.active().header, p);
-        let next = Handover { sealed_at: p, tail: Vec::new(), predecessor };
-        self.succeed(writer, next, need)?;
+        let offsets = writer.stream.offsets();
+        let point = DurablePoint { end: offsets.end(), seq: offsets.seq() };
+        let predecessor = predecessor_of(&writer.stream.active().header, point);
+        let next = Handover { sealed_at: point, tail: Vec::new(), predecessor };
+        self.switch_to_successor(writer, next, need)?;
         metrics::rotated(started.elapsed());
         Ok(())
     }
@@ -160,30 +160,30 @@ impl Wal {
     /// caller holds the sync lock.
     pub(crate) fn replace_failed_segment(
         &self,
-        _lane: &SyncGuard<'_>,
+        _sync_guard: &SyncGuard<'_>,
         writer: &mut Writer,
     ) -> Result<()> {
-        self.succeed(writer, self.after_failure(writer), SpaceClass::Reclaim)
+        self.switch_to_successor(writer, self.after_failure(writer), SpaceClass::Reclaim)
     }
 
     /// A successor that copies every batch which a failed writeback may have damaged.
     fn after_failure(&self, writer: &Writer) -> Handover {
         writer.stream.active().mark_suspect();
-        let (p, again) = self.read_shared.recent().since(writer.stream.offsets().sealable_end());
+        let (point, tail) = self.read_shared.recent().since(writer.stream.offsets().sealable_end());
         Handover {
-            sealed_at: p,
-            tail: again,
-            predecessor: named(&writer.stream.active().header, p),
+            sealed_at: point,
+            tail,
+            predecessor: predecessor_of(&writer.stream.active().header, point),
         }
     }
 
     /// A successor that replaces the active segment and copies all of its batches. None if they
     /// exceed `max` bytes or are not all in memory.
     fn replacement(&self, writer: &Writer, max: u64) -> Option<Handover> {
-        let (p, again) = self.read_shared.recent().all(max)?;
+        let (point, tail) = self.read_shared.recent().all(max)?;
         Some(Handover {
-            sealed_at: p,
-            tail: again,
+            sealed_at: point,
+            tail,
             predecessor: writer.stream.active().header.predecessor,
         })
     }
@@ -191,10 +191,10 @@ impl Wal {
     /// Creates the segment that commits an open. If `replaces`, it replaces the newest segment, so
     /// that restarts do not accumulate small files.
     pub(crate) fn begin_after_open(&self, replaces: bool) -> Result<()> {
-        let (_lane, mut writer) = (self.sync_lock(), self.writer());
+        let (_sync_guard, mut writer) = (self.sync_lock(), self.writer());
         let next = replaces.then(|| self.replacement(&writer, u64::MAX)).flatten();
         let next = next.unwrap_or_else(|| self.after_failure(&writer));
-        self.succeed(&mut writer, next, SpaceClass::Vote)
+        self.switch_to_successor(&mut writer, next, SpaceClass::Vote)
     }
 
     /// Whether another program has deleted the active segment's file. Its contents would be lost
@@ -210,7 +210,7 @@ impl Wal {
         if let Some(next) = self.replacement(writer, u64::MAX) {
             let path = path.display();
             tracing::error!(%path, "active segment was deleted externally; rewriting it from memory");
-            return self.succeed(writer, next, SpaceClass::Reclaim);
+            return self.switch_to_successor(writer, next, SpaceClass::Reclaim);
         }
         let why = format!("{} was deleted externally and its contents are lost", path.display());
         self.poison(writer, why.clone());
@@ -222,14 +222,19 @@ impl Wal {
         if !self.is_removed(&self.writer()) {
             return Ok(());
         }
-        let _lane = self.sync_lock();
+        let _sync_guard = self.sync_lock();
         let mut writer = self.writer();
         let removed = writer.stream.halted().is_none() && self.is_removed(&writer);
         if removed { self.restore(&mut writer) } else { Ok(()) }
     }
 
     /// Creates the successor and switches to it.
-    fn succeed(&self, writer: &mut Writer, next: Handover, need: SpaceClass) -> Result<()> {
+    fn switch_to_successor(
+        &self,
+        writer: &mut Writer,
+        next: Handover,
+        need: SpaceClass,
+    ) -> Result<()> {
         let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
         if !self.options.background {
             writer.file_pool.ballast.audit();
@@ -251,9 +256,9 @@ impl Wal {
             Err(CreateError::BeforeRename(full)) if is_full => {
                 self.begin_in_standby(writer, next, need, full)
             }
-            made => made.map(|(logs, begun)| (next, logs, begun)),
+            made => made.map(|(logs, created)| (next, logs, created)),
         };
-        let (next, logs, begun) = made.map_err(|failure| match failure {
+        let (next, logs, created) = made.map_err(|failure| match failure {
             CreateError::BeforeRename(e) => e,
             CreateError::AfterRename(e) => {
                 self.poison(writer, e.to_string());
@@ -262,7 +267,7 @@ impl Wal {
         })?;
         let (copied, written) = (next.tail_len(), writer.stream.offsets().end());
         let seals = next.has_predecessor(writer.stream.active());
-        self.adopt(writer, next, logs, begun);
+        self.adopt(writer, next, logs, created);
         if let Some(full) = &mut writer.full {
             full.has_rotated = is_full;
         }
@@ -300,7 +305,7 @@ impl Wal {
         {
             made = self.factory().create(&plan, None, None);
         }
-        made.map(|begun| (logs, begun))
+        made.map(|created| (logs, created))
     }
 
     /// Switches the writer and the readers to a successor that is durable under its final name.
@@ -309,39 +314,41 @@ impl Wal {
         writer: &mut Writer,
         next: Handover,
         logs: SuccessorLogs,
-        begun: CreatedSegment,
+        created: CreatedSegment,
     ) {
-        let p = (next.sealed_at.end, next.sealed_at.seq);
+        let point = (next.sealed_at.end, next.sealed_at.seq);
         let old = Arc::clone(writer.stream.active());
-        let segment = begun.segment;
-        let many = segment.header.groups;
-        writer.stream.switch_segment(p, Arc::clone(&segment));
+        let segment = created.segment;
+        let is_multi_group = segment.header.groups;
+        writer.stream.switch_segment(point, Arc::clone(&segment));
         // Replay the tail for the groups that wrote in it. Other groups advance lazily.
-        let behind = logs.at_seal.iter().map(|(&number, (at_p, state))| {
-            (number, Version { state: state.clone(), ..at_p.in_successor(&segment) })
+        let replayed = logs.at_seal.iter().map(|(&number, (at_seal, state))| {
+            (number, Version { state: state.clone(), ..at_seal.in_successor(&segment) })
         });
-        let mut behind: BTreeMap<GroupNumber, Version> = behind.collect();
-        let state = DurablePoint { end: begun.state_end, seq: next.sealed_at.seq };
-        let mut again = Vec::with_capacity(begun.copied.len());
+        let mut replayed: BTreeMap<GroupNumber, Version> = replayed.collect();
+        let state = DurablePoint { end: created.state_end, seq: next.sealed_at.seq };
+        let mut tail = Vec::with_capacity(created.copied.len());
         // For a corrupt group, only rewritten entries are replayed.
-        let stopped =
-            logs.newest.iter().filter(|log| log.harm.is_some_and(|harm| harm.is_permanent()));
-        let stopped: BTreeSet<GroupNumber> = stopped.map(|log| log.number).collect();
-        for WrittenBatch { segment, offset, end, seq, bytes } in begun.copied {
+        let corrupt = logs
+            .newest
+            .iter()
+            .filter(|log| log.corruption.is_some_and(|corruption| corruption.is_permanent()));
+        let corrupt: BTreeSet<GroupNumber> = corrupt.map(|log| log.number).collect();
+        for WrittenBatch { segment, offset, end, seq, bytes } in created.copied {
             let mut replaced = ReplacedVersions::default();
-            for_each_change(&bytes.contiguous(), many, |number, did| {
-                let counts =
-                    matches!(did, ReplayedChange::Rewrite(_)) || !stopped.contains(&number);
+            for_each_change(&bytes.contiguous(), is_multi_group, |number, change| {
+                let applies =
+                    matches!(change, ReplayedChange::Rewrite(_)) || !corrupt.contains(&number);
                 // Groups that have since been removed are skipped.
-                if let Some(last) = behind.get_mut(&number).filter(|_| counts) {
-                    let after = last.after_copy(&did, seq, offset);
+                if let Some(last) = replayed.get_mut(&number).filter(|_| applies) {
+                    let after = last.after_copy(&change, seq, offset);
                     replaced.and(number, Arc::new(std::mem::replace(last, after)));
                 }
             });
-            again.push(CachedBatch { segment, offset, end, seq, bytes, before: replaced });
+            tail.push(CachedBatch { segment, offset, end, seq, bytes, before: replaced });
         }
-        self.read_shared.recent().switch_segment(next.sealed_at.end, (segment.id(), state), again);
-        for (number, last) in behind {
+        self.read_shared.recent().switch_segment(next.sealed_at.end, (segment.id(), state), tail);
+        for (number, last) in replayed {
             let Some(log) = writer.groups.log(number) else { continue };
             // Only the entries' locations change, so keep the newest state.
             let state = log.version().state.clone();
@@ -351,24 +358,24 @@ impl Wal {
         self.watermark.advance(seq);
         let old_one = next
             .has_predecessor(&old)
-            .then(|| (Arc::clone(&old), SegmentIdentity::of(&old.header, p)));
+            .then(|| (Arc::clone(&old), SegmentIdentity::of(&old.header, point)));
         if old_one.is_none() {
-            self.forget(writer, &old);
+            self.retire(writer, &old);
         }
         writer.tasks.rotations.push(Rotation { old: old_one, logs: logs.into_at_seal() });
-        if !(many && self.options.background) || writer.full.is_some() {
+        if !(is_multi_group && self.options.background) || writer.full.is_some() {
             // This is cheap, or there is no worker, or the old files must be closed right away.
             writer.advance_groups(0, usize::MAX);
-            if many {
+            if is_multi_group {
                 drop(self.read_shared.recent().take_versions());
             }
-            let turns = std::mem::take(&mut writer.tasks.rotations);
+            let rotations = std::mem::take(&mut writer.tasks.rotations);
             writer
                 .tasks
                 .unindexed
-                .extend(turns.into_iter().filter_map(Rotation::into_pending_index));
+                .extend(rotations.into_iter().filter_map(Rotation::into_pending_index));
         }
-        self.release_files(writer, begun.shared);
+        self.release_files(writer, created.shared);
     }
 
     /// Deletes the files that the new State has made obsolete. `shared` is its record for groups.
@@ -389,7 +396,7 @@ impl Wal {
     }
 
     /// Recycles a replaced segment as a standby file, or queues it for deletion.
-    fn forget(&self, writer: &mut Writer, old: &Arc<Segment>) {
+    fn retire(&self, writer: &mut Writer, old: &Arc<Segment>) {
         writer.stream.remove_replaced(old.id());
         let name = segment_name(old.id());
         // DURABILITY: no directory sync: if the name reappears, the chain skips it and the next
@@ -418,35 +425,38 @@ pub(super) struct SuccessorLogs {
 struct CurrentLog {
     number: GroupNumber,
     key: u64,
-    harm: Option<GroupCorruption>,
+    corruption: Option<GroupCorruption>,
     log: Arc<Version>,
 }
 
 impl SuccessorLogs {
     fn of(writer: &Writer, next: &Handover) -> Self {
-        let newest = |RegisteredGroup { key, log, corruption: harm, .. }: &RegisteredGroup| {
-            CurrentLog { number: log.number, key: *key, harm: *harm, log: log.version() }
+        let newest = |RegisteredGroup { key, log, corruption, .. }: &RegisteredGroup| CurrentLog {
+            number: log.number,
+            key: *key,
+            corruption: *corruption,
+            log: log.version(),
         };
         let newest: Vec<CurrentLog> = writer.groups.all().map(newest).collect();
-        let at_p = next.at_sealed_len().into_iter().filter_map(|(number, at_p)| {
+        let at_seal = next.at_sealed_len().into_iter().filter_map(|(number, at_seal)| {
             let at = newest.binary_search_by_key(&number, |newest| newest.number).ok()?;
             let newest = &newest[at].log.state;
-            let mut state = LogState { maybe_lost: newest.maybe_lost, ..at_p.state.clone() };
+            let mut state = LogState { maybe_lost: newest.maybe_lost, ..at_seal.state.clone() };
             GroupHardState::of(newest).copy_to(&mut state);
-            Some((number, (at_p, state)))
+            Some((number, (at_seal, state)))
         });
-        Self { at_seal: at_p.collect(), newest }
+        Self { at_seal: at_seal.collect(), newest }
     }
 
     fn plan<'a>(&'a self, writer: &Writer, next: &'a Handover) -> SuccessorPlan<'a> {
-        let standing = |&CurrentLog { number, key, harm, ref log }: &'a CurrentLog| {
-            let at_p = self.at_seal.get(&number);
+        let seed = |&CurrentLog { number, key, corruption, ref log }: &'a CurrentLog| {
+            let at_seal = self.at_seal.get(&number);
             GroupSeed {
                 number,
                 key,
-                corruption: harm,
-                last_write_seqs: (at_p.map_or(log.seq, |(at_p, _)| at_p.seq), log.seq),
-                state: at_p.map_or(&log.state, |(_, state)| state),
+                corruption,
+                last_write_seqs: (at_seal.map_or(log.seq, |(at_seal, _)| at_seal.seq), log.seq),
+                state: at_seal.map_or(&log.state, |(_, state)| state),
                 newest: &log.state,
             }
         };
@@ -455,12 +465,12 @@ impl SuccessorLogs {
         // disk, a replacement lets it go: the replaced segment cannot be sealed to take that role.
         let needs_space = writer.full.is_some() && !next.has_predecessor(writer.stream.active());
         let predecessor =
-            next.predecessor.filter(|p| p.id >= writer.retention.oldest && !needs_space);
+            next.predecessor.filter(|pred| pred.id >= writer.retention.oldest && !needs_space);
         SuccessorPlan {
             id,
             predecessor: next.predecessor,
-            groups: self.newest.iter().map(standing).collect(),
-            shared: writer.groups.next_shared(predecessor.map_or(id, |p| p.id)),
+            groups: self.newest.iter().map(seed).collect(),
+            shared: writer.groups.next_shared(predecessor.map_or(id, |pred| pred.id)),
             seq: next.sealed_at.seq,
             tail: &next.tail,
             batch_max_min: writer.stream.batch_max_min(),
@@ -470,8 +480,8 @@ impl SuccessorLogs {
     /// All groups' versions at the sealed length.
     fn into_at_seal(mut self) -> Vec<(GroupNumber, Arc<Version>)> {
         let log = |CurrentLog { number, log, .. }| {
-            let at_p = self.at_seal.remove(&number);
-            (number, at_p.map_or(log, |(at_p, _)| at_p))
+            let at_seal = self.at_seal.remove(&number);
+            (number, at_seal.map_or(log, |(at_seal, _)| at_seal))
         };
         self.newest.into_iter().map(log).collect()
     }
@@ -482,6 +492,11 @@ fn is_missing(e: &std::io::Error) -> bool {
 }
 
 /// The predecessor record for the segment with `header`, sealed at `point`.
-fn named(header: &SegmentHeader, p: DurablePoint) -> Option<Predecessor> {
-    Some(Predecessor { id: header.id, salt: header.salt, sealed_len: p.end, last_seq: p.seq })
+fn predecessor_of(header: &SegmentHeader, point: DurablePoint) -> Option<Predecessor> {
+    Some(Predecessor {
+        id: header.id,
+        salt: header.salt,
+        sealed_len: point.end,
+        last_seq: point.seq,
+    })
 }

@@ -18,14 +18,14 @@ impl Wal {
     /// # Errors
     /// `Poisoned`, `Io`, `Full`: the unsynced writes may or may not survive.
     pub(crate) fn sync(&self) -> Result<()> {
-        let lane = self.sync_lock();
+        let sync_guard = self.sync_lock();
         let (segment, covered) = {
             let mut writer = self.writer();
             writer.stream.check_poison()?;
             match writer.stream.begin_sync() {
                 Ok(Some(begun)) => begun,
                 Ok(None) => return Ok(()),
-                Err(Unwritable) => return self.replace_failed_segment(&lane, &mut writer),
+                Err(Unwritable) => return self.replace_failed_segment(&sync_guard, &mut writer),
             }
         };
         let started = std::time::Instant::now();
@@ -34,9 +34,9 @@ impl Wal {
         let result = self.sync_file(&segment, SyncPoint::Batches);
         metrics::fsync(started.elapsed());
         let mut writer = self.writer();
-        let gone = match result {
+        let evicted = match result {
             Ok(()) => self.synced(&mut writer, covered),
-            Err(e) => return self.sync_failed(&lane, &mut writer, &e),
+            Err(e) => return self.sync_failed(&sync_guard, &mut writer, &e),
         };
         // If there are waiters, the next sync starts immediately and flushes the buffer.
         if !self.watermark.is_awaited()
@@ -45,10 +45,10 @@ impl Wal {
             // This sync succeeded. The buffered batches are copied to a successor, now or by the
             // next sync.
             tracing::warn!(error = %e, "failed to write buffered batches; rotating");
-            let _ = self.replace_failed_segment(&lane, &mut writer);
+            let _ = self.replace_failed_segment(&sync_guard, &mut writer);
         }
         drop(writer);
-        drop(gone);
+        drop(evicted);
         Ok(())
     }
 
@@ -56,7 +56,7 @@ impl Wal {
     /// drops after releasing the lock.
     pub(crate) fn synced(&self, writer: &mut Writer, covered: SyncCoverage) -> Vec<CachedBatch> {
         writer.stream.synced(covered);
-        let gone = self.read_shared.evict(writer.stream.offsets().stable_end());
+        let evicted = self.read_shared.evict(writer.stream.offsets().stable_end());
         self.watermark.advance(covered.seq);
         if writer
             .retention
@@ -64,20 +64,20 @@ impl Wal {
         {
             self.delete_obsolete(writer);
         }
-        gone
+        evicted
     }
 
     /// Replaces the active segment after a failed sync, or poisons the log if that fails too.
     pub(crate) fn sync_failed(
         &self,
-        lane: &SyncGuard<'_>,
+        sync_guard: &SyncGuard<'_>,
         writer: &mut Writer,
         e: &Error,
     ) -> Result<()> {
         tracing::error!(error = %e, segment = writer.stream.active().id(), "sync failed");
         metrics::sync_failed();
         writer.stream.mark_unwritable(e.to_string());
-        if let Err(next) = self.replace_failed_segment(lane, writer) {
+        if let Err(next) = self.replace_failed_segment(sync_guard, writer) {
             self.poison(writer, format!("{e}; then {next}"));
             return Err(next);
         }

@@ -38,8 +38,8 @@ impl Rotation {
     pub(super) fn into_pending_index(self) -> Option<PendingIndex> {
         let (segment, identity) = self.old?;
         let summaries = self.logs.iter().map(|(number, log)| (*number, log.sealed_index(&segment)));
-        let brought = |(number, summary): &(_, SegmentIndex)| *number == 0 || !summary.is_empty();
-        let summaries = summaries.filter(brought).collect();
+        let has_data = |(number, summary): &(_, SegmentIndex)| *number == 0 || !summary.is_empty();
+        let summaries = summaries.filter(has_data).collect();
         Some((segment, identity, summaries))
     }
 }
@@ -70,7 +70,7 @@ pub(crate) struct PendingTasks {
     /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
     /// The write offset and the number of writes when the writer last woke the worker.
-    looked: (u64, u64),
+    last_wake: (u64, u64),
 }
 
 impl PendingTasks {
@@ -97,13 +97,13 @@ impl PendingTasks {
     /// Counts a write that ends at offset `at`. Returns whether to wake the worker.
     pub(crate) fn record_write(&mut self, at: u64, has_spare: bool) -> bool {
         self.writes += 1;
-        let (offset, writes) = self.looked;
+        let (offset, writes) = self.last_wake;
         let many = self.writes - writes >= STEP_WRITES;
         let step = if !has_spare && many { FILL_STEP } else { STRIDE };
         // A lower offset means that the log has rotated.
         let due = at.checked_sub(offset).is_none_or(|far| far >= step);
         if due {
-            self.looked = (at, self.writes);
+            self.last_wake = (at, self.writes);
         }
         due
     }
@@ -114,11 +114,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_keeper_looks_more_often_while_there_is_something_to_prepare() {
-        let mut chores = PendingTasks::default();
+    fn the_worker_is_woken_more_often_while_the_next_file_is_not_ready() {
+        let mut tasks = PendingTasks::default();
         let mut go = |at: u64, writes: u64, has_spare| {
-            chores.writes += writes - 1;
-            chores.record_write(at, has_spare)
+            tasks.writes += writes - 1;
+            tasks.record_write(at, has_spare)
         };
         let at = 2 * STRIDE;
         assert!(go(at, 1, false), "far enough for anything");

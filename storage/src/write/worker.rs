@@ -101,13 +101,13 @@ impl Wal {
     /// Syncs if the write window is half full. Otherwise proves the last batch of an idle log durable.
     fn sync_or_mark(&self, is_idle: bool) -> Result<()> {
         let mut writer = self.writer();
-        let reach = writer.stream.offsets();
+        let offsets = writer.stream.offsets();
         if writer.stream.halted().is_some() {
             Ok(())
-        } else if reach.unsynced() > self.options.write_window / 2 {
+        } else if offsets.unsynced() > self.options.write_window / 2 {
             drop(writer);
             self.sync()
-        } else if is_idle && reach.durable() > reach.marker_seq() {
+        } else if is_idle && offsets.durable() > offsets.marker_seq() {
             self.marker(&mut writer)?;
             drop(writer);
             self.check_name()
@@ -131,8 +131,8 @@ impl Wal {
     pub(super) fn finish_rotations(&self) {
         /// Groups that are moved while the writer lock is held once.
         const STEP: usize = 64;
-        let turns = std::mem::take(&mut self.writer().tasks.rotations);
-        if turns.is_empty() {
+        let rotations = std::mem::take(&mut self.writer().tasks.rotations);
+        if rotations.is_empty() {
             return;
         }
         let mut from = Some(0);
@@ -140,8 +140,8 @@ impl Wal {
             from = self.writer().advance_groups(number, STEP);
         }
         drop(self.read_shared.recent().take_versions());
-        for turn in turns {
-            let sealed = turn.into_pending_index();
+        for rotation in rotations {
+            let sealed = rotation.into_pending_index();
             self.writer().tasks.unindexed.extend(sealed);
         }
     }

@@ -103,7 +103,7 @@ fn ok_means_durable_for_two_waiters() {
 }
 
 #[test]
-fn the_lead_is_handed_on_among_three_waiters() {
+fn leadership_is_handed_off_among_three_waiters() {
     explore(Some(2), || {
         let disk = Disk::good();
         assert!(all_write_and_wait(&disk, 2).iter().all(Result::is_ok));
@@ -111,7 +111,7 @@ fn the_lead_is_handed_on_among_three_waiters() {
 }
 
 #[test]
-fn a_failure_reaches_everybody_who_is_not_durable() {
+fn a_failure_reaches_every_waiter_that_is_not_durable() {
     for good in [0, 1] {
         explore(Some(2), move || {
             let disk = Disk::new(good, Then::Fail);
@@ -124,7 +124,7 @@ fn a_failure_reaches_everybody_who_is_not_durable() {
 }
 
 #[test]
-fn a_full_disk_fails_one_waiter_at_most_and_the_others_go_on() {
+fn a_full_disk_fails_at_most_one_waiter() {
     explore(Some(2), || {
         let disk = Disk::new(0, Then::Full);
         let results = all_write_and_wait(&disk, 2);
@@ -136,7 +136,7 @@ fn a_full_disk_fails_one_waiter_at_most_and_the_others_go_on() {
 }
 
 #[test]
-fn a_sync_by_somebody_else_serves_who_waits() {
+fn a_direct_sync_also_serves_the_waiters() {
     explore(Some(2), || {
         let disk = Disk::good();
         let other = Arc::clone(&disk);
@@ -153,7 +153,7 @@ fn help(disk: &Arc<Disk>) -> thread::JoinHandle<()> {
 }
 
 #[test]
-fn a_helper_leads_in_a_crowd_and_ends_with_the_log() {
+fn the_flusher_leads_under_contention_and_exits_on_close() {
     explore(Some(2), || {
         let disk = Disk::good();
         let helper = help(&disk);
@@ -166,7 +166,7 @@ fn a_helper_leads_in_a_crowd_and_ends_with_the_log() {
 }
 
 #[test]
-fn a_failure_that_the_helper_meets_reaches_who_is_not_durable() {
+fn a_failed_sync_of_the_flusher_reaches_every_waiter_that_is_not_durable() {
     for then in [Then::Fail, Then::Full] {
         explore(Some(2), move || {
             let disk = Disk::new(1, then);
@@ -185,7 +185,7 @@ fn a_failure_that_the_helper_meets_reaches_who_is_not_durable() {
 }
 
 #[test]
-fn closing_wakes_everybody() {
+fn closing_wakes_all_waiters() {
     explore(Some(2), || {
         let disk = Disk::good();
         let other = Arc::clone(&disk);
@@ -253,7 +253,7 @@ fn each_callback_runs_once_when_the_disk_fails_or_the_log_is_closed() {
 }
 
 #[test]
-fn a_callback_whose_sync_met_a_full_disk_is_told_and_the_next_is_served() {
+fn a_full_disk_fails_one_callback_but_not_the_next() {
     explore(Some(2), || {
         let (disk, calls) = (Disk::new(0, Then::Full), Calls::default());
         let server = serve(&disk);

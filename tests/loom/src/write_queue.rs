@@ -13,22 +13,22 @@ use crate::{
     stream::write_queue::WriteQueue,
 };
 
-struct Tape {
-    rounds: WriteQueue<u64, usize>,
+struct ModelLog {
+    queue: WriteQueue<u64, usize>,
     items: Mutex<Vec<u64>>,
 }
 
-impl Tape {
+impl ModelLog {
     fn new(max: u64) -> Arc<Self> {
-        Arc::new(Self { rounds: WriteQueue::new(max), items: Mutex::new(Vec::new()) })
+        Arc::new(Self { queue: WriteQueue::new(max), items: Mutex::new(Vec::new()) })
     }
 
     /// Adds `item` and checks that Ok means written. The leader calls `write`.
     fn commit(&self, item: u64, write: impl FnOnce(Vec<u64>) -> Result<usize>) -> Result<usize> {
-        let (round, place) = self.rounds.join((item, 1), write);
-        match round.outcome() {
+        let (group, place) = self.queue.join((item, 1), write);
+        match group.outcome() {
             Ok(first) => {
-                assert_eq!(self.items.lock().unwrap()[first + place], item, "somebody else's");
+                assert_eq!(self.items.lock().unwrap()[first + place], item, "wrong position");
                 Ok(first + place)
             }
             Err(Error::Full) => Err(Error::Full),
@@ -37,16 +37,16 @@ impl Tape {
     }
 
     /// Writes a group, and panics if another write is running.
-    fn write(&self, round: &[u64]) -> usize {
-        let mut items = self.items.try_lock().expect("one round at a time");
+    fn write(&self, group: &[u64]) -> usize {
+        let mut items = self.items.try_lock().expect("one write at a time");
         thread::yield_now();
         let first = items.len();
-        items.extend(round);
+        items.extend(group);
         first
     }
 
-    fn commit_well(&self, item: u64) {
-        let place = self.commit(item, |round| Ok(self.write(&round)));
+    fn commit_ok(&self, item: u64) {
+        let place = self.commit(item, |group| Ok(self.write(&group)));
         assert!(place.is_ok(), "{place:?}");
     }
 }
@@ -64,13 +64,13 @@ fn each<T: 'static>(n: u64, work: impl Fn(u64) -> T + Clone + 'static) -> Vec<T>
 }
 
 #[test]
-fn each_item_is_written_once_and_its_thread_told_where() {
+fn each_item_is_written_once_and_its_position_is_returned() {
     for (threads, preemptions) in [(2, None), (3, Some(2))] {
         explore(preemptions, move || {
-            let tape = Tape::new(9);
-            let all = Arc::clone(&tape);
-            each(threads, move |item| all.commit_well(item));
-            let mut items = tape.items.lock().unwrap().clone();
+            let log = ModelLog::new(9);
+            let all = Arc::clone(&log);
+            each(threads, move |item| all.commit_ok(item));
+            let mut items = log.items.lock().unwrap().clone();
             items.sort_unstable();
             assert_eq!(items, (0..threads).collect::<Vec<_>>());
         });
@@ -78,52 +78,52 @@ fn each_item_is_written_once_and_its_thread_told_where() {
 }
 
 #[test]
-fn who_finds_a_round_full_joins_a_later_one() {
+fn a_thread_that_finds_a_group_full_joins_a_later_one() {
     explore(Some(2), || {
-        let tape = Tape::new(1);
-        each(3, move |item| tape.commit_well(item));
+        let log = ModelLog::new(1);
+        each(3, move |item| log.commit_ok(item));
     });
 }
 
 #[test]
-fn an_error_is_told_to_all_in_the_round_and_to_no_other() {
+fn an_error_reaches_exactly_the_members_of_its_group() {
     explore(Some(2), || {
-        let tape = Tape::new(9);
+        let log = ModelLog::new(9);
         let failed = Arc::new(Mutex::new(None));
-        let (all, first) = (Arc::clone(&tape), Arc::clone(&failed));
+        let (all, first) = (Arc::clone(&log), Arc::clone(&failed));
         let results = each(3, move |item| {
-            let write = |round: Vec<u64>| {
+            let write = |group: Vec<u64>| {
                 let mut first = first.lock().unwrap();
                 if first.is_some() {
-                    return Ok(all.write(&round));
+                    return Ok(all.write(&group));
                 }
-                *first = Some(round.len());
+                *first = Some(group.len());
                 Err(Error::Full)
             };
             all.commit(item, write)
         });
-        let told = results.iter().filter(|result| result.is_err()).count();
-        assert_eq!(Some(told), *failed.lock().unwrap());
+        let errors = results.iter().filter(|result| result.is_err()).count();
+        assert_eq!(Some(errors), *failed.lock().unwrap());
     });
 }
 
 #[test]
-fn a_leader_that_panics_leaves_nobody_waiting() {
+fn a_leader_that_panics_leaves_no_thread_blocked() {
     explore(Some(2), || {
-        let tape = Tape::new(9);
-        let fallen = Arc::new(Mutex::new(None));
-        let (all, first) = (Arc::clone(&tape), Arc::clone(&fallen));
+        let log = ModelLog::new(9);
+        let panicked = Arc::new(Mutex::new(None));
+        let (all, first) = (Arc::clone(&log), Arc::clone(&panicked));
         let results = each(3, move |item| {
-            let write = |round: Vec<u64>| {
-                let falls = first.lock().unwrap().replace(round.len()).is_none();
+            let write = |group: Vec<u64>| {
+                let panics = first.lock().unwrap().replace(group.len()).is_none();
                 // Avoid printing a panic message for every interleaving.
-                if falls { resume_unwind(Box::new(round.len())) } else { Ok(all.write(&round)) }
+                if panics { resume_unwind(Box::new(group.len())) } else { Ok(all.write(&group)) }
             };
             catch_unwind(AssertUnwindSafe(|| all.commit(item, write)))
         });
         let lost = results.iter().filter_map(|result| result.as_ref().err()).collect::<Vec<_>>();
         let [lost] = lost[..] else { panic!("{} panics", lost.len()) };
         let others = results.iter().flatten().filter(|result| result.is_err()).count();
-        assert_eq!(lost.downcast_ref(), Some(&(others + 1)), "all of its round, and no other");
+        assert_eq!(lost.downcast_ref(), Some(&(others + 1)), "exactly its own group fails");
     });
 }

@@ -22,7 +22,7 @@ fn log_on(fs: &SimFs) -> Log {
 
 /// Commits one entry and blocks its sync until `others` more entries are queued. Returns the first
 /// commit's result, followed by the others.
-fn two_rounds(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<EntryId>> {
+fn two_write_groups(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<EntryId>> {
     let (held, once) = (appender.clone(), Mutex::new(false));
     let (begun, has_begun) = std::sync::mpsc::channel();
     fs.on_step(move |_, step| {
@@ -36,7 +36,7 @@ fn two_rounds(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<Entr
     });
     let results = thread::scope(|scope| {
         let first = scope.spawn(|| appender.commit("first"));
-        has_begun.recv().expect("the first round is being synced");
+        has_begun.recv().expect("the first group is being synced");
         let others: Vec<_> =
             (0..others).map(|n| scope.spawn(move || appender.commit(format!("{n}")))).collect();
         let all = std::iter::once(first).chain(others);
@@ -47,14 +47,14 @@ fn two_rounds(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<Entr
 }
 
 #[test]
-fn what_waits_shares_one_write_and_one_sync_and_survives_a_power_cut() {
+fn queued_commits_share_one_write_and_one_sync_and_survive_a_power_cut() {
     let fs = SimFs::new(1);
     let log = log_on(&fs);
     let appender = log.appender();
     appender.commit("warm").expect("a healthy disk");
     let calls = |call| fs.count(call);
     let before = (calls(Call::Write), calls(Call::Sync));
-    let results = two_rounds(&fs, &appender, 9);
+    let results = two_write_groups(&fs, &appender, 9);
     assert_eq!((calls(Call::Write) - before.0, calls(Call::Sync) - before.1), (2, 2));
 
     let ids = results.into_iter().map(|id| id.expect("a healthy disk").index);
@@ -69,7 +69,7 @@ fn what_waits_shares_one_write_and_one_sync_and_survives_a_power_cut() {
 }
 
 #[test]
-fn the_id_that_a_thread_gets_is_that_of_its_own_entry() {
+fn commit_returns_the_id_of_the_callers_entry() {
     let dir = tempfile::tempdir().expect("a directory");
     // Small segments force rotations, while the owner writes and trims concurrently.
     let options = Options::new().segment_size(64 << 10);
@@ -123,7 +123,7 @@ fn an_entry_that_is_too_large_is_refused_alone_and_one_that_just_fits_is_not() {
 }
 
 #[test]
-fn rounds_that_would_be_larger_than_a_batch_become_several() {
+fn a_write_group_never_exceeds_the_batch_limit() {
     let fs = SimFs::new(3);
     let log = log_on(&fs);
     let appender = log.appender();
@@ -141,7 +141,7 @@ fn an_appender_ends_with_its_term() {
     let mut log = log_on(&fs);
     log.save_vote(3, 1).expect("votes");
     let old = log.appender();
-    assert_eq!(old.commit("a").expect("the present term"), EntryId::new(1, 3));
+    assert_eq!(old.commit("a").expect("the current term"), EntryId::new(1, 3));
     log.save_term(4).expect("a new term");
     let late = old.commit("b");
     let over = Misfit::TermWentBack { before: 4, found: 3 };
@@ -151,11 +151,11 @@ fn an_appender_ends_with_its_term() {
     log.append_commands(6, ["c"]).expect("appends");
     assert_eq!((old.term(), log.appender().term()), (3, 6));
     assert!(old.commit("d").is_err());
-    assert_eq!(log.appender().commit("e").expect("the present term"), EntryId::new(3, 6));
+    assert_eq!(log.appender().commit("e").expect("the current term"), EntryId::new(3, 6));
 }
 
 #[test]
-fn a_full_disk_fails_a_round_and_not_the_next() {
+fn a_full_disk_fails_one_write_group_but_not_the_next() {
     let fs = SimFs::new(5);
     let log = log_on(&fs);
     let appender = log.appender();
@@ -163,7 +163,7 @@ fn a_full_disk_fails_a_round_and_not_the_next() {
     // The write of the second group fails.
     let at = fs.count(Call::Write) + 1;
     fs.inject(Fault::once(When::Kind(Call::Write, at), Effect::Fail(ENOSPC)));
-    let results = two_rounds(&fs, &appender, 4);
+    let results = two_write_groups(&fs, &appender, 4);
     assert_eq!(results[0].as_ref().expect("before").index, 2);
     for result in &results[1..] {
         assert!(matches!(result, Err(Error::Full { .. })), "{result:?}");
@@ -179,7 +179,7 @@ fn a_failed_sync_is_no_loss_while_another_segment_can_be_written() {
     appender.commit("there").expect("a healthy disk");
     fs.inject(Fault::once(When::Kind(Call::Sync, fs.count(Call::Sync)), Effect::Fail(EIO)));
     let before = log.incarnation();
-    assert!(two_rounds(&fs, &appender, 4).iter().all(Result::is_ok));
+    assert!(two_write_groups(&fs, &appender, 4).iter().all(Result::is_ok));
     assert_eq!((log.incarnation(), log.next_log_index()), (before + 1, 7));
     for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(1)) {
         let (after, _) = Log::open_on(Arc::new(image.fs), options()).expect("opens");
@@ -188,21 +188,21 @@ fn a_failed_sync_is_no_loss_while_another_segment_can_be_written() {
 }
 
 #[test]
-fn nobody_is_told_durable_once_no_sync_succeeds() {
+fn no_commit_succeeds_once_all_syncs_fail() {
     let fs = SimFs::new(7);
     let log = log_on(&fs);
     let appender = log.appender();
     appender.commit("there").expect("a healthy disk");
     let from_now = When::Kind(Call::Sync, fs.count(Call::Sync) + 1);
     fs.inject(Fault::from_then_on(from_now, Effect::Fail(EIO)));
-    let results = two_rounds(&fs, &appender, 4);
+    let results = two_write_groups(&fs, &appender, 4);
     assert!(results[0].is_ok());
     assert!(results[1..].iter().all(Result::is_err), "{results:?}");
     assert!(appender.commit("late").is_err());
 }
 
 #[test]
-fn a_panic_of_the_thread_that_writes_stops_the_log_and_nobody_waits_for_ever() {
+fn a_panic_during_a_write_poisons_the_log_and_wakes_all_waiters() {
     let fs = SimFs::new(8);
     let mut log = log_on(&fs);
     let appender = log.appender();
@@ -232,7 +232,7 @@ fn a_panic_of_the_thread_that_writes_stops_the_log_and_nobody_waits_for_ever() {
 }
 
 #[test]
-fn a_log_that_is_closed_under_its_appenders_has_a_clean_end_and_all_that_was_told() {
+fn closing_during_commits_ends_cleanly_and_keeps_all_acknowledged_entries() {
     for round in 0..20 {
         let dir = tempfile::tempdir().expect("a directory");
         let log = Log::create(dir.path(), Options::new().segment_size(1 << 20)).expect("creates");

@@ -30,7 +30,7 @@ fn why<T>(result: Result<T>) -> GroupError {
 }
 
 #[test]
-fn a_key_has_one_group_and_that_one_handle() {
+fn a_key_has_one_group_and_a_group_has_one_handle() {
     let (_, groups) = fresh();
     assert_eq!(why(groups.get(7)), GroupError::Unknown);
     let seven = groups.add(7).expect("adds");
@@ -41,9 +41,9 @@ fn a_key_has_one_group_and_that_one_handle() {
     assert_eq!(why(groups.remove(7)), GroupError::InUse);
     drop(seven);
     assert!(groups.get(7).is_ok());
-    groups.remove(7).expect("nobody has it");
+    groups.remove(7).expect("has no handle");
     assert_eq!(why(groups.remove(7)), GroupError::Unknown);
-    let own = groups.own().expect("is always there");
+    let own = groups.own().expect("always exists");
     assert_eq!(why(groups.own()), GroupError::InUse);
     drop(own);
     assert!(groups.own().is_ok());
@@ -79,10 +79,10 @@ fn fill(log: &mut Log, files: u64) {
 }
 
 #[test]
-fn only_the_first_group_begins_a_file_that_older_versions_refuse() {
+fn only_the_first_group_rotates_to_the_multi_group_format() {
     let (_, groups) = fresh();
     let says_groups = || groups.engine.wal().writer().stream.active().header.groups;
-    let mut own = groups.own().expect("is always there");
+    let mut own = groups.own().expect("always exists");
     own.append_commands(1, ["a"]).expect("appends");
     own.rotate_now().expect("rotates");
     assert_eq!((own.incarnation(), says_groups()), (2, false));
@@ -91,22 +91,22 @@ fn only_the_first_group_begins_a_file_that_older_versions_refuse() {
     assert_eq!((own.incarnation(), says_groups()), (3, true));
     drop((seven, groups.add(8).expect("adds")));
     assert_eq!(own.incarnation(), 3, "the file has room for others");
-    groups.remove(7).expect("nobody has it");
-    groups.remove(8).expect("nobody has it");
+    groups.remove(7).expect("has no handle");
+    groups.remove(8).expect("has no handle");
     own.rotate_now().expect("rotates");
     assert!(says_groups(), "older files may name groups");
 }
 
 #[test]
-fn a_group_made_anew_is_empty_and_another_log() {
+fn a_recreated_group_is_empty_and_has_a_new_log_id() {
     let (_, groups) = fresh();
     let mut log = groups.add(7).expect("adds");
     log.append_commands(1, ["old"]).expect("appends");
     log.save_vote(3, 1).expect("votes");
     let (id, reader) = (log.log_id(), log.reader());
-    assert_ne!(id, groups.own().expect("is always there").log_id());
+    assert_ne!(id, groups.own().expect("always exists").log_id());
     drop(log);
-    groups.remove(7).expect("nobody has it");
+    groups.remove(7).expect("has no handle");
     let log = groups.add(7).expect("the key is free");
     assert_eq!((log.last_id(), log.hard_state()), (None, HardState::default()));
     assert_ne!(log.log_id(), id);
@@ -114,7 +114,7 @@ fn a_group_made_anew_is_empty_and_another_log() {
 }
 
 #[test]
-fn a_joint_batch_that_does_not_fit_one_log_changes_none() {
+fn a_multi_group_batch_that_is_invalid_for_one_log_changes_none() {
     let (_, groups) = fresh();
     let [mut a, mut b] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
     let entry = |index, text: &'static str| {
@@ -132,7 +132,7 @@ fn a_joint_batch_that_does_not_fit_one_log_changes_none() {
         (&b"a"[..], &b"b"[..])
     );
     let (_, others) = fresh();
-    let mut stranger = others.own().expect("is always there");
+    let mut stranger = others.own().expect("always exists");
     let refused = groups.write([(&mut a, &entry(2, "a")), (&mut stranger, &entry(1, "b"))]);
     assert!(matches!(refused, Err(Error::Invalid(Misfit::OtherDirectory))), "{refused:?}");
 }
@@ -147,7 +147,7 @@ fn late_and_busy(groups: &Groups) -> [Log; 2] {
 }
 
 #[test]
-fn a_group_that_lags_holds_up_no_files() {
+fn a_lagging_group_retains_no_old_segments() {
     let (fs, groups) = fresh();
     let [mut late, mut busy] = late_and_busy(&groups);
     let oldest = groups.list()[0].oldest;
@@ -183,7 +183,7 @@ fn an_entry_that_cannot_be_read_keeps_its_file_until_it_is_trimmed() {
     fs.flip_bit(Dir::Root, &name, at as u64 + 1, 0);
     groups.engine.wal().read_shared.recent().clear();
     busy.reclaim().expect("reclaims");
-    assert_eq!(groups.list()[0].oldest, Some(oldest), "the first was carried, the second is bad");
+    assert_eq!(groups.list()[0].oldest, Some(oldest), "one is rewritten, one is faulty");
     assert_eq!(late.at(1).expect("was carried").payload, "a");
     assert!(late.at(2).is_err());
     late.trim_before(3).expect("trims");
@@ -192,7 +192,7 @@ fn an_entry_that_cannot_be_read_keeps_its_file_until_it_is_trimmed() {
 }
 
 #[test]
-fn files_take_a_bounded_multiple_of_what_is_live() {
+fn disk_usage_is_a_bounded_multiple_of_the_live_data() {
     let (fs, groups) = fresh();
     let mut logs = groups.add_all(0..10).expect("adds");
     let entry = vec![7; 1000];
@@ -222,7 +222,7 @@ fn files_take_a_bounded_multiple_of_what_is_live() {
 }
 
 #[test]
-fn a_group_that_was_silent_for_long_gets_a_marker_at_once() {
+fn a_write_by_a_long_idle_group_is_followed_by_a_marker() {
     let options = options().segment_size(64 << 20).recent_max(1 << 20);
     let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).expect("creates");
     let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
@@ -236,12 +236,12 @@ fn a_group_that_was_silent_for_long_gets_a_marker_at_once() {
     for _ in 1..silent {
         busy.append_commands(1, ["a"]).expect("appends");
     }
-    assert!(step(&mut late) > alone, "a marker stands behind it");
+    assert!(step(&mut late) > alone, "a marker follows it");
     assert_eq!(step(&mut late), alone);
 }
 
 #[test]
-fn a_busy_store_says_each_mebibyte_who_wrote() {
+fn a_busy_store_writes_a_marker_every_mebibyte() {
     let options = options().segment_size(64 << 20);
     let fs = Arc::new(SimFs::new(1));
     let groups = Groups::create_on(Arc::clone(&fs) as _, options.clone()).expect("creates");
@@ -264,7 +264,7 @@ fn a_busy_store_says_each_mebibyte_who_wrote() {
 }
 
 #[test]
-fn a_trim_frees_space_on_a_full_disk_whosever_it_is() {
+fn a_trim_of_any_group_frees_space_on_a_full_disk() {
     let (fs, groups) = fresh();
     let [mut a, mut b] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
     fs.set_capacity(Some(fs.used() + (200 << 10)));
@@ -274,7 +274,7 @@ fn a_trim_frees_space_on_a_full_disk_whosever_it_is() {
         }
     };
     assert!(matches!(full, Error::Full { .. }), "{full}");
-    b.save_vote(4, 1).expect("votes go on");
+    b.save_vote(4, 1).expect("votes still work");
     b.sync().expect("syncs");
     assert!(matches!(b.append_commands(4, [vec![7; 4000]]), Err(Error::Full { .. })));
     a.trim_before(a.next_log_index()).expect("trims");
@@ -284,7 +284,7 @@ fn a_trim_frees_space_on_a_full_disk_whosever_it_is() {
 }
 
 #[test]
-fn threads_write_to_groups_of_their_own_and_share_syncs() {
+fn threads_write_to_separate_groups_and_share_syncs() {
     let fs = Arc::new(SimFs::new(1));
     let groups = Groups::create_on(Arc::clone(&fs) as _, options().background(true)).unwrap();
     let logs = groups.add_all(0..8).expect("adds");
@@ -307,21 +307,21 @@ fn threads_write_to_groups_of_their_own_and_share_syncs() {
         }
     });
     for key in 0..8 {
-        let log = groups.get(key).expect("nobody has it");
+        let log = groups.get(key).expect("has no handle");
         let found: Vec<_> =
             log.entries(20..99, u64::MAX).map(|e| e.expect("is there").payload).collect();
         let wanted: Vec<_> = (20..=51).map(|n| format!("{key} {n}")).collect();
         assert_eq!(found, wanted);
     }
-    let mut left = groups.get(1).expect("nobody has it");
+    let mut left = groups.get(1).expect("has no handle");
     groups.close().expect("closes");
     assert!(matches!(left.append_commands(1, ["late"]), Err(Error::Poisoned { .. })));
-    assert_eq!(left.at(20).expect("reads go on").payload, "1 20");
+    assert_eq!(left.at(20).expect("reads still work").payload, "1 20");
 }
 
 /// Regression test: every thread that found the segment full created another one.
 #[test]
-fn threads_that_find_a_segment_full_at_once_begin_one_new_segment() {
+fn threads_that_find_a_segment_full_together_rotate_once() {
     let begun = |threads: u64| {
         let fs = Arc::new(SimFs::new(1));
         let groups = Groups::create_on(fs, options()).expect("creates");
@@ -335,7 +335,7 @@ fn threads_that_find_a_segment_full_at_once_begin_one_new_segment() {
                 });
             }
         });
-        groups.own().expect("is always there").incarnation()
+        groups.own().expect("always exists").incarnation()
     };
     let (alone, together) = (begun(1), begun(16));
     assert!(alone > 10 && together <= alone + alone / 4, "{together} files instead of {alone}");

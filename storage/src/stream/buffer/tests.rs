@@ -13,7 +13,7 @@ fn batch(fill: u8, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn batches_follow_each_other_over_their_zero_heads_and_markers_behind_them() {
+fn batches_overwrite_the_previous_trailer_and_markers_follow_it() {
     let mut gathered = WriteBuffer::default();
     gathered.add(&batch(1, 8), 4000);
     gathered.add(&batch(2, 16), 4008);
@@ -36,7 +36,7 @@ fn batches_follow_each_other_over_their_zero_heads_and_markers_behind_them() {
 }
 
 #[test]
-fn what_could_not_be_written_is_forgotten_and_nothing_is_written_of_nothing() {
+fn a_failed_flush_clears_the_buffer_and_an_empty_buffer_writes_nothing() {
     let mut gathered = WriteBuffer::default();
     gathered.add(&batch(1, 8), 64);
     assert_eq!(gathered.flush(|_, _| Err("no")), Err("no"));
@@ -47,7 +47,7 @@ fn what_could_not_be_written_is_forgotten_and_nothing_is_written_of_nothing() {
 }
 
 #[test]
-fn large_batches_and_large_heaps_are_not_kept_back() {
+fn large_batches_and_batches_beyond_the_limit_are_not_buffered() {
     let mut gathered = WriteBuffer::default();
     assert!(gathered.accepts(LARGE_BATCH_LEN - 1) && !gathered.accepts(LARGE_BATCH_LEN));
     let mut at = 0;
@@ -60,7 +60,7 @@ fn large_batches_and_large_heaps_are_not_kept_back() {
 
 #[test]
 #[should_panic(expected = "only increases")]
-fn a_batch_over_another_is_a_bug() {
+fn overlapping_batches_panic() {
     let mut gathered = WriteBuffer::default();
     gathered.add(&batch(1, 64), 64);
     gathered.add(&batch(2, 8), 96);
@@ -97,7 +97,7 @@ impl Rig {
             if step.call == Call::Sync && std::mem::take(&mut due) {
                 let before = fs.count(Call::Write);
                 meanwhile(&mut inner.lock().expect("alone"));
-                assert!(!quiet || fs.count(Call::Write) == before, "written beside a sync");
+                assert!(!quiet || fs.count(Call::Write) == before, "written during a sync");
             }
         });
         Self { fs, log, reader, syncer }
@@ -134,20 +134,20 @@ fn three(log: &mut Option<Log>) {
 }
 
 #[test]
-fn what_comes_during_a_sync_is_visible_at_once_and_written_in_one_call_after_it() {
+fn batches_during_a_sync_are_visible_at_once_and_written_in_one_call_after_it() {
     let rig = Rig::new(true, three);
     let before = rig.fs.count(Call::Write);
     rig.syncer.sync().expect("syncs");
     assert_eq!(rig.fs.count(Call::Write), before + 1);
     assert_eq!(rig.syncer.durable().sequence(), 1, "the sync had begun before the others came");
     rig.with(append);
-    assert_eq!(rig.fs.count(Call::Write), before + 2, "nobody syncs: written at once");
+    assert_eq!(rig.fs.count(Call::Write), before + 2, "no sync is running, so no buffering");
     assert!((1..=5).all(|index| rig.reader.at(index).is_ok()));
     rig.survives(5);
 }
 
 #[test]
-fn a_batch_that_is_large_is_written_beside_the_sync_with_what_waits() {
+fn a_large_batch_flushes_the_buffer_during_a_sync() {
     let rig = Rig::new(false, |log| {
         three(log);
         let large = Entry::new(5, 1, vec![7; LARGE_BATCH_LEN]);
@@ -160,28 +160,28 @@ fn a_batch_that_is_large_is_written_beside_the_sync_with_what_waits() {
 }
 
 #[test]
-fn a_failed_sync_takes_what_was_gathered_along_into_the_successor() {
+fn a_failed_sync_copies_buffered_batches_to_the_successor() {
     let rig = Rig::new(true, three);
     let when = When::Kind(Call::Sync, rig.fs.count(Call::Sync));
     rig.fs.inject(Fault::once(when, Effect::Fail(EIO)));
-    rig.syncer.sync().expect("goes on in a successor");
+    rig.syncer.sync().expect("continues in a successor");
     assert_eq!((rig.with(|log| log.incarnation()), rig.with(|log| log.halted())), (2, None));
     assert_eq!(rig.syncer.durable().sequence(), 4);
     rig.survives(4);
 }
 
 #[test]
-fn what_was_gathered_and_cannot_be_written_goes_on_in_a_successor() {
+fn a_failed_flush_copies_buffered_batches_to_a_successor() {
     let rig = Rig::new(true, three);
     let when = When::Kind(Call::Write, rig.fs.count(Call::Write));
     rig.fs.inject(Fault::once(when, Effect::Short(100)));
-    rig.syncer.sync().expect("what it was asked for is durable");
+    rig.syncer.sync().expect("the batches it covered are durable");
     assert_eq!((rig.with(|log| log.incarnation()), rig.with(|log| log.halted())), (2, None));
     rig.survives(4);
 }
 
 #[test]
-fn a_log_that_is_dropped_during_a_sync_leaves_what_was_gathered_in_its_file() {
+fn dropping_a_log_during_a_sync_flushes_the_buffer() {
     let rig = Rig::new(false, |log| {
         three(log);
         drop(log.take());

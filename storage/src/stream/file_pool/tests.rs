@@ -91,7 +91,7 @@ fn a_trimmed_file_becomes_a_segment_again_and_only_after_a_rotation() {
 }
 
 #[test]
-fn without_the_option_nothing_waits() {
+fn no_file_is_kept_if_recycling_is_disabled() {
     let fs = SimFs::new(1);
     let mut log = made(&fs, options().reuse_files(0));
     fill(&mut log);
@@ -105,7 +105,7 @@ fn without_the_option_nothing_waits() {
 }
 
 #[test]
-fn no_more_files_wait_than_were_asked_for() {
+fn the_pool_never_exceeds_its_limit() {
     let fs = SimFs::new(1);
     let mut log = made(&fs, options());
     for _ in 0..5 {
@@ -148,7 +148,7 @@ enum Held {
 /// 32-bit systems never map segments.
 #[cfg(target_pointer_width = "64")]
 #[test]
-fn a_file_that_somebody_reads_is_not_touched() {
+fn a_file_with_a_reader_is_not_overwritten() {
     for held in [Held::Nothing, Held::Payload, Held::Iterator] {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = Arc::new(DiskFs::new(dir.path().join("log")));
@@ -191,7 +191,7 @@ fn a_file_in_which_a_sync_failed_is_not_reused() {
     fs.inject(Fault::once(When::Kind(Call::Sync, fs.count(Call::Sync)), Effect::Fail(EIO)));
     let next = log.next_log_index();
     log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
-    log.sync().expect("goes on in a successor");
+    log.sync().expect("continues in a successor");
     fill(&mut log);
     trim(&mut log);
     assert_eq!(waiting(&fs), [format!("spare-of-{}", segment_name(2))], "not segment 1");
@@ -217,7 +217,7 @@ fn the_end_is_clean_after_a_kill_and_after_a_close() {
 }
 
 #[test]
-fn an_open_goes_on_in_a_file_that_was_left_in_tmp() {
+fn an_open_recycles_a_file_that_was_left_in_tmp() {
     for reuse_files in [0, 2] {
         let fs = SimFs::new(1);
         let mut log = made(&fs, options());
@@ -286,14 +286,14 @@ fn a_close_on_a_full_disk_still_closes() {
 }
 
 #[test]
-fn tools_say_that_the_file_was_used_before() {
+fn tools_report_that_a_file_was_recycled() {
     let fs = SimFs::new(1);
     drop(reused(&fs));
     let says_it = || {
         let report = verify(&fs, VerifyOptions::new(), &mut |_| {}).expect("looks");
         report.findings.iter().any(|finding| finding.detail.contains("used before"))
     };
-    assert!(!says_it(), "a clean end needs no word");
+    assert!(!says_it(), "a clean end is not reported");
     // Without its end mark, the end of the data cannot be verified.
     let (_, report) = Log::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
     let (path, end) = report.end.expect("an end");
@@ -303,7 +303,7 @@ fn tools_say_that_the_file_was_used_before() {
 }
 
 #[test]
-fn a_full_disk_gets_back_the_files_that_wait() {
+fn a_full_disk_empties_the_pool() {
     let fs = SimFs::new(1);
     let mut log = made(&fs, options());
     fill(&mut log);
@@ -327,7 +327,7 @@ fn end_mark(fs: &SimFs, log: &Log) -> EndMark {
 }
 
 #[test]
-fn marks_sum_up_what_was_read() {
+fn end_marks_include_the_checksum_of_the_stale_pages() {
     for summed in [false, true] {
         let fs = SimFs::new(1);
         let mut log = made(&fs, options().sum_files(summed));
@@ -336,7 +336,7 @@ fn marks_sum_up_what_was_read() {
         trim(&mut log);
         log.rotate_now().expect("rotates");
         log.rotate_now().expect("rotates");
-        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed, "that of the birth");
+        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed, "the initial end mark");
         let next = log.next_log_index();
         log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
         assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed);
@@ -351,7 +351,7 @@ fn marks_sum_up_what_was_read() {
 
 /// The background worker promptly recycles a trimmed file and computes its checksums.
 #[test]
-fn the_next_segment_after_a_trim_stands_in_the_file_that_came_free() {
+fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     let fs = SimFs::new(1);
     let options = options().background(true).reuse_files(1);
     let mut log = made(&fs, options.clone());
@@ -376,7 +376,7 @@ fn the_next_segment_after_a_trim_stands_in_the_file_that_came_free() {
 
 /// The file is recycled while a backup is copying it.
 #[test]
-fn a_copy_of_a_file_that_is_reused_meanwhile_begins_anew() {
+fn a_backup_restarts_if_a_file_is_recycled_during_the_copy() {
     let fs = SimFs::new(1);
     let mut log = made(&fs, options());
     fill(&mut log);
@@ -402,7 +402,7 @@ fn a_copy_of_a_file_that_is_reused_meanwhile_begins_anew() {
 
 /// With the background worker running, reads stay correct under continuous writes and trims.
 #[test]
-fn a_log_that_is_trimmed_all_the_time_goes_on_in_the_same_files() {
+fn a_continuously_trimmed_log_recycles_its_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("log");
     let options = Options::new().segment_size(4 << 20).recent_max(64 << 10).reuse_files(1);
@@ -447,7 +447,7 @@ fn a_log_that_is_trimmed_all_the_time_goes_on_in_the_same_files() {
 /// The copied tail can end at any offset. The gap between it and the marker must be zeroed, even
 /// in a file full of stale batches.
 #[test]
-fn a_file_that_is_reused_after_a_failed_sync_is_a_whole_segment() {
+fn a_file_recycled_after_a_failed_sync_is_a_valid_segment() {
     let fs = SimFs::new(1);
     let mut log = made(&fs, options());
     fill(&mut log);
@@ -459,7 +459,7 @@ fn a_file_that_is_reused_after_a_failed_sync_is_a_whole_segment() {
         log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
     }
     fs.inject(Fault::once(When::Kind(Call::Sync, fs.count(Call::Sync)), Effect::Fail(EIO)));
-    log.sync().expect("goes on in a successor");
+    log.sync().expect("continues in a successor");
     assert!(header(&fs, log.incarnation()).recycled);
     let next = log.next_log_index();
     drop(log);

@@ -4,7 +4,7 @@ use std::{sync::Arc, thread};
 
 use super::*;
 
-/// Lets the first sync finish only after [`FLUSHER_WAITERS_MIN`] more threads are waiting and `meanwhile` has
+/// Blocks the first sync until [`FLUSHER_WAITERS_MIN`] more threads are waiting and `meanwhile` has
 /// run. Returns the results of those threads and the number of syncs that they ran themselves.
 fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64) {
     let syncs = AtomicU64::new(0);

@@ -24,7 +24,7 @@ fn fill_to(log: &mut Log, offset: u64) {
 }
 
 #[test]
-fn a_spare_is_made_in_step_with_the_writer_and_synced_once() {
+fn the_next_file_is_filled_in_step_with_the_writer_and_synced_once() {
     let (fs, mut log) = made();
     let mut partial = None;
     fill_to(&mut log, MIB);
@@ -51,7 +51,7 @@ fn a_spare_is_made_in_step_with_the_writer_and_synced_once() {
 }
 
 #[test]
-fn a_spare_that_is_late_waits_for_the_disk_after_each_quarter_of_a_mebibyte() {
+fn a_late_preallocation_syncs_after_every_256_kib() {
     let (fs, mut log) = made();
     fill_to(&mut log, 5 * MIB / 2);
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
@@ -69,7 +69,7 @@ fn a_spare_that_is_late_waits_for_the_disk_after_each_quarter_of_a_mebibyte() {
 }
 
 #[test]
-fn the_more_is_due_the_more_comes_at_once() {
+fn the_fill_step_grows_with_the_backlog() {
     for idle in [false, true] {
         assert_eq!(fill_amount(1, idle), (FILL_STEP, false));
         assert_eq!(fill_amount(FILL_LEN - 1, idle), (FILL_STEP, false));
@@ -77,11 +77,11 @@ fn the_more_is_due_the_more_comes_at_once() {
         assert_eq!(fill_amount(FAR_AHEAD_LEN - 1, idle), (FILL_LEN, true));
     }
     assert_eq!(fill_amount(FAR_AHEAD_LEN, false), (FILL_LEN_MAX, true));
-    assert_eq!(fill_amount(FAR_AHEAD_LEN, true), (FILL_LEN, true), "who comes back would meet it");
+    assert_eq!(fill_amount(FAR_AHEAD_LEN, true), (FILL_LEN, true), "idle logs use small steps");
 }
 
 #[test]
-fn the_first_batches_after_an_open_find_room_that_is_there() {
+fn the_first_batches_after_an_open_use_preallocated_space() {
     let (fs, mut log) = made();
     let writes = fs.count(Call::Write);
     log.append(&[Entry::new(1, 1, vec![7; 32 << 10])]).expect("appends");

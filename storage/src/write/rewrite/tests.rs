@@ -41,7 +41,7 @@ fn segments(fs: &SimFs) -> usize {
 }
 
 #[test]
-fn a_file_whose_entries_were_carried_or_dropped_holds_up_nothing() {
+fn a_segment_whose_entries_were_rewritten_or_dropped_is_not_retained() {
     let (fs, groups, [mut a, mut b]) = two();
     append(&mut a, 5, 10);
     append(&mut b, 40, 1000);
@@ -50,7 +50,7 @@ fn a_file_whose_entries_were_carried_or_dropped_holds_up_nothing() {
     // One rewrite batch takes only a part of the segment's entries.
     assert!(groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0);
     let oldest = |groups: &Groups, at: usize| groups.list()[at].oldest;
-    assert_eq!(oldest(&groups, 0), None, "all are in the newest");
+    assert_eq!(oldest(&groups, 0), None, "all are in the active segment");
     a.rotate_now().expect("rotates");
     let (reopened, report) = Groups::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
     assert!(report.is_clean() && oldest(&reopened, 0) > Some(old), "{report}");
@@ -63,20 +63,20 @@ fn a_file_whose_entries_were_carried_or_dropped_holds_up_nothing() {
     while oldest(&groups, 1) == Some(old) {
         assert!(
             groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0,
-            "nothing counts there"
+            "no entry is live there"
         );
     }
 }
 
 #[test]
-fn what_was_trimmed_of_a_run_that_was_carried_holds_up_nothing() {
+fn the_trimmed_part_of_a_rewritten_run_retains_no_segment() {
     let (_, groups, [mut a, _]) = two();
     append(&mut a, 9, 10);
     let carry = |a: &mut Log| {
         let old = a.incarnation();
         a.rotate_now().expect("rotates");
         assert!(groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0);
-        assert_eq!(groups.list()[0].oldest, None, "all are in the newest");
+        assert_eq!(groups.list()[0].oldest, None, "all are in the active segment");
     };
     carry(&mut a);
     a.trim_before(5).expect("trims");
@@ -84,7 +84,7 @@ fn what_was_trimmed_of_a_run_that_was_carried_holds_up_nothing() {
 }
 
 #[test]
-fn an_entry_that_stays_unreadable_is_carried_without_its_bytes() {
+fn an_entry_that_stays_unreadable_is_rewritten_without_its_payload() {
     let (fs, groups, [mut late, mut busy]) = two();
     append(&mut late, 1, 99);
     late.append_commands(1, ["bad"]).expect("appends");
@@ -115,7 +115,7 @@ fn an_entry_that_stays_unreadable_is_carried_without_its_bytes() {
 }
 
 #[test]
-fn files_stay_as_long_as_somebody_holds_them() {
+fn a_hold_defers_the_deletion_of_files() {
     let (fs, groups, [_, mut busy]) = two();
     let hold = groups.hold();
     pass(&mut busy, 5);
@@ -129,7 +129,7 @@ fn files_stay_as_long_as_somebody_holds_them() {
 }
 
 #[test]
-fn many_groups_vote_trim_and_go_after_restarts_on_a_full_disk() {
+fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
     let options = || options().segment_size(512 << 10);
     let fs = Arc::new(SimFs::new(1));
     let open = || Groups::open_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).map(|found| found.0);

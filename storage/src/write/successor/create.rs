@@ -69,10 +69,9 @@ impl<'a> SuccessorPlan<'a> {
     fn state_batches(&self) -> Vec<Vec<u8>> {
         let Some(shared) = self.shared else { return vec![encode_state(self.groups[0].state)] };
         let row = |group: &GroupSeed<'a>| {
-            let GroupSeed {
-                number, key, corruption: harm, last_write_seqs: (wrote, _), state, ..
-            } = *group;
-            groups::rows::StateRow { number, key, last_write_seq: wrote, corruption: harm, state }
+            let GroupSeed { number, key, corruption, last_write_seqs: (wrote, _), state, .. } =
+                *group;
+            groups::rows::StateRow { number, key, last_write_seq: wrote, corruption, state }
         };
         groups::rows::encode(self.groups.iter().map(row), shared)
     }
@@ -136,13 +135,13 @@ impl SegmentFactory<'_> {
     ) -> Result<CreatedSegment, CreateError> {
         let blank = spare.map_or_else(|| BlankFile::create(self.fs, segment_name(plan.id)), Ok);
         let blank = blank.map_err(CreateError::BeforeRename)?;
-        let begun = self.fill_in(plan, &blank, room).and_then(|begun| {
+        let created = self.write_contents(plan, &blank, room).and_then(|created| {
             self.sync_file_of(&blank.file, &blank.name, SyncPoint::Successor)?;
-            Ok(begun)
+            Ok(created)
         });
         let name = blank.name;
-        let begun = match begun {
-            Ok(begun) => begun,
+        let created = match created {
+            Ok(created) => created,
             Err(e) => {
                 // DURABILITY: no directory sync: a leftover in tmp/ is removed by the next open.
                 let _ = self.fs.unlink(Dir::Tmp, &name);
@@ -164,7 +163,7 @@ impl SegmentFactory<'_> {
             self.fs.sync_dir(Dir::Root).map_err(|e| failed("sync the directory of", e))?;
         }
         tracing::debug!(segment = plan.id, copied = plan.tail.len(), "created a segment");
-        Ok(begun)
+        Ok(created)
     }
 
     /// Whether a rename failed because another program, such as a cleaner of `tmp/`, deleted the
@@ -174,7 +173,7 @@ impl SegmentFactory<'_> {
     }
 
     /// Writes the headers, State, the copied tail, the marker, and zeros for the reserve.
-    fn fill_in(
+    fn write_contents(
         &self,
         plan: &SuccessorPlan<'_>,
         blank: &BlankFile,
@@ -206,26 +205,26 @@ impl SegmentFactory<'_> {
             }
         }
         let state_end = new.end();
-        let mut moved = Vec::with_capacity(plan.tail.len());
+        let mut copied = Vec::with_capacity(plan.tail.len());
         for group in runs(plan.tail) {
             let start = new.end();
-            let mut bytes = Vec::with_capacity(group.iter().map(|kept| kept.bytes.len()).sum());
-            for kept in group {
+            let mut bytes = Vec::with_capacity(group.iter().map(|cached| cached.bytes.len()).sum());
+            for cached in group {
                 let at = bytes.len();
-                bytes.extend_from_slice(&kept.bytes.contiguous());
-                new.assign_offset(&mut bytes[at..], kept.seq);
+                bytes.extend_from_slice(&cached.bytes.contiguous());
+                new.assign_offset(&mut bytes[at..], cached.seq);
             }
             new.write(&bytes, start)?;
             let (bytes, mut at) = (Bytes::from(bytes), 0);
-            moved.extend(group.iter().map(|kept| {
-                let piece = bytes.slice(at..at + kept.bytes.len());
+            copied.extend(group.iter().map(|cached| {
+                let piece = bytes.slice(at..at + cached.bytes.len());
                 let offset = start + at as u64;
                 at += piece.len();
                 WrittenBatch {
                     segment: plan.id,
                     offset,
                     end: start + at as u64,
-                    seq: kept.seq,
+                    seq: cached.seq,
                     bytes: CachedBytes::Contiguous(piece),
                 }
             }));
@@ -237,23 +236,23 @@ impl SegmentFactory<'_> {
         };
         let room = |end| room.map_or_else(|| usual(end), |room| end + room);
         let marker = plan.marker(new.seq())?;
-        let BuiltSegment { header, file, path, preallocated_len: fence } =
-            new.finish(marker, room)?;
-        let mut segment = Segment::new(header, (file, path), plan.groups[0].state.end(), fence);
+        let BuiltSegment { header, file, path, preallocated_len } = new.finish(marker, room)?;
+        let mut segment =
+            Segment::new(header, (file, path), plan.groups[0].state.end(), preallocated_len);
         segment.created_by_process = true;
         if let Some(sums) = &blank.page_checksums {
             let _ = segment.page_checksums.set(Arc::clone(sums));
         }
         let (segment, shared) = (Arc::new(segment), plan.shared);
-        Ok(CreatedSegment { segment, state_end, shared, copied: moved })
+        Ok(CreatedSegment { segment, state_end, shared, copied })
     }
 
     /// The batch size limit for the segment's header. Copied batches may exceed it, because they
     /// can come from a process with a higher limit.
-    fn batch_bound(&self, many: bool) -> u64 {
+    fn batch_bound(&self, is_multi_group: bool) -> u64 {
         // Padding can make a marker up to one block longer.
         let filled = if self.fs.block() > PAGE { BLOCK_MAX } else { 0 };
-        let least = if many { BATCH_BOUND_MANY } else { BATCH_BOUND_MIN };
+        let least = if is_multi_group { BATCH_BOUND_MANY } else { BATCH_BOUND_MIN };
         self.options.batch_max.max(least + filled)
     }
 
@@ -278,12 +277,12 @@ const BATCH_BOUND_MANY: u64 = 4 << 20;
 const RUN: usize = 256 << 10;
 
 /// Splits batches into runs of at most [`RUN`] bytes. A larger batch forms a run by itself.
-fn runs(again: &[CachedBatch]) -> impl Iterator<Item = &[CachedBatch]> {
-    let mut rest = again;
+fn runs(batches: &[CachedBatch]) -> impl Iterator<Item = &[CachedBatch]> {
+    let mut rest = batches;
     std::iter::from_fn(move || {
         let mut len = 0;
-        let fits = |kept: &&CachedBatch| {
-            len += kept.bytes.len();
+        let fits = |cached: &&CachedBatch| {
+            len += cached.bytes.len();
             len <= RUN
         };
         let count = rest.iter().take_while(fits).count().max(1);

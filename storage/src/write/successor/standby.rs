@@ -35,7 +35,7 @@ impl Wal {
             return Err(CreateError::BeforeRename(full));
         }
         let capacity = writer.file_pool.ballast.batch_capacity(writer.state_len);
-        let next = self.cheapest_takeover(writer, next, capacity);
+        let next = self.cheapest_handover(writer, next, capacity);
         let replaces = !next.has_predecessor(writer.stream.active());
         let is_writable = writer.stream.halted().is_none();
         if !replaces && is_writable && writer.standby_used().is_some() && self.is_held() {
@@ -48,7 +48,7 @@ impl Wal {
         let logs = SuccessorLogs::of(writer, &next);
         // Without a standby file, a minimal segment may still fit in the remaining free space.
         let room = Some(TRIM_BLOCKS * self.fs.block());
-        let begun =
+        let created =
             self.factory().create(&logs.plan(writer, &next), blank, room).inspect_err(|_| {
                 // The failed file was deleted. Reserve its space again before another process takes it.
                 let _ = self.restock(writer);
@@ -56,11 +56,11 @@ impl Wal {
         if is_first {
             tracing::warn!(error = %full, "the disk is full; only votes and trims are accepted");
         }
-        Ok((next, logs, begun))
+        Ok((next, logs, created))
     }
 
     /// Chooses between replacing the active segment, copying its tail, and leaving the tail in place.
-    fn cheapest_takeover(&self, writer: &Writer, next: Handover, capacity: u64) -> Handover {
+    fn cheapest_handover(&self, writer: &Writer, next: Handover, capacity: u64) -> Handover {
         let small = capacity / ENTRIES_DIVISOR;
         let limit = if writer.file_pool.ballast.standby_count() < 2 { capacity } else { small };
         if !self.is_held()

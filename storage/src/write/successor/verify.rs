@@ -14,7 +14,7 @@ use crate::{
     segment::Segment,
     write::{
         Wal,
-        successor::{Handover, named},
+        successor::{Handover, predecessor_of},
     },
 };
 
@@ -25,7 +25,7 @@ impl Wal {
         segment: &Segment,
         next: &Handover,
     ) -> io::Result<Handover> {
-        let p = next
+        let point = next
             .tail
             .last()
             .map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
@@ -33,7 +33,7 @@ impl Wal {
         let start = block_start(next.sealed_at.end, block);
         let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
         let file = self.fs.open(Dir::Root, &segment_name(segment.id()), Access::ReadWrite)?;
-        let mut tail = vec![0; position(p.end.next_multiple_of(block))?];
+        let mut tail = vec![0; position(point.end.next_multiple_of(block))?];
         // DURABILITY: the successor will record that the tail is durable.
         file.sync()?;
         let is_direct = read_from_device(&*file, &mut tail, start)?;
@@ -46,13 +46,17 @@ impl Wal {
         if !is_direct {
             write_full(
                 &*file,
-                &tail[position(next.sealed_at.end)?..position(p.end)?],
+                &tail[position(next.sealed_at.end)?..position(point.end)?],
                 next.sealed_at.end,
             )?;
             // DURABILITY: as above. A torn write is harmless, because no byte changes.
             file.sync()?;
         }
-        Ok(Handover { sealed_at: p, tail: Vec::new(), predecessor: named(&segment.header, p) })
+        Ok(Handover {
+            sealed_at: point,
+            tail: Vec::new(),
+            predecessor: predecessor_of(&segment.header, point),
+        })
     }
 }
 

@@ -40,7 +40,7 @@ fn early_and_late(groups: &Groups) -> (u64, [Log; 2]) {
 }
 
 #[test]
-fn whoever_gets_a_group_knows_which_entries_are_bad() {
+fn getting_a_group_finds_its_faulty_entries() {
     let (fs, groups) = fresh();
     let mut log = groups.add(7).expect("adds");
     log.append_commands(1, ["one", "two", "three"]).expect("appends");
@@ -50,14 +50,14 @@ fn whoever_gets_a_group_knows_which_entries_are_bad() {
     drop((log, groups));
     flip(&fs, segment, "three");
     let (_, groups, report) = reopen(&fs);
-    assert!(report.is_clean(), "nobody reads sealed files: {report}");
+    assert!(report.is_clean(), "open does not read sealed files: {report}");
     let log = groups.get(7).expect("works");
     assert_eq!(log.lacks().iter().map(|lack| lack.id.index).collect::<Vec<_>>(), [3]);
     assert!(matches!(log.at(3), Err(Error::Faulty { .. })));
 }
 
 #[test]
-fn one_batch_takes_note_of_all_losses() {
+fn one_batch_acknowledges_the_losses_of_all_groups() {
     let (fs, groups) = fresh();
     let mut logs = groups.add_all([1, 2, 3]).expect("adds");
     logs[0].append_commands(1, ["a"]).expect("appends");
@@ -68,7 +68,7 @@ fn one_batch_takes_note_of_all_losses() {
     flip(&fs, segment, "\u{7}\u{7}\u{7}");
     let (fs, groups, report) = reopen(&fs);
     let told: Vec<_> = report.groups.iter().map(|group| (group.key, group.maybe_lost)).collect();
-    assert_eq!(told.len(), 4, "all have written of late: {report}");
+    assert_eq!(told.len(), 4, "all groups wrote recently: {report}");
     let mut log = groups.get(2).expect("works");
     assert!(log.maybe_lost().is_some());
     log.append_commands(1, ["again"]).expect("appends");
@@ -120,7 +120,7 @@ fn a_missing_segment_stops_the_groups_that_wrote_there() {
 }
 
 #[test]
-fn a_gap_in_a_sealed_segment_stops_whoever_needs_what_stood_there() {
+fn a_gap_in_a_sealed_segment_stops_the_groups_that_need_its_batches() {
     for trims in [false, true] {
         let (fs, groups) = fresh();
         let (segment, [early, mut late]) = early_and_late(&groups);
@@ -139,7 +139,7 @@ fn a_gap_in_a_sealed_segment_stops_whoever_needs_what_stood_there() {
         assert_eq!(groups.get(1).expect("works").at(1).expect("is there").payload, "early");
         if trims {
             assert!(report.harmless_damage == 1 && report.is_clean(), "{report}");
-            assert_eq!(groups.get(2).expect("needs it no more").first_log_index(), 3);
+            assert_eq!(groups.get(2).expect("has trimmed past the gap").first_log_index(), 3);
         } else {
             assert_eq!(reason(groups.get(2)), Reason::BatchHead, "{report}");
             assert_eq!(fs.names(Dir::Quarantine), [name]);
