@@ -21,20 +21,20 @@ use crate::{
 
 const LOG_ID: LogId = LogId(*b"0123456789abcdef");
 const SALT: u64 = 0x1122_3344_5566_7788;
-const SALT_BEFORE: u64 = 0x99aa_bbcc_ddee_ff00;
+const PREDECESSOR_SALT: u64 = 0x99aa_bbcc_ddee_ff00;
 
 fn check(name: &str, bytes: &[u8]) {
     let rows = bytes.chunks(16).enumerate().map(|(i, row)| {
         let hex: Vec<String> = row.iter().map(|b| format!("{b:02x}")).collect();
         format!("{:04x}  {}\n", i * 16, hex.join(" "))
     });
-    let wanted = format!("```\n{}```", rows.collect::<String>());
+    let expected = format!("```\n{}```", rows.collect::<String>());
     let document = include_str!("../FORMAT.md");
     let (_, rest) = document
         .split_once(&format!("<!-- example: {name} -->\n"))
         .unwrap_or_else(|| panic!("FORMAT.md has no example {name}"));
     let (found, _) = rest.split_once("<!-- end -->").expect("an example ends");
-    assert!(found.trim() == wanted, "FORMAT.md must have for {name}:\n{wanted}\n");
+    assert!(found.trim() == expected, "FORMAT.md must have for {name}:\n{expected}\n");
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn the_header_is_as_documented() {
         batch_max: 131_072,
         predecessor: Some(Predecessor {
             id: 1,
-            salt: SALT_BEFORE,
+            salt: PREDECESSOR_SALT,
             sealed_len: 12_288,
             last_seq: 7,
         }),
@@ -62,8 +62,8 @@ fn the_header_is_as_documented() {
 fn a_batch_of_entries_is_as_documented() {
     let entries = [Entry::new(5, 3, "set x 1"), Entry::new(6, 3, Bytes::new())];
     let mut bytes = encode(&[Op::Entries(entries.as_slice().into())], 1 << 20).expect("fits");
-    let place = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
-    seal(&mut bytes, place);
+    let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
+    seal(&mut bytes, params);
     check("batch", &bytes);
 }
 
@@ -89,8 +89,8 @@ fn an_end_mark_is_as_documented() {
 #[test]
 fn an_index_file_is_as_documented() {
     let identity =
-        SegmentIdentity { log_id: LOG_ID, id: 1, salt: SALT_BEFORE, end: 12_288, last_seq: 7 };
-    let summary = SegmentIndex {
+        SegmentIdentity { log_id: LOG_ID, id: 1, salt: PREDECESSOR_SALT, end: 12_288, last_seq: 7 };
+    let index = SegmentIndex {
         rows: vec![IndexRow { first: 1, offset: 8448, bytes: 300 }],
         runs: vec![TermRun { first: 1, term: 2, tag: 0 }],
         next: 5,
@@ -98,5 +98,5 @@ fn an_index_file_is_as_documented() {
         refills: Vec::new(),
         rewritten: Vec::new(),
     };
-    check("index", &encode_index(&identity, &summary));
+    check("index", &encode_index(&identity, &index));
 }

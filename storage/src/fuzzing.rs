@@ -22,7 +22,7 @@ use crate::{
         change::changes_of_batch,
         groups::{
             changes::decode_changes,
-            read::{bad_payloads as bad_of_many, verify_bodies as check_many},
+            read::{bad_payloads as group_bad_payloads, verify_bodies as verify_group_bodies},
             rows,
         },
         seal,
@@ -49,42 +49,44 @@ use crate::{
 };
 
 /// The segment salt and file offset that a fuzzed batch is decoded with.
-const PLACE: (u64, u64) = (0x5EED, 8416);
+const POSITION: (u64, u64) = (0x5EED, 8416);
 /// The maximum number of entries read from one log.
 const READ_MAX: usize = 256;
 
 /// Decodes `data` as a batch.
 pub fn batch(data: &[u8]) {
-    let (salt, offset) = PLACE;
+    let (salt, offset) = POSITION;
     let mut bytes = data.to_vec();
-    if mends(data) && bytes.len() >= BATCH_HEADER_LEN {
-        mend_batch(&mut bytes, salt, offset);
+    if fixes_checksums(data) && bytes.len() >= BATCH_HEADER_LEN {
+        fix_batch_header(&mut bytes, salt, offset);
     }
-    let Some(head) = BatchHeader::peek(&bytes, salt, offset) else { return };
-    let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len());
-    if !sections.is_some_and(|s| head.is_plausible(s)) || !head.is_crc_valid(&bytes, salt, offset) {
+    let Some(batch_header) = BatchHeader::peek(&bytes, salt, offset) else { return };
+    let sections = bytes.get(BATCH_HEADER_LEN..batch_header.metadata_len());
+    if !sections.is_some_and(|s| batch_header.is_plausible(s))
+        || !batch_header.is_crc_valid(&bytes, salt, offset)
+    {
         return;
     }
-    let whole = verify_bodies(&head, &bytes).is_ok();
-    let changes = changes_of_batch(&head, &bytes);
-    let state = decode_state(&head, &bytes);
-    assert!(!whole || (changes.is_ok() && state.is_ok()), "a verified batch failed to decode");
-    assert!(!whole || head.len() <= bytes.len(), "a verified batch exceeds the input");
+    let intact = verify_bodies(&batch_header, &bytes).is_ok();
+    let changes = changes_of_batch(&batch_header, &bytes);
+    let state = decode_state(&batch_header, &bytes);
+    assert!(!intact || (changes.is_ok() && state.is_ok()), "a verified batch failed to decode");
+    assert!(!intact || batch_header.len() <= bytes.len(), "a verified batch exceeds the input");
     // Decode the same bytes in the multi-group format.
-    let _ = (check_many(&head, &bytes), bad_of_many(&head, &bytes));
-    let _ = (decode_changes(&head, &bytes), rows::decode(&head, &bytes));
+    let _ = (verify_group_bodies(&batch_header, &bytes), group_bad_payloads(&batch_header, &bytes));
+    let _ = (decode_changes(&batch_header, &bytes), rows::decode(&batch_header, &bytes));
     for index in [0, 1, u64::MAX - 1] {
-        let piece = SegmentSlice { bytes: &bytes, base: offset, salt, group: None };
-        let _ = find(piece, offset, index);
-        let _ = find_refill(piece, offset, index);
+        let slice = SegmentSlice { bytes: &bytes, base: offset, salt, group: None };
+        let _ = find(slice, offset, index);
+        let _ = find_refill(slice, offset, index);
     }
 }
 
 /// Opens a log whose only segment file contains `data`.
 pub fn segment(data: &[u8]) {
     let mut bytes = data.to_vec();
-    if mends(data) {
-        mend_segment(&mut bytes);
+    if fixes_checksums(data) {
+        fix_segment_checksums(&mut bytes);
     }
     let Ok(header) = SegmentHeader::decode(bytes.get(..8192).unwrap_or(&bytes)) else { return };
     let sim = SimFs::new(1);
@@ -98,11 +100,11 @@ pub fn segment(data: &[u8]) {
         let fs: Arc<dyn Fs> = Arc::new(sim.kill_image());
         let options = options.clone().on_damage(on_damage);
         let Ok((log, _)) = Log::open_on(Arc::clone(&fs), options.clone()) else { continue };
-        let window = read(&log);
+        let range = read(&log);
         drop(log);
         let again = Log::open_on(Arc::clone(&fs), options.clone());
         let again = again.ok().map(|(log, _)| read(&log));
-        assert_eq!(again, Some(window), "reopening changed the index range");
+        assert_eq!(again, Some(range), "reopening changed the index range");
         if header.groups {
             let (groups, _) =
                 Groups::open_on(fs, options).expect("a log that opened also opens as groups");
@@ -133,54 +135,58 @@ fn read(log: &Log) -> (u64, u64) {
 /// Decodes `data` as an index file.
 pub fn index(data: &[u8]) {
     let mut bytes = data.to_vec();
-    if let Some(content) = bytes.len().checked_sub(4).filter(|_| mends(data)) {
+    if let Some(content) = bytes.len().checked_sub(4).filter(|_| fixes_checksums(data)) {
         let crc = crc32fast::hash(&bytes[..content]);
         LE::write_u32(&mut bytes[content..], crc);
     }
-    if let Some(front) = prefix_len(&bytes, bytes.len() as u64) {
-        return front_of_many(&mut bytes, front, mends(data));
+    if let Some(prefix) = prefix_len(&bytes, bytes.len() as u64) {
+        return check_group_index(&mut bytes, prefix, fixes_checksums(data));
     }
     let decode = |bytes: &[u8]| check(bytes).map(|checked| checked.segment_index());
-    let Some((identity, summary)) = decode(&bytes) else { return };
-    let said = encode(&identity, &summary);
-    assert_eq!(decode(&said), Some((identity, summary.clone())), "the index did not round-trip");
-    place(summary, bytes.len());
+    let Some((identity, contents)) = decode(&bytes) else { return };
+    let encoded = encode(&identity, &contents);
+    assert_eq!(
+        decode(&encoded),
+        Some((identity, contents.clone())),
+        "the index did not round-trip"
+    );
+    check_lookups(contents, bytes.len());
 }
 
 /// Decodes a multi-group index file whose prefix ends at `end`.
-fn front_of_many(bytes: &mut [u8], end: usize, mends: bool) {
-    if let Some(crc) = end.checked_sub(4).filter(|_| mends) {
+fn check_group_index(bytes: &mut [u8], end: usize, fix_crc: bool) {
+    if let Some(crc) = end.checked_sub(4).filter(|_| fix_crc) {
         let sum = crc32fast::hash(&bytes[..crc]);
         LE::write_u32(&mut bytes[crc..end], sum);
     }
     let Some(found) = decode_prefix(&bytes[..end], bytes.len() as u64) else { return };
-    for GroupListing { index: summary, rows, .. } in found.groups {
+    for GroupListing { index: contents, rows, .. } in found.groups {
         let at = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
-        let own = &bytes[at(rows.byte_range().start)..at(rows.byte_range().end)];
-        if let Some(rows) = rows.read(own) {
-            place(SegmentIndex { rows, ..summary }, bytes.len());
+        let row_bytes = &bytes[at(rows.byte_range().start)..at(rows.byte_range().end)];
+        if let Some(rows) = rows.read(row_bytes) {
+            check_lookups(SegmentIndex { rows, ..contents }, bytes.len());
         }
     }
 }
 
 /// Builds an entry index from a decoded index file of `len` bytes and checks lookups in it.
-fn place(summary: SegmentIndex, len: usize) {
+fn check_lookups(contents: SegmentIndex, len: usize) {
     let Some(segments) = segments() else { return };
-    let next = summary.next;
-    let first = summary.rows.first().map_or(next, |row| row.first);
-    let indexes: Vec<u64> = summary.rows.iter().map(|row| row.first).collect();
+    let next = contents.next;
+    let first = contents.rows.first().map_or(next, |row| row.first);
+    let indexes: Vec<u64> = contents.rows.iter().map(|row| row.first).collect();
     let [sealed, active] = segments;
     let mut map = EntryIndexBuilder::default();
-    map.add(&sealed, summary, None);
+    map.add(&sealed, contents, None);
     let map = map.build(active);
     let _ = map.covers(first, next);
     for index in indexes {
-        let stretch = map.find(index, next).ok().flatten();
-        assert!(stretch.is_some_and(|s| s.row.first <= index && index < s.next), "row of {index}");
+        let location = map.find(index, next).ok().flatten();
+        assert!(location.is_some_and(|s| s.row.first <= index && index < s.next), "row of {index}");
         let _ = (map.id(index), map.refill_location(index));
     }
-    let stretches = map.row_locations(first, next).map_or(0, |stretches| stretches.len());
-    assert!(stretches <= len / 16, "more locations than rows");
+    let locations = map.row_locations(first, next).map_or(0, |locations| locations.len());
+    assert!(locations <= len / 16, "more locations than rows");
 }
 
 /// Creates two empty segments for an entry index to refer to.
@@ -210,7 +216,7 @@ fn segments() -> Option<[Arc<Segment>; 2]> {
 pub fn snapshot(data: &[u8]) {
     let mut bytes = data.to_vec();
     let log_id = LogId(*b"0123456789abcdef");
-    if mends(data) && bytes.len() >= 104 {
+    if fixes_checksums(data) && bytes.len() >= 104 {
         bytes[40..56].copy_from_slice(&log_id.0);
         let crc = crc32fast::hash(&bytes[..100]);
         LE::write_u32(&mut bytes[100..104], crc);
@@ -241,10 +247,10 @@ pub fn snapshot(data: &[u8]) {
 pub fn directory(data: &[u8]) {
     /// The maximum number of faults.
     const STEPS: usize = 24;
-    let Some(whole) = whole_log() else { return };
-    let disk = whole.kill_image();
+    let Some(intact) = intact_log() else { return };
+    let disk = intact.kill_image();
     for step in data.as_chunks::<8>().0.iter().take(STEPS) {
-        befall(&disk, *step);
+        inject_fault(&disk, *step);
     }
     let reports = [true, false].map(|quick| {
         let options = VerifyOptions::new().quick(quick).threads(1);
@@ -268,8 +274,8 @@ pub fn directory(data: &[u8]) {
             ControlFlow::Continue(())
         });
     }
-    let _ = diff(&[&disk as &dyn Fs, whole]);
-    for replica in [None, Some(whole as &dyn Fs)] {
+    let _ = diff(&[&disk as &dyn Fs, intact]);
+    for replica in [None, Some(intact as &dyn Fs)] {
         let _ = plan(&disk, &Ask { replica, ..Ask::default() });
     }
     let options = Options::new().background(false).segment_size(32 << 10);
@@ -283,8 +289,8 @@ pub fn directory(data: &[u8]) {
 }
 
 /// Returns a closed log of three segments with entries, votes, a truncation, a trim and a snapshot.
-fn whole_log() -> Option<&'static SimFs> {
-    static WHOLE: OnceLock<Option<SimFs>> = OnceLock::new();
+fn intact_log() -> Option<&'static SimFs> {
+    static INTACT: OnceLock<Option<SimFs>> = OnceLock::new();
     let make = || -> crate::Result<SimFs> {
         let disk = SimFs::new(4);
         let options = Options::new().background(false).segment_size(32 << 10);
@@ -307,11 +313,11 @@ fn whole_log() -> Option<&'static SimFs> {
         log.close()?;
         Ok(disk)
     };
-    WHOLE.get_or_init(|| make().ok()).as_ref()
+    INTACT.get_or_init(|| make().ok()).as_ref()
 }
 
 /// Injects one fault. `step` selects its kind, the file, the offset and the length.
-fn befall(disk: &SimFs, step: [u8; 8]) {
+fn inject_fault(disk: &SimFs, step: [u8; 8]) {
     const VALUES: [u64; 8] = [0, 1, 2, 1 << 16, 1 << 31, 1 << 40, u64::MAX - 1, u64::MAX];
     let mut files = Vec::new();
     for dir in [Dir::Root, Dir::Snapshots] {
@@ -346,29 +352,29 @@ fn befall(disk: &SimFs, step: [u8; 8]) {
                     LE::write_u64(field, value);
                 }
             }
-            mend_segment(&mut bytes);
+            fix_segment_checksums(&mut bytes);
             disk.write_file(*dir, name, &bytes);
         }
         _ => {}
     }
 }
 
-fn mends(data: &[u8]) -> bool {
+fn fixes_checksums(data: &[u8]) -> bool {
     data.last().is_some_and(|last| last & 1 == 1)
 }
 
 /// Limits the sections length to the input, then recomputes the header's magic and CRC.
-fn mend_batch(bytes: &mut [u8], salt: u64, offset: u64) {
-    let room = u32::try_from(bytes.len() - BATCH_HEADER_LEN).unwrap_or(u32::MAX);
-    let said = LE::read_u32(&bytes[8..12]);
-    LE::write_u32(&mut bytes[8..12], said % (room + 1));
+fn fix_batch_header(bytes: &mut [u8], salt: u64, offset: u64) {
+    let available = u32::try_from(bytes.len() - BATCH_HEADER_LEN).unwrap_or(u32::MAX);
+    let sections_len = LE::read_u32(&bytes[8..12]);
+    LE::write_u32(&mut bytes[8..12], sections_len % (available + 1));
     let (seq, durable) = (LE::read_u64(&bytes[16..24]), LE::read_u64(&bytes[24..32]));
     let marker = bytes[32] & 1 == 1;
     seal(bytes, HeaderParams { salt, offset, seq, durable, marker });
 }
 
 /// Recomputes the CRCs of the segment header and of every batch header with a valid magic.
-fn mend_segment(bytes: &mut [u8]) {
+fn fix_segment_checksums(bytes: &mut [u8]) {
     for at in [0, usize::try_from(PAGE).unwrap_or(0)] {
         if let Some(copy) = bytes.get_mut(at..at + HEADER_LEN) {
             let crc = crc32fast::hash(&copy[..128]);
@@ -379,9 +385,9 @@ fn mend_segment(bytes: &mut [u8]) {
     let mut at = usize::try_from(BATCHES_OFFSET).unwrap_or(usize::MAX);
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= BATCH_HEADER_LEN) {
         let offset = at as u64;
-        let head = BatchHeader::peek(rest, header.salt, offset);
-        if head.is_some_and(|head| head.metadata_len() <= rest.len()) {
-            mend_batch(rest, header.salt, offset);
+        let batch_header = BatchHeader::peek(rest, header.salt, offset);
+        if batch_header.is_some_and(|found| found.metadata_len() <= rest.len()) {
+            fix_batch_header(rest, header.salt, offset);
         }
         at += 8;
     }

@@ -81,10 +81,10 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
     for op in ops {
         let change = match op {
             Op::Entries(entries) => {
-                let goes_on = |a: &Entry, b: &Entry| {
+                let is_consecutive = |a: &Entry, b: &Entry| {
                     b.id == EntryId { index: a.id.index.wrapping_add(1), ..a.id }
                 };
-                for run in entries.chunk_by(goes_on) {
+                for run in entries.chunk_by(is_consecutive) {
                     changes.push(Change::Entries(AppendedRun {
                         first: run[0].id,
                         count: run.len() as u64,
@@ -113,9 +113,9 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
 ///
 /// # Errors
 /// `DecodeError::Malformed` if a section violates the format.
-pub(crate) fn changes_of_batch(head: &BatchHeader, bytes: &[u8]) -> Result<Changes, DecodeError> {
+pub(crate) fn changes_of_batch(header: &BatchHeader, bytes: &[u8]) -> Result<Changes, DecodeError> {
     let mut changes = Changes::default();
-    for section in Sections::of(head, bytes) {
+    for section in Sections::of(header, bytes) {
         if let Some(change) = change_of(&section?, bytes)? {
             changes.push(change);
         }

@@ -90,9 +90,9 @@ impl BatchHeader {
     /// Checks that no unknown flag is set and that `durable` is less than `seq`. They may be equal
     /// in a marker or State, which reuse the sequence number of the previous batch.
     pub(crate) fn is_plausible(&self, sections: &[u8]) -> bool {
-        let stands_still = self.is_marker() || is_state(sections);
+        let reuses_seq = self.is_marker() || is_state(sections);
         self.flags & !MARKER == 0
-            && (self.durable < self.seq || (self.durable == self.seq && stands_still))
+            && (self.durable < self.seq || (self.durable == self.seq && reuses_seq))
     }
 }
 
@@ -247,9 +247,9 @@ pub(crate) struct Sections<'a> {
 
 impl<'a> Sections<'a> {
     /// Creates the iterator. `bytes` must start with the header and include all sections.
-    pub(crate) fn of(head: &BatchHeader, bytes: &'a [u8]) -> Self {
-        let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len()).unwrap_or_default();
-        Self { sections, body: head.metadata_len(), end: head.content_len() }
+    pub(crate) fn of(header: &BatchHeader, bytes: &'a [u8]) -> Self {
+        let sections = bytes.get(BATCH_HEADER_LEN..header.metadata_len()).unwrap_or_default();
+        Self { sections, body: header.metadata_len(), end: header.content_len() }
     }
 
     /// Returns whether all sections have been yielded and account for all body bytes.
@@ -279,9 +279,9 @@ impl<'a> Iterator for Sections<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.sections.is_empty() {
-            let whole = self.body == self.end;
+            let is_complete = self.body == self.end;
             self.end = self.body;
-            return (!whole).then_some(Err(DecodeError::Malformed));
+            return (!is_complete).then_some(Err(DecodeError::Malformed));
         }
         Some(self.step().ok_or_else(|| {
             self.sections = &[];
@@ -294,10 +294,10 @@ impl<'a> Iterator for Sections<'a> {
 /// Splits off the first section. Returns its kind, the group and link fields of its header as one
 /// `u64`, its content, and the remaining sections.
 pub(super) fn split(sections: &[u8]) -> Option<(u16, u64, &[u8], &[u8])> {
-    let (head, rest) = sections.split_at_checked(SECTION_HEADER_LEN)?;
-    let (kind, flags) = (LE::read_u16(&head[0..2]), LE::read_u16(&head[2..4]));
-    let (content, rest) = rest.split_at_checked(LE::read_u32(&head[4..8]) as usize)?;
-    (flags == 0).then_some((kind, LE::read_u64(&head[8..16]), content, rest))
+    let (header, rest) = sections.split_at_checked(SECTION_HEADER_LEN)?;
+    let (kind, flags) = (LE::read_u16(&header[0..2]), LE::read_u16(&header[2..4]));
+    let (content, rest) = rest.split_at_checked(LE::read_u32(&header[4..8]) as usize)?;
+    (flags == 0).then_some((kind, LE::read_u64(&header[8..16]), content, rest))
 }
 
 /// Parses the content of a section whose bodies start at offset `body` in the batch.
@@ -464,11 +464,11 @@ pub(crate) struct BadPayload {
 /// # Errors
 /// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn bad_payloads(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<(Vec<BadPayload>, bool), DecodeError> {
     let (mut bad, mut others) = (Vec::new(), true);
-    for section in Sections::of(head, bytes) {
+    for section in Sections::of(header, bytes) {
         others &= check_bodies(&section?, bytes, &mut |payload| bad.push(payload));
     }
     Ok((bad, others))
@@ -481,7 +481,7 @@ pub(super) fn check_bodies(
     bad: &mut impl FnMut(BadPayload),
 ) -> bool {
     let sum = |body: &std::ops::Range<usize>| bytes.get(body.clone()).map(crc::hash);
-    let slot_checks = |slot: &SlotLocation| sum(&slot.body) == Some(slot.crc);
+    let is_slot_valid = |slot: &SlotLocation| sum(&slot.body) == Some(slot.crc);
     let mut check = |id, (body, stored)| {
         let computed = sum(&body);
         if computed != Some(stored) {
@@ -492,8 +492,8 @@ pub(super) fn check_bodies(
         Section::Entries(run) => (0..run.count)
             .for_each(|i| check(run.id(run.first.index + Index::from(i)), run.payload(i))),
         Section::Refill { id, crc, body } => check(*id, (body.clone(), *crc)),
-        Section::Meta(slot) => return slot_checks(slot),
-        Section::State(state) => return state.1.iter().all(slot_checks),
+        Section::Meta(slot) => return is_slot_valid(slot),
+        Section::State(state) => return state.1.iter().all(is_slot_valid),
         Section::HardState(_)
         | Section::TruncateFrom(_)
         | Section::TrimBefore(..)
@@ -510,24 +510,24 @@ pub(super) fn check_bodies(
 /// If the batch consists of a single run of entries, as most do, that run is returned so that the
 /// caller does not have to parse the batch again.
 pub(crate) fn verify_bodies(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<Option<AppendedRun>, DecodeError> {
-    let mut sections = Sections::of(head, bytes);
+    let mut sections = Sections::of(header, bytes);
     let first = sections.next().transpose()?;
     let only = match first {
         Some(Section::Entries(run)) if sections.is_done() => Some(run),
         _ => None,
     };
-    let sound = if let Some(run) = &only {
+    let is_valid = if let Some(run) = &only {
         run.are_payloads_valid(bytes)
     } else {
-        let (bad, others) = bad_payloads(head, bytes)?;
+        let (bad, others) = bad_payloads(header, bytes)?;
         bad.is_empty() && others
     };
     // The padding was written as zeros together with the batch, so it is verified too.
-    let padding = bytes.get(head.content_len()..head.len()).is_some_and(is_zero);
-    if sound && padding {
+    let padding = bytes.get(header.content_len()..header.len()).is_some_and(is_zero);
+    if is_valid && padding {
         Ok(only.map(|run| run.appended()))
     } else {
         Err(DecodeError::BodyChecksum)

@@ -62,8 +62,9 @@ pub(super) fn encode_with<'a>(
     }
     let len = usize::try_from(len).expect("bounded by max");
     let page = if len >= LARGE_BATCH_LEN { usize::try_from(PAGE).expect("4096") } else { 0 };
-    let apart: usize = bodies.clone().filter(|body| is_large_payload(body)).map(Bytes::len).sum();
-    let mut out = Encoder::with_capacity(len - apart + END_TRAILER_LEN + page);
+    let referenced_len: usize =
+        bodies.clone().filter(|body| is_large_payload(body)).map(Bytes::len).sum();
+    let mut out = Encoder::with_capacity(len - referenced_len + END_TRAILER_LEN + page);
     write(&mut out);
     Ok(out.finish(bodies))
 }
@@ -116,8 +117,8 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
     LE::write_u32(&mut filler[4..8], u32_of(more - SECTION_HEADER_LEN));
     // The Filler goes after the other sections and before the bodies.
     let sections = LE::read_u32(&marker[8..12]);
-    let place = BATCH_HEADER_LEN + sections as usize;
-    marker.splice(place..place, filler);
+    let insert_at = BATCH_HEADER_LEN + sections as usize;
+    marker.splice(insert_at..insert_at, filler);
     LE::write_u32(&mut marker[8..12], sections + u32_of(more));
 }
 
@@ -189,8 +190,8 @@ pub(crate) fn entry_len(entry: &Entry) -> u64 {
 /// # Errors
 /// `TooLarge` if a single entry does not fit.
 pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<Item = &[Entry]>> {
-    let mut alone = entries.iter().map(|entry| RUN_OVERHEAD_MAX + entry_len(entry));
-    if let Some(len) = alone.find(|&len| len > max) {
+    let mut single_lens = entries.iter().map(|entry| RUN_OVERHEAD_MAX + entry_len(entry));
+    if let Some(len) = single_lens.find(|&len| len > max) {
         return Err(Error::TooLarge { len, max });
     }
     let mut rest = entries;

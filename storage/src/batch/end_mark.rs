@@ -48,8 +48,8 @@ impl EndMark {
         }
         let mark =
             Self { seq: LE::read_u64(&bytes[8..16]), tail_checksum: LE::read_u32(&bytes[16..20]) };
-        let is_sound = LE::read_u32(&bytes[4..8]) == header_crc(salt, offset, &bytes[8..]);
-        is_sound.then_some(mark)
+        let is_valid = LE::read_u32(&bytes[4..8]) == header_crc(salt, offset, &bytes[8..]);
+        is_valid.then_some(mark)
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_valid_in_one_place_of_one_file_and_each_flipped_bit_is_noticed() {
+    fn end_mark_is_bound_to_its_offset_and_salt_and_detects_bit_flips() {
         let mark = EndMark { seq: 7, tail_checksum: 0xdead_beef };
         let bytes = mark.encode(11, 12_416);
         assert_eq!(EndMark::decode(&bytes, 11, 12_416), Some(mark));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_crosses_a_page_leaves_the_next_one_alone() {
+    fn untouched_pages_start_after_the_end_mark() {
         assert_eq!(untouched_from(8192), 12_288);
         assert_eq!(untouched_from(12_288 - 64), 12_288);
         assert_eq!(untouched_from(12_288 - 56), 16_384);

@@ -58,16 +58,16 @@ pub(crate) fn state_bytes_of(state: &LogState) -> u64 {
     /// The State section; the marker's list item, Create and HardState; and the share of headers.
     const FIXED: u64 = 184 + 8 + 32 + 48 + 8;
     let slot = |slot: &Slot| {
-        let again = if slot.class == Class::Promise { 40 + slot.value.len() } else { 0 };
-        (24 + slot.value.len() + again) as u64
+        let in_marker = if slot.class == Class::Promise { 40 + slot.value.len() } else { 0 };
+        (24 + slot.value.len() + in_marker) as u64
     };
     FIXED + state.slots.values().map(slot).sum::<u64>()
 }
 
 /// Returns the distance between two sequence numbers as links and markers store it, saturating at
 /// `u32::MAX`. The link of a group's first batch is 0 instead.
-pub(crate) fn seq_distance(now: u64, wrote: u64) -> u32 {
-    u32::try_from(now - wrote).unwrap_or(u32::MAX)
+pub(crate) fn seq_distance(now: u64, last_write: u64) -> u32 {
+    u32::try_from(now - last_write).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ pub(crate) struct GroupHardState {
 impl GroupHardState {
     /// Extracts the hard state from a log state.
     pub(crate) fn of(state: &LogState) -> Self {
-        let mut promises = Self::default();
-        promises.apply_state(state);
-        promises
+        let mut hard_state = Self::default();
+        hard_state.apply_state(state);
+        hard_state
     }
 
     pub(crate) fn apply(&mut self, changes: &[Change]) {

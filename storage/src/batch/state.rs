@@ -131,9 +131,9 @@ impl LogState {
 }
 
 /// Decodes a State batch with a valid header, omitting slots whose values fail their CRC.
-pub(crate) fn decode_state_lossy(head: &BatchHeader, bytes: &[u8]) -> Option<LogState> {
-    let Section::State(said) = Sections::of(head, bytes).next()?.ok()? else { return None };
-    let (mut state, slots) = *said;
+pub(crate) fn decode_state_lossy(header: &BatchHeader, bytes: &[u8]) -> Option<LogState> {
+    let Section::State(decoded) = Sections::of(header, bytes).next()?.ok()? else { return None };
+    let (mut state, slots) = *decoded;
     for slot in slots {
         let value = slot.value(bytes).ok();
         if let Some(value) = value.filter(|found| crc32fast::hash(&found.value) == slot.crc) {
@@ -148,13 +148,13 @@ pub(crate) fn decode_state_lossy(head: &BatchHeader, bytes: &[u8]) -> Option<Log
 /// # Errors
 /// `DecodeError::Malformed` if the section violates the format or a slot value is out of bounds.
 pub(crate) fn decode_state(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<Option<LogState>, DecodeError> {
-    let Some(Section::State(said)) = Sections::of(head, bytes).next().transpose()? else {
+    let Some(Section::State(decoded)) = Sections::of(header, bytes).next().transpose()? else {
         return Ok(None);
     };
-    let (mut state, slots) = *said;
+    let (mut state, slots) = *decoded;
     for slot in slots {
         state.set_slot(slot.key, slot.value(bytes)?);
     }

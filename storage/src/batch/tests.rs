@@ -17,21 +17,21 @@ use crate::{
 };
 
 const MAX: u64 = 1 << 20;
-const PLACE: HeaderParams =
+const PARAMS: HeaderParams =
     HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
 fn sealed(ops: &[Op<'_>]) -> Vec<u8> {
     let mut bytes = encode(ops, MAX).expect("fits");
-    seal(&mut bytes, PLACE);
+    seal(&mut bytes, PARAMS);
     bytes
 }
 
-/// Returns the header of `bytes` if a reader would accept it at the offset in [`PLACE`].
+/// Returns the header of `bytes` if a reader would accept it at the offset in [`PARAMS`].
 fn read(bytes: &[u8]) -> Option<BatchHeader> {
-    let head = BatchHeader::peek(bytes, PLACE.salt, PLACE.offset)?;
-    let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len())?;
-    let fits = head.len() <= bytes.len() && head.is_plausible(sections);
-    (fits && head.is_crc_valid(bytes, PLACE.salt, PLACE.offset)).then_some(head)
+    let header = BatchHeader::peek(bytes, PARAMS.salt, PARAMS.offset)?;
+    let sections = bytes.get(BATCH_HEADER_LEN..header.metadata_len())?;
+    let fits = header.len() <= bytes.len() && header.is_plausible(sections);
+    (fits && header.is_crc_valid(bytes, PARAMS.salt, PARAMS.offset)).then_some(header)
 }
 
 fn id(index: u64, term: u64, tag: u64) -> EntryId {
@@ -70,9 +70,9 @@ fn one_of_each() -> Vec<Op<'static>> {
     ]
 }
 
-fn payloads(head: &BatchHeader, bytes: &[u8]) -> Vec<(EntryId, Vec<u8>)> {
+fn payloads(header: &BatchHeader, bytes: &[u8]) -> Vec<(EntryId, Vec<u8>)> {
     let mut found = Vec::new();
-    for section in Sections::of(head, bytes) {
+    for section in Sections::of(header, bytes) {
         match section.expect("well-formed") {
             Section::Entries(run) => found.extend((0..run.count).map(|i| {
                 let (body, crc) = run.payload(i);
@@ -97,16 +97,16 @@ fn payloads_of_ops(ops: &[Op<'_>]) -> Vec<(EntryId, Vec<u8>)> {
 
 fn round_trip(ops: &[Op<'_>]) {
     let bytes = sealed(ops);
-    let head = read(&bytes).expect("valid");
-    assert_eq!((head.len(), bytes.len() % 8), (bytes.len(), 0));
-    assert_eq!((head.seq, head.durable, head.is_marker()), (9, 8, false));
-    assert!(verify_bodies(&head, &bytes).is_ok());
-    assert_eq!(*changes_of_batch(&head, &bytes).expect("decodes"), *changes_of_ops(ops));
-    assert_eq!(payloads(&head, &bytes), payloads_of_ops(ops));
+    let header = read(&bytes).expect("valid");
+    assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
+    assert_eq!((header.seq, header.durable, header.is_marker()), (9, 8, false));
+    assert!(verify_bodies(&header, &bytes).is_ok());
+    assert_eq!(*changes_of_batch(&header, &bytes).expect("decodes"), *changes_of_ops(ops));
+    assert_eq!(payloads(&header, &bytes), payloads_of_ops(ops));
 }
 
 #[test]
-fn every_op_comes_back_at_its_extremes() {
+fn every_op_round_trips_with_boundary_values() {
     for op in one_of_each() {
         round_trip(&[op]);
     }
@@ -115,7 +115,7 @@ fn every_op_comes_back_at_its_extremes() {
 }
 
 #[test]
-fn a_state_comes_back_at_its_extremes() {
+fn state_round_trips_with_boundary_values() {
     let slot = |class, len| Slot { class, value: Bytes::from(vec![1; len]) };
     let slots: BTreeMap<u64, Slot> =
         (0..16).map(|i| (u64::MAX - i, slot(Class::Promise, 4096))).collect();
@@ -132,32 +132,35 @@ fn a_state_comes_back_at_its_extremes() {
     };
     for state in [full, LogState::new(0), LogState::new(end)] {
         let mut bytes = encode_state(&state);
-        seal(&mut bytes, HeaderParams { durable: 9, ..PLACE });
-        let head = read(&bytes).expect("valid: durable may equal the sequence in State");
+        seal(&mut bytes, HeaderParams { durable: 9, ..PARAMS });
+        let header = read(&bytes).expect("valid: durable may equal the sequence in State");
         assert!(is_state(&bytes[BATCH_HEADER_LEN..]));
-        assert!(verify_bodies(&head, &bytes).is_ok());
-        assert_eq!(decode_state(&head, &bytes).expect("decodes"), Some(state));
+        assert!(verify_bodies(&header, &bytes).is_ok());
+        assert_eq!(decode_state(&header, &bytes).expect("decodes"), Some(state));
     }
 }
 
 #[test]
-fn each_flipped_bit_of_a_batch_is_noticed() {
+fn every_bit_flip_in_a_batch_is_detected() {
     let bytes = sealed(&[
         Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") },
         Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "payload"), Entry::new(2, 1, "")])),
     ]);
-    let head = read(&bytes).expect("valid");
-    let len = head.metadata_len() + head.body_len as usize;
+    let header = read(&bytes).expect("valid");
+    let len = header.metadata_len() + header.body_len as usize;
     assert!(len < bytes.len(), "this batch has padding, which is checked too");
     for bit in 0..bytes.len() * 8 {
-        let mut bent = bytes.clone();
-        bent[bit / 8] ^= 1 << (bit % 8);
-        match read(&bent) {
-            None => assert!(bit / 8 < head.metadata_len(), "bit {bit}: the header is intact"),
-            Some(bent_head) => {
-                assert!(bit / 8 >= head.metadata_len(), "bit {bit} of the header was not checked");
+        let mut corrupt = bytes.clone();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        match read(&corrupt) {
+            None => assert!(bit / 8 < header.metadata_len(), "bit {bit}: the header is intact"),
+            Some(parsed) => {
+                assert!(
+                    bit / 8 >= header.metadata_len(),
+                    "bit {bit} of the header was not checked"
+                );
                 assert_eq!(
-                    verify_bodies(&bent_head, &bent),
+                    verify_bodies(&parsed, &corrupt),
                     Err(DecodeError::BodyChecksum),
                     "bit {bit}"
                 );
@@ -167,7 +170,7 @@ fn each_flipped_bit_of_a_batch_is_noticed() {
 }
 
 #[test]
-fn each_truncation_of_a_batch_is_noticed() {
+fn every_truncation_of_a_batch_is_detected() {
     let bytes = sealed(&one_of_each());
     for len in 0..bytes.len() {
         assert!(read(&bytes[..len]).is_none(), "{len} of {} bytes passed", bytes.len());
@@ -176,27 +179,29 @@ fn each_truncation_of_a_batch_is_noticed() {
 
 /// On a 32-bit target, the sum of these lengths overflows `usize`.
 #[test]
-fn lengths_that_no_memory_holds_are_no_batch() {
+fn overflowing_lengths_are_rejected() {
     let mut bytes = sealed(&one_of_each());
     let (sections, bodies) = (LE::read_u32(&bytes[8..12]), LE::read_u32(&bytes[12..16]));
     for (sections, bodies) in [(u32::MAX, u32::MAX), (u32::MAX - 46, 6), (sections, u32::MAX)] {
         LE::write_u32(&mut bytes[8..12], sections);
         LE::write_u32(&mut bytes[12..16], bodies);
-        let head = BatchHeader::peek_any(&bytes).expect("a complete header");
-        assert!(head.len() as u64 >= u64::from(u32::MAX - 7), "the length wrapped around");
-        assert!(head.metadata_len() <= head.content_len() && head.content_len() <= head.len());
-        assert!(verify_bodies(&head, &bytes).is_err());
+        let header = BatchHeader::peek_any(&bytes).expect("a complete header");
+        assert!(header.len() as u64 >= u64::from(u32::MAX - 7), "the length wrapped around");
+        assert!(
+            header.metadata_len() <= header.content_len() && header.content_len() <= header.len()
+        );
+        assert!(verify_bodies(&header, &bytes).is_err());
     }
     LE::write_u32(&mut bytes[12..16], bodies);
     assert!(read(&bytes).is_some(), "valid with the original lengths");
 }
 
 #[test]
-fn a_batch_is_valid_in_one_place_of_one_file() {
+fn batch_is_bound_to_its_offset_and_salt() {
     let bytes = sealed(&one_of_each());
     let valid = |salt, offset| {
         BatchHeader::peek(&bytes, salt, offset)
-            .is_some_and(|head| head.is_crc_valid(&bytes, salt, offset))
+            .is_some_and(|header| header.is_crc_valid(&bytes, salt, offset))
     };
     assert!(valid(77, 8416));
     for shift in 0..64 {
@@ -208,7 +213,7 @@ fn a_batch_is_valid_in_one_place_of_one_file() {
 }
 
 #[test]
-fn the_limit_is_exact_and_known_before_anything_is_encoded() {
+fn size_limit_is_exact() {
     let ops = one_of_each();
     let len = sealed(&ops).len() as u64;
     assert!(encode(&ops, len).is_ok());
@@ -217,10 +222,10 @@ fn the_limit_is_exact_and_known_before_anything_is_encoded() {
 }
 
 #[test]
-fn durable_is_below_the_sequence_but_in_markers_and_state() {
+fn durable_may_equal_the_sequence_in_a_marker_but_not_in_a_batch() {
     let mut bytes = encode(&[Op::AcknowledgeLoss], MAX).expect("fits");
     let mut valid = |durable, marker| {
-        seal(&mut bytes, HeaderParams { durable, marker, ..PLACE });
+        seal(&mut bytes, HeaderParams { durable, marker, ..PARAMS });
         read(&bytes).is_some()
     };
     assert!(valid(8, false) && valid(9, true));
@@ -228,70 +233,71 @@ fn durable_is_below_the_sequence_but_in_markers_and_state() {
 }
 
 /// Modifies the batch at offset `at`, recomputes the header CRC, and returns the decode error.
-fn bent(ops: &[Op<'_>], at: usize, bend: impl FnOnce(&mut [u8])) -> Option<DecodeError> {
+fn error_after(ops: &[Op<'_>], at: usize, modify: impl FnOnce(&mut [u8])) -> Option<DecodeError> {
     let mut bytes = sealed(ops);
-    bend(&mut bytes[at..]);
-    seal(&mut bytes, PLACE);
-    let head = BatchHeader::peek(&bytes, PLACE.salt, PLACE.offset)?;
-    verify_bodies(&head, &bytes).err()
+    modify(&mut bytes[at..]);
+    seal(&mut bytes, PARAMS);
+    let header = BatchHeader::peek(&bytes, PARAMS.salt, PARAMS.offset)?;
+    verify_bodies(&header, &bytes).err()
 }
 
 #[test]
-fn lengths_that_lie_under_a_good_checksum_are_no_meaning() {
+fn invalid_fields_with_a_valid_checksum_are_malformed() {
     let entries = [Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "abc"), Entry::new(2, 1, "d")]))];
     let meta = [Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") }];
     let refill = [Op::Refill(Entry::new(1, 1, "abc"))];
     let (section, content) = (BATCH_HEADER_LEN, BATCH_HEADER_LEN + SECTION_HEADER_LEN);
     let u32_at = |value: u32| move |bytes: &mut [u8]| LE::write_u32(bytes, value);
     let all: Vec<(&str, Option<DecodeError>)> = vec![
-        ("a section longer than the rest", bent(&entries, section + 4, u32_at(u32::MAX))),
-        ("an empty section", bent(&entries, section + 4, u32_at(0))),
-        ("flags", bent(&entries, section, u32_at(1 | 1 << 16))),
-        ("an unknown kind", bent(&entries, section, u32_at(0x7fff))),
-        ("a group", bent(&entries, section + 8, u32_at(1))),
-        ("the maximum count", bent(&entries, content + 24, u32_at(u32::MAX))),
-        ("no entries", bent(&entries, content + 24, u32_at(0))),
-        ("another codec", bent(&entries, content + 28, u32_at(1))),
-        ("a payload that ends before it begins", bent(&entries, content + 40, u32_at(2))),
-        ("a payload beyond the bodies", bent(&entries, content + 40, u32_at(u32::MAX))),
-        ("unused body bytes", bent(&entries, content + 40, u32_at(3))),
-        ("an index above the maximum", bent(&entries, content, |b| b[..8].fill(0xff))),
+        ("a section longer than the rest", error_after(&entries, section + 4, u32_at(u32::MAX))),
+        ("an empty section", error_after(&entries, section + 4, u32_at(0))),
+        ("flags", error_after(&entries, section, u32_at(1 | 1 << 16))),
+        ("an unknown kind", error_after(&entries, section, u32_at(0x7fff))),
+        ("a group", error_after(&entries, section + 8, u32_at(1))),
+        ("the maximum count", error_after(&entries, content + 24, u32_at(u32::MAX))),
+        ("no entries", error_after(&entries, content + 24, u32_at(0))),
+        ("another codec", error_after(&entries, content + 28, u32_at(1))),
+        ("a payload that ends before it begins", error_after(&entries, content + 40, u32_at(2))),
+        ("a payload beyond the bodies", error_after(&entries, content + 40, u32_at(u32::MAX))),
+        ("unused body bytes", error_after(&entries, content + 40, u32_at(3))),
+        ("an index above the maximum", error_after(&entries, content, |b| b[..8].fill(0xff))),
         (
             "a run past the last index",
-            bent(&entries, content, |b| {
+            error_after(&entries, content, |b| {
                 LE::write_u64(b, INDEX_MAX);
             }),
         ),
-        ("a third class", bent(&meta, content + 8, u32_at(2))),
-        ("a value beyond its limit", bent(&meta, content + 16, u32_at(4097))),
-        ("a value beyond the bodies", bent(&meta, content + 16, u32_at(6))),
-        ("a refill beyond the bodies", bent(&refill, content + 28, u32_at(u32::MAX))),
+        ("a third class", error_after(&meta, content + 8, u32_at(2))),
+        ("a value beyond its limit", error_after(&meta, content + 16, u32_at(4097))),
+        ("a value beyond the bodies", error_after(&meta, content + 16, u32_at(6))),
+        ("a refill beyond the bodies", error_after(&refill, content + 28, u32_at(u32::MAX))),
     ];
-    for (what, flaw) in all {
-        assert_eq!(flaw, Some(DecodeError::Malformed), "{what}");
+    for (what, error) in all {
+        assert_eq!(error, Some(DecodeError::Malformed), "{what}");
     }
 }
 
 #[test]
-fn a_slot_longer_than_its_limit_is_no_meaning_even_if_it_is_there() {
+fn oversized_slot_is_malformed_even_if_its_value_is_present() {
     let of_len = |len| {
         let value = Bytes::from(vec![1; len]);
-        bent(&[Op::Meta { key: 1, class: Class::Ordered, value }], 0, |_| {})
+        error_after(&[Op::Meta { key: 1, class: Class::Ordered, value }], 0, |_| {})
     };
     assert_eq!(of_len(META_LEN_MAX), None);
     assert_eq!(of_len(META_LEN_MAX + 1), Some(DecodeError::Malformed));
 }
 
 #[test]
-fn a_section_of_an_unknown_kind_is_skipped_only_where_it_says_so() {
-    let with_kind =
-        |kind: u16| bent(&[Op::AcknowledgeLoss], BATCH_HEADER_LEN, |b| LE::write_u16(b, kind));
+fn unknown_section_is_skipped_only_if_marked_skippable() {
+    let with_kind = |kind: u16| {
+        error_after(&[Op::AcknowledgeLoss], BATCH_HEADER_LEN, |b| LE::write_u16(b, kind))
+    };
     assert_eq!(with_kind(kind::SKIPPABLE | 99), None);
     assert_eq!(with_kind(99), Some(DecodeError::Malformed));
 }
 
 #[test]
-fn markers_stand_in_a_page_of_their_own() {
+fn marker_never_shares_a_page_with_the_previous_batch() {
     for end in 8192..8192 + 3 * PAGE {
         let at = marker_offset(end);
         assert!(at.is_multiple_of(PAGE) && at >= end, "{end}");
@@ -302,7 +308,7 @@ fn markers_stand_in_a_page_of_their_own() {
 
 /// If blocks are larger than a page, writes after a marker must not touch the marker's block.
 #[test]
-fn a_marker_that_fills_its_block_says_the_same() {
+fn padding_a_marker_to_a_block_preserves_its_contents() {
     let mut state = LogState::new(1);
     state.hard_state = HardState { term: 7, vote: Some(2), commit: 5 };
     for (slots, block) in [(0, PAGE), (0, 16 << 10), (1, BLOCK_MAX), (16, BLOCK_MAX)] {
@@ -320,10 +326,10 @@ fn a_marker_that_fills_its_block_says_the_same() {
             assert!(block == PAGE || end.is_multiple_of(block), "{at}: ends at {end}");
             let len = plain.len() as u64 + SECTION_HEADER_LEN as u64 + block;
             assert!(bytes.len() as u64 <= len, "{at}: more than one block longer");
-            seal(&mut bytes, HeaderParams { marker: true, ..PLACE });
-            let head = read(&bytes).expect("valid");
-            assert!(verify_bodies(&head, &bytes).is_ok());
-            let changes = changes_of_batch(&head, &bytes).expect("decodes");
+            seal(&mut bytes, HeaderParams { marker: true, ..PARAMS });
+            let header = read(&bytes).expect("valid");
+            assert!(verify_bodies(&header, &bytes).is_ok());
+            let changes = changes_of_batch(&header, &bytes).expect("decodes");
             assert_eq!(*changes, *changes_of_ops(&hard_state_ops(&state)));
         }
     }
@@ -337,10 +343,10 @@ pub(super) fn with_sections(
     lens: (u32, u32),
 ) -> (BatchHeader, Vec<u8>) {
     for &(at, kind, len) in kinds {
-        if let Some(head) = bytes.get_mut(at..at + SECTION_HEADER_LEN) {
-            head.fill(0);
-            LE::write_u16(&mut head[..2], kind);
-            LE::write_u32(&mut head[4..8], len);
+        if let Some(header) = bytes.get_mut(at..at + SECTION_HEADER_LEN) {
+            header.fill(0);
+            LE::write_u16(&mut header[..2], kind);
+            LE::write_u32(&mut header[4..8], len);
         }
     }
     LE::write_u32(&mut bytes[8..12], lens.0);
@@ -350,7 +356,7 @@ pub(super) fn with_sections(
 
 proptest! {
     #[test]
-    fn any_entries_come_back(
+    fn arbitrary_entries_round_trip(
         first in 0..u64::MAX - 100,
         runs in prop::collection::vec((any::<u64>(), 0..3u64, 0..40usize), 1..40),
     ) {
@@ -362,15 +368,15 @@ proptest! {
     }
 
     #[test]
-    fn sections_of_anything_end_without_a_panic(
+    fn arbitrary_sections_do_not_panic(
         bytes in prop::collection::vec(any::<u8>(), 40..600),
         kinds in prop::collection::vec((0..600usize, 0..12u16, 0..200u32), 0..6),
         lens in (0..700u32, 0..700u32),
     ) {
-        let (head, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = verify_bodies(&head, &bytes);
-        let _ = changes_of_batch(&head, &bytes);
-        let _ = decode_state(&head, &bytes);
-        prop_assert!(Sections::of(&head, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
+        let (header, bytes) = with_sections(bytes, &kinds, lens);
+        let _ = verify_bodies(&header, &bytes);
+        let _ = changes_of_batch(&header, &bytes);
+        let _ = decode_state(&header, &bytes);
+        prop_assert!(Sections::of(&header, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }

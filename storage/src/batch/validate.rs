@@ -9,8 +9,8 @@ use super::{BatchHeader, Sections, groups::read::GroupSections};
 ///
 /// `groups` selects the format in which each section names its group.
 pub(crate) fn is_decodable(batch: &[u8], groups: bool) -> bool {
-    BatchHeader::peek_any(batch).is_some_and(|head| match groups {
-        true => GroupSections::of(&head, batch).all(|section| section.is_ok()),
-        false => Sections::of(&head, batch).all(|section| section.is_ok()),
+    BatchHeader::peek_any(batch).is_some_and(|header| match groups {
+        true => GroupSections::of(&header, batch).all(|section| section.is_ok()),
+        false => Sections::of(&header, batch).all(|section| section.is_ok()),
     })
 }

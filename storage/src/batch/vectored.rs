@@ -11,7 +11,7 @@ use super::LARGE_BATCH_LEN;
 
 /// The maximum number of referenced payloads per batch. Each adds two slices, and a vectored write
 /// accepts at most 1024.
-const LONG_MAX: usize = 256;
+const LARGE_PAYLOADS_MAX: usize = 256;
 
 /// Returns whether a payload is large enough to be referenced instead of copied.
 pub(crate) fn is_large_payload(payload: &Bytes) -> bool {
@@ -24,13 +24,13 @@ pub(crate) struct EncodedBatch {
     /// All bytes except the referenced payloads.
     rest: Vec<u8>,
     /// The referenced payloads in order, each with the offset in `rest` at which it belongs.
-    long: Vec<(usize, Bytes)>,
+    large: Vec<(usize, Bytes)>,
     len: usize,
 }
 
 impl From<Vec<u8>> for EncodedBatch {
     fn from(rest: Vec<u8>) -> Self {
-        Self { len: rest.len(), rest, long: Vec::new() }
+        Self { len: rest.len(), rest, large: Vec::new() }
     }
 }
 
@@ -54,10 +54,10 @@ impl EncodedBatch {
 
     /// Appends a payload, by reference if it is large and the slice limit allows it.
     pub(crate) fn payload(&mut self, payload: &Bytes) {
-        if !is_large_payload(payload) || self.long.len() == LONG_MAX {
+        if !is_large_payload(payload) || self.large.len() == LARGE_PAYLOADS_MAX {
             return self.extend(payload);
         }
-        self.long.push((self.rest.len(), payload.clone()));
+        self.large.push((self.rest.len(), payload.clone()));
         self.len += payload.len();
     }
 
@@ -76,13 +76,13 @@ impl EncodedBatch {
     /// # Panics
     /// If the batch references a payload.
     pub(crate) fn as_contiguous(&self) -> &[u8] {
-        assert!(self.long.is_empty(), "a batch of {} bytes is not contiguous", self.len);
+        assert!(self.large.is_empty(), "a batch of {} bytes is not contiguous", self.len);
         &self.rest
     }
 
     /// Converts the batch to one buffer, copying any referenced payloads.
     pub(crate) fn into_vec(self) -> Vec<u8> {
-        if self.long.is_empty() {
+        if self.large.is_empty() {
             return self.rest;
         }
         let mut all = Vec::with_capacity(self.len);
@@ -94,13 +94,13 @@ impl EncodedBatch {
 
     /// Calls `write` with `before` followed by the slices of the batch.
     pub(crate) fn with_slices<T>(&self, before: &[u8], write: impl FnOnce(&[&[u8]]) -> T) -> T {
-        if before.is_empty() && self.long.is_empty() {
+        if before.is_empty() && self.large.is_empty() {
             return write(&[&self.rest]);
         }
-        let mut pieces = Vec::with_capacity(2 * self.long.len() + 2);
+        let mut pieces = Vec::with_capacity(2 * self.large.len() + 2);
         pieces.push(before);
         let mut from = 0;
-        for (at, payload) in &self.long {
+        for (at, payload) in &self.large {
             pieces.extend([&self.rest[from..*at], payload]);
             from = *at;
         }
@@ -111,14 +111,14 @@ impl EncodedBatch {
     /// Converts the first `len` bytes to the form that the batch cache stores.
     #[inline(always)]
     pub(crate) fn into_cached(mut self, len: usize) -> CachedBytes {
-        if self.long.is_empty() {
+        if self.large.is_empty() {
             self.rest.truncate(len);
             return CachedBytes::Contiguous(self.rest.into());
         }
         let rest = Bytes::from(self.rest);
-        let mut pieces = Vec::with_capacity(2 * self.long.len() + 1);
+        let mut pieces = Vec::with_capacity(2 * self.large.len() + 1);
         let (mut from, mut left) = (0, len);
-        for (at, payload) in self.long {
+        for (at, payload) in self.large {
             left -= at - from + payload.len();
             pieces.extend([rest.slice(from..at), payload]);
             from = at;
@@ -197,12 +197,12 @@ mod tests {
     }
 
     #[test]
-    fn only_long_payloads_are_pieces_and_the_bytes_are_those_of_a_copy() {
-        let short = Bytes::from(vec![1; LARGE_BATCH_LEN - 1]);
-        let long = Bytes::from(vec![2; LARGE_BATCH_LEN]);
+    fn only_large_payloads_are_referenced_and_the_bytes_match_a_copy() {
+        let small = Bytes::from(vec![1; LARGE_BATCH_LEN - 1]);
+        let large = Bytes::from(vec![2; LARGE_BATCH_LEN]);
         let mut batch = EncodedBatch::from(vec![9; 40]);
         let mut copy = vec![9; 40];
-        for payload in [&long, &short, &long, &long] {
+        for payload in [&large, &small, &large, &large] {
             batch.payload(payload);
             copy.extend_from_slice(payload);
         }
@@ -210,39 +210,39 @@ mod tests {
         batch.fill_to(copy.len());
         assert_eq!((batch.len(), batch.with_slices(&[], |pieces| pieces.len())), (copy.len(), 8));
         assert_eq!(all(&batch), copy);
-        let payload = batch.long[0].1.as_ptr();
-        assert_eq!(payload, long.as_ptr(), "not copied");
+        let payload = batch.large[0].1.as_ptr();
+        assert_eq!(payload, large.as_ptr(), "not copied");
 
-        let held = batch.into_cached(copy.len() - 3);
-        assert_eq!(held.len(), copy.len() - 3);
-        assert_eq!(held.prefix(), copy[..40]);
+        let cached = batch.into_cached(copy.len() - 3);
+        assert_eq!(cached.len(), copy.len() - 3);
+        assert_eq!(cached.prefix(), copy[..40]);
         let mut from = 40;
-        for payload in [&long, &short, &long, &long] {
-            assert_eq!(held.payload(from, payload.len()).unwrap(), payload, "{from}");
-            assert_eq!(held.payload(from, payload.len() + LARGE_BATCH_LEN), None, "{from}");
+        for payload in [&large, &small, &large, &large] {
+            assert_eq!(cached.payload(from, payload.len()).unwrap(), payload, "{from}");
+            assert_eq!(cached.payload(from, payload.len() + LARGE_BATCH_LEN), None, "{from}");
             from += payload.len();
         }
         assert_eq!(
-            held.payload(40, LARGE_BATCH_LEN).unwrap().as_ptr(),
-            long.as_ptr(),
+            cached.payload(40, LARGE_BATCH_LEN).unwrap().as_ptr(),
+            large.as_ptr(),
             "not copied"
         );
-        let whole = held.clone().contiguous();
+        let whole = cached.clone().contiguous();
         assert_eq!(whole, copy[..copy.len() - 3]);
-        assert_eq!(whole.as_ptr(), held.contiguous().as_ptr(), "concatenated only once");
+        assert_eq!(whole.as_ptr(), cached.contiguous().as_ptr(), "concatenated only once");
     }
 
     #[test]
-    fn more_long_payloads_than_a_call_takes_are_copied() {
-        let long = Bytes::from(vec![3; LARGE_BATCH_LEN]);
+    fn large_payloads_over_the_slice_limit_are_copied() {
+        let large = Bytes::from(vec![3; LARGE_BATCH_LEN]);
         let mut batch = EncodedBatch::default();
-        (0..2 * LONG_MAX).for_each(|_| batch.payload(&long));
+        (0..2 * LARGE_PAYLOADS_MAX).for_each(|_| batch.payload(&large));
         assert!(batch.with_slices(&[], |pieces| pieces.len()) <= 1024);
-        assert_eq!(all(&batch), vec![3; 2 * LONG_MAX * LARGE_BATCH_LEN]);
+        assert_eq!(all(&batch), vec![3; 2 * LARGE_PAYLOADS_MAX * LARGE_BATCH_LEN]);
     }
 
     #[test]
-    fn short_payloads_leave_one_piece() {
+    fn small_payloads_produce_one_slice() {
         let mut batch = EncodedBatch::from(vec![1, 2]);
         batch.payload(&Bytes::from_static(&[3]));
         assert_eq!(batch.with_slices(&[], |pieces| pieces.len()), 1);

@@ -67,12 +67,12 @@ impl BlankFile {
     pub(crate) fn read_page_checksums(
         &mut self,
         fs: &dyn Fs,
-        go_on: impl FnMut(u64) -> bool,
+        keep_going: impl FnMut(u64) -> bool,
     ) -> Result<()> {
         let read = self
             .file
             .len()
-            .and_then(|len| PageChecksums::read(&*self.file, BATCHES_OFFSET, len, go_on));
+            .and_then(|len| PageChecksums::read(&*self.file, BATCHES_OFFSET, len, keep_going));
         let path = || fs.root().join(Dir::Tmp.name()).join(&self.name);
         self.page_checksums = read.map_err(|e| Error::io("read", path(), e))?.map(Arc::new);
         Ok(())
@@ -119,14 +119,15 @@ impl<'a> NewSegment<'a> {
         header: SegmentHeader,
         (seq, mut state): (u64, Vec<u8>),
     ) -> Result<Self> {
-        let (file, len, sums) = (Arc::clone(&blank.file), blank.len, blank.page_checksums.clone());
+        let (file, len, page_checksums) =
+            (Arc::clone(&blank.file), blank.len, blank.page_checksums.clone());
         let header = SegmentHeader { recycled: blank.recycled, ..header };
         let mut new = Self {
             fs,
             file,
             path,
             len,
-            page_checksums: sums,
+            page_checksums,
             header,
             durable: seq,
             seq,
@@ -174,7 +175,7 @@ impl<'a> NewSegment<'a> {
     pub(crate) fn finish(
         mut self,
         mut marker: Vec<u8>,
-        room: impl FnOnce(u64) -> u64,
+        preallocate_to: impl FnOnce(u64) -> u64,
     ) -> Result<BuiltSegment> {
         let (before, at) = (self.end, marker_offset(self.end));
         // Padding keeps later batches out of the blocks that hold State and the segment header.
@@ -196,13 +197,14 @@ impl<'a> NewSegment<'a> {
             zeros(before, at)?;
             written = untouched_from(end);
             zeros(end, written)?;
-            let rest = self.page_checksums.as_ref().map_or(0, |sums| sums.at(written));
+            let tail_checksum =
+                self.page_checksums.as_ref().map_or(0, |page_checksums| page_checksums.at(written));
             let (mark, at) =
-                (EndMark { seq: self.seq, tail_checksum: rest }, end + BATCH_HEADER_LEN as u64);
+                (EndMark { seq: self.seq, tail_checksum }, end + BATCH_HEADER_LEN as u64);
             self.write(&mark.encode(self.header.salt, at), at)?;
         }
-        let room = room(end).next_multiple_of(PAGE);
-        zeros(written.max(self.len), room)?;
+        let preallocate_to = preallocate_to(end).next_multiple_of(PAGE);
+        zeros(written.max(self.len), preallocate_to)?;
         let created = u64::try_from(self.fs.now().as_nanos()).unwrap_or(u64::MAX);
         let header = SegmentHeader { created, initial_synced_len: end, ..self.header };
         let copy = header.encode();
@@ -212,7 +214,7 @@ impl<'a> NewSegment<'a> {
             header,
             file: self.file,
             path: self.path,
-            preallocated_len: room.max(self.len),
+            preallocated_len: preallocate_to.max(self.len),
         })
     }
 

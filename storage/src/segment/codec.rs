@@ -28,8 +28,8 @@ pub(crate) struct DecodedState {
 impl DecodedState {
     /// Returns the state of group 0, or the default if this batch has no row for it.
     pub(crate) fn group0(self) -> LogState {
-        let own = self.rows.into_iter().find(|row| row.number == 0);
-        own.map(|row| row.state).unwrap_or_default()
+        let group0 = self.rows.into_iter().find(|row| row.number == 0);
+        group0.map(|row| row.state).unwrap_or_default()
     }
 }
 
@@ -47,31 +47,31 @@ impl ReadContext {
     /// Verifies all bodies of a batch. If it is a [`PlainAppend`], returns it in decoded form.
     pub(super) fn verify_bodies(
         &self,
-        head: &BatchHeader,
+        header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<Option<PlainAppend>, DecodeError> {
         if self.groups {
-            return read::verify_bodies(head, bytes);
+            return read::verify_bodies(header, bytes);
         }
-        let run = batch::verify_bodies(head, bytes)?;
+        let run = batch::verify_bodies(header, bytes)?;
         Ok(run.map(|run| PlainAppend { number: 0, link: 0, run }))
     }
 
     /// Decodes a State batch. Any other batch is `DecodeError::Malformed`.
     pub(super) fn state(
         &self,
-        head: &BatchHeader,
+        header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<DecodedState, DecodeError> {
         let (rows, shared) = if self.groups {
-            rows::decode(head, bytes)?
+            rows::decode(header, bytes)?
         } else {
-            let state = decode_state(head, bytes)?.ok_or(DecodeError::Malformed)?;
+            let state = decode_state(header, bytes)?.ok_or(DecodeError::Malformed)?;
             (
                 vec![StateRow {
                     number: 0,
                     key: 0,
-                    last_write_seq: head.seq,
+                    last_write_seq: header.seq,
                     corruption: None,
                     state,
                 }],
@@ -83,25 +83,25 @@ impl ReadContext {
 
     pub(super) fn changes(
         &self,
-        head: &BatchHeader,
+        header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<GroupChanges, DecodeError> {
         if self.groups {
-            return changes::decode_changes(head, bytes);
+            return changes::decode_changes(header, bytes);
         }
-        changes_of_batch(head, bytes).map(GroupChanges::for_group0)
+        changes_of_batch(header, bytes).map(GroupChanges::for_group0)
     }
 
     pub(crate) fn bad_bodies(
         &self,
-        head: &BatchHeader,
+        header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<BadBodies, DecodeError> {
         let (payloads, slots) = if self.groups {
-            read::bad_payloads(head, bytes)?
+            read::bad_payloads(header, bytes)?
         } else {
-            let (payloads, slots_check) = batch::bad_payloads(head, bytes)?;
-            (payloads, if slots_check { Vec::new() } else { vec![0] })
+            let (payloads, slots_valid) = batch::bad_payloads(header, bytes)?;
+            (payloads, if slots_valid { Vec::new() } else { vec![0] })
         };
         Ok(BadBodies { payloads, slots })
     }

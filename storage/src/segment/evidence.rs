@@ -48,57 +48,58 @@ pub(crate) struct Classification {
 impl SegmentFile {
     /// Classifies a suspect point. `sealed` is as for [`Self::read_context`].
     pub(crate) fn classify(&self, sealed: Option<u64>, at: SuspectPoint) -> Result<Classification> {
-        let frame = self.read_context(sealed);
-        let end = frame.end;
-        let born_end = self.header.initial_synced_len;
-        let before_born_end = at.valid_end < born_end || !at.state_read;
+        let context = self.read_context(sealed);
+        let end = context.end;
+        let initial_synced_len = self.header.initial_synced_len;
+        let before_initial_synced_len = at.valid_end < initial_synced_len || !at.state_read;
         let before_sealed_end = sealed.is_some() && at.valid_end < end;
         // If the position is already known to be durable, the search can stop at the first later
         // header.
-        let stated = before_born_end || before_sealed_end;
-        let rest = if stated { TailContent::Other(end) } else { self.rest(&frame, at)? };
-        let known = match rest {
+        let known_durable = before_initial_synced_len || before_sealed_end;
+        let tail_content =
+            if known_durable { TailContent::Other(end) } else { self.tail_content(&context, at)? };
+        let known = match tail_content {
             // In a recycled file, nonzero bytes may be stale data, so they do not count as dropped.
             TailContent::Other(content) if !self.header.recycled => content,
             _ => at.valid_end,
         };
-        let mut beyond = TailScan { end: known, ..TailScan::default() };
-        if matches!(rest, TailContent::Unsummed | TailContent::Other(_)) {
-            search(&*self.file, frame, at.valid_end, at.seq, |found| {
-                beyond.take(&frame, at, found);
-                if stated && beyond.first.is_some() {
+        let mut tail = TailScan { end: known, ..TailScan::default() };
+        if matches!(tail_content, TailContent::NoChecksum | TailContent::Other(_)) {
+            search(&*self.file, context, at.valid_end, at.seq, |found| {
+                tail.observe(&context, at, found);
+                if known_durable && tail.first.is_some() {
                     return ControlFlow::Break(());
                 }
                 ControlFlow::Continue(())
             })
             .map_err(|e| self.io(e))?;
         }
-        beyond.resume_at = self.after_markers(sealed, at, &beyond)?;
-        let untouched = match rest {
+        tail.resume_at = self.after_markers(sealed, at, &tail)?;
+        let untouched = match tail_content {
             // A writer only creates files of whole pages, so any other length means truncation.
             TailContent::Zeros => self.len.is_multiple_of(PAGE),
-            TailContent::AsMarked => true,
-            TailContent::Unsummed => beyond.newest.is_none_or(|seq| seq < at.seq),
+            TailContent::MatchesMark => true,
+            TailContent::NoChecksum => tail.newest.is_none_or(|seq| seq < at.seq),
             TailContent::Other(_) => false,
         };
         let observed = Observed {
-            before_initial_synced_len: before_born_end,
+            before_initial_synced_len,
             before_sealed_end,
-            recorded_durable: beyond.durable.is_some_and(|(_, durable)| durable >= at.seq),
-            only_markers_missing: beyond.resume_at.is_some(),
+            recorded_durable: tail.durable.is_some_and(|(_, durable)| durable >= at.seq),
+            only_markers_missing: tail.resume_at.is_some(),
             untouched,
             marker_was_due: at.marker_due,
         };
         let (row, verdict) = classify(&observed);
         let evidence = match row {
-            Row::BornEnd => Evidence::BornEnd(born_end),
+            Row::BornEnd => Evidence::BornEnd(initial_synced_len),
             Row::SealedEnd => Evidence::SealedEnd(end),
-            Row::StatedDurable => beyond.durable.map_or(Evidence::Chain, |(offset, durable)| {
+            Row::StatedDurable => tail.durable.map_or(Evidence::Chain, |(offset, durable)| {
                 Evidence::LaterBatch { offset, durable }
             }),
             Row::Zeros | Row::Otherwise => Evidence::Chain,
         };
-        Ok(Classification { row, verdict, evidence, tail: beyond })
+        Ok(Classification { row, verdict, evidence, tail })
     }
 
     /// Returns the offset at which reading can continue if the corruption hit only markers.
@@ -106,13 +107,13 @@ impl SegmentFile {
         &self,
         sealed: Option<u64>,
         at: SuspectPoint,
-        beyond: &TailScan,
+        tail: &TailScan,
     ) -> Result<Option<u64>> {
-        if !at.state_read || beyond.at_valid_end.is_some_and(|here| !here.header.is_marker()) {
+        if !at.state_read || tail.at_valid_end.is_some_and(|here| !here.header.is_marker()) {
             return Ok(None);
         }
         let last_seq = at.seq.wrapping_sub(1);
-        if let Some(next) = beyond.first {
+        if let Some(next) = tail.first {
             let expected = if next.header.is_marker() { last_seq } else { at.seq };
             return Ok((next.header.seq == expected).then_some(next.offset));
         }
@@ -136,40 +137,48 @@ impl SegmentFile {
         }
         let mut bytes = [0; BATCH_HEADER_LEN];
         read_full(&*self.file, &mut bytes, marker).map_err(io)?;
-        let is_recognizable = BatchHeader::peek_any(&bytes).is_some_and(|head| {
-            head.len() as u64 == end - marker
-                || head.is_marker() && head.seq.wrapping_add(1) == at.seq
+        let is_recognizable = BatchHeader::peek_any(&bytes).is_some_and(|header| {
+            header.len() as u64 == end - marker
+                || header.is_marker() && header.seq.wrapping_add(1) == at.seq
         });
         Ok(is_recognizable || end - marker <= PAGE)
     }
 
     /// Examines the bytes from the end of valid data to the end of the file.
-    fn rest(&self, frame: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
+    fn tail_content(&self, context: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
         let io = |e| self.io(e);
         if at.zero_header
-            && let Some(mark) = self.end_mark(frame, at).map_err(io)?
+            && let Some(mark) = self.end_mark(context, at).map_err(io)?
         {
             if mark.tail_checksum == 0 {
-                return Ok(TailContent::Unsummed);
+                return Ok(TailContent::NoChecksum);
             }
             let page = untouched_from(at.valid_end);
-            let sums = PageChecksums::read(&*self.file, page, frame.end, |_| true).map_err(io)?;
+            let sums = PageChecksums::read(&*self.file, page, context.end, |_| true).map_err(io)?;
             let same = sums.is_some_and(|sums| sums.at(page) == mark.tail_checksum);
-            return Ok(if same { TailContent::AsMarked } else { TailContent::Other(at.valid_end) });
+            return Ok(if same {
+                TailContent::MatchesMark
+            } else {
+                TailContent::Other(at.valid_end)
+            });
         }
-        let content = content_end(&*self.file, at.valid_end, frame.end).map_err(io)?;
+        let content = content_end(&*self.file, at.valid_end, context.end).map_err(io)?;
         let empty = at.zero_header && content == at.valid_end;
         Ok(if empty { TailContent::Zeros } else { TailContent::Other(content) })
     }
 
     /// Returns the end mark after the zero header, if it belongs to the last valid batch. A mark
     /// with a checksum is accepted only if the rest of its page is zero.
-    fn end_mark(&self, frame: &ReadContext, at: SuspectPoint) -> std::io::Result<Option<EndMark>> {
+    fn end_mark(
+        &self,
+        context: &ReadContext,
+        at: SuspectPoint,
+    ) -> std::io::Result<Option<EndMark>> {
         let (from, to) =
-            (at.valid_end + BATCH_HEADER_LEN as u64, untouched_from(at.valid_end).min(frame.end));
+            (at.valid_end + BATCH_HEADER_LEN as u64, untouched_from(at.valid_end).min(context.end));
         let mut bytes = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or_default()];
         let read = read_full(&*self.file, &mut bytes, from)?;
-        let mark = EndMark::decode(&bytes[..read], frame.salt, from);
+        let mark = EndMark::decode(&bytes[..read], context.salt, from);
         let mark = mark.filter(|mark| mark.seq.wrapping_add(1) == at.seq);
         Ok(mark.filter(|mark| mark.tail_checksum == 0 || is_zero(&bytes[END_MARK_LEN..read])))
     }
@@ -180,9 +189,9 @@ enum TailContent {
     /// Only zeros.
     Zeros,
     /// The last batch's end mark, followed by pages that match its checksum.
-    AsMarked,
+    MatchesMark,
     /// The last batch's end mark, which has no checksum of the following pages.
-    Unsummed,
+    NoChecksum,
     /// Anything else. The offset is the end of the data that is known to be present.
     Other(u64),
 }
@@ -211,27 +220,28 @@ pub(crate) struct TailScan {
 }
 
 impl TailScan {
-    fn take(&mut self, frame: &ReadContext, x: SuspectPoint, found: SearchHit<'_>) {
+    fn observe(&mut self, context: &ReadContext, suspect: SuspectPoint, found: SearchHit<'_>) {
         match found {
             SearchHit::Batch(at, bytes) => {
                 self.newest = self.newest.max(Some(at.header.seq));
-                self.head(x.valid_end, at);
-                let deeds = frame.changes(&at.header, bytes).ok();
-                self.groups.extend(deeds.iter().flat_map(GroupChanges::writers));
-                self.hard_state_changes
-                    .extend(deeds.and_then(|deeds| deeds.hard_state_changes(at.bodies.is_ok())));
+                self.observe_header(suspect.valid_end, at);
+                let changes = context.changes(&at.header, bytes).ok();
+                self.groups.extend(changes.iter().flat_map(GroupChanges::writers));
+                self.hard_state_changes.extend(
+                    changes.and_then(|changes| changes.hard_state_changes(at.bodies.is_ok())),
+                );
             }
             SearchHit::EndMark(mark) => self.newest = self.newest.max(Some(mark.seq)),
         }
     }
 
-    fn head(&mut self, x: u64, at: FoundBatch) {
+    fn observe_header(&mut self, valid_end: u64, at: FoundBatch) {
         self.header_count += 1;
         self.end = self.end.max(at.end());
         if self.durable.is_none_or(|(_, durable)| at.header.durable > durable) {
             self.durable = Some((at.offset, at.header.durable));
         }
-        if at.offset == x {
+        if at.offset == valid_end {
             self.at_valid_end = Some(at);
         } else if self.first.is_none() {
             self.first = Some(at);

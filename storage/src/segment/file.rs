@@ -103,14 +103,14 @@ impl SegmentFile {
     /// # Errors
     /// `Corrupt` if State is missing or invalid; `Io`.
     pub(crate) fn state(&self, sealed: Option<u64>) -> Result<LogState> {
-        let born = Evidence::BornEnd(self.header.initial_synced_len);
-        let bad = || Error::corrupt(&self.path, BATCHES_OFFSET, Reason::State, born);
-        let frame = self.read_context(sealed);
-        let mut source =
-            BufferedReader::new(&*self.file, frame.end.min(BATCHES_OFFSET + frame.batch_max));
-        let at = batch_at(&mut source, &frame, BATCHES_OFFSET).map_err(|e| self.io(e))?;
+        let evidence = Evidence::BornEnd(self.header.initial_synced_len);
+        let bad = || Error::corrupt(&self.path, BATCHES_OFFSET, Reason::State, evidence);
+        let context = self.read_context(sealed);
+        let mut reader =
+            BufferedReader::new(&*self.file, context.end.min(BATCHES_OFFSET + context.batch_max));
+        let at = batch_at(&mut reader, &context, BATCHES_OFFSET).map_err(|e| self.io(e))?;
         let at = at.filter(|at| at.state && at.bodies.is_ok()).ok_or_else(bad)?;
-        let bytes = source.get(BATCHES_OFFSET, at.header.len()).map_err(|e| self.io(e))?;
+        let bytes = reader.get(BATCHES_OFFSET, at.header.len()).map_err(|e| self.io(e))?;
         decode_state(&at.header, bytes).ok().flatten().ok_or_else(bad)
     }
 

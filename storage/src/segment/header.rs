@@ -23,7 +23,7 @@ const BATCH_LEN_MAX: u64 = 512 << 20;
 /// CRC-32/IEEE.
 const CHECKSUM_CRC32: u16 = 1;
 /// The compatible feature bit for [`SegmentHeader::recycled`].
-const REUSED: u64 = 1;
+const RECYCLED: u64 = 1;
 /// The incompatible feature bit for [`SegmentHeader::groups`].
 pub(crate) const GROUPS: u64 = 1;
 
@@ -91,7 +91,7 @@ impl SegmentHeader {
         LE::write_u16(&mut out[10..12], FORMAT_MINOR);
         LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
         // Bytes 32..40 are the read-only compatible features. None are defined.
-        LE::write_u64(&mut out[16..24], if self.recycled { REUSED } else { 0 });
+        LE::write_u64(&mut out[16..24], if self.recycled { RECYCLED } else { 0 });
         LE::write_u64(&mut out[24..32], if self.groups { GROUPS } else { 0 });
         out[40..56].copy_from_slice(&self.log_id.0);
         let pred =
@@ -150,14 +150,24 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
     log_id.0.copy_from_slice(&copy[40..56]);
     let mut words = [0; 9];
     LE::read_u64_into(&copy[56..128], &mut words);
-    let [id, salt, created, batch_max, pred_id, pred_salt, end, last_seq, born_end] = words;
+    let [
+        id,
+        salt,
+        created,
+        batch_max,
+        pred_id,
+        pred_salt,
+        sealed_len,
+        last_seq,
+        initial_synced_len,
+    ] = words;
     let predecessor = (pred_id != 0).then_some(Predecessor {
         id: pred_id,
         salt: pred_salt,
-        sealed_len: end,
+        sealed_len,
         last_seq,
     });
-    let reused = LE::read_u64(&copy[16..24]) & REUSED != 0;
+    let recycled = LE::read_u64(&copy[16..24]) & RECYCLED != 0;
     let groups = features & GROUPS != 0;
     // `batch_max` bounds the reader's allocations, so a forged value must not lift the limit.
     let batch_max = batch_max.min(BATCH_LEN_MAX);
@@ -168,8 +178,8 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         created,
         batch_max,
         predecessor,
-        initial_synced_len: born_end,
-        recycled: reused,
+        initial_synced_len,
+        recycled,
         groups,
     })
 }
@@ -201,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn either_copy_serves_and_each_flipped_bit_is_noticed() {
+    fn one_valid_copy_suffices_and_every_bit_flip_is_detected() {
         let good = front(&header(), &header());
         assert_eq!(SegmentHeader::decode(&good), Ok(header()));
         for bit in 0..132 * 8 {
@@ -218,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_no_writer_states_allows_no_longer_batch() {
+    fn forged_batch_limit_is_clamped() {
         let forged = SegmentHeader { batch_max: u64::MAX, ..header() };
         let read = SegmentHeader::decode(&front(&forged, &forged)).expect("valid checksum");
         assert_eq!(read, SegmentHeader { batch_max: BATCH_LEN_MAX, ..header() });
@@ -232,7 +242,7 @@ mod tests {
 
     /// The first release rejects a header with any bit set in bytes 24..40, and reports the bits.
     #[test]
-    fn a_log_of_many_groups_says_so_where_older_releases_refuse_it() {
+    fn multi_group_header_sets_an_incompatible_feature_bit() {
         let many = SegmentHeader { groups: true, ..header() };
         let copy = many.encode();
         assert_eq!(copy[24..40], [1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
@@ -241,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_told_from_damage() {
+    fn newer_format_is_distinguished_from_corruption() {
         let mut copy = header().encode();
         copy[8] = 2;
         let crc = crc32fast::hash(&copy[..128]);

@@ -62,11 +62,16 @@ pub(super) struct LengthCheck {
 
 impl LengthCheck {
     /// Records a valid batch.
-    pub(super) fn add(&mut self, segment: &SegmentFile, batch: &FoundBatch, deeds: &GroupChanges) {
+    pub(super) fn add(
+        &mut self,
+        segment: &SegmentFile,
+        batch: &FoundBatch,
+        group_changes: &GroupChanges,
+    ) {
         self.durable_seq = self.durable_seq.max(batch.header.durable);
         let free = segment.len.saturating_sub(batch.end());
         let in_reserve = free < (segment.len / 8).clamp(PAGE, 1 << 20);
-        let mut changes = deeds.per_group().iter().flat_map(|done| done.changes.iter());
+        let mut changes = group_changes.per_group().iter().flat_map(|group| group.changes.iter());
         if in_reserve
             && batch.end() > segment.header.initial_synced_len
             && changes.any(|change| matches!(change, Change::Entries(_)))
@@ -104,8 +109,8 @@ impl LengthCheck {
 fn crosses_end(segment: &SegmentFile, offset: u64, seq: u64) -> Result<bool> {
     let mut bytes = [0; BATCH_HEADER_LEN];
     let len = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;
-    Ok(BatchHeader::peek(&bytes[..len], segment.header.salt, offset).is_some_and(|head| {
-        let len = head.len() as u64;
-        head.seq == seq && len <= segment.header.batch_max && offset + len > segment.len
+    Ok(BatchHeader::peek(&bytes[..len], segment.header.salt, offset).is_some_and(|header| {
+        let len = header.len() as u64;
+        header.seq == seq && len <= segment.header.batch_max && offset + len > segment.len
     }))
 }

@@ -70,7 +70,7 @@ pub(crate) struct Segment {
     /// Whether this process created the segment, and so prepared all of its preallocated space.
     pub(crate) created_by_process: bool,
     /// Whether the segment was trimmed and its name is being removed. The scrubber skips it.
-    gone: AtomicBool,
+    unlinked: AtomicBool,
     /// Whether a write, sync or read of the file has failed.
     suspect: AtomicBool,
 }
@@ -80,22 +80,22 @@ impl Segment {
     pub(crate) fn new(
         header: SegmentHeader,
         (file, path): (Arc<dyn File>, PathBuf),
-        older: u64,
-        fence: u64,
+        older_end: u64,
+        preallocated_len: u64,
     ) -> Self {
         Self {
             header,
             file,
             path,
-            older_end: older,
+            older_end,
             sealed_end: OnceLock::new(),
-            preallocated_len: AtomicU64::new(fence),
+            preallocated_len: AtomicU64::new(preallocated_len),
             allocated: AtomicU64::new(0),
             filling: Mutex::new(()),
             map: OnceLock::new(),
             page_checksums: OnceLock::new(),
             created_by_process: false,
-            gone: AtomicBool::new(false),
+            unlinked: AtomicBool::new(false),
             suspect: AtomicBool::new(false),
         }
     }
@@ -116,13 +116,13 @@ impl Segment {
     /// # Errors
     /// `Io` if the file cannot be held open. The caller must then not remove it.
     pub(crate) fn mark_unlinked(&self) -> Result<()> {
-        self.gone.store(true, Ordering::Release);
+        self.unlinked.store(true, Ordering::Release);
         self.file.hold().map_err(|e| Error::io("hold", &self.path, e))
     }
 
     /// Returns whether [`Self::mark_unlinked`] has been called.
     pub(crate) fn is_unlinked(&self) -> bool {
-        self.gone.load(Ordering::Acquire)
+        self.unlinked.load(Ordering::Acquire)
     }
 
     /// Returns the file for recycling, and drops the segment's metadata and memory map.
@@ -142,11 +142,11 @@ impl Segment {
     /// Records the sealed length `end` and the sequence number of the last batch before it.
     pub(crate) fn seal(&self, end: u64, last_seq: u64) {
         let _ = self.sealed_end.set((end, last_seq));
-        self.only_read();
+        self.mark_read_only();
     }
 
     /// Marks the file as read-only, which allows the file system layer to close it between reads.
-    fn only_read(&self) {
+    fn mark_read_only(&self) {
         self.file.rest(Dir::Root, &segment_name(self.id()));
     }
 
@@ -183,8 +183,8 @@ impl Segment {
     /// If the write ends past the preallocated length.
     pub(crate) fn write(&self, pieces: &[&[u8]], offset: u64) -> Result<()> {
         let len = pieces.iter().map(|piece| piece.len()).sum::<usize>();
-        let (end, fence) = (offset + len as u64, self.preallocated_len());
-        assert!(end <= fence, "write end {end} exceeds the preallocated length {fence}");
+        let (end, limit) = (offset + len as u64, self.preallocated_len());
+        assert!(end <= limit, "write end {end} exceeds the preallocated length {limit}");
         let written = match pieces {
             [all] => self.file.write_at(all, offset),
             _ => {
@@ -270,7 +270,7 @@ impl Segment {
         }
         self.preallocated_len.store(fill(from).map_err(wrap)?, Ordering::Release);
         if self.sealed().is_some() {
-            self.only_read(); // sealed meanwhile
+            self.mark_read_only(); // sealed meanwhile
         }
         Ok(())
     }

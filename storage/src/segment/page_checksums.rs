@@ -43,12 +43,12 @@ impl PageChecksums {
         file: &dyn File,
         from: u64,
         end: u64,
-        mut go_on: impl FnMut(u64) -> bool,
+        mut keep_going: impl FnMut(u64) -> bool,
     ) -> io::Result<Option<Self>> {
-        let mut source = BufferedReader::new(file, end);
+        let mut reader = BufferedReader::new(file, end);
         let (mut sums, mut offset, mut content) = (Vec::new(), from, 0);
         while offset < end {
-            let bytes = source.get(offset, CHUNK)?;
+            let bytes = reader.get(offset, CHUNK)?;
             if bytes.is_empty() {
                 break;
             }
@@ -57,7 +57,7 @@ impl PageChecksums {
                 content = if is_zero(page) { content } else { sums.len() };
             }
             offset += bytes.len() as u64;
-            if !go_on(offset) {
+            if !keep_going(offset) {
                 return Ok(None);
             }
         }
@@ -97,29 +97,33 @@ mod tests {
     use crate::segment::scan::test_segment::CountingFile;
 
     fn sums(bytes: &[u8], from: u64) -> PageChecksums {
-        let image = CountingFile { bytes: bytes.to_vec(), ..CountingFile::default() };
-        let read = PageChecksums::read(&image, from, bytes.len() as u64, |_| true);
+        let file = CountingFile { bytes: bytes.to_vec(), ..CountingFile::default() };
+        let read = PageChecksums::read(&file, from, bytes.len() as u64, |_| true);
         read.expect("readable").expect("not stopped")
     }
 
     #[test]
-    fn each_byte_counts_for_its_page_and_all_before_it() {
+    fn changed_byte_affects_the_checksums_of_its_page_and_earlier_pages() {
         let bytes: Vec<u8> = (0..5 * 4096_u32).map(|i| (i * 7 % 251) as u8).collect();
-        let whole = sums(&bytes, 0);
+        let original = sums(&bytes, 0);
         for page in 0..5 {
             let mut bad = bytes.clone();
             bad[page * 4096 + 99] ^= 1;
             let other = sums(&bad, 0);
             for at in 0..5 {
                 let offset = at as u64 * PAGE;
-                assert_eq!(whole.at(offset) == other.at(offset), at > page, "{at}, {page} changed");
+                assert_eq!(
+                    original.at(offset) == other.at(offset),
+                    at > page,
+                    "{at}, {page} changed"
+                );
             }
         }
-        assert_eq!(sums(&bytes, 2 * PAGE).at(3 * PAGE), whole.at(3 * PAGE));
+        assert_eq!(sums(&bytes, 2 * PAGE).at(3 * PAGE), original.at(3 * PAGE));
     }
 
     #[test]
-    fn zeros_at_the_end_change_nothing_and_zeros_between_do() {
+    fn only_trailing_zero_pages_are_ignored() {
         let mut bytes = vec![1; 4096];
         let short = sums(&bytes, 0).at(0);
         bytes.resize(4 * 4096, 0);
@@ -130,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_is_told_to_stop_has_no_sums() {
-        let image = CountingFile { bytes: vec![1; 1 << 20], ..CountingFile::default() };
-        let read = PageChecksums::read(&image, 0, 1 << 20, |offset| offset < 512 << 10);
+    fn cancelled_read_returns_no_checksums() {
+        let file = CountingFile { bytes: vec![1; 1 << 20], ..CountingFile::default() };
+        let read = PageChecksums::read(&file, 0, 1 << 20, |offset| offset < 512 << 10);
         assert!(read.expect("readable").is_none());
     }
 }

@@ -144,8 +144,8 @@ pub(crate) struct ScanEnd {
 
 /// A cursor over the batches of one segment.
 pub(crate) struct Scan<'a> {
-    source: BufferedReader<'a>,
-    frame: ReadContext,
+    reader: BufferedReader<'a>,
+    context: ReadContext,
     /// The offset at which the next batch should start.
     pub(crate) offset: u64,
     /// The sequence number of the last batch.
@@ -154,8 +154,8 @@ pub(crate) struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     /// Starts a scan at `offset`, after the batch with sequence number `seq`.
-    pub(crate) fn new(file: &'a dyn File, frame: ReadContext, offset: u64, seq: u64) -> Self {
-        Self { source: BufferedReader::new(file, frame.end), frame, offset, seq }
+    pub(crate) fn new(file: &'a dyn File, context: ReadContext, offset: u64, seq: u64) -> Self {
+        Self { reader: BufferedReader::new(file, context.end), context, offset, seq }
     }
 
     /// Returns the next step and the batch's bytes. The cursor does not advance past a batch with
@@ -165,16 +165,16 @@ impl<'a> Scan<'a> {
         if let Some(at) = self.expected(here, false)? {
             return self.found(at);
         }
-        let zero_head = is_zero(self.source.get(here, BATCH_HEADER_LEN)?);
+        let zero_header = is_zero(self.reader.get(here, BATCH_HEADER_LEN)?);
         let marker = marker_offset(here);
-        if zero_head
-            && marker < self.frame.end
+        if zero_header
+            && marker < self.context.end
             && let Some(at) = self.expected(marker, true)?
         {
             return self.found(at);
         }
-        let at_end = here >= self.frame.end;
-        Ok((ScanStep::Stop(ScanEnd { offset: here, at_end, zero_header: zero_head }), &[]))
+        let at_end = here >= self.context.end;
+        Ok((ScanStep::Stop(ScanEnd { offset: here, at_end, zero_header }), &[]))
     }
 
     /// Moves the cursor to `offset`, after the batch with sequence number `seq`.
@@ -186,14 +186,14 @@ impl<'a> Scan<'a> {
         if at.bodies.is_ok() {
             self.skip_to(at.end(), at.header.seq);
         }
-        let bytes = self.source.get(at.offset, at.header.len())?;
+        let bytes = self.reader.get(at.offset, at.header.len())?;
         Ok((if at.bodies.is_ok() { ScanStep::Batch(at) } else { ScanStep::BadBody(at) }, bytes))
     }
 
     fn expected(&mut self, offset: u64, only_marker: bool) -> io::Result<Option<FoundBatch>> {
-        let Some(at) = batch_at(&mut self.source, &self.frame, offset)? else { return Ok(None) };
-        let stands_still = at.state || at.header.is_marker();
-        let seq = if stands_still { self.seq } else { self.seq.wrapping_add(1) };
+        let Some(at) = batch_at(&mut self.reader, &self.context, offset)? else { return Ok(None) };
+        let reuses_seq = at.state || at.header.is_marker();
+        let seq = if reuses_seq { self.seq } else { self.seq.wrapping_add(1) };
         let fits = at.header.seq == seq && (!only_marker || at.header.is_marker());
         Ok(fits.then_some(at))
     }
@@ -201,30 +201,31 @@ impl<'a> Scan<'a> {
 
 /// Reads the batch at `offset` and verifies its bodies. Returns `None` if the header is invalid.
 pub(crate) fn batch_at(
-    source: &mut BufferedReader<'_>,
-    frame: &ReadContext,
+    reader: &mut BufferedReader<'_>,
+    context: &ReadContext,
     offset: u64,
 ) -> io::Result<Option<FoundBatch>> {
-    let Some(head) = BatchHeader::peek(source.get(offset, BATCH_HEADER_LEN)?, frame.salt, offset)
+    let Some(header) =
+        BatchHeader::peek(reader.get(offset, BATCH_HEADER_LEN)?, context.salt, offset)
     else {
         return Ok(None);
     };
-    let len = head.len() as u64;
-    let is_too_long = len > frame.batch_max
-        && len > frame.len_max(source.get(offset + BATCH_HEADER_LEN as u64, 2)?);
-    if is_too_long || offset + len > frame.end {
+    let len = header.len() as u64;
+    let is_too_long = len > context.batch_max
+        && len > context.len_max(reader.get(offset + BATCH_HEADER_LEN as u64, 2)?);
+    if is_too_long || offset + len > context.end {
         return Ok(None);
     }
     // Verify the header CRC first, so that a forged length cannot cause a large read of bodies.
-    let sections = source.get(offset, head.metadata_len())?;
-    let plausible = sections.get(BATCH_HEADER_LEN..).is_some_and(|s| head.is_plausible(s));
-    if !plausible || !head.is_crc_valid(sections, frame.salt, offset) {
+    let sections = reader.get(offset, header.metadata_len())?;
+    let plausible = sections.get(BATCH_HEADER_LEN..).is_some_and(|s| header.is_plausible(s));
+    if !plausible || !header.is_crc_valid(sections, context.salt, offset) {
         return Ok(None);
     }
     let state = is_state(&sections[BATCH_HEADER_LEN..]);
-    let bytes = source.get(offset, head.len())?;
-    let bodies = frame.verify_bodies(&head, bytes);
-    Ok(Some(FoundBatch { offset, header: head, state, bodies }))
+    let bytes = reader.get(offset, header.len())?;
+    let bodies = context.verify_bodies(&header, bytes);
+    Ok(Some(FoundBatch { offset, header, state, bodies }))
 }
 
 /// A record that [`search`] found.
@@ -240,34 +241,34 @@ pub(crate) enum SearchHit<'a> {
 /// `seq` by more than the number of batches that the rest of the file could hold.
 pub(crate) fn search(
     file: &dyn File,
-    frame: ReadContext,
+    context: ReadContext,
     from: u64,
     seq: u64,
     mut each: impl FnMut(SearchHit<'_>) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    let mut source = BufferedReader::new(file, frame.end);
+    let mut reader = BufferedReader::new(file, context.end);
     let mut offset = from.next_multiple_of(8);
-    while offset + END_MARK_LEN as u64 <= frame.end {
-        let window = source.get(offset, CHUNK.min(64 << 10))?;
+    while offset + END_MARK_LEN as u64 <= context.end {
+        let window = reader.get(offset, CHUNK.min(64 << 10))?;
         if window.len() < END_MARK_LEN {
             break;
         }
-        match candidate(window, frame.salt, offset) {
+        match candidate(window, context.salt, offset) {
             None => offset += (window.len() - END_MARK_LEN + 8) as u64 & !7,
             Some(skip) => {
                 offset += skip as u64;
-                let room = (frame.end - offset) / BATCH_HEADER_LEN as u64 + 1;
-                match batch_at(&mut source, &frame, offset)? {
-                    Some(at) if at.header.seq <= seq.saturating_add(room) => {
-                        let bytes = source.get(offset, at.header.len())?;
+                let batches_max = (context.end - offset) / BATCH_HEADER_LEN as u64 + 1;
+                match batch_at(&mut reader, &context, offset)? {
+                    Some(at) if at.header.seq <= seq.saturating_add(batches_max) => {
+                        let bytes = reader.get(offset, at.header.len())?;
                         if each(SearchHit::Batch(at, bytes)).is_break() {
                             return Ok(());
                         }
                         offset = at.end();
                     }
                     _ => {
-                        let bytes = source.get(offset, END_MARK_LEN)?;
-                        let mark = EndMark::decode(bytes, frame.salt, offset);
+                        let bytes = reader.get(offset, END_MARK_LEN)?;
+                        let mark = EndMark::decode(bytes, context.salt, offset);
                         if mark.is_some_and(|mark| each(SearchHit::EndMark(mark)).is_break()) {
                             return Ok(());
                         }
@@ -291,10 +292,10 @@ fn candidate(window: &[u8], salt: u64, offset: u64) -> Option<usize> {
 
 /// Returns the offset after the last nonzero byte in `from..end`, or `from` if all bytes are zero.
 pub(crate) fn content_end(file: &dyn File, from: u64, end: u64) -> io::Result<u64> {
-    let mut source = BufferedReader::new(file, end);
+    let mut reader = BufferedReader::new(file, end);
     let (mut offset, mut content) = (from, from);
     while offset < end {
-        let bytes = source.get(offset, CHUNK)?;
+        let bytes = reader.get(offset, CHUNK)?;
         if bytes.is_empty() {
             break;
         }

@@ -61,12 +61,12 @@ pub enum Row {
 ///
 /// Markers only repeat what State and batches record, so their loss is tolerated in every row.
 pub(crate) const fn classify(seen: &Observed) -> (Row, Verdict) {
-    let excused =
+    let if_durable =
         if seen.only_markers_missing { Verdict::MarkersMissing } else { Verdict::Corrupt };
     match (seen.before_initial_synced_len, seen.before_sealed_end, seen.recorded_durable) {
-        (true, _, _) => (Row::BornEnd, excused),
-        (false, true, _) => (Row::SealedEnd, excused),
-        (false, false, true) => (Row::StatedDurable, excused),
+        (true, _, _) => (Row::BornEnd, if_durable),
+        (false, true, _) => (Row::SealedEnd, if_durable),
+        (false, false, true) => (Row::StatedDurable, if_durable),
         (false, false, false) if seen.untouched && !seen.marker_was_due => {
             (Row::Zeros, Verdict::CleanEnd)
         }
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_never_forgiven_where_it_was_durable() {
+    fn damage_to_durable_data_is_never_treated_as_a_torn_write() {
         for observed in all() {
             let durable = observed.before_initial_synced_len
                 || observed.before_sealed_end
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_where_a_marker_was_due_are_said_aloud() {
+    fn zeros_in_place_of_a_required_marker_are_unproven() {
         let due = Observed { untouched: true, marker_was_due: true, ..Observed::default() };
         assert_eq!(classify(&due), (Row::Otherwise, Verdict::Unproven));
         let not_due = Observed { marker_was_due: false, ..due };

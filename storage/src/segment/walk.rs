@@ -62,22 +62,22 @@ pub(crate) enum WalkEvent<'a> {
 impl WalkEvent<'_> {
     /// Passes this event to a gap attribution. Call [`GapAttribution::begin_segment`] before the
     /// first event of each segment.
-    pub(crate) fn report_to(&self, segment: SegmentId, whose: &mut GapAttribution) {
+    pub(crate) fn report_to(&self, segment: SegmentId, attribution: &mut GapAttribution) {
         match self {
-            WalkEvent::State(_, stated) => {
-                stated
+            WalkEvent::State(_, state) => {
+                state
                     .rows
                     .iter()
-                    .for_each(|row| whose.observe_row(row.number, row.last_write_seq));
-                if stated.shared.is_some() {
-                    whose.end_state();
+                    .for_each(|row| attribution.observe_row(row.number, row.last_write_seq));
+                if state.shared.is_some() {
+                    attribution.end_state();
                 }
             }
-            WalkEvent::Batch(at, _, deeds) => whose.observe(at.header.seq, deeds),
+            WalkEvent::Batch(at, _, changes) => attribution.observe(at.header.seq, changes),
             WalkEvent::BadBody(bad) if !bad.at.state => {
-                whose.observe(bad.at.header.seq, &bad.changes)
+                attribution.observe(bad.at.header.seq, &bad.changes);
             }
-            WalkEvent::Gap(gap) => whose.add_gap(gap.lost_range(segment)),
+            WalkEvent::Gap(gap) => attribution.add_gap(gap.lost_range(segment)),
             WalkEvent::BadBody(_)
             | WalkEvent::MarkersMissing { .. }
             | WalkEvent::NotZero { .. } => {}
@@ -178,40 +178,40 @@ impl SegmentFile {
     pub(crate) fn walk(
         &self,
         sealed: Option<u64>,
-        looks: bool,
+        inspecting: bool,
         each: impl FnMut(WalkEvent<'_>) -> ControlFlow<()>,
     ) -> Result<(WalkEnd, LatestHardStates)> {
-        let (segment, frame) = (self, self.read_context(sealed));
-        let heard = LatestHardStates::default();
+        let (segment, context) = (self, self.read_context(sealed));
+        let hard_states = LatestHardStates::default();
         let mut walk = Walk {
             segment,
             sealed,
-            frame,
-            looks,
-            begun: false,
-            vow: false,
+            context,
+            inspecting,
+            state_read: false,
+            marker_due: false,
             length: LengthCheck::default(),
             initial: GroupHardState::default(),
-            heard,
+            hard_states,
             each,
         };
-        walk.run().map(|ending| (ending, walk.heard))
+        walk.run().map(|ending| (ending, walk.hard_states))
     }
 }
 
 struct Walk<'a, F> {
     segment: &'a SegmentFile,
     sealed: Option<u64>,
-    frame: ReadContext,
-    looks: bool,
+    context: ReadContext,
+    inspecting: bool,
     /// Whether all of State has been read.
-    begun: bool,
+    state_read: bool,
     /// Whether a marker must follow, because the last batch was State or changed the hard state.
-    vow: bool,
+    marker_due: bool,
     length: LengthCheck,
     /// The hard state and promise slots of group 0 in State.
     initial: GroupHardState,
-    heard: LatestHardStates,
+    hard_states: LatestHardStates,
     each: F,
 }
 
@@ -221,10 +221,10 @@ type ResumeAt = (u64, u64);
 impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn run(&mut self) -> Result<WalkEnd> {
         let segment = self.segment;
-        let mut scan = Scan::new(&*segment.file, self.frame, BATCHES_OFFSET, segment.first_seq());
+        let mut scan = Scan::new(&*segment.file, self.context, BATCHES_OFFSET, segment.first_seq());
         for (from, to) in [(HEADER_LEN as u64, PAGE), (PAGE + HEADER_LEN as u64, BATCHES_OFFSET)] {
-            if self.zeros(from, to)?.is_break() {
-                return Ok(stated(BATCHES_OFFSET, scan.seq));
+            if self.check_padding(from, to)?.is_break() {
+                return Ok(clean_end(BATCHES_OFFSET, scan.seq));
             }
         }
         // The last offset that was read a second time.
@@ -234,22 +234,23 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
             let (bad, zero_header) = match step {
                 ScanStep::Batch(at) => {
-                    if self.zeros(here, at.offset)?.is_break() || self.batch(&at, bytes).is_break()
+                    if self.check_padding(here, at.offset)?.is_break()
+                        || self.batch(&at, bytes).is_break()
                     {
-                        return Ok(stated(here, before));
+                        return Ok(clean_end(here, before));
                     }
                     continue;
                 }
                 ScanStep::Stop(ScanEnd { at_end: true, .. })
-                    if self.sealed.is_some() && here == self.frame.end =>
+                    if self.sealed.is_some() && here == self.context.end =>
                 {
-                    return Ok(stated(here, before));
+                    return Ok(clean_end(here, before));
                 }
                 // A torn write leaves no valid header, so a newer version or a bug wrote this.
                 ScanStep::BadBody(at) if at.bodies == Err(DecodeError::Malformed) => {
-                    self.begun = true;
-                    if self.meaningless(&at, GapCause::Malformed).is_break() {
-                        return Ok(stated(here, before));
+                    self.state_read = true;
+                    if self.report_invalid(&at, GapCause::Malformed).is_break() {
+                        return Ok(clean_end(here, before));
                     }
                     scan.skip_to(at.end(), at.header.seq);
                     continue;
@@ -257,38 +258,42 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 ScanStep::BadBody(at) => (Some((at, bytes)), false),
                 ScanStep::Stop(stop) => (None, stop.zero_header),
             };
-            let (seq, state_read, marker_due) = (before.wrapping_add(1), self.begun, self.vow);
-            let suspect =
-                SuspectPoint { valid_end: here, zero_header, seq, state_read, marker_due };
-            let judged = segment.classify(self.sealed, suspect)?;
-            let evidence = judged.evidence;
-            let (flow, go_on) = match (judged.verdict, bad) {
-                (Verdict::CleanEnd | Verdict::Unproven, _) => return self.finish(suspect, &judged),
-                (Verdict::Corrupt, _) if self.looks && reread != Some(here) => {
+            let (seq, state_read, marker_due) =
+                (before.wrapping_add(1), self.state_read, self.marker_due);
+            let point = SuspectPoint { valid_end: here, zero_header, seq, state_read, marker_due };
+            let outcome = segment.classify(self.sealed, point)?;
+            let evidence = outcome.evidence;
+            let (flow, resume_at) = match (outcome.verdict, bad) {
+                (Verdict::CleanEnd | Verdict::Unproven, _) => {
+                    return self.finish(point, &outcome);
+                }
+                (Verdict::Corrupt, _) if self.inspecting && reread != Some(here) => {
                     // The evidence of durability was written after these bytes, so a concurrent
                     // write to them has finished. If they are still invalid, they are corrupt.
                     reread = Some(here);
-                    scan = Scan::new(&*segment.file, self.frame, here, before);
+                    scan = Scan::new(&*segment.file, self.context, here, before);
                     continue;
                 }
                 // A multi-group marker still records which groups wrote, so it is not skipped.
-                (_, Some((at, _))) if at.header.is_marker() && self.begun && !self.frame.groups => {
+                (_, Some((at, _)))
+                    if at.header.is_marker() && self.state_read && !self.context.groups =>
+                {
                     let flow = self.skip_markers(here, at.end(), evidence);
-                    self.vow = false;
+                    self.marker_due = false;
                     (flow, Some((at.end(), before)))
                 }
                 (Verdict::MarkersMissing, None) => {
-                    let to = judged.tail.resume_at.unwrap_or(self.frame.end);
+                    let to = outcome.tail.resume_at.unwrap_or(self.context.end);
                     (self.skip_markers(here, to, evidence), Some((to, before)))
                 }
                 (Verdict::Corrupt | Verdict::MarkersMissing, Some((at, bytes))) => {
                     (self.bad_body(&at, bytes, evidence), Some((at.end(), at.header.seq)))
                 }
-                (Verdict::Corrupt, None) => self.gap(suspect, &judged)?,
+                (Verdict::Corrupt, None) => self.gap(point, &outcome)?,
             };
-            match go_on.filter(|_| flow.is_continue()) {
+            match resume_at.filter(|_| flow.is_continue()) {
                 Some((offset, seq)) => scan.skip_to(offset, seq),
-                None => return Ok(judged.ending(here, before)),
+                None => return Ok(outcome.ending(here, before)),
             }
         }
     }
@@ -297,19 +302,19 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if from < self.segment.header.initial_synced_len {
             // Batches copied from the predecessor may hold an older vote than State. The initial
             // marker would have overridden it.
-            self.heard.group0.merge(&self.initial);
-            self.vow = true;
+            self.hard_states.group0.merge(&self.initial);
+            self.marker_due = true;
         }
         (self.each)(WalkEvent::MarkersMissing { from, to, evidence })
     }
 
     /// Ends the walk at the end of the valid data.
-    fn finish(&mut self, end: SuspectPoint, judged: &Classification) -> Result<WalkEnd> {
-        for vow in &judged.tail.hard_state_changes {
-            self.heard.observe(vow, true);
+    fn finish(&mut self, end: SuspectPoint, outcome: &Classification) -> Result<WalkEnd> {
+        for changes in &outcome.tail.hard_state_changes {
+            self.hard_states.observe(changes, true);
         }
-        self.heard.wrote_after_end.extend(&judged.tail.groups);
-        let mut ending = judged.ending(end.valid_end, end.seq.wrapping_sub(1));
+        self.hard_states.wrote_after_end.extend(&outcome.tail.groups);
+        let mut ending = outcome.ending(end.valid_end, end.seq.wrapping_sub(1));
         if self.sealed.is_none() {
             ending.length = self.length.finish(self.segment, end)?;
         }
@@ -321,10 +326,10 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Reports nonzero bytes in the padding `from..to`. Recycled files are not checked, because
     /// their padding may hold stale data.
-    fn zeros(&mut self, from: u64, to: u64) -> Result<ControlFlow<()>> {
+    fn check_padding(&mut self, from: u64, to: u64) -> Result<ControlFlow<()>> {
         /// The maximum distance between a batch and its marker.
         const LEN: usize = 4096 + BATCH_HEADER_LEN;
-        if !self.looks || from >= to || self.segment.header.recycled {
+        if !self.inspecting || from >= to || self.segment.header.recycled {
             return Ok(Continue(()));
         }
         let mut bytes = [0; LEN];
@@ -340,58 +345,58 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     }
 
     /// Reports a gap for a batch that has a valid header but is malformed or out of place.
-    fn meaningless(&mut self, at: &FoundBatch, why: GapCause) -> ControlFlow<()> {
+    fn report_invalid(&mut self, at: &FoundBatch, cause: GapCause) -> ControlFlow<()> {
         (self.each)(WalkEvent::Gap(Gap {
-            cause: why,
+            cause,
             from: at.offset,
             to: at.end(),
             seq: at.header.seq,
             next_seq: None,
             lost: None,
-            in_state: !self.begun,
+            in_state: !self.state_read,
             evidence: Evidence::BornEnd(self.segment.header.initial_synced_len),
         }))
     }
 
     fn batch(&mut self, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
-        if !self.begun {
-            self.vow = true;
-            let Ok(stated) = self.frame.state(&at.header, bytes) else {
-                self.begun = true;
-                return self.meaningless(at, GapCause::NoState);
+        if !self.state_read {
+            self.marker_due = true;
+            let Ok(state) = self.context.state(&at.header, bytes) else {
+                self.state_read = true;
+                return self.report_invalid(at, GapCause::NoState);
             };
-            self.begun = stated.shared.is_some();
-            self.heard.apply_rows(&stated.rows, stated.shared);
-            self.initial.clone_from(&self.heard.group0);
-            return (self.each)(WalkEvent::State(at, stated));
+            self.state_read = state.shared.is_some();
+            self.hard_states.apply_rows(&state.rows, state.shared);
+            self.initial.clone_from(&self.hard_states.group0);
+            return (self.each)(WalkEvent::State(at, state));
         }
         if let Ok(Some(PlainAppend { number, link, run })) = at.bodies {
             // A plain append does not change the hard state.
-            self.vow = false;
+            self.marker_due = false;
             let changes = Changes::One(Change::Entries(run));
-            let deeds =
+            let changes =
                 GroupChanges::One(GroupChange { number, link, changes, ..GroupChange::default() });
-            self.length.add(self.segment, at, &deeds);
-            return (self.each)(WalkEvent::Batch(at, bytes, deeds));
+            self.length.add(self.segment, at, &changes);
+            return (self.each)(WalkEvent::Batch(at, bytes, changes));
         }
-        match self.frame.changes(&at.header, bytes) {
-            Ok(deeds) if !at.state => {
-                self.vow = self.hear(at, &deeds);
-                self.length.add(self.segment, at, &deeds);
-                (self.each)(WalkEvent::Batch(at, bytes, deeds))
+        match self.context.changes(&at.header, bytes) {
+            Ok(changes) if !at.state => {
+                self.marker_due = self.track_hard_state(at, &changes);
+                self.length.add(self.segment, at, &changes);
+                (self.each)(WalkEvent::Batch(at, bytes, changes))
             }
-            Ok(_) | Err(_) => self.meaningless(at, GapCause::Malformed),
+            Ok(_) | Err(_) => self.report_invalid(at, GapCause::Malformed),
         }
     }
 
     /// Updates the live groups and hard states from a batch. Returns whether a marker must follow.
-    fn hear(&mut self, at: &FoundBatch, deeds: &GroupChanges) -> bool {
-        let is_again = self.frame.groups && at.end() <= self.segment.header.initial_synced_len;
-        if is_again && !at.header.is_marker() {
-            self.heard.observe_copied(deeds);
+    fn track_hard_state(&mut self, at: &FoundBatch, changes: &GroupChanges) -> bool {
+        let is_copied = self.context.groups && at.end() <= self.segment.header.initial_synced_len;
+        if is_copied && !at.header.is_marker() {
+            self.hard_states.observe_copied(changes);
             return true;
         }
-        self.heard.observe(deeds, at.header.is_marker())
+        self.hard_states.observe(changes, at.header.is_marker())
     }
 
     /// Reports the rows of a State batch, marking the groups in `slots` as corrupt.
@@ -401,53 +406,48 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         bytes: &[u8],
         slots: &[GroupNumber],
     ) -> ControlFlow<()> {
-        let Ok(mut stated) = self.frame.state(&at.header, bytes) else {
-            return self.meaningless(at, GapCause::NoState);
+        let Ok(mut state) = self.context.state(&at.header, bytes) else {
+            return self.report_invalid(at, GapCause::NoState);
         };
         let (segment, offset) = (self.segment.header.id, at.offset);
-        for row in stated.rows.iter_mut().filter(|row| slots.contains(&row.number)) {
+        for row in state.rows.iter_mut().filter(|row| slots.contains(&row.number)) {
             row.corruption =
                 row.corruption.or(Some(GroupCorruption { segment, offset, reason: Reason::State }));
         }
-        self.begun = stated.shared.is_some();
-        self.heard.apply_rows(&stated.rows, stated.shared);
-        (self.each)(WalkEvent::State(at, stated))
+        self.state_read = state.shared.is_some();
+        self.hard_states.apply_rows(&state.rows, state.shared);
+        (self.each)(WalkEvent::State(at, state))
     }
 
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
-        self.begun |= !at.state || !self.frame.groups;
+        self.state_read |= !at.state || !self.context.groups;
         // State contains no changes.
-        let deeds = if at.state {
+        let changes = if at.state {
             Ok(GroupChanges::Many(Vec::new()))
         } else {
-            self.frame.changes(&at.header, bytes)
+            self.context.changes(&at.header, bytes)
         };
-        let parts = (self.frame.bad_bodies(&at.header, bytes), deeds);
-        let (Ok(BadBodies { payloads, slots }), Ok(deeds)) = parts else {
-            return self.meaningless(at, GapCause::Malformed);
+        let parts = (self.context.bad_bodies(&at.header, bytes), changes);
+        let (Ok(BadBodies { payloads, slots }), Ok(changes)) = parts else {
+            return self.report_invalid(at, GapCause::Malformed);
         };
-        let is_known = slots.is_empty() && !at.state;
+        let only_payloads_bad = slots.is_empty() && !at.state;
         // A marker's slot values are copies, so corrupt ones can be ignored.
-        let is_half = self.frame.groups && at.header.is_marker() && !is_known;
-        let heard =
-            if is_half { deeds.clone().hard_state_changes(false) } else { Some(deeds.clone()) };
-        let hears = (is_known || self.frame.groups)
-            && !at.state
-            && heard.is_some_and(|deeds| self.hear(at, &deeds));
-        self.vow = at.state || hears;
-        let hit = slots.clone();
-        let bad = BadBody {
-            at,
-            bytes,
-            changes: deeds,
-            payloads,
-            only_payloads_bad: is_known,
-            slots,
-            evidence,
+        let skip_slots = self.context.groups && at.header.is_marker() && !only_payloads_bad;
+        let usable = if skip_slots {
+            changes.clone().hard_state_changes(false)
+        } else {
+            Some(changes.clone())
         };
+        let needs_marker = (only_payloads_bad || self.context.groups)
+            && !at.state
+            && usable.is_some_and(|changes| self.track_hard_state(at, &changes));
+        self.marker_due = at.state || needs_marker;
+        let bad_groups = slots.clone();
+        let bad = BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence };
         let flow = (self.each)(WalkEvent::BadBody(bad));
-        if flow.is_continue() && at.state && self.frame.groups {
-            return self.bad_state(at, bytes, &hit);
+        if flow.is_continue() && at.state && self.context.groups {
+            return self.bad_state(at, bytes, &bad_groups);
         }
         flow
     }
@@ -456,42 +456,42 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn gap(
         &mut self,
         at: SuspectPoint,
-        judged: &Classification,
+        outcome: &Classification,
     ) -> Result<(ControlFlow<()>, Option<ResumeAt>)> {
-        let beyond = &judged.tail;
-        let next = beyond.at_valid_end.or(beyond.first);
-        let why = match beyond.at_valid_end {
+        let tail = &outcome.tail;
+        let next = tail.at_valid_end.or(tail.first);
+        let cause = match tail.at_valid_end {
             Some(found) => GapCause::Sequence(found.header.seq),
-            None => self.why_no_head(at.valid_end)?,
+            None => self.diagnose_header(at.valid_end)?,
         };
-        let to = next.map_or(self.frame.end, |next| next.offset).max(at.valid_end);
+        let to = next.map_or(self.context.end, |next| next.offset).max(at.valid_end);
         // State and markers reuse the sequence number of the previous batch.
-        let go_on = next.map(|next| {
-            let still = next.state || next.header.is_marker();
-            (next.offset, next.header.seq.wrapping_sub(u64::from(!still)))
+        let resume_at = next.map(|next| {
+            let reuses_seq = next.state || next.header.is_marker();
+            (next.offset, next.header.seq.wrapping_sub(u64::from(!reuses_seq)))
         });
-        let in_state = !self.begun;
-        self.begun |= next.is_some_and(|next| !next.state);
-        self.vow = false;
+        let in_state = !self.state_read;
+        self.state_read |= next.is_some_and(|next| !next.state);
+        self.marker_due = false;
         let gap = Gap {
-            cause: why,
+            cause,
             from: at.valid_end,
             to,
             seq: at.seq,
             next_seq: next.map(|next| next.header.seq),
-            lost: go_on.and_then(|(_, before)| before.checked_sub(at.seq.wrapping_sub(1))),
+            lost: resume_at.and_then(|(_, before)| before.checked_sub(at.seq.wrapping_sub(1))),
             in_state,
-            evidence: judged.evidence,
+            evidence: outcome.evidence,
         };
-        Ok(((self.each)(WalkEvent::Gap(gap)), go_on))
+        Ok(((self.each)(WalkEvent::Gap(gap)), resume_at))
     }
 
     /// Determines why there is no valid batch header at the given offset.
-    fn why_no_head(&self, x: u64) -> Result<GapCause> {
-        let ReadContext { salt, batch_max, end, .. } = self.frame;
+    fn diagnose_header(&self, offset: u64) -> Result<GapCause> {
+        let ReadContext { salt, batch_max, end, .. } = self.context;
         let read = |len| -> Result<Vec<u8>> {
             let mut bytes = vec![0; len];
-            let got = read_full(&*self.segment.file, &mut bytes, x);
+            let got = read_full(&*self.segment.file, &mut bytes, offset);
             bytes.truncate(got.map_err(|e| self.segment.io(e))?);
             Ok(bytes)
         };
@@ -499,12 +499,14 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if is_zero(&raw) {
             return Ok(GapCause::Zeros);
         }
-        let Some(head) = BatchHeader::peek(&raw, salt, x) else { return Ok(GapCause::NoHeader) };
-        let len = head.len() as u64;
-        if len > batch_max || len > end.saturating_sub(x) {
+        let Some(header) = BatchHeader::peek(&raw, salt, offset) else {
+            return Ok(GapCause::NoHeader);
+        };
+        let len = header.len() as u64;
+        if len > batch_max || len > end.saturating_sub(offset) {
             return Ok(GapCause::Length(len));
         }
-        Ok(match head.checksums(&read(head.metadata_len())?, salt, x) {
+        Ok(match header.checksums(&read(header.metadata_len())?, salt, offset) {
             Some((stored, computed)) if stored != computed => GapCause::Checksum(stored, computed),
             _ => GapCause::Numbers,
         })
@@ -512,12 +514,12 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 }
 
 /// Returns the result of a walk that reached the sealed length or that the callback stopped.
-const fn stated(x: u64, seq: u64) -> WalkEnd {
+const fn clean_end(valid_end: u64, seq: u64) -> WalkEnd {
     WalkEnd {
-        valid_end: x,
+        valid_end,
         row: None,
         verdict: Verdict::CleanEnd,
-        evidence: Evidence::SealedEnd(x),
+        evidence: Evidence::SealedEnd(valid_end),
         dropped: 0,
         durable: 0,
         header_count: 0,
@@ -528,17 +530,17 @@ const fn stated(x: u64, seq: u64) -> WalkEnd {
 }
 
 impl Classification {
-    fn ending(&self, x: u64, seq: u64) -> WalkEnd {
-        let Self { row, verdict, evidence, tail: ref beyond } = *self;
+    fn ending(&self, valid_end: u64, seq: u64) -> WalkEnd {
+        let Self { row, verdict, evidence, ref tail } = *self;
         WalkEnd {
-            valid_end: x,
+            valid_end,
             row: Some(row),
             verdict,
             evidence,
-            dropped: beyond.end.saturating_sub(x),
-            durable: beyond.durable.map_or(0, |(_, durable)| durable),
-            header_count: beyond.header_count,
-            later_header_count: beyond.header_count - u64::from(beyond.at_valid_end.is_some()),
+            dropped: tail.end.saturating_sub(valid_end),
+            durable: tail.durable.map_or(0, |(_, durable)| durable),
+            header_count: tail.header_count,
+            later_header_count: tail.header_count - u64::from(tail.at_valid_end.is_some()),
             length: LengthVerdict::Plausible,
             seq,
         }

@@ -108,10 +108,10 @@ impl SnapshotHeader {
         let mut lens = [0; 3];
         LE::read_u32_into(&raw[88..100], &mut lens);
         let [chunk_size, meta_len, meta_crc] = lens;
-        let sound = (CHUNK_MIN..=CHUNK_MAX).contains(&chunk_size)
+        let is_valid = (CHUNK_MIN..=CHUNK_MAX).contains(&chunk_size)
             && meta_len as usize <= SNAPSHOT_META_MAX
             && index <= INDEX_MAX;
-        if !sound {
+        if !is_valid {
             return Err(SnapshotHeaderError::Malformed);
         }
         let id = EntryId { index, term, tag };
@@ -132,20 +132,20 @@ pub(crate) struct Trailer {
 }
 
 impl Trailer {
-    pub(crate) fn encode(&self, head_crc: u32) -> [u8; TRAILER_LEN] {
+    pub(crate) fn encode(&self, header_crc: u32) -> [u8; TRAILER_LEN] {
         let mut out = [0; TRAILER_LEN];
         out[..8].copy_from_slice(&TRAILER_MAGIC);
         LE::write_u64_into(&[self.chunk_count, self.byte_count], &mut out[8..24]);
         LE::write_u32_into(&[self.payload_crc, self.file_crc], &mut out[24..32]);
-        let crc = seeded(head_crc, &out[..32]).finalize();
+        let crc = seeded(header_crc, &out[..32]).finalize();
         LE::write_u32(&mut out[32..], crc);
         out
     }
 
     /// Decodes the trailer, if it is valid for the file with this header CRC.
-    pub(crate) fn decode(raw: &[u8], head_crc: u32) -> Option<Self> {
+    pub(crate) fn decode(raw: &[u8], header_crc: u32) -> Option<Self> {
         let raw = raw.get(..TRAILER_LEN)?;
-        let crc = seeded(head_crc, &raw[..32]).finalize();
+        let crc = seeded(header_crc, &raw[..32]).finalize();
         if raw[..8] != TRAILER_MAGIC || LE::read_u32(&raw[32..]) != crc {
             return None;
         }
@@ -159,9 +159,9 @@ impl Trailer {
 }
 
 /// Returns a hasher that has processed the header CRC and then `bytes`.
-fn seeded(head_crc: u32, bytes: &[u8]) -> Hasher {
+fn seeded(header_crc: u32, bytes: &[u8]) -> Hasher {
     let mut seed = [0; 4];
-    LE::write_u32(&mut seed, head_crc);
+    LE::write_u32(&mut seed, header_crc);
     let mut hasher = Hasher::new();
     hasher.update(&seed);
     hasher.update(bytes);
@@ -172,7 +172,7 @@ fn seeded(head_crc: u32, bytes: &[u8]) -> Hasher {
 ///
 /// Combining hashers lets the chunk, payload and file CRCs share one pass over the payload.
 pub(crate) fn chunk_header(
-    head_crc: u32,
+    header_crc: u32,
     number: u64,
     len: u32,
     body: &Hasher,
@@ -180,7 +180,7 @@ pub(crate) fn chunk_header(
     let mut prefix = [0; 12];
     LE::write_u64(&mut prefix[..8], number);
     LE::write_u32(&mut prefix[8..], len);
-    let mut crc = seeded(head_crc, &prefix);
+    let mut crc = seeded(header_crc, &prefix);
     crc.combine(body);
     let mut out = [0; CHUNK_HEADER_LEN];
     LE::write_u32_into(&[len, crc.finalize()], &mut out);
@@ -201,9 +201,9 @@ pub(crate) struct Geometry {
 
 impl Geometry {
     /// Returns `None` if the file length would exceed `i64::MAX`.
-    pub(crate) fn new(head: &SnapshotHeader, byte_count: u64) -> Option<Self> {
-        let base = HEADER_LEN as u64 + u64::from(head.meta_len);
-        let chunk_size = u64::from(head.chunk_size);
+    pub(crate) fn new(header: &SnapshotHeader, byte_count: u64) -> Option<Self> {
+        let base = HEADER_LEN as u64 + u64::from(header.meta_len);
+        let chunk_size = u64::from(header.chunk_size);
         let chunk_count = byte_count.div_ceil(chunk_size);
         let file_len = chunk_count
             .checked_mul(CHUNK_HEADER_LEN as u64)?

@@ -73,7 +73,7 @@ pub(crate) struct StoreInner {
     chunk_size: u32,
     omit_sync: Option<SyncPoint>,
     /// The number to use in the name of the next unfinished file.
-    begun: AtomicU64,
+    next_part: AtomicU64,
     permit: WritePermit,
 }
 
@@ -105,8 +105,8 @@ impl SnapshotStore {
     pub fn new(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
         let (chunk_size, omit_sync) = (options.snapshot_chunk, options.omit_sync);
         let chunk_size = chunk_size.clamp(format::CHUNK_MIN, format::CHUNK_MAX);
-        let (begun, permit) = (AtomicU64::new(0), WritePermit::default());
-        let inner = StoreInner { fs, log_id, group: 0, chunk_size, omit_sync, begun, permit };
+        let (next_part, permit) = (AtomicU64::new(0), WritePermit::default());
+        let inner = StoreInner { fs, log_id, group: 0, chunk_size, omit_sync, next_part, permit };
         Self { inner: Arc::new(inner) }
     }
 
@@ -130,7 +130,7 @@ impl SnapshotStore {
                 group,
                 chunk_size: *chunk_size,
                 omit_sync: *omit_sync,
-                begun: AtomicU64::new(0),
+                next_part: AtomicU64::new(0),
                 permit: self.permit().clone(),
             }),
         }
@@ -232,7 +232,7 @@ impl SnapshotStore {
     /// If no snapshot is usable, returns the error for the marked one: `Corrupt` (also if the file
     /// is missing), `NewerFormat` or `Io`.
     pub fn usable(&self, marked: EntryId, log_first: Index) -> Result<SnapshotInfo> {
-        let wrong = match self.verify(marked) {
+        let marked_error = match self.verify(marked) {
             Ok(info) => return Ok(info),
             Err(e) if e.is_not_found() => {
                 let path = self.inner.path(&self.inner.name(marked.index, marked.term));
@@ -251,7 +251,7 @@ impl SnapshotStore {
                 return Ok(info);
             }
         }
-        Err(wrong)
+        Err(marked_error)
     }
 
     /// Deletes snapshots older than `newest_marked`, oldest first, and returns how many it deleted.
@@ -318,7 +318,7 @@ impl SnapshotStore {
             match self.inner.remove(&name) {
                 Ok(()) => removed.push(format!("{}/{name}", Dir::Snapshots.name())),
                 Err(e) => {
-                    tracing::warn!(name, error = %e, "cannot delete a partial snapshot; skipping it");
+                    tracing::warn!(name, error = %e, "cannot delete partial snapshot; skipping");
                 }
             }
         }
@@ -384,7 +384,7 @@ impl StoreInner {
         let snapshot = self.name(id.index, id.term);
         let mut tries = 0;
         loop {
-            let number = self.begun.fetch_add(1, Ordering::Relaxed);
+            let number = self.next_part.fetch_add(1, Ordering::Relaxed);
             let name = layout::unfinished_name(&snapshot, number);
             tries += 1;
             match self.permit.run(|| self.fs.create(Dir::Snapshots, &name)) {

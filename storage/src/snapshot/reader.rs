@@ -38,8 +38,8 @@ use crate::{
 pub struct SnapshotReader {
     file: Arc<dyn File>,
     path: PathBuf,
-    head: SnapshotHeader,
-    head_crc: u32,
+    header: SnapshotHeader,
+    header_crc: u32,
     meta: Bytes,
     trailer: Trailer,
     geometry: Geometry,
@@ -63,31 +63,32 @@ impl SnapshotReader {
 
         let mut front = [0; HEADER_LEN];
         let got = read_full(&*file, &mut front, 0).map_err(io("read"))?;
-        let (head, head_crc) = SnapshotHeader::decode(&front[..got]).map_err(|bad| match bad {
-            SnapshotHeaderError::Damaged => damage(0, Reason::Snapshot),
-            SnapshotHeaderError::Malformed => damage(0, Reason::Meaning),
-            SnapshotHeaderError::Newer { major, minor, incompat } => Error::NewerFormat {
-                path: path.clone(),
-                found: format!("{major}.{minor}, features {incompat:#x}"),
-                supported: format!("{MAJOR}.{MINOR}"),
-            },
-        })?;
-        if head.log_id != log_id {
+        let (header, header_crc) =
+            SnapshotHeader::decode(&front[..got]).map_err(|bad| match bad {
+                SnapshotHeaderError::Damaged => damage(0, Reason::Snapshot),
+                SnapshotHeaderError::Malformed => damage(0, Reason::Meaning),
+                SnapshotHeaderError::Newer { major, minor, incompat } => Error::NewerFormat {
+                    path: path.clone(),
+                    found: format!("{major}.{minor}, features {incompat:#x}"),
+                    supported: format!("{MAJOR}.{MINOR}"),
+                },
+            })?;
+        if header.log_id != log_id {
             return Err(damage(40, Reason::ForeignLog));
         }
 
         // Decoding the header checked that this is at most 64 KiB.
-        let mut meta = vec![0; head.meta_len as usize];
+        let mut meta = vec![0; header.meta_len as usize];
         let got = read_full(&*file, &mut meta, HEADER_LEN as u64).map_err(io("read"))?;
-        if got < meta.len() || crc32fast::hash(&meta) != head.meta_crc {
+        if got < meta.len() || crc32fast::hash(&meta) != header.meta_crc {
             return Err(damage(HEADER_LEN as u64, Reason::Snapshot));
         }
 
         let mut raw = [0; TRAILER_LEN];
         let at = file_len.saturating_sub(TRAILER_LEN as u64);
         let got = read_full(&*file, &mut raw, at).map_err(io("read"))?;
-        let trailer = Trailer::decode(&raw[..got], head_crc);
-        let geometry = trailer.and_then(|t| Geometry::new(&head, t.byte_count));
+        let trailer = Trailer::decode(&raw[..got], header_crc);
+        let geometry = trailer.and_then(|t| Geometry::new(&header, t.byte_count));
         let (Some(trailer), Some(geometry)) = (trailer, geometry) else {
             return Err(damage(at, Reason::Snapshot));
         };
@@ -96,13 +97,13 @@ impl SnapshotReader {
         }
         let meta = Bytes::from(meta);
         let (buf, loaded, position) = (Vec::new(), None, 0);
-        Ok(Self { file, path, head, head_crc, meta, trailer, geometry, buf, loaded, position })
+        Ok(Self { file, path, header, header_crc, meta, trailer, geometry, buf, loaded, position })
     }
 
     /// Returns the id of the last entry that the snapshot covers.
     #[must_use]
     pub fn id(&self) -> EntryId {
-        self.head.id
+        self.header.id
     }
 
     /// Returns the metadata that was passed to `begin`.
@@ -127,14 +128,14 @@ impl SnapshotReader {
     #[must_use]
     pub fn mark(&self) -> SnapshotMark {
         let (size, crc) = (self.geometry.file_len, self.trailer.file_crc);
-        SnapshotMark { id: self.head.id, size, crc }
+        SnapshotMark { id: self.header.id, size, crc }
     }
 
     /// Returns the description that a peer needs to start receiving this snapshot.
     #[must_use]
     pub fn offer(&self) -> SnapshotOffer {
         let (len, crc) = (self.len(), self.trailer.payload_crc);
-        SnapshotOffer { id: self.head.id, meta: self.meta.clone(), len, crc: Some(crc) }
+        SnapshotOffer { id: self.header.id, meta: self.meta.clone(), len, crc: Some(crc) }
     }
 
     /// Reads payload bytes starting at `position`, at most to the end of that chunk. Returns the
@@ -156,18 +157,18 @@ impl SnapshotReader {
 
     /// Verifies every chunk, the payload CRC and the file CRC.
     pub(crate) fn verify(&mut self) -> Result<()> {
-        let (front, _) = self.head.encode();
-        let (mut payload, mut whole) = (Hasher::new(), Hasher::new());
-        whole.update(&front);
-        whole.update(&self.meta);
+        let (front, _) = self.header.encode();
+        let (mut payload, mut file) = (Hasher::new(), Hasher::new());
+        file.update(&front);
+        file.update(&self.meta);
         for number in 0..self.geometry.chunk_count {
             self.loaded = None;
             let body = self.load(number)?.expect("a chunk that was not loaded is hashed");
-            whole.update(&self.buf[..CHUNK_HEADER_LEN]);
-            whole.combine(&body);
+            file.update(&self.buf[..CHUNK_HEADER_LEN]);
+            file.combine(&body);
             payload.combine(&body);
         }
-        let sums = (payload.finalize(), whole.finalize());
+        let sums = (payload.finalize(), file.finalize());
         if sums != (self.trailer.payload_crc, self.trailer.file_crc) {
             let at = self.geometry.chunk_offset(self.geometry.chunk_count);
             return Err(damage(self.path.clone(), at, Reason::Snapshot));
@@ -177,7 +178,7 @@ impl SnapshotReader {
 
     pub(super) fn info(&self) -> SnapshotInfo {
         SnapshotInfo {
-            id: self.head.id,
+            id: self.header.id,
             meta: self.meta.clone(),
             len: self.len(),
             file_len: self.geometry.file_len,
@@ -200,8 +201,8 @@ impl SnapshotReader {
             .map_err(|e| Error::io("read", &self.path, e))?;
         let mut body = Hasher::new();
         body.update(&self.buf[CHUNK_HEADER_LEN..]);
-        let head = chunk_header(self.head_crc, number, len, &body);
-        if got < self.buf.len() || self.buf[..CHUNK_HEADER_LEN] != head {
+        let header = chunk_header(self.header_crc, number, len, &body);
+        if got < self.buf.len() || self.buf[..CHUNK_HEADER_LEN] != header {
             return Err(damage(self.path.clone(), offset, Reason::Snapshot));
         }
         self.loaded = Some(number);

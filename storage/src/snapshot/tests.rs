@@ -51,7 +51,7 @@ pub(super) fn name(id: EntryId) -> String {
 }
 
 #[test]
-fn what_was_written_is_read_at_every_size_around_a_chunk() {
+fn payload_round_trips_at_chunk_boundaries() {
     for len in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK, 5 * CHUNK + 17] {
         let fs = MemFs::new();
         let store = store(&fs);
@@ -75,7 +75,7 @@ fn what_was_written_is_read_at_every_size_around_a_chunk() {
 
 /// Compares every byte of the file with the hex dump in `docs/format.md`.
 #[test]
-fn the_bytes_are_those_of_the_format_document() {
+fn file_matches_the_documented_example() {
     let fs = MemFs::new();
     let id = EntryId { index: 40, term: 5, tag: 0 };
     put(&store(&fs), id, b"hello");
@@ -111,7 +111,7 @@ fn metadata_has_a_limit_and_may_be_empty() {
 }
 
 #[test]
-fn the_extreme_ids_have_names_and_come_back() {
+fn boundary_ids_round_trip() {
     let fs = MemFs::new();
     let store = store(&fs);
     for id in [
@@ -126,7 +126,7 @@ fn the_extreme_ids_have_names_and_come_back() {
 }
 
 #[test]
-fn a_snapshot_that_is_not_there_is_not_found_whatever_its_tag() {
+fn different_index_term_or_tag_is_not_found() {
     let fs = MemFs::new();
     let store = store(&fs);
     let id = EntryId { index: 40, term: 5, tag: 1 };
@@ -139,7 +139,7 @@ fn a_snapshot_that_is_not_there_is_not_found_whatever_its_tag() {
 }
 
 #[test]
-fn a_reader_goes_on_with_its_file_when_that_is_replaced_or_removed() {
+fn reader_survives_replacement_and_deletion_of_its_file() {
     let fs = MemFs::new();
     let store = store(&fs);
     let id = EntryId::new(40, 5);
@@ -153,7 +153,7 @@ fn a_reader_goes_on_with_its_file_when_that_is_replaced_or_removed() {
 }
 
 #[test]
-fn an_abandoned_writer_leaves_nothing_and_harms_nothing() {
+fn dropped_writer_deletes_its_file_and_keeps_the_old_snapshot() {
     let fs = MemFs::new();
     let store = store(&fs);
     let id = EntryId::new(40, 5);
@@ -167,7 +167,7 @@ fn an_abandoned_writer_leaves_nothing_and_harms_nothing() {
 }
 
 #[test]
-fn names_of_other_unfinished_files_are_passed_over() {
+fn concurrent_writers_use_different_temporary_names() {
     let fs = MemFs::new();
     let id = EntryId::new(40, 5);
     let first = store(&fs).begin(id, b"").unwrap();
@@ -180,7 +180,7 @@ fn names_of_other_unfinished_files_are_passed_over() {
 
 /// The file of a killed writer is not listed as a snapshot, and `remove_unfinished` deletes it.
 #[test]
-fn an_unfinished_file_is_no_snapshot_and_is_removed_by_name() {
+fn unfinished_file_is_not_listed_and_is_cleaned_up() {
     let fs = MemFs::new();
     let store = store(&fs);
     let (done, half) = (EntryId::new(40, 5), EntryId::new(50, 5));
@@ -236,7 +236,7 @@ proptest! {
 
     /// A reader behaves like a `Cursor` over the payload, regardless of the write sizes.
     #[test]
-    fn reading_and_seeking_is_as_in_memory(
+    fn reader_behaves_like_a_cursor(
         len in 0usize..25_000,
         piece in 1usize..9_000,
         steps in steps(),

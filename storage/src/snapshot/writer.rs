@@ -37,7 +37,7 @@ pub struct SnapshotWriter {
     file: Arc<dyn File>,
     unfinished: String,
     id: EntryId,
-    head_crc: u32,
+    header_crc: u32,
     chunk_size: usize,
     /// Space for a chunk header, followed by the payload of the current chunk.
     buf: Vec<u8>,
@@ -45,12 +45,12 @@ pub struct SnapshotWriter {
     offset: u64,
     chunk_count: u64,
     byte_count: u64,
-    payload: Hasher,
-    whole: Hasher,
+    payload_hasher: Hasher,
+    file_hasher: Hasher,
     /// The message of the first write error.
     failed: Option<String>,
     /// Whether the file has been renamed to its final name.
-    placed: bool,
+    renamed: bool,
 }
 
 impl SnapshotWriter {
@@ -64,7 +64,7 @@ impl SnapshotWriter {
             return Err(Error::TooLarge { len, max });
         };
         let salt = store.fs.random().map_err(|e| Error::io("random", store.fs.root(), e))?;
-        let head = SnapshotHeader {
+        let header = SnapshotHeader {
             log_id: store.log_id,
             id,
             salt,
@@ -72,7 +72,7 @@ impl SnapshotWriter {
             meta_len,
             meta_crc: crc32fast::hash(meta),
         };
-        let (raw, head_crc) = head.encode();
+        let (raw, header_crc) = header.encode();
         let front = [&raw, meta].concat();
         let (file, unfinished) = store.create(id)?;
         let chunk_size = store.chunk_size as usize;
@@ -81,18 +81,18 @@ impl SnapshotWriter {
             file,
             unfinished,
             id,
-            head_crc,
+            header_crc,
             chunk_size,
             buf: Vec::with_capacity(CHUNK_HEADER_LEN + chunk_size),
             offset: 0,
             chunk_count: 0,
             byte_count: 0,
-            payload: Hasher::new(),
-            whole: Hasher::new(),
+            payload_hasher: Hasher::new(),
+            file_hasher: Hasher::new(),
             failed: None,
-            placed: false,
+            renamed: false,
         };
-        writer.whole.update(&front);
+        writer.file_hasher.update(&front);
         writer.put(&front).map_err(|e| Error::io("write", writer.path(), e))?;
         writer.empty_buf();
         Ok(writer)
@@ -118,7 +118,7 @@ impl SnapshotWriter {
 
     /// Returns the CRC-32 of the payload written so far.
     pub(super) fn payload_crc(&self) -> u32 {
-        let mut crc = self.payload.clone();
+        let mut crc = self.payload_hasher.clone();
         crc.update(self.buf.get(CHUNK_HEADER_LEN..).unwrap_or_default());
         crc.finalize()
     }
@@ -142,10 +142,10 @@ impl SnapshotWriter {
         let trailer = Trailer {
             chunk_count: self.chunk_count,
             byte_count: self.byte_count,
-            payload_crc: self.payload.clone().finalize(),
-            file_crc: self.whole.clone().finalize(),
+            payload_crc: self.payload_hasher.clone().finalize(),
+            file_crc: self.file_hasher.clone().finalize(),
         };
-        let raw = trailer.encode(self.head_crc);
+        let raw = trailer.encode(self.header_crc);
         self.put(&raw).map_err(|e| Error::io("write", &path, e))?;
         // DURABILITY: sync the contents before the rename. Otherwise a power loss could leave an
         // incomplete file under the name of a snapshot that the log depends on.
@@ -158,7 +158,7 @@ impl SnapshotWriter {
         permit
             .run(|| fs.rename((Dir::Snapshots, &self.unfinished), (Dir::Snapshots, &name)))
             .map_err(|e| Error::io("rename", &named, e))?;
-        self.placed = true;
+        self.renamed = true;
         // DURABILITY: the rename must be durable before the caller writes the mark to the log.
         if self.store.omit_sync != Some(SyncPoint::SnapshotName) {
             permit
@@ -183,12 +183,12 @@ impl SnapshotWriter {
         let mut body = Hasher::new();
         body.update(&self.buf[CHUNK_HEADER_LEN..]);
         let len = self.buf.len() - CHUNK_HEADER_LEN;
-        let stated = u32::try_from(len).expect("a chunk is at most 16 MiB");
-        let head = chunk_header(self.head_crc, self.chunk_count, stated, &body);
-        self.buf[..CHUNK_HEADER_LEN].copy_from_slice(&head);
-        self.whole.update(&head);
-        self.whole.combine(&body);
-        self.payload.combine(&body);
+        let len_field = u32::try_from(len).expect("a chunk is at most 16 MiB");
+        let header = chunk_header(self.header_crc, self.chunk_count, len_field, &body);
+        self.buf[..CHUNK_HEADER_LEN].copy_from_slice(&header);
+        self.file_hasher.update(&header);
+        self.file_hasher.combine(&body);
+        self.payload_hasher.combine(&body);
         self.chunk_count += 1;
         let chunk = std::mem::take(&mut self.buf);
         let result = self.put(&chunk);
@@ -218,11 +218,11 @@ impl Write for SnapshotWriter {
         if let Some(why) = &self.failed {
             return Err(io::Error::other(why.clone()));
         }
-        let room = CHUNK_HEADER_LEN + self.chunk_size - self.buf.len();
-        let taken = bytes.get(..room).unwrap_or(bytes);
+        let available = CHUNK_HEADER_LEN + self.chunk_size - self.buf.len();
+        let taken = bytes.get(..available).unwrap_or(bytes);
         self.buf.extend_from_slice(taken);
         self.byte_count += taken.len() as u64;
-        if taken.len() == room {
+        if taken.len() == available {
             self.put_chunk()?;
         }
         Ok(taken.len())
@@ -236,7 +236,7 @@ impl Write for SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        if !self.placed {
+        if !self.renamed {
             // DURABILITY: no directory sync. If the unlink fails or a power loss undoes it, the
             // next open of the log deletes the file.
             let _ = self.store.remove(&self.unfinished);

@@ -43,15 +43,15 @@ pub(crate) enum GapImpact {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GapAttribution {
     /// The sequence number of each live group's last write.
-    wrote: BTreeMap<GroupNumber, u64>,
+    last_write: BTreeMap<GroupNumber, u64>,
     /// The groups that have a row in the latest State or were created after it.
     rows: BTreeSet<GroupNumber>,
     gaps: Vec<LostRange>,
     /// The number of gaps at the start of `gaps` that are attributed.
-    told: usize,
+    attributed: usize,
     affected: BTreeMap<GroupNumber, LostRange>,
     /// The groups known not to have written in any unattributed gap.
-    sure: BTreeSet<GroupNumber>,
+    unaffected: BTreeSet<GroupNumber>,
 }
 
 impl GapAttribution {
@@ -61,14 +61,16 @@ impl GapAttribution {
     }
 
     /// Records a State row, which holds the sequence number of the group's last write.
-    pub(crate) fn observe_row(&mut self, number: GroupNumber, wrote: u64) {
-        match self.wrote.get(&number) {
-            Some(&known) if known != wrote => self.hit(number, known),
+    pub(crate) fn observe_row(&mut self, number: GroupNumber, last_write: u64) {
+        match self.last_write.get(&number) {
+            Some(&known) if known != last_write => self.mark_affected(number, known),
             // An unknown group was created inside a gap, unless this is the first State read.
-            None if self.gaps.iter().any(|gap| gap.prev_seq.is_some()) => self.hit(number, 0),
+            None if self.gaps.iter().any(|gap| gap.prev_seq.is_some()) => {
+                self.mark_affected(number, 0);
+            }
             _ => {}
         }
-        self.wrote.insert(number, wrote);
+        self.last_write.insert(number, last_write);
         self.rows.insert(number);
     }
 
@@ -76,105 +78,108 @@ impl GapAttribution {
     pub(crate) fn end_state(&mut self) {
         if self.lost_rows().is_none() {
             let rows = std::mem::take(&mut self.rows);
-            self.only(|number| rows.contains(&number));
-            self.tell_all();
+            self.retain_groups(|number| rows.contains(&number));
+            self.attribute_all();
         }
     }
 
     /// Returns the first unattributed gap that covers part of a State.
     fn lost_rows(&self) -> Option<LostRange> {
-        self.gaps[self.told..].iter().find(|gap| gap.prev_seq.is_none()).copied()
+        self.gaps[self.attributed..].iter().find(|gap| gap.prev_seq.is_none()).copied()
     }
 
     /// Records a gap at the current position.
     pub(crate) fn add_gap(&mut self, gap: LostRange) {
         self.gaps.push(gap);
-        self.sure.clear();
+        self.unaffected.clear();
     }
 
     /// Records the batch or marker with sequence number `seq`.
-    pub(crate) fn observe(&mut self, seq: u64, deeds: &GroupChanges) {
-        if let GroupChanges::Marker(summary) = deeds {
+    pub(crate) fn observe(&mut self, seq: u64, changes: &GroupChanges) {
+        if let GroupChanges::Marker(summary) = changes {
             return self.marker(seq, summary);
         }
-        for done in deeds.per_group() {
-            let (number, link) = (done.number, done.link);
-            if done.created.is_some() {
+        for group in changes.per_group() {
+            let (number, link) = (group.number, group.link);
+            if group.created.is_some() {
                 // A group created after State needs no row.
                 self.rows.insert(number);
             }
-            match self.wrote.get(&number).copied() {
+            match self.last_write.get(&number).copied() {
                 // This is the group's first batch, or it was written in the single-log format.
                 Some(_) if link == 0 => {}
-                Some(known) if back(seq, known) == link => drop(self.sure.insert(number)),
-                Some(known) => self.hit(number, known),
-                None if done.created.is_some() => drop(self.sure.insert(number)),
+                Some(known) if clamped_distance(seq, known) == link => {
+                    self.unaffected.insert(number);
+                }
+                Some(known) => self.mark_affected(number, known),
+                None if group.created.is_some() => drop(self.unaffected.insert(number)),
                 // The group was destroyed, or its Create is lost and the next marker will name it.
                 None => continue,
             }
-            self.wrote.insert(number, seq);
-            if done.is_destroyed {
+            self.last_write.insert(number, seq);
+            if group.is_destroyed {
                 self.forget(number);
             }
         }
     }
 
     fn marker(&mut self, seq: u64, summary: &MarkerSummary<GroupHardState>) {
-        let MarkerSummary { since, writers: wrote, created, destroyed, .. } = summary;
+        let MarkerSummary { since, writers, created, destroyed, .. } = summary;
         let lost_rows = self.lost_rows().filter(|_| since.is_none());
-        for &(number, ago) in wrote {
+        for &(number, distance) in writers {
             if let Some(gap) = lost_rows.filter(|_| !self.rows.contains(&number)) {
                 self.affected.entry(number).or_insert(gap);
             }
-            match self.wrote.get(&number).copied() {
-                Some(known) if back(seq, known) == ago => {
-                    self.sure.insert(number);
+            match self.last_write.get(&number).copied() {
+                Some(known) if clamped_distance(seq, known) == distance => {
+                    self.unaffected.insert(number);
                     continue;
                 }
-                Some(known) => self.hit(number, known),
-                None => self.hit(number, 0),
+                Some(known) => self.mark_affected(number, known),
+                None => self.mark_affected(number, 0),
             }
-            self.wrote.insert(number, seq.saturating_sub(ago.into()));
+            self.last_write.insert(number, seq.saturating_sub(distance.into()));
         }
         destroyed.iter().for_each(|&number| self.forget(number));
         match since {
             None => {
                 let all: BTreeSet<GroupNumber> =
                     created.iter().map(|(number, _)| *number).collect();
-                self.only(|number| all.contains(&number));
-                self.tell_all();
+                self.retain_groups(|number| all.contains(&number));
+                self.attribute_all();
             }
             Some(since) => {
                 // This marker covers only the batches since the previous marker.
-                let is_told = |gap: &LostRange| gap.prev_seq.is_some_and(|before| *since <= before);
-                if self.gaps[self.told..].iter().all(is_told) {
-                    self.tell_all();
+                let is_covered =
+                    |gap: &LostRange| gap.prev_seq.is_some_and(|before| *since <= before);
+                if self.gaps[self.attributed..].iter().all(is_covered) {
+                    self.attribute_all();
                 }
             }
         }
     }
 
-    fn tell_all(&mut self) {
-        self.told = self.gaps.len();
-        self.sure.clear();
+    fn attribute_all(&mut self) {
+        self.attributed = self.gaps.len();
+        self.unaffected.clear();
     }
 
     /// Forgets all groups except group 0 and those that the predicate accepts.
-    fn only(&mut self, lives: impl Fn(GroupNumber) -> bool) {
-        let lives = |number: GroupNumber| number == 0 || lives(number);
-        self.wrote.retain(|&number, _| lives(number));
-        self.affected.retain(|&number, _| lives(number));
+    fn retain_groups(&mut self, is_live: impl Fn(GroupNumber) -> bool) {
+        let is_live = |number: GroupNumber| number == 0 || is_live(number);
+        self.last_write.retain(|&number, _| is_live(number));
+        self.affected.retain(|&number, _| is_live(number));
     }
 
     fn forget(&mut self, number: GroupNumber) {
-        self.wrote.remove(&number);
+        self.last_write.remove(&number);
         self.affected.remove(&number);
     }
 
     /// Records that a group lost a write later than sequence number `known`.
-    fn hit(&mut self, number: GroupNumber, known: u64) {
+    fn mark_affected(&mut self, number: GroupNumber, known: u64) {
         let may_hold = |gap: &&LostRange| gap.prev_seq.is_none_or(|before| before >= known);
-        if let Some(gap) = self.gaps[self.told..].iter().find(may_hold) {
+        if let Some(gap) = self.gaps[self.attributed..].iter().find(may_hold) {
             self.affected.entry(number).or_insert(*gap);
         }
     }
@@ -186,27 +191,27 @@ impl GapAttribution {
 
     /// Returns the first gap for which the set of affected groups is unknown.
     pub(crate) fn first_unattributed(&self) -> Option<LostRange> {
-        self.gaps.get(self.told).copied()
+        self.gaps.get(self.attributed).copied()
     }
 
     /// Returns the impact on each live group.
     pub(crate) fn impacts(&self) -> impl Iterator<Item = (GroupNumber, GapImpact)> {
-        self.wrote.keys().map(|&number| (number, self.impact_on(number)))
+        self.last_write.keys().map(|&number| (number, self.impact_on(number)))
     }
 
     /// Returns the impact on one group.
     pub(crate) fn impact_on(&self, number: GroupNumber) -> GapImpact {
         match (self.affected.get(&number), self.first_unattributed()) {
             (Some(gap), _) => GapImpact::Affected(*gap),
-            (None, Some(gap)) if !self.sure.contains(&number) => GapImpact::Unknown(gap),
+            (None, Some(gap)) if !self.unaffected.contains(&number) => GapImpact::Unknown(gap),
             _ => GapImpact::Unaffected,
         }
     }
 }
 
 /// Like [`seq_distance`], but tolerates untrusted input in which the write is later than `now`.
-fn back(now: u64, wrote: u64) -> u32 {
-    seq_distance(now, wrote.min(now))
+fn clamped_distance(now: u64, last_write: u64) -> u32 {
+    seq_distance(now, last_write.min(now))
 }
 
 #[cfg(test)]

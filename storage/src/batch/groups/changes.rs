@@ -75,7 +75,7 @@ impl GroupChanges {
     /// Returns the changes to each group, in order. Rewrites and multi-group markers have none.
     pub(crate) fn per_group(&self) -> &[GroupChange] {
         match self {
-            Self::One(done) => slice::from_ref(done),
+            Self::One(group) => slice::from_ref(group),
             Self::Many(all) => all,
             Self::Rewritten(_) | Self::Marker(_) => &[],
         }
@@ -89,14 +89,14 @@ impl GroupChanges {
         };
         self.per_group()
             .iter()
-            .map(|done| done.number)
+            .map(|group| group.number)
             .chain(listed.iter().map(|(number, _)| *number))
     }
 
     /// Returns the changes to group 0.
     pub(crate) fn group0_changes(&self) -> &[Change] {
-        let own = self.per_group().iter().find(|done| done.number == 0);
-        own.map_or(&[], |done| &done.changes)
+        let group0 = self.per_group().iter().find(|group| group.number == 0);
+        group0.map_or(&[], |group| &group.changes)
     }
 }
 
@@ -105,56 +105,60 @@ impl GroupChanges {
 /// # Errors
 /// `DecodeError::Malformed` if a section violates the format or the batch is State.
 pub(crate) fn decode_changes(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<GroupChanges, DecodeError> {
-    if head.is_marker() {
-        return summary::decode(head, bytes).map(|summary| GroupChanges::Marker(Box::new(summary)));
+    if header.is_marker() {
+        return summary::decode(header, bytes)
+            .map(|summary| GroupChanges::Marker(Box::new(summary)));
     }
-    let (mut done, mut carried): (Vec<GroupChange>, Vec<RewriteRecord>) = (Vec::new(), Vec::new());
-    for told in GroupSections::of(head, bytes) {
-        let GroupSection { number, link, body: what } = told?;
-        match what {
+    let (mut groups, mut rewritten): (Vec<GroupChange>, Vec<RewriteRecord>) =
+        (Vec::new(), Vec::new());
+    for section in GroupSections::of(header, bytes) {
+        let GroupSection { number, link, body } = section?;
+        match body {
             SectionBody::Rewrite(run) => {
-                carried.push(RewriteRecord::Entries(number, run.appended()))
+                rewritten.push(RewriteRecord::Entries(number, run.appended()));
             }
-            SectionBody::RewriteLost(id, crc) => carried.push(RewriteRecord::Lost(number, id, crc)),
+            SectionBody::RewriteLost(id, crc) => {
+                rewritten.push(RewriteRecord::Lost(number, id, crc));
+            }
             SectionBody::StateRow(..) | SectionBody::Summary(_) => {
                 return Err(DecodeError::Malformed);
             }
             SectionBody::Log(Section::Unknown) => {}
             SectionBody::Log(_) | SectionBody::Create(_) | SectionBody::Destroy => {
-                if done.last().is_none_or(|last| last.number != number) {
-                    done.push(GroupChange { number, link, ..GroupChange::default() });
+                if groups.last().is_none_or(|last| last.number != number) {
+                    groups.push(GroupChange { number, link, ..GroupChange::default() });
                 }
-                let last = done.last_mut().expect("pushed above if it was missing");
-                last.add(link, &what, bytes)?;
+                let last = groups.last_mut().expect("pushed above if it was missing");
+                last.add(link, &body, bytes)?;
             }
         }
     }
-    match (done.pop(), carried.is_empty()) {
-        (Some(one), true) if done.is_empty() => Ok(GroupChanges::One(one)),
+    match (groups.pop(), rewritten.is_empty()) {
+        (Some(one), true) if groups.is_empty() => Ok(GroupChanges::One(one)),
         (Some(last), true) => {
-            done.push(last);
+            groups.push(last);
             // The sections of one group must be contiguous.
-            let mut numbers: Vec<GroupNumber> = done.iter().map(|done| done.number).collect();
+            let mut numbers: Vec<GroupNumber> = groups.iter().map(|group| group.number).collect();
             numbers.sort_unstable();
-            let is_told_once = numbers.is_sorted_by(|a, b| a < b);
-            if is_told_once { Ok(GroupChanges::Many(done)) } else { Err(DecodeError::Malformed) }
+            let is_unique = numbers.is_sorted_by(|a, b| a < b);
+            if is_unique { Ok(GroupChanges::Many(groups)) } else { Err(DecodeError::Malformed) }
         }
         (None, true) => Ok(GroupChanges::Many(Vec::new())),
-        (None, false) => Ok(GroupChanges::Rewritten(carried)),
+        (None, false) => Ok(GroupChanges::Rewritten(rewritten)),
         (Some(_), false) => Err(DecodeError::Malformed),
     }
 }
 
 impl GroupChange {
-    fn add(&mut self, link: u32, what: &SectionBody<'_>, bytes: &[u8]) -> Result<(), DecodeError> {
+    fn add(&mut self, link: u32, body: &SectionBody<'_>, bytes: &[u8]) -> Result<(), DecodeError> {
         let is_first = self.created.is_none() && self.changes.is_empty();
         if self.is_destroyed || link != self.link {
             return Err(DecodeError::Malformed);
         }
-        match what {
+        match body {
             // Group 0 is never created and never destroyed.
             SectionBody::Create(created) if is_first && self.number > 0 => {
                 self.created = Some(Box::new(*created));

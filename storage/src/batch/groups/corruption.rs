@@ -36,16 +36,18 @@ impl GroupCorruption {
 
     /// Encodes the two words of a State row. They are zero for a healthy group, and for a reason
     /// that every open checks again.
-    pub(super) fn encode(harm: Option<Self>) -> [u64; 2] {
-        let code = |harm: &Self| {
-            let reason = match harm.reason {
+    pub(super) fn encode(corruption: Option<Self>) -> [u64; 2] {
+        let code = |corruption: &Self| {
+            let reason = match corruption.reason {
                 Reason::HeaderCopiesDiffer | Reason::ForeignLog => Reason::Header,
                 reason => reason,
             };
             REASONS.iter().position(|known| *known == reason)
         };
-        match harm.and_then(|harm| Some((harm, code(&harm)? as u64 + 1))) {
-            Some((harm, code)) => [harm.segment, harm.offset.min(u32::MAX.into()) | code << 32],
+        match corruption.and_then(|corruption| Some((corruption, code(&corruption)? as u64 + 1))) {
+            Some((corruption, code)) => {
+                [corruption.segment, corruption.offset.min(u32::MAX.into()) | code << 32]
+            }
             None => [0; 2],
         }
     }

@@ -41,34 +41,34 @@ impl LatestHardStates {
     /// Applies State rows. A later row for a group replaces an earlier one.
     pub(crate) fn apply_rows(&mut self, rows: &[StateRow<LogState>], shared: Option<SharedState>) {
         for StateRow { number, key, state, .. } in rows {
-            let promises = GroupHardState::of(state);
+            let hard_state = GroupHardState::of(state);
             if *number == 0 {
-                self.group0 = promises;
+                self.group0 = hard_state;
             } else {
                 let created = NewGroup { key: *key, first: state.first };
-                self.others.insert(*number, LiveGroup { created, hard_state: promises });
+                self.others.insert(*number, LiveGroup { created, hard_state });
             }
         }
-        self.share(shared.unwrap_or_default());
+        self.merge_shared(shared.unwrap_or_default());
     }
 
     /// Applies a batch or marker. Returns whether a marker must follow, which is the case after a
     /// batch that creates or destroys a group or changes a hard state.
-    pub(crate) fn observe(&mut self, deeds: &GroupChanges, is_marker: bool) -> bool {
-        if let GroupChanges::Marker(summary) = deeds {
-            self.sum_up(summary);
+    pub(crate) fn observe(&mut self, changes: &GroupChanges, is_marker: bool) -> bool {
+        if let GroupChanges::Marker(summary) = changes {
+            self.observe_marker(summary);
         }
         let mut is_due = false;
-        for done in deeds.per_group() {
-            is_due |= self.done(done, is_marker);
+        for group in changes.per_group() {
+            is_due |= self.observe_group(group, is_marker);
         }
         is_due
     }
 
     /// Applies a batch that was copied from the predecessor segment. Its hard state is ignored,
     /// because this segment's State has the newest one.
-    pub(crate) fn observe_copied(&mut self, deeds: &GroupChanges) {
-        for GroupChange { number, created, is_destroyed, .. } in deeds.per_group() {
+    pub(crate) fn observe_copied(&mut self, changes: &GroupChanges) {
+        for GroupChange { number, created, is_destroyed, .. } in changes.per_group() {
             if let Some(created) = created {
                 self.create(*number, **created);
             }
@@ -78,15 +78,15 @@ impl LatestHardStates {
         }
     }
 
-    fn done(&mut self, done: &GroupChange, is_marker: bool) -> bool {
-        let GroupChange { number, created, changes, is_destroyed, .. } = done;
+    fn observe_group(&mut self, group: &GroupChange, is_marker: bool) -> bool {
+        let GroupChange { number, created, changes, is_destroyed, .. } = group;
         if *number == 0 {
             return self.group0.observe(changes, is_marker);
         }
         let is_new = created.as_ref().is_some_and(|created| self.create(*number, **created));
         // Batches copied from the predecessor may belong to a group that was destroyed later.
-        let Some(member) = self.others.get_mut(number) else { return false };
-        let changed = member.hard_state.observe(changes, is_marker);
+        let Some(live) = self.others.get_mut(number) else { return false };
+        let changed = live.hard_state.observe(changes, is_marker);
         if *is_destroyed {
             self.others.remove(number);
         }
@@ -96,19 +96,18 @@ impl LatestHardStates {
     /// Adds a group and returns whether it is new. A Create copied from the predecessor follows a
     /// State that already has a row for the group.
     fn create(&mut self, number: GroupNumber, created: NewGroup) -> bool {
-        self.share(SharedState { next_group: number.saturating_add(1), ..self.shared });
+        self.merge_shared(SharedState { next_group: number.saturating_add(1), ..self.shared });
         let is_new = !self.others.contains_key(&number);
         // A new log has term 0 and no vote, so saving those values does not count as a change.
-        let promises = GroupHardState::of(&LogState::default());
-        let member = || LiveGroup { created, hard_state: promises };
-        self.others.entry(number).or_insert_with(member);
+        let hard_state = GroupHardState::of(&LogState::default());
+        let live = || LiveGroup { created, hard_state };
+        self.others.entry(number).or_insert_with(live);
         is_new
     }
 
-    fn sum_up(&mut self, summary: &MarkerSummary<GroupHardState>) {
-        let MarkerSummary { since, shared, created, destroyed, hard_states: promises, .. } =
-            summary;
-        self.share(*shared);
+    fn observe_marker(&mut self, summary: &MarkerSummary<GroupHardState>) {
+        let MarkerSummary { since, shared, created, destroyed, hard_states, .. } = summary;
+        self.merge_shared(*shared);
         if since.is_none() {
             let all: BTreeSet<GroupNumber> = created.iter().map(|(number, _)| *number).collect();
             self.others.retain(|number, _| all.contains(number));
@@ -119,9 +118,9 @@ impl LatestHardStates {
         for number in destroyed {
             self.others.remove(number);
         }
-        for (number, newer) in promises {
+        for (number, newer) in hard_states {
             match self.others.get_mut(number) {
-                Some(member) => member.hard_state.merge(newer),
+                Some(live) => live.hard_state.merge(newer),
                 None if *number == 0 => self.group0.merge(newer),
                 None => {}
             }
@@ -129,9 +128,9 @@ impl LatestHardStates {
     }
 
     /// Merges the shared state. Neither value ever decreases.
-    fn share(&mut self, said: SharedState) {
-        self.shared.next_group = self.shared.next_group.max(said.next_group);
-        self.shared.oldest_segment = self.shared.oldest_segment.max(said.oldest_segment);
+    fn merge_shared(&mut self, newer: SharedState) {
+        self.shared.next_group = self.shared.next_group.max(newer.next_group);
+        self.shared.oldest_segment = self.shared.oldest_segment.max(newer.oldest_segment);
     }
 }
 
@@ -139,31 +138,35 @@ impl GroupChanges {
     /// Keeps only the changes that [`LatestHardStates::observe`] needs from a batch past the end of
     /// valid data, or returns `None` if there are none. Slot values are kept only if all bodies of
     /// the batch are valid.
-    pub(crate) fn hard_state_changes(mut self, bodies_check: bool) -> Option<Self> {
-        let is_vow = |change: &Change| match change {
+    pub(crate) fn hard_state_changes(mut self, bodies_valid: bool) -> Option<Self> {
+        let is_hard_state = |change: &Change| match change {
             Change::HardState(_) => true,
-            Change::Meta(_, slot) => bodies_check && slot.class == Class::Promise,
+            Change::Meta(_, slot) => bodies_valid && slot.class == Class::Promise,
             _ => false,
         };
-        let keep = |done: &mut GroupChange| {
-            let vows: Vec<Change> = done.changes.iter().filter(|c| is_vow(c)).cloned().collect();
-            done.changes = Changes::Many(vows);
-            done.created.is_some() || done.is_destroyed || !done.changes.is_empty()
+        let keep = |group: &mut GroupChange| {
+            let kept: Vec<Change> =
+                group.changes.iter().filter(|c| is_hard_state(c)).cloned().collect();
+            group.changes = Changes::Many(kept);
+            group.created.is_some() || group.is_destroyed || !group.changes.is_empty()
         };
-        let says_any = match &mut self {
-            Self::One(done) => keep(done),
+        let has_changes = match &mut self {
+            Self::One(group) => keep(group),
             Self::Many(all) => {
                 all.retain_mut(keep);
                 !all.is_empty()
             }
             Self::Rewritten(_) => false,
             Self::Marker(summary) => {
-                if !bodies_check {
-                    summary.hard_states.iter_mut().for_each(|(_, promises)| promises.slots.clear());
+                if !bodies_valid {
+                    summary
+                        .hard_states
+                        .iter_mut()
+                        .for_each(|(_, hard_state)| hard_state.slots.clear());
                 }
                 true
             }
         };
-        says_any.then_some(self)
+        has_changes.then_some(self)
     }
 }

@@ -48,9 +48,9 @@ pub(crate) struct GroupSections<'a> {
 
 impl<'a> GroupSections<'a> {
     /// Creates the iterator. `bytes` must start with the header and include all sections.
-    pub(crate) fn of(head: &BatchHeader, bytes: &'a [u8]) -> Self {
-        let sections = bytes.get(BATCH_HEADER_LEN..head.metadata_len()).unwrap_or_default();
-        Self { sections, body: head.metadata_len(), end: head.content_len() }
+    pub(crate) fn of(header: &BatchHeader, bytes: &'a [u8]) -> Self {
+        let sections = bytes.get(BATCH_HEADER_LEN..header.metadata_len()).unwrap_or_default();
+        Self { sections, body: header.metadata_len(), end: header.content_len() }
     }
 
     /// Returns the length of the sections that have not been yielded.
@@ -65,8 +65,8 @@ impl<'a> GroupSections<'a> {
 
     fn step(&mut self) -> Option<GroupSection<'a>> {
         let (kind, owner, content, rest) = split(self.sections)?;
-        let what = SectionBody::parse(kind, content, self.body)?;
-        let len = match &what {
+        let parsed = SectionBody::parse(kind, content, self.body)?;
+        let len = match &parsed {
             SectionBody::Log(section) | SectionBody::StateRow(section, _) => section.body_len()?,
             SectionBody::Rewrite(run) => Section::Entries(*run).body_len()?,
             _ => 0,
@@ -75,7 +75,7 @@ impl<'a> GroupSections<'a> {
         self.body = self.body.checked_add(len)?;
         #[expect(clippy::cast_possible_truncation, reason = "splits a u64 into its two halves")]
         let (number, link) = (owner as u32, (owner >> 32) as u32);
-        (self.body <= self.end).then_some(GroupSection { number, link, body: what })
+        (self.body <= self.end).then_some(GroupSection { number, link, body: parsed })
     }
 }
 
@@ -86,8 +86,8 @@ impl<'a> Iterator for GroupSections<'a> {
         if self.is_done() {
             return None;
         }
-        let told = if self.sections.is_empty() { None } else { self.step() };
-        Some(told.ok_or_else(|| {
+        let item = if self.sections.is_empty() { None } else { self.step() };
+        Some(item.ok_or_else(|| {
             (self.sections, self.end) = (&[], self.body);
             DecodeError::Malformed
         }))
@@ -97,7 +97,7 @@ impl<'a> Iterator for GroupSections<'a> {
 impl<'a> SectionBody<'a> {
     fn parse(kind: u16, content: &'a [u8], body: usize) -> Option<Self> {
         let mut at = FieldReader::of(content);
-        let what = match kind {
+        let parsed = match kind {
             kind::CREATE => Self::Create(NewGroup { key: at.u64()?, first: at.u64()? }),
             kind::DESTROY => Self::Destroy,
             kind::REWRITE => Self::Rewrite(at.run(body)?),
@@ -113,7 +113,7 @@ impl<'a> SectionBody<'a> {
             }
             _ => return parse(kind, content, body).map(Self::Log),
         };
-        at.is_done().then_some(what)
+        at.is_done().then_some(parsed)
     }
 }
 
@@ -123,21 +123,21 @@ impl<'a> SectionBody<'a> {
 /// # Errors
 /// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn bad_payloads(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<(Vec<BadPayload>, Vec<GroupNumber>), DecodeError> {
     let (mut payloads, mut slots) = (Vec::new(), Vec::new());
-    for told in GroupSections::of(head, bytes) {
-        let GroupSection { number, body: what, .. } = told?;
+    for item in GroupSections::of(header, bytes) {
+        let GroupSection { number, body, .. } = item?;
         let mut note = |payload| payloads.push(BadPayload { number, ..payload });
-        let slots_check = match what {
+        let slots_valid = match body {
             SectionBody::Log(section) | SectionBody::StateRow(section, _) => {
                 check_bodies(&section, bytes, &mut note)
             }
             SectionBody::Rewrite(run) => check_bodies(&Section::Entries(run), bytes, &mut note),
             _ => true,
         };
-        if !slots_check {
+        if !slots_valid {
             slots.push(number);
         }
     }
@@ -158,10 +158,10 @@ pub(crate) struct PlainAppend {
 /// # Errors
 /// `DecodeError::BodyChecksum` if verification fails; otherwise as for [`bad_payloads`].
 pub(crate) fn verify_bodies(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<Option<PlainAppend>, DecodeError> {
-    let mut all = GroupSections::of(head, bytes);
+    let mut all = GroupSections::of(header, bytes);
     let first = all.next().transpose()?;
     let only = match first {
         Some(GroupSection { number, link, body: SectionBody::Log(Section::Entries(run)) })
@@ -171,11 +171,15 @@ pub(crate) fn verify_bodies(
         }
         _ => None,
     };
-    let sound = match &only {
+    let is_valid = match &only {
         Some((_, run)) => run.are_payloads_valid(bytes),
-        None => bad_payloads(head, bytes)? == (Vec::new(), Vec::new()),
+        None => bad_payloads(header, bytes)? == (Vec::new(), Vec::new()),
     };
     // The padding was written as zeros together with the batch, so it is verified too.
-    let padding = bytes.get(head.content_len()..head.len()).is_some_and(is_zero);
-    if sound && padding { Ok(only.map(|(only, _)| only)) } else { Err(DecodeError::BodyChecksum) }
+    let padding = bytes.get(header.content_len()..header.len()).is_some_and(is_zero);
+    if is_valid && padding {
+        Ok(only.map(|(only, _)| only))
+    } else {
+        Err(DecodeError::BodyChecksum)
+    }
 }

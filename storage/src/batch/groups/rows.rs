@@ -43,12 +43,11 @@ pub(crate) fn encode<'a>(
         let mut out = Encoder::with_capacity(BATCH_LEN + 512);
         let (mut states, mut len) = (Vec::with_capacity(BATCH_LEN / 184 + 1), 0);
         while len < BATCH_LEN
-            && let Some(StateRow { number, key, last_write_seq: wrote, corruption: harm, state }) =
-                rows.next()
+            && let Some(StateRow { number, key, last_write_seq, corruption, state }) = rows.next()
         {
-            let [segment, more] = GroupCorruption::encode(harm);
+            let [segment, more] = GroupCorruption::encode(corruption);
             out.group = number;
-            out.state(state, [key, wrote, segment, more]);
+            out.state(state, [key, last_write_seq, segment, more]);
             len += 184 + state.slots.values().map(|slot| 24 + slot.value.len()).sum::<usize>();
             states.push(state);
         }
@@ -66,17 +65,17 @@ pub(crate) fn encode<'a>(
 /// # Errors
 /// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn decode(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<(Vec<StateRow<LogState>>, Option<SharedState>), DecodeError> {
     let (mut rows, mut shared) = (Vec::new(), None);
-    for told in GroupSections::of(head, bytes) {
-        let (number, said, more) = match told? {
+    for item in GroupSections::of(header, bytes) {
+        let (number, decoded, more) = match item? {
             GroupSection {
                 number,
                 link: 0,
-                body: SectionBody::StateRow(Section::State(said), more),
-            } if shared.is_none() => (number, said, more),
+                body: SectionBody::StateRow(Section::State(decoded), more),
+            } if shared.is_none() => (number, decoded, more),
             GroupSection { number: 0, link: 0, body: SectionBody::Summary(content) }
                 if shared.is_none() =>
             {
@@ -85,17 +84,17 @@ pub(crate) fn decode(
             }
             _ => return Err(DecodeError::Malformed),
         };
-        let (mut state, slots) = *said;
+        let (mut state, slots) = *decoded;
         for slot in slots {
             state.set_slot(slot.key, slot.value(bytes)?);
         }
         let mut words = [0; 4];
         LE::read_u64_into(more, &mut words);
-        let [key, wrote, segment, more]: [u64; 4] = words;
+        let [key, last_write_seq, segment, more]: [u64; 4] = words;
         rows.push(StateRow {
             number,
             key,
-            last_write_seq: wrote,
+            last_write_seq,
             corruption: GroupCorruption::decode([segment, more]),
             state,
         });

@@ -38,13 +38,12 @@ const FIXED: usize = 24;
 
 /// Encodes a marker whose header the caller must still seal.
 pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
-    let MarkerSummary { since, shared, writers: wrote, created, destroyed, hard_states: vows } =
-        summary;
-    let mut out = Encoder::with_capacity(512 + 8 * wrote.len() + 96 * vows.len());
-    fixed(&mut out, *since, *shared, wrote.len());
-    for &(number, ago) in wrote {
+    let MarkerSummary { since, shared, writers, created, destroyed, hard_states } = summary;
+    let mut out = Encoder::with_capacity(512 + 8 * writers.len() + 96 * hard_states.len());
+    fixed(&mut out, *since, *shared, writers.len());
+    for &(number, distance) in writers {
         out.u32(number);
-        out.u32(ago);
+        out.u32(distance);
     }
     for &(number, NewGroup { key, first }) in created {
         out.group = number;
@@ -55,11 +54,11 @@ pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
         out.group = number;
         out.section(kind::DESTROY, 0);
     }
-    for &(number, state) in vows {
+    for &(number, state) in hard_states {
         out.group = number;
         out.hard_state_sections(state);
     }
-    let slots = vows.iter().flat_map(|(_, state)| state.promise_slots());
+    let slots = hard_states.iter().flat_map(|(_, state)| state.promise_slots());
     out.finish(slots.map(|(_, slot)| &slot.value)).into_vec()
 }
 
@@ -68,21 +67,21 @@ pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
 /// # Errors
 /// `DecodeError::Malformed` if a section violates the format.
 pub(crate) fn decode(
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &[u8],
 ) -> Result<MarkerSummary<GroupHardState>, DecodeError> {
-    let mut all = GroupSections::of(head, bytes);
+    let mut all = GroupSections::of(header, bytes);
     let Some(GroupSection { number: 0, link: 0, body: SectionBody::Summary(content) }) =
         all.next().transpose()?
     else {
         return Err(DecodeError::Malformed);
     };
     let mut summary = parse(content).ok_or(DecodeError::Malformed)?;
-    for told in all {
-        let GroupSection { number, link: 0, body: what } = told? else {
+    for item in all {
+        let GroupSection { number, link: 0, body } = item? else {
             return Err(DecodeError::Malformed);
         };
-        match what {
+        match body {
             // Group 0 is never created and never destroyed.
             SectionBody::Create(created) if number > 0 => summary.created.push((number, created)),
             SectionBody::Destroy if number > 0 => summary.destroyed.push(number),
@@ -90,9 +89,9 @@ pub(crate) fn decode(
                 if summary.hard_states.last().is_none_or(|(last, _)| *last != number) {
                     summary.hard_states.push((number, GroupHardState::default()));
                 }
-                let (_, promises) =
+                let (_, hard_state) =
                     summary.hard_states.last_mut().expect("pushed above if it was missing");
-                promises.apply(change_of(&section, bytes)?.as_slice());
+                hard_state.apply(change_of(&section, bytes)?.as_slice());
             }
             SectionBody::Log(Section::Unknown) => {}
             _ => return Err(DecodeError::Malformed),
@@ -109,8 +108,8 @@ pub(super) fn encode_shared(out: &mut Encoder, shared: SharedState) {
 
 /// Decodes the Summary that ends State.
 pub(super) fn decode_shared(content: &[u8]) -> Option<SharedState> {
-    let said = parse(content)?;
-    (said.since.is_none() && said.writers.is_empty()).then_some(said.shared)
+    let summary = parse(content)?;
+    (summary.since.is_none() && summary.writers.is_empty()).then_some(summary.shared)
 }
 
 fn fixed(out: &mut Encoder, since: Option<u64>, shared: SharedState, count: usize) {

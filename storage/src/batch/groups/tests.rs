@@ -33,16 +33,16 @@ use crate::{
 };
 
 const MAX: u64 = 1 << 20;
-const PLACE: HeaderParams =
+const PARAMS: HeaderParams =
     HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
 /// Seals the batch, asserts that its header is valid, and returns the header.
 fn checked(bytes: &mut [u8]) -> BatchHeader {
-    seal(bytes, PLACE);
-    let head = BatchHeader::peek(bytes, PLACE.salt, PLACE.offset).expect("valid magic");
-    assert!(head.is_crc_valid(bytes, PLACE.salt, PLACE.offset));
-    assert_eq!((head.len(), bytes.len() % 8), (bytes.len(), 0));
-    head
+    seal(bytes, PARAMS);
+    let header = BatchHeader::peek(bytes, PARAMS.salt, PARAMS.offset).expect("valid magic");
+    assert!(header.is_crc_valid(bytes, PARAMS.salt, PARAMS.offset));
+    assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
+    header
 }
 
 fn append(first: u64, payloads: &[&'static str]) -> Op<'static> {
@@ -55,7 +55,7 @@ fn part<'a>(number: GroupNumber, ops: &'a [Op<'a>]) -> GroupOps<'a> {
 }
 
 #[test]
-fn a_joint_batch_says_what_it_did_to_each_group() {
+fn multi_group_batch_round_trips() {
     let created = Some(NewGroup { key: u64::MAX, first: 7 });
     let hard = HardState { term: 3, vote: Some(1), commit: 2 };
     let value = Bytes::from_static(b"value");
@@ -68,58 +68,58 @@ fn a_joint_batch_says_what_it_did_to_each_group() {
     ];
     let mut bytes = encode_groups(&parts, MAX).expect("fits").into_vec();
     relink(&mut bytes, |number| if number == u32::MAX { 0 } else { number * 10 });
-    let head = checked(&mut bytes);
-    assert_eq!(verify_bodies(&head, &bytes), Ok(None));
-    let done = |number, link, ops: &[Op<'_>]| GroupChange {
+    let header = checked(&mut bytes);
+    assert_eq!(verify_bodies(&header, &bytes), Ok(None));
+    let change = |number, link, ops: &[Op<'_>]| GroupChange {
         number,
         link,
         changes: changes_of_ops(ops),
         ..GroupChange::default()
     };
-    let wanted = vec![
-        done(4, 40, &left),
-        GroupChange { created: created.map(Box::new), ..done(u32::MAX, 0, &right) },
-        GroupChange { is_destroyed: true, ..done(2, 20, &[]) },
+    let expected = vec![
+        change(4, 40, &left),
+        GroupChange { created: created.map(Box::new), ..change(u32::MAX, 0, &right) },
+        GroupChange { is_destroyed: true, ..change(2, 20, &[]) },
     ];
-    assert_eq!(decode_changes(&head, &bytes), Ok(GroupChanges::Many(wanted)));
+    assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Many(expected)));
     // The single-log decoder rejects the batch.
-    assert_eq!(batch::verify_bodies(&head, &bytes), Err(DecodeError::Malformed));
+    assert_eq!(batch::verify_bodies(&header, &bytes), Err(DecodeError::Malformed));
 }
 
 #[test]
-fn group_0_alone_has_the_bytes_of_a_single_log() {
+fn group_0_is_encoded_like_a_single_log() {
     let ops = [append(1, &["x", "y"]), Op::AcknowledgeLoss];
-    let mut ours = encode_groups(&[part(0, &ops)], MAX).expect("fits").into_vec();
+    let mut multi = encode_groups(&[part(0, &ops)], MAX).expect("fits").into_vec();
     let single = encode(&ops, MAX).expect("fits");
-    assert_eq!(ours, single);
-    relink(&mut ours, |_| 5);
+    assert_eq!(multi, single);
+    relink(&mut multi, |_| 5);
     let links = [BATCH_HEADER_LEN + 12, BATCH_HEADER_LEN + SECTION_HEADER_LEN + 32 + 16 + 12];
-    let differ: Vec<usize> = (0..ours.len()).filter(|&i| ours[i] != single[i]).collect();
+    let differ: Vec<usize> = (0..multi.len()).filter(|&i| multi[i] != single[i]).collect();
     assert_eq!(differ, links);
 }
 
 #[test]
-fn a_batch_of_one_run_is_told_without_a_second_look() {
+fn verification_returns_a_plain_append_in_decoded_form() {
     let ops = [append(3, &["abc", "d"])];
     let mut bytes = encode_groups(&[part(6, &ops)], MAX).expect("fits").into_vec();
     relink(&mut bytes, |_| seq_distance(u64::MAX, 1));
-    let head = checked(&mut bytes);
+    let header = checked(&mut bytes);
     let run = AppendedRun { first: EntryId::new(3, 1), count: 2, bytes: 4 };
     assert_eq!(
-        verify_bodies(&head, &bytes),
+        verify_bodies(&header, &bytes),
         Ok(Some(PlainAppend { number: 6, link: u32::MAX, run }))
     );
-    let body = head.metadata_len();
+    let body = header.metadata_len();
     bytes[body] ^= 1;
-    let (bad, slots) = bad_payloads(&head, &bytes).expect("decodes");
+    let (bad, slots) = bad_payloads(&header, &bytes).expect("decodes");
     assert!(matches!(bad[..], [bad] if (bad.number, bad.id.index) == (6, 3)), "{bad:?}");
     assert!(slots.is_empty());
-    assert_eq!(verify_bodies(&head, &bytes), Err(DecodeError::BodyChecksum));
+    assert_eq!(verify_bodies(&header, &bytes), Err(DecodeError::BodyChecksum));
     assert!(matches!(encode_groups(&[part(6, &ops)], 90), Err(Error::TooLarge { max: 90, .. })));
 }
 
 #[test]
-fn carried_entries_come_back_with_those_that_lost_their_bytes() {
+fn rewritten_and_lost_entries_round_trip() {
     let entries = [Entry::new(4, 1, "four"), Entry::new(5, 1, "five"), Entry::new(6, 2, "six")];
     let lost = EntryId { index: INDEX_MAX, term: u64::MAX, tag: u64::MAX };
     let items = [
@@ -129,23 +129,24 @@ fn carried_entries_come_back_with_those_that_lost_their_bytes() {
         RewriteOp::Entries(9, &entries[..1]),
     ];
     let mut bytes = encode_rewrite(&items, MAX).expect("fits").into_vec();
-    let head = checked(&mut bytes);
-    assert_eq!(verify_bodies(&head, &bytes), Ok(None), "nothing was appended");
+    let header = checked(&mut bytes);
+    assert_eq!(verify_bodies(&header, &bytes), Ok(None), "nothing was appended");
     let run =
         |index, term, count, bytes| AppendedRun { first: EntryId::new(index, term), count, bytes };
-    let wanted = vec![
+    let expected = vec![
         RewriteRecord::Entries(3, run(4, 1, 2, 8)),
         RewriteRecord::Entries(3, run(6, 2, 1, 3)),
         RewriteRecord::Lost(3, lost, Some(0)),
         RewriteRecord::Lost(9, lost, None),
         RewriteRecord::Entries(9, run(4, 1, 1, 4)),
     ];
-    assert_eq!(decode_changes(&head, &bytes), Ok(GroupChanges::Rewritten(wanted)));
-    let payloads =
-        GroupSections::of(&head, &bytes).filter_map(|told| match told.expect("decodes").body {
+    assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Rewritten(expected)));
+    let payloads = GroupSections::of(&header, &bytes).filter_map(|decoded| {
+        match decoded.expect("decodes").body {
             SectionBody::Rewrite(run) => Some(bytes[run.payload(run.count - 1).0].to_vec()),
             _ => None,
-        });
+        }
+    });
     assert_eq!(payloads.collect::<Vec<_>>(), [&b"five"[..], b"six", b"four"]);
 }
 
@@ -164,32 +165,36 @@ fn state(number: GroupNumber, slots: usize) -> LogState {
 }
 
 #[test]
-fn rows_of_many_groups_come_back_from_batches_of_some_length() {
+fn state_rows_round_trip_in_batches_of_bounded_length() {
     let states: Vec<LogState> = (0..2000).map(|number| state(number, 0)).collect();
     let with_slots = [state(2000, 16), state(2001, 16)];
     let all: Vec<StateRow<&LogState>> = (0..)
         .zip(states.iter().chain(&with_slots))
         .map(|(number, state)| {
             let reason = Reason::Entries;
-            let harm = GroupCorruption { segment: u64::MAX, offset: u32::MAX.into(), reason };
-            let harm = (number % 3 == 0).then_some(harm);
-            StateRow { number, key: !u64::from(number), last_write_seq: 3, corruption: harm, state }
+            let corruption = GroupCorruption { segment: u64::MAX, offset: u32::MAX.into(), reason };
+            let corruption = (number % 3 == 0).then_some(corruption);
+            StateRow { number, key: !u64::from(number), last_write_seq: 3, corruption, state }
         })
         .collect();
     let shared = SharedState { next_group: u32::MAX, oldest_segment: u64::MAX };
     let mut batches = rows::encode(all.iter().cloned(), shared);
     assert!(batches.iter().all(|batch| batch.len() < 192 << 10), "a State batch is too long");
     assert!(batches.len() <= 100, "{} batches", batches.len());
-    let (mut found, mut said) = (Vec::new(), Vec::new());
+    let (mut found, mut shared_states) = (Vec::new(), Vec::new());
     for bytes in &mut batches {
-        let head = checked(bytes);
-        assert_eq!(verify_bodies(&head, bytes), Ok(None));
-        assert_eq!(decode_changes(&head, bytes), Err(DecodeError::Malformed), "State is rejected");
-        let (rows, shared) = rows::decode(&head, bytes).expect("decodes");
+        let header = checked(bytes);
+        assert_eq!(verify_bodies(&header, bytes), Ok(None));
+        assert_eq!(
+            decode_changes(&header, bytes),
+            Err(DecodeError::Malformed),
+            "State is rejected"
+        );
+        let (rows, shared) = rows::decode(&header, bytes).expect("decodes");
         found.extend(rows);
-        said.extend(shared);
+        shared_states.extend(shared);
     }
-    assert_eq!(said, [shared]);
+    assert_eq!(shared_states, [shared]);
     let owned = |row: StateRow<&LogState>| StateRow {
         number: row.number,
         key: row.key,
@@ -213,56 +218,56 @@ fn summary_of(since: Option<u64>, states: &[(GroupNumber, LogState)]) -> MarkerS
 }
 
 #[test]
-fn a_marker_says_who_wrote_and_what_was_promised() {
+fn marker_round_trips_writers_and_hard_states() {
     let states = [(7, state(7, 3)), (9, state(9, 0))];
     for since in [None, Some(0), Some(u64::MAX)] {
-        let said = summary_of(since, &states);
-        let mut bytes = summary::encode(&said);
-        let head = checked(&mut bytes);
-        assert_eq!(verify_bodies(&head, &bytes), Ok(None));
-        let promises =
-            said.hard_states.iter().map(|(number, state)| (*number, GroupHardState::of(state)));
-        let wanted = MarkerSummary {
-            hard_states: promises.collect(),
+        let marker = summary_of(since, &states);
+        let mut bytes = summary::encode(&marker);
+        let header = checked(&mut bytes);
+        assert_eq!(verify_bodies(&header, &bytes), Ok(None));
+        let hard_states =
+            marker.hard_states.iter().map(|(number, state)| (*number, GroupHardState::of(state)));
+        let expected = MarkerSummary {
+            hard_states: hard_states.collect(),
             since,
-            shared: said.shared,
-            writers: said.writers.clone(),
-            created: said.created.clone(),
-            destroyed: said.destroyed.clone(),
+            shared: marker.shared,
+            writers: marker.writers.clone(),
+            created: marker.created.clone(),
+            destroyed: marker.destroyed.clone(),
         };
-        assert_eq!(summary::decode(&head, &bytes), Ok(wanted));
+        assert_eq!(summary::decode(&header, &bytes), Ok(expected));
         // Padding the marker to a block boundary does not change its contents.
-        let before = summary::decode(&head, &bytes);
+        let before = summary::decode(&header, &bytes);
         batch::pad_to_block(&mut bytes, 8192, 64 << 10);
-        let head = checked(&mut bytes);
-        assert_eq!(summary::decode(&head, &bytes), before);
+        let header = checked(&mut bytes);
+        assert_eq!(summary::decode(&header, &bytes), before);
     }
 }
 
 #[test]
 fn no_marker_creates_or_destroys_group_0() {
-    let said = summary_of(Some(1), &[]);
+    let marker = summary_of(Some(1), &[]);
     let created = NewGroup { key: 1, first: 1 };
     for (wrong, created) in [(false, vec![(9, created)]), (true, vec![(0, created)])] {
-        let mut bytes = summary::encode(&MarkerSummary { created, ..said.clone() });
-        let head = checked(&mut bytes);
-        assert_eq!(summary::decode(&head, &bytes).is_err(), wrong);
+        let mut bytes = summary::encode(&MarkerSummary { created, ..marker.clone() });
+        let header = checked(&mut bytes);
+        assert_eq!(summary::decode(&header, &bytes).is_err(), wrong);
     }
-    let mut bytes = summary::encode(&MarkerSummary { destroyed: vec![0], ..said });
-    let head = checked(&mut bytes);
-    assert_eq!(summary::decode(&head, &bytes), Err(DecodeError::Malformed));
+    let mut bytes = summary::encode(&MarkerSummary { destroyed: vec![0], ..marker });
+    let header = checked(&mut bytes);
+    assert_eq!(summary::decode(&header, &bytes), Err(DecodeError::Malformed));
 }
 
 /// Overwrites the `u32` at offset `at`, recomputes the header CRC, and decodes the batch.
-fn bent(bytes: &[u8], at: usize, value: u32) -> Result<GroupChanges, DecodeError> {
+fn decode_modified(bytes: &[u8], at: usize, value: u32) -> Result<GroupChanges, DecodeError> {
     let mut bytes = bytes.to_vec();
     LE::write_u32(&mut bytes[at..at + 4], value);
-    let head = checked(&mut bytes);
-    decode_changes(&head, &bytes)
+    let header = checked(&mut bytes);
+    decode_changes(&header, &bytes)
 }
 
 #[test]
-fn what_no_writer_writes_is_no_meaning() {
+fn invalid_section_combinations_are_malformed() {
     let ops = [append(1, &["x"]), Op::TruncateFrom(1)];
     let created = Some(NewGroup { key: 1, first: 1 });
     let parts = [GroupOps { created, ..part(4, &ops) }, part(5, &ops)];
@@ -272,24 +277,28 @@ fn what_no_writer_writes_is_no_meaning() {
     let entries = create + SECTION_HEADER_LEN + 16;
     let truncate = entries + SECTION_HEADER_LEN + 40;
     let fifth = truncate + SECTION_HEADER_LEN + 8;
-    assert!(bent(&bytes, truncate + 8, 4).is_ok(), "the original value");
-    let meaning = Err(DecodeError::Malformed);
-    assert_eq!(bent(&bytes, entries + 8, 6), meaning, "group 4 in two places");
-    assert_eq!(bent(&bytes, truncate + 12, 1), meaning, "two links of one group");
-    assert_eq!(bent(&bytes, create + 8, 5), meaning, "group 5 in two places");
-    assert_eq!(bent(&bytes, entries, kind::REWRITE.into()), meaning, "rewrite mixed with changes");
-    assert_eq!(bent(&bytes, fifth, kind::STATE.into()), meaning, "a malformed State");
-    assert_eq!(bent(&bytes, fifth, 0x7fff), meaning, "an unknown kind");
-    assert_eq!(bent(&bytes, create + 4, 15), meaning, "truncated content");
+    assert!(decode_modified(&bytes, truncate + 8, 4).is_ok(), "the original value");
+    let malformed = Err(DecodeError::Malformed);
+    assert_eq!(decode_modified(&bytes, entries + 8, 6), malformed, "group 4 in two places");
+    assert_eq!(decode_modified(&bytes, truncate + 12, 1), malformed, "two links of one group");
+    assert_eq!(decode_modified(&bytes, create + 8, 5), malformed, "group 5 in two places");
+    assert_eq!(
+        decode_modified(&bytes, entries, kind::REWRITE.into()),
+        malformed,
+        "rewrite mixed with changes"
+    );
+    assert_eq!(decode_modified(&bytes, fifth, kind::STATE.into()), malformed, "a malformed State");
+    assert_eq!(decode_modified(&bytes, fifth, 0x7fff), malformed, "an unknown kind");
+    assert_eq!(decode_modified(&bytes, create + 4, 15), malformed, "truncated content");
     let last = [GroupOps { is_destroyed: true, ..part(4, &[]) }, part(4, &ops)];
     let mut bytes = encode_groups(&last, MAX).expect("fits").into_vec();
-    let head = checked(&mut bytes);
-    assert_eq!(decode_changes(&head, &bytes), meaning, "changed after it was destroyed");
+    let header = checked(&mut bytes);
+    assert_eq!(decode_changes(&header, &bytes), malformed, "changed after it was destroyed");
 }
 
 proptest! {
     #[test]
-    fn any_parts_come_back(
+    fn arbitrary_group_ops_round_trip(
         parts in prop::collection::btree_map(
             1..=u32::MAX,
             (any::<u32>(), any::<bool>(), prop::collection::vec((0..40usize, 0..3u64), 1..5)),
@@ -304,37 +313,37 @@ proptest! {
             runs.iter().map(run).collect()
         }).collect();
         let both = || parts.iter().zip(&ops);
-        let drafts: Vec<GroupOps<'_>> = both().map(|((&number, (_, is_destroyed, _)), ops)| {
+        let group_ops: Vec<GroupOps<'_>> = both().map(|((&number, (_, is_destroyed, _)), ops)| {
             GroupOps { is_destroyed: *is_destroyed, ..part(number, ops) }
         }).collect();
-        let mut bytes = encode_groups(&drafts, MAX).expect("fits").into_vec();
+        let mut bytes = encode_groups(&group_ops, MAX).expect("fits").into_vec();
         relink(&mut bytes, |number| parts[&number].0);
-        let head = checked(&mut bytes);
-        prop_assert!(verify_bodies(&head, &bytes).is_ok());
-        let wanted = both().map(|((&number, (link, is_destroyed, _)), ops)| GroupChange {
+        let header = checked(&mut bytes);
+        prop_assert!(verify_bodies(&header, &bytes).is_ok());
+        let expected = both().map(|((&number, (link, is_destroyed, _)), ops)| GroupChange {
             number,
             link: *link,
             created: None,
             changes: changes_of_ops(ops),
             is_destroyed: *is_destroyed,
         });
-        let told = decode_changes(&head, &bytes).expect("decodes");
-        prop_assert_eq!(told.per_group(), wanted.collect::<Vec<_>>());
-        prop_assert_eq!(matches!(told, GroupChanges::One(_)), parts.len() == 1);
+        let decoded = decode_changes(&header, &bytes).expect("decodes");
+        prop_assert_eq!(decoded.per_group(), expected.collect::<Vec<_>>());
+        prop_assert_eq!(matches!(decoded, GroupChanges::One(_)), parts.len() == 1);
     }
 
     #[test]
-    fn sections_of_anything_end_without_a_panic(
+    fn arbitrary_sections_do_not_panic(
         bytes in prop::collection::vec(any::<u8>(), 40..600),
         kinds in prop::collection::vec((0..600usize, 0..17u16, 0..200u32), 0..6),
         lens in (0..700u32, 0..700u32),
     ) {
-        let (head, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = verify_bodies(&head, &bytes);
-        let _ = decode_changes(&head, &bytes);
-        let _ = rows::decode(&head, &bytes);
-        let _ = summary::decode(&head, &bytes);
-        let count = GroupSections::of(&head, &bytes).count();
+        let (header, bytes) = with_sections(bytes, &kinds, lens);
+        let _ = verify_bodies(&header, &bytes);
+        let _ = decode_changes(&header, &bytes);
+        let _ = rows::decode(&header, &bytes);
+        let _ = summary::decode(&header, &bytes);
+        let count = GroupSections::of(&header, &bytes).count();
         prop_assert!(count <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }

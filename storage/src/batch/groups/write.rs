@@ -103,12 +103,12 @@ pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<Encode
 ///
 /// `batch` must start with the header and sections from [`encode_groups`]. Call this before sealing
 /// the batch, because the header CRC covers the links.
-pub(crate) fn relink(batch: &mut [u8], mut back: impl FnMut(GroupNumber) -> u32) {
+pub(crate) fn relink(batch: &mut [u8], mut link_of: impl FnMut(GroupNumber) -> u32) {
     let end = BATCH_HEADER_LEN + LE::read_u32(&batch[8..12]) as usize;
     let mut rest = &mut batch[BATCH_HEADER_LEN..end];
-    while let Some((head, behind)) = rest.split_at_mut_checked(SECTION_HEADER_LEN) {
-        let link = back(LE::read_u32(&head[8..12]));
-        LE::write_u32(&mut head[12..16], link);
-        rest = &mut behind[LE::read_u32(&head[4..8]) as usize..];
+    while let Some((header, after)) = rest.split_at_mut_checked(SECTION_HEADER_LEN) {
+        let link = link_of(LE::read_u32(&header[8..12]));
+        LE::write_u32(&mut header[12..16], link);
+        rest = &mut after[LE::read_u32(&header[4..8]) as usize..];
     }
 }

@@ -69,24 +69,24 @@ pub(crate) struct TestSegment {
 impl TestSegment {
     /// Creates a segment of `len` bytes with `state` and a marker, both with sequence number `seq`.
     pub(crate) fn new(len: usize, state: LogState, seq: u64) -> Self {
-        let mut tape = Self::blank(len, state, seq);
-        let state = if tape.header.groups {
+        let mut segment = Self::blank(len, state, seq);
+        let state = if segment.header.groups {
             let row = StateRow {
                 number: 0,
                 key: 0,
                 last_write_seq: seq,
                 corruption: None,
-                state: &tape.state,
+                state: &segment.state,
             };
-            rows::encode([row], tape.shared()).swap_remove(0)
+            rows::encode([row], segment.shared()).swap_remove(0)
         } else {
-            encode_state(&tape.state)
+            encode_state(&segment.state)
         };
-        tape.put(state, seq, false);
-        let state_end = tape.at;
-        tape.initial_offsets = (state_end, tape.marker());
-        tape.header.initial_synced_len = tape.at;
-        tape
+        segment.put(state, seq, false);
+        let state_end = segment.at;
+        segment.initial_offsets = (state_end, segment.marker());
+        segment.header.initial_synced_len = segment.at;
+        segment
     }
 
     fn blank(len: usize, state: LogState, seq: u64) -> Self {
@@ -123,14 +123,14 @@ impl TestSegment {
         shared: SharedState,
     ) -> Self {
         let seq = predecessor.map_or(0, |p| p.last_seq);
-        let mut tape = Self::blank(len, LogState::new(0), seq);
-        let salt = tape.header.salt ^ id;
-        tape.header = SegmentHeader { id, salt, predecessor, groups: true, ..tape.header };
-        tape.last_write_seqs = rows.iter().map(|row| (row.number, row.last_write_seq)).collect();
+        let mut segment = Self::blank(len, LogState::new(0), seq);
+        let salt = segment.header.salt ^ id;
+        segment.header = SegmentHeader { id, salt, predecessor, groups: true, ..segment.header };
+        segment.last_write_seqs = rows.iter().map(|row| (row.number, row.last_write_seq)).collect();
         for state in rows::encode(rows.iter().cloned(), shared) {
-            tape.put(state, seq, false);
+            segment.put(state, seq, false);
         }
-        tape
+        segment
     }
 
     /// Writes a marker with the given contents and returns its offset.
@@ -171,9 +171,9 @@ impl TestSegment {
         let (seq, here) = (self.seq, self.at);
         let mut bytes = encode_groups(parts, 1 << 20).expect("fits").into_vec();
         if self.header.groups {
-            let wrote = &self.last_write_seqs;
+            let last_write = &self.last_write_seqs;
             relink(&mut bytes, |number| {
-                wrote.get(&number).map_or(0, |wrote| seq_distance(seq, *wrote))
+                last_write.get(&number).map_or(0, |last_write| seq_distance(seq, *last_write))
             });
             self.last_write_seqs.extend(parts.iter().map(|part| (part.number, seq)));
         }
@@ -190,13 +190,13 @@ impl TestSegment {
     pub(crate) fn marker(&mut self) -> u64 {
         let marker = if self.header.groups {
             let (seq, since) = (self.seq, self.since);
-            let is_named = |wrote: &&u64| since.is_none_or(|since| **wrote > since);
-            let named = self.last_write_seqs.iter().filter(|(_, wrote)| is_named(wrote));
+            let is_named = |last_write: &&u64| since.is_none_or(|since| **last_write > since);
+            let named = self.last_write_seqs.iter().filter(|(_, last_write)| is_named(last_write));
             summary::encode(&MarkerSummary {
                 since,
                 shared: self.shared(),
                 writers: named
-                    .map(|(&number, &wrote)| (number, seq_distance(seq, wrote)))
+                    .map(|(&number, &last_write)| (number, seq_distance(seq, last_write)))
                     .collect(),
                 created: Vec::new(),
                 destroyed: Vec::new(),
@@ -233,16 +233,20 @@ impl TestSegment {
         self.header.recycled = true;
     }
 
-    /// Writes the zero header and the end mark. The mark includes a checksum if `summed` is set.
-    pub(crate) fn end_mark(&mut self, summed: bool) {
-        let behind = untouched_from(self.at);
-        let sums =
-            PageChecksums::read(&CountingFile::of(self), behind, self.bytes.len() as u64, |_| true);
+    /// Writes the zero header and the end mark. The mark includes a checksum if `checksum` is set.
+    pub(crate) fn end_mark(&mut self, checksum: bool) {
+        let tail_start = untouched_from(self.at);
+        let sums = PageChecksums::read(
+            &CountingFile::of(self),
+            tail_start,
+            self.bytes.len() as u64,
+            |_| true,
+        );
         let sums = sums.expect("readable").expect("not stopped");
-        let rest = if summed { sums.at(behind) } else { 0 };
-        self.zero(self.at, behind);
+        let tail_checksum = if checksum { sums.at(tail_start) } else { 0 };
+        self.zero(self.at, tail_start);
         let at = self.at + BATCH_HEADER_LEN as u64;
-        let mark = EndMark { seq: self.seq, tail_checksum: rest }.encode(self.header.salt, at);
+        let mark = EndMark { seq: self.seq, tail_checksum }.encode(self.header.salt, at);
         let at = usize::try_from(at).expect("small");
         self.bytes[at..at + mark.len()].copy_from_slice(&mark);
     }
@@ -291,8 +295,8 @@ pub(crate) struct CountingFile {
 }
 
 impl CountingFile {
-    pub(crate) fn of(tape: &TestSegment) -> Self {
-        Self { bytes: tape.bytes.clone(), read: AtomicU64::new(0) }
+    pub(crate) fn of(segment: &TestSegment) -> Self {
+        Self { bytes: segment.bytes.clone(), read: AtomicU64::new(0) }
     }
 
     /// Wraps the file in a [`SegmentFile`] with the given header.

@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// Returns the offsets of the batches that the scan yields, and where it stops.
-fn walk(tape: &TestSegment) -> (Vec<u64>, ScanEnd) {
-    let image = CountingFile::of(tape);
-    let mut scan = Scan::new(&image, tape.read_context(), BATCHES_OFFSET, 0);
+fn walk(segment: &TestSegment) -> (Vec<u64>, ScanEnd) {
+    let file = CountingFile::of(segment);
+    let mut scan = Scan::new(&file, segment.read_context(), BATCHES_OFFSET, 0);
     let mut offsets = Vec::new();
     loop {
         match scan.next().expect("readable").0 {
@@ -27,10 +27,10 @@ fn walk(tape: &TestSegment) -> (Vec<u64>, ScanEnd) {
     }
 }
 
-fn found(tape: &TestSegment, from: u64, seq: u64) -> Vec<u64> {
-    let image = CountingFile::of(tape);
+fn found(segment: &TestSegment, from: u64, seq: u64) -> Vec<u64> {
+    let file = CountingFile::of(segment);
     let mut offsets = Vec::new();
-    search(&image, tape.read_context(), from, seq, |found| {
+    search(&file, segment.read_context(), from, seq, |found| {
         let SearchHit::Batch(at, bytes) = found else { panic!("no end marks here") };
         assert_eq!(bytes.len(), at.header.len());
         offsets.push(at.offset);
@@ -42,160 +42,162 @@ fn found(tape: &TestSegment, from: u64, seq: u64) -> Vec<u64> {
 
 /// Fills a segment with batches of varying size and occasional markers. Also returns their offsets.
 fn full(len: usize) -> (TestSegment, Vec<u64>) {
-    let mut tape = TestSegment::new(len, LogState::new(1), 0);
-    let mut offsets = vec![BATCHES_OFFSET, tape.initial_offsets.1];
+    let mut segment = TestSegment::new(len, LogState::new(1), 0);
+    let mut offsets = vec![BATCHES_OFFSET, segment.initial_offsets.1];
     for index in 1.. {
         let size = usize::try_from(index * index * 37 % 3001).expect("small");
-        if tape.at + size as u64 + 9000 > len as u64 {
+        if segment.at + size as u64 + 9000 > len as u64 {
             break;
         }
-        offsets.push(tape.entry(index, size));
+        offsets.push(segment.entry(index, size));
         if index % 7 == 0 {
-            offsets.push(tape.marker());
+            offsets.push(segment.marker());
         }
     }
-    (tape, offsets)
+    (segment, offsets)
 }
 
 #[test]
-fn the_scan_yields_every_batch_and_marker_in_order_and_stops_at_the_zero_head() {
-    let (tape, offsets) = full(1 << 20);
+fn scan_yields_batches_and_markers_in_order_and_stops_at_the_zero_header() {
+    let (segment, offsets) = full(1 << 20);
     assert!(offsets.len() > 500);
-    let (seen, stop) = walk(&tape);
+    let (seen, stop) = walk(&segment);
     assert_eq!(seen, offsets);
-    assert_eq!(stop, ScanEnd { offset: tape.at, at_end: false, zero_header: true });
+    assert_eq!(stop, ScanEnd { offset: segment.at, at_end: false, zero_header: true });
 }
 
 #[test]
-fn a_file_that_ends_with_its_last_batch_ends_there() {
-    let (mut tape, offsets) = full(64 << 10);
-    tape.bytes.truncate(usize::try_from(tape.at).expect("small"));
-    let (seen, stop) = walk(&tape);
+fn scan_stops_at_the_end_of_the_file() {
+    let (mut segment, offsets) = full(64 << 10);
+    segment.bytes.truncate(usize::try_from(segment.at).expect("small"));
+    let (seen, stop) = walk(&segment);
     assert_eq!(seen, offsets);
-    assert_eq!((stop.offset, stop.at_end), (tape.at, true));
+    assert_eq!((stop.offset, stop.at_end), (segment.at, true));
     // Fewer than 40 zeros at the end of the file count as a zero header.
-    tape.bytes.resize(tape.bytes.len() + 16, 0);
-    assert!(walk(&tape).1.zero_header);
+    segment.bytes.resize(segment.bytes.len() + 16, 0);
+    assert!(walk(&segment).1.zero_header);
 }
 
 #[test]
-fn the_scan_stops_where_the_sequence_does_not_fit() {
-    let mut tape = TestSegment::fresh();
-    tape.entry(1, 10);
-    let x = tape.at;
-    tape.seq += 1;
-    tape.entry(2, 10);
-    let (seen, stop) = walk(&tape);
-    assert_eq!((seen.len(), stop.offset, stop.zero_header), (3, x, false));
+fn scan_stops_at_an_unexpected_sequence_number() {
+    let mut segment = TestSegment::fresh();
+    segment.entry(1, 10);
+    let start = segment.at;
+    segment.seq += 1;
+    segment.entry(2, 10);
+    let (seen, stop) = walk(&segment);
+    assert_eq!((seen.len(), stop.offset, stop.zero_header), (3, start, false));
 }
 
 #[test]
-fn the_search_finds_every_head_wherever_it_begins() {
-    let (tape, offsets) = full(256 << 10);
+fn search_finds_every_header_from_any_start_offset() {
+    let (segment, offsets) = full(256 << 10);
     for (i, &from) in offsets.iter().enumerate().step_by(11) {
-        assert_eq!(found(&tape, from, 1), offsets[i..]);
-        assert_eq!(found(&tape, from + 1, 1), offsets[i + 1..], "from {from} + 1");
+        assert_eq!(found(&segment, from, 1), offsets[i..]);
+        assert_eq!(found(&segment, from + 1, 1), offsets[i + 1..], "from {from} + 1");
     }
-    assert_eq!(found(&tape, tape.at, 1), Vec::<u64>::new());
+    assert_eq!(found(&segment, segment.at, 1), Vec::<u64>::new());
 }
 
 #[test]
-fn the_search_goes_on_behind_a_bad_batch_and_steps_over_the_bodies_of_good_ones() {
-    let mut tape = TestSegment::fresh();
-    let first = tape.entry(1, 100);
+fn search_continues_past_a_corrupt_batch_and_skips_valid_bodies() {
+    let mut segment = TestSegment::fresh();
+    let first = segment.entry(1, 100);
     // Use the real salt to forge a payload that is a valid batch at its own offset.
     let mut inner = TestSegment::new(64 << 10, LogState::new(1), 0);
-    inner.at = TestSegment::payload_at(tape.at);
+    inner.at = TestSegment::payload_at(segment.at);
     inner.seq = 7;
     let from = inner.entry(8, 100);
     let len = usize::try_from(inner.at - from).expect("small");
     let at = usize::try_from(from).expect("small");
-    let evil = Entry::new(2, 1, inner.bytes[at..at + len].to_vec());
-    let outer = tape.batch(&[Op::Entries(vec![evil].into())]);
-    let last = tape.entry(3, 100);
-    assert_eq!(found(&tape, first, 1), [first, outer, last], "bodies are skipped");
-    tape.flip(outer + 8);
-    assert_eq!(found(&tape, first, 1), [first, from, last], "the forged batch is found");
-    tape.flip(first + 20);
-    tape.flip(from + 20);
-    assert_eq!(found(&tape, first, 1), [last]);
+    let forged = Entry::new(2, 1, inner.bytes[at..at + len].to_vec());
+    let outer = segment.batch(&[Op::Entries(vec![forged].into())]);
+    let last = segment.entry(3, 100);
+    assert_eq!(found(&segment, first, 1), [first, outer, last], "bodies are skipped");
+    segment.flip(outer + 8);
+    assert_eq!(found(&segment, first, 1), [first, from, last], "the forged batch is found");
+    segment.flip(first + 20);
+    segment.flip(from + 20);
+    assert_eq!(found(&segment, first, 1), [last]);
 }
 
 #[test]
-fn a_sequence_that_the_rest_of_the_file_could_not_hold_is_no_head() {
-    let mut tape = TestSegment::fresh();
-    let x = tape.at;
-    tape.seq = 1 << 40;
-    tape.entry(1, 10);
-    assert!(found(&tape, x, 1).is_empty());
-    assert_eq!(found(&tape, x, 1 << 40), [x]);
+fn search_ignores_an_implausibly_high_sequence_number() {
+    let mut segment = TestSegment::fresh();
+    let start = segment.at;
+    segment.seq = 1 << 40;
+    segment.entry(1, 10);
+    assert!(found(&segment, start, 1).is_empty());
+    assert_eq!(found(&segment, start, 1 << 40), [start]);
 }
 
 #[test]
-fn a_payload_full_of_forged_heads_is_not_found_and_costs_one_read() {
+fn search_ignores_forged_headers_in_payloads_without_rereading() {
     // Without the salt, a client can only copy a header or write the format's magic constant.
     let mut model = TestSegment::fresh();
     let at = model.entry(1, 0);
-    let head = usize::try_from(at).expect("small");
-    let copied = model.bytes[head..head + 104].to_vec();
+    let offset = usize::try_from(at).expect("small");
+    let copied = model.bytes[offset..offset + 104].to_vec();
     for forged in [copied, [&MAGIC.to_le_bytes()[..], &[0; 36]].concat()] {
-        let mut tape = TestSegment::new(4 << 20, LogState::new(1), 0);
-        let x = tape.at;
+        let mut segment = TestSegment::new(4 << 20, LogState::new(1), 0);
+        let start = segment.at;
         let entries = (1..9u64).map(|i| Entry::new(i, 1, forged.repeat(100 << 10 >> 7)));
         for entry in entries {
-            tape.batch(&[Op::Entries(vec![entry].into())]);
+            segment.batch(&[Op::Entries(vec![entry].into())]);
         }
         // Corrupt all real headers, so that the search has to scan the payloads.
-        let real = found(&tape, x, 1);
+        let real = found(&segment, start, 1);
         assert_eq!(real.len(), 8);
-        real.iter().for_each(|&at| tape.flip(at + 4));
-        let image = CountingFile::of(&tape);
-        search(&image, tape.read_context(), x, 1, |_| panic!("found something")).expect("reads");
-        let read = image.read.load(Ordering::Relaxed);
-        assert!(read < 2 * image.bytes.len() as u64, "{read} bytes read");
+        real.iter().for_each(|&at| segment.flip(at + 4));
+        let file = CountingFile::of(&segment);
+        search(&file, segment.read_context(), start, 1, |_| panic!("found something"))
+            .expect("reads");
+        let read = file.read.load(Ordering::Relaxed);
+        assert!(read < 2 * file.bytes.len() as u64, "{read} bytes read");
     }
 }
 
 #[test]
-fn a_forged_length_makes_nobody_read_a_body() {
-    let mut tape = TestSegment::new(4 << 20, LogState::new(1), 0);
-    let mut heads = 0;
-    while tape.at < 1 << 20 {
+fn forged_length_does_not_cause_a_body_read() {
+    let mut segment = TestSegment::new(4 << 20, LogState::new(1), 0);
+    let mut headers = 0;
+    while segment.at < 1 << 20 {
         // Each header has a valid magic and an invalid CRC, and claims 120 KiB of bodies.
-        let at = usize::try_from(tape.entry(1, 8)).expect("small");
-        tape.bytes[at + 12..at + 16].copy_from_slice(&(120u32 << 10).to_le_bytes());
-        heads += 1;
+        let at = usize::try_from(segment.entry(1, 8)).expect("small");
+        segment.bytes[at + 12..at + 16].copy_from_slice(&(120u32 << 10).to_le_bytes());
+        headers += 1;
     }
-    assert!(heads > 5000);
-    let image = CountingFile::of(&tape);
-    search(&image, tape.read_context(), BATCHES_OFFSET, 1, |_| ControlFlow::Continue(()))
+    assert!(headers > 5000);
+    let file = CountingFile::of(&segment);
+    search(&file, segment.read_context(), BATCHES_OFFSET, 1, |_| ControlFlow::Continue(()))
         .expect("readable");
-    let read = image.read.load(Ordering::Relaxed);
-    assert!(read < 3 * image.bytes.len() as u64, "{read} bytes read for {heads} headers");
+    let read = file.read.load(Ordering::Relaxed);
+    assert!(read < 3 * file.bytes.len() as u64, "{read} bytes read for {headers} headers");
 }
 
 #[test]
-fn zeros_are_told_from_a_single_bit() {
-    let mut tape = TestSegment::new(1 << 20, LogState::new(1), 0);
-    let (from, end) = (tape.at, tape.bytes.len() as u64);
-    let content =
-        |tape: &TestSegment| content_end(&CountingFile::of(tape), from, end).expect("readable");
-    assert_eq!(content(&tape), from);
+fn content_end_detects_a_single_set_bit() {
+    let mut segment = TestSegment::new(1 << 20, LogState::new(1), 0);
+    let (from, end) = (segment.at, segment.bytes.len() as u64);
+    let content = |segment: &TestSegment| {
+        content_end(&CountingFile::of(segment), from, end).expect("readable")
+    };
+    assert_eq!(content(&segment), from);
     for at in [from, from + 1, end / 2, end - 1] {
-        tape.flip(at);
-        assert_eq!(content(&tape), at + 1);
-        tape.flip(at);
+        segment.flip(at);
+        assert_eq!(content(&segment), at + 1);
+        segment.flip(at);
     }
 }
 
 #[test]
-fn a_body_that_rotted_is_told_from_a_head_that_did() {
-    let mut tape = TestSegment::fresh();
-    tape.entry(1, 10);
-    let at = tape.entry(2, 10);
-    tape.flip(TestSegment::payload_at(at));
-    let image = CountingFile::of(&tape);
-    let mut scan = Scan::new(&image, tape.read_context(), BATCHES_OFFSET, 0);
+fn corrupt_body_is_distinguished_from_a_corrupt_header() {
+    let mut segment = TestSegment::fresh();
+    segment.entry(1, 10);
+    let at = segment.entry(2, 10);
+    segment.flip(TestSegment::payload_at(at));
+    let file = CountingFile::of(&segment);
+    let mut scan = Scan::new(&file, segment.read_context(), BATCHES_OFFSET, 0);
     for _ in 0..3 {
         assert!(matches!(scan.next().expect("readable").0, ScanStep::Batch(_)));
     }
@@ -207,32 +209,32 @@ fn a_body_that_rotted_is_told_from_a_head_that_did() {
 }
 
 #[test]
-fn a_marker_is_looked_for_only_behind_a_zero_head() {
-    let mut tape = TestSegment::fresh();
-    tape.entry(1, 10);
-    tape.state.hard_state = HardState { term: 1, vote: None, commit: 0 };
-    let x = tape.batch(&[Op::HardState(tape.state.hard_state)]);
-    let end = tape.at;
-    tape.marker();
-    assert_eq!(walk(&tape).0.len(), 5);
-    tape.flip(end + 3);
-    let (seen, stop) = walk(&tape);
-    assert_eq!((seen.last(), stop.offset, stop.zero_header), (Some(&x), end, false));
+fn scan_looks_for_a_marker_only_after_a_zero_header() {
+    let mut segment = TestSegment::fresh();
+    segment.entry(1, 10);
+    segment.state.hard_state = HardState { term: 1, vote: None, commit: 0 };
+    let start = segment.batch(&[Op::HardState(segment.state.hard_state)]);
+    let end = segment.at;
+    segment.marker();
+    assert_eq!(walk(&segment).0.len(), 5);
+    segment.flip(end + 3);
+    let (seen, stop) = walk(&segment);
+    assert_eq!((seen.last(), stop.offset, stop.zero_header), (Some(&start), end, false));
 }
 
 #[test]
-fn the_feature_of_groups_changes_nothing() {
+fn multi_group_format_behaves_the_same() {
     with_groups(&[
-        the_scan_yields_every_batch_and_marker_in_order_and_stops_at_the_zero_head,
-        a_file_that_ends_with_its_last_batch_ends_there,
-        the_scan_stops_where_the_sequence_does_not_fit,
-        the_search_finds_every_head_wherever_it_begins,
-        the_search_goes_on_behind_a_bad_batch_and_steps_over_the_bodies_of_good_ones,
-        a_sequence_that_the_rest_of_the_file_could_not_hold_is_no_head,
-        a_payload_full_of_forged_heads_is_not_found_and_costs_one_read,
-        a_forged_length_makes_nobody_read_a_body,
-        zeros_are_told_from_a_single_bit,
-        a_body_that_rotted_is_told_from_a_head_that_did,
-        a_marker_is_looked_for_only_behind_a_zero_head,
+        scan_yields_batches_and_markers_in_order_and_stops_at_the_zero_header,
+        scan_stops_at_the_end_of_the_file,
+        scan_stops_at_an_unexpected_sequence_number,
+        search_finds_every_header_from_any_start_offset,
+        search_continues_past_a_corrupt_batch_and_skips_valid_bodies,
+        search_ignores_an_implausibly_high_sequence_number,
+        search_ignores_forged_headers_in_payloads_without_rereading,
+        forged_length_does_not_cause_a_body_read,
+        content_end_detects_a_single_set_bit,
+        corrupt_body_is_distinguished_from_a_corrupt_header,
+        scan_looks_for_a_marker_only_after_a_zero_header,
     ]);
 }

@@ -19,7 +19,7 @@ fn with(indexes: &[u64]) -> (Arc<MemFs>, SnapshotStore) {
     (fs, store)
 }
 
-fn spoil(fs: &MemFs, index: u64) {
+fn corrupt(fs: &MemFs, index: u64) {
     let name = name(id(index));
     let mut bytes = fs.get(Dir::Snapshots, &name);
     bytes[CHUNK / 2] ^= 1;
@@ -27,7 +27,7 @@ fn spoil(fs: &MemFs, index: u64) {
 }
 
 #[test]
-fn the_marked_one_is_used_though_newer_and_older_ones_exist() {
+fn marked_snapshot_is_preferred_to_newer_and_older_ones() {
     let (_, store) = with(&[20, 30, 40, 50]);
     assert_eq!(store.usable(id(40), 41).unwrap().id, id(40));
     assert_eq!(store.usable(id(40), 1).unwrap().id, id(40));
@@ -35,24 +35,24 @@ fn the_marked_one_is_used_though_newer_and_older_ones_exist() {
 
 /// Restoring a snapshot that ends before the log starts would skip the entries in between.
 #[test]
-fn an_older_one_is_used_only_if_the_log_reaches_back_to_it() {
+fn older_snapshot_is_used_only_if_the_log_continues_from_it() {
     let (fs, store) = with(&[20, 30, 40, 50]);
-    spoil(&fs, 40);
+    corrupt(&fs, 40);
     assert_eq!(store.usable(id(40), 31).unwrap().id, id(30));
     assert_eq!(store.usable(id(40), 1).unwrap().id, id(30));
     match store.usable(id(40), 32).unwrap_err() {
         Error::Corrupt(damage) => assert_eq!(damage.reason, Reason::Snapshot),
         other => panic!("{other}"),
     }
-    spoil(&fs, 30);
+    corrupt(&fs, 30);
     assert_eq!(store.usable(id(40), 21).unwrap().id, id(20));
     assert!(store.usable(id(40), 22).is_err());
-    spoil(&fs, 20);
+    corrupt(&fs, 20);
     assert!(store.usable(id(40), 1).is_err());
 }
 
 #[test]
-fn a_marked_file_that_is_missing_is_damage_and_no_empty_state() {
+fn missing_marked_snapshot_is_corruption() {
     let (fs, store) = with(&[30]);
     match store.usable(id(40), 32).unwrap_err() {
         Error::Corrupt(damage) => {
@@ -71,7 +71,7 @@ fn a_marked_file_that_is_missing_is_damage_and_no_empty_state() {
 }
 
 #[test]
-fn older_files_go_oldest_first_beyond_the_count_and_newer_ones_stay() {
+fn remove_older_deletes_oldest_first_and_keeps_newer_files() {
     let (fs, store) = with(&[10, 20, 30, 40, 50]);
     assert_eq!(store.remove_older(id(40), 3).unwrap(), 1);
     assert_eq!(ids(&store), [20, 30, 40, 50]);

@@ -45,12 +45,12 @@ fn losses(omit: Option<SyncPoint>) -> Vec<String> {
     for n in 0..=calls_of_a_replacement() {
         let fs = before();
         fs.fail_after(n, std::io::ErrorKind::TimedOut);
-        let promised = replace(&SnapshotStore::new(fs.clone(), LOG, &options)).is_ok();
+        let committed = replace(&SnapshotStore::new(fs.clone(), LOG, &options)).is_ok();
         for crash in Crash::ALL {
             let after = store(&fs.crashed(crash));
             let found = get(&after, ID);
             let fine = match &found {
-                Ok(bytes) => *bytes == new() || (!promised && *bytes == old()),
+                Ok(bytes) => *bytes == new() || (!committed && *bytes == old()),
                 Err(_) => false,
             };
             if !fine || after.list().unwrap().iter().any(|info| info.damage.is_some()) {
@@ -62,7 +62,7 @@ fn losses(omit: Option<SyncPoint>) -> Vec<String> {
 }
 
 #[test]
-fn a_crash_at_any_call_leaves_the_old_or_the_new_snapshot_and_the_new_once_promised() {
+fn replacement_is_atomic_and_durable_with_a_crash_at_any_call() {
     assert_eq!(losses(None), [""; 0]);
 }
 
@@ -75,7 +75,7 @@ fn without_either_sync_something_is_lost() {
 }
 
 #[test]
-fn each_failing_call_is_an_error_that_leaves_nothing_behind_and_can_be_tried_again() {
+fn every_io_error_is_reported_cleaned_up_and_retryable() {
     use std::io::ErrorKind;
     for kind in [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::TimedOut] {
         for n in 0..calls_of_a_replacement() {
@@ -101,7 +101,7 @@ fn each_failing_call_is_an_error_that_leaves_nothing_behind_and_can_be_tried_aga
 }
 
 #[test]
-fn after_a_failed_write_the_writer_only_fails() {
+fn failed_write_poisons_the_writer() {
     let fs = before();
     let store = store(&fs);
     let mut writer = store.begin(ID, b"").unwrap();
@@ -155,7 +155,7 @@ fn sim_losses(omit: Option<SyncPoint>, elsewhere: bool) -> (usize, Vec<String>) 
 }
 
 #[test]
-fn every_state_of_the_simulated_disk_holds_the_old_or_the_new_one_and_the_new_once_promised() {
+fn replacement_is_atomic_and_durable_in_simulated_crash_states() {
     for elsewhere in [false, true] {
         let (states, lost) = sim_losses(None, elsewhere);
         assert_eq!(lost, [""; 0]);

@@ -33,7 +33,7 @@ fn offset(error: &Error) -> u64 {
 }
 
 #[test]
-fn every_flipped_bit_is_noticed_and_placed() {
+fn every_bit_flip_is_detected_and_located() {
     let (fs, store, file) = small();
     let chunk_1 = HEADER_LEN + 4 + 8 + CHUNK;
     let trailer = file.len() - TRAILER_LEN;
@@ -54,7 +54,7 @@ fn every_flipped_bit_is_noticed_and_placed() {
 }
 
 #[test]
-fn a_reader_hands_out_no_byte_of_a_bad_chunk_and_all_of_a_good_one() {
+fn reader_returns_intact_chunks_but_no_byte_of_a_corrupt_one() {
     let (fs, store, mut file) = small();
     let chunk_1 = HEADER_LEN + 4 + 8 + CHUNK;
     file[chunk_1 + 8 + 99] ^= 0x80;
@@ -151,40 +151,45 @@ fn forged(file: &[u8], change: impl Fn(&mut [u8])) -> Vec<u8> {
 }
 
 #[test]
-fn hostile_heads_are_refused_before_anything_is_allocated() {
+fn forged_headers_are_rejected_before_allocation() {
     let (fs, store, file) = small();
     for (at, value) in [(88, u32::MAX), (88, 0), (92, u32::MAX), (92, 65_537)] {
-        with(&fs, &forged(&file, |head| head[at..at + 4].copy_from_slice(&value.to_le_bytes())));
+        with(
+            &fs,
+            &forged(&file, |header| header[at..at + 4].copy_from_slice(&value.to_le_bytes())),
+        );
         assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Meaning, "{at} {value}");
     }
     // Index `u64::MAX` is reserved so that one past the last index is representable.
-    with(&fs, &forged(&file, |head| head[56..64].fill(0xFF)));
+    with(&fs, &forged(&file, |header| header[56..64].fill(0xFF)));
     assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Meaning);
     // This metadata length is within the limit but extends past the end of the file.
-    with(&fs, &forged(&file, |head| head[92..96].copy_from_slice(&65_536u32.to_le_bytes())));
+    with(&fs, &forged(&file, |header| header[92..96].copy_from_slice(&65_536u32.to_le_bytes())));
     assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Snapshot);
     for (at, found) in [(8, "2.0"), (24, "1.0, features 0x2")] {
-        with(&fs, &forged(&file, |head| head[at] = 2));
+        with(&fs, &forged(&file, |header| header[at] = 2));
         match store.open(ID).unwrap_err() {
-            Error::NewerFormat { found: said, .. } => assert!(said.starts_with(found), "{said}"),
+            Error::NewerFormat { found: version, .. } => {
+                assert!(version.starts_with(found), "{version}")
+            }
             other => panic!("{other}"),
         }
     }
     // A newer minor version is accepted. Only the trailer fails, because the header CRC changed.
-    with(&fs, &forged(&file, |head| head[10] = 3));
+    with(&fs, &forged(&file, |header| header[10] = 3));
     assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Snapshot, "only the trailer fails");
 }
 
 #[test]
 fn hostile_trailers_are_refused_by_arithmetic_that_cannot_overflow() {
     let (fs, store, file) = small();
-    let (_, head_crc) = format::SnapshotHeader::decode(&file).unwrap();
+    let (_, header_crc) = format::SnapshotHeader::decode(&file).unwrap();
     let trailer = file.len() - TRAILER_LEN;
     for byte_count in [0, CHUNK as u64, u64::MAX, u64::MAX - 4096, i64::MAX as u64] {
         for chunk_count in [0, 1, 2, u64::MAX] {
             let forged = format::Trailer { chunk_count, byte_count, payload_crc: 0, file_crc: 0 };
             let mut bad = file.clone();
-            bad[trailer..].copy_from_slice(&forged.encode(head_crc));
+            bad[trailer..].copy_from_slice(&forged.encode(header_crc));
             with(&fs, &bad);
             assert_eq!(reason(&store.open(ID).unwrap_err()), Reason::Snapshot);
         }
@@ -192,13 +197,13 @@ fn hostile_trailers_are_refused_by_arithmetic_that_cannot_overflow() {
 }
 
 #[test]
-fn a_trailer_that_counts_wrong_is_refused_and_one_that_sums_wrong_fails_the_verify() {
+fn wrong_trailer_count_fails_open_and_wrong_crc_fails_verify() {
     let (fs, store, file) = small();
-    let (_, head_crc) = format::SnapshotHeader::decode(&file).unwrap();
+    let (_, header_crc) = format::SnapshotHeader::decode(&file).unwrap();
     let at = file.len() - TRAILER_LEN;
-    let good = format::Trailer::decode(&file[at..], head_crc).unwrap();
+    let good = format::Trailer::decode(&file[at..], header_crc).unwrap();
     let put = |trailer: format::Trailer| {
-        let forged = [&file[..at], &trailer.encode(head_crc)].concat();
+        let forged = [&file[..at], &trailer.encode(header_crc)].concat();
         with(&fs, &forged);
     };
     put(format::Trailer { chunk_count: 3, ..good });
@@ -214,7 +219,7 @@ fn a_trailer_that_counts_wrong_is_refused_and_one_that_sums_wrong_fails_the_veri
 }
 
 #[test]
-fn a_list_shows_good_and_damaged_files_and_leaves_the_rest_alone() {
+fn list_includes_damaged_snapshots_and_ignores_other_files() {
     let (fs, store, mut file) = small();
     file[0] = b'?';
     let bad = EntryId::new(30, 5);

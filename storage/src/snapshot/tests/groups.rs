@@ -6,10 +6,10 @@ use crate::{Groups, Log, fs::sim::SimFs};
 const ID: EntryId = EntryId { index: 40, term: 5, tag: 0 };
 
 #[test]
-fn each_group_has_files_of_its_own() {
+fn groups_have_separate_snapshot_files() {
     let fs = MemFs::new();
-    let own = store(&fs);
-    let stores = [own.clone(), own.of_group(1), own.of_group(2)];
+    let group0 = store(&fs);
+    let stores = [group0.clone(), group0.of_group(1), group0.of_group(2)];
     let text = |n: usize| payload(10 * (n + 1));
     for (n, store) in stores.iter().enumerate() {
         put(store, ID, &text(n));
@@ -23,18 +23,18 @@ fn each_group_has_files_of_its_own() {
 }
 
 #[test]
-fn a_file_under_the_name_of_another_group_is_not_taken_for_one_of_it() {
+fn snapshot_renamed_to_another_group_is_rejected() {
     let fs = MemFs::new();
-    let own = store(&fs);
-    put(&own.of_group(1), ID, b"state");
+    let group0 = store(&fs);
+    put(&group0.of_group(1), ID, b"state");
     let name = |group| layout::group_snapshot_name(group, ID.index, ID.term);
     for other in [2, 0] {
         fs.rename((Dir::Snapshots, &name(1)), (Dir::Snapshots, &name(other))).unwrap();
-        let refused = own.of_group(other).open(ID).unwrap_err();
+        let refused = group0.of_group(other).open(ID).unwrap_err();
         assert!(matches!(refused, Error::Corrupt(_)), "{refused}");
         fs.rename((Dir::Snapshots, &name(other)), (Dir::Snapshots, &name(1))).unwrap();
     }
-    assert!(own.of_group(1).open(ID).is_ok());
+    assert!(group0.of_group(1).open(ID).is_ok());
 }
 
 /// Appends entries up to `index` if needed, then writes and marks a snapshot at that index.
@@ -55,7 +55,7 @@ fn indexes(log: &Log) -> Vec<Index> {
 }
 
 #[test]
-fn older_ones_go_with_a_rotation_and_those_of_a_removed_group_too() {
+fn rotation_deletes_old_snapshots_and_those_of_removed_groups() {
     let disk = SimFs::new(1);
     let options = Options::new().segment_size(64 << 10).background(false).snapshots_kept(2);
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());

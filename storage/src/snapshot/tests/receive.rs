@@ -10,7 +10,7 @@ fn offer(bytes: &[u8]) -> SnapshotOffer {
 }
 
 #[test]
-fn a_snapshot_travels_from_one_log_to_another_and_becomes_its_own() {
+fn received_snapshot_belongs_to_the_receiving_log() {
     let (here, there) = (MemFs::new(), MemFs::new());
     let (from, bytes) = (store(&here), payload(3 * CHUNK + 5));
     put(&from, ID, &bytes);
@@ -66,7 +66,7 @@ fn pieces_may_repeat_and_overlap_but_not_leave_a_gap_nor_pass_the_end() {
 }
 
 #[test]
-fn what_is_incomplete_or_not_what_was_announced_never_gets_a_name() {
+fn incomplete_or_mismatched_payload_is_not_committed() {
     let fs = MemFs::new();
     let bytes = payload(CHUNK + 10);
     let store = store(&fs);

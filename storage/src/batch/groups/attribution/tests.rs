@@ -36,7 +36,8 @@ impl History {
         let next = 1 + u32::try_from(rng.below(6)).expect("small");
         let alive: BTreeMap<GroupNumber, u64> =
             (0..next).map(|n| (n, rng.below(10) as u64)).collect();
-        let items = alive.iter().map(|(&number, &wrote)| Item::Row(number, wrote)).collect();
+        let items =
+            alive.iter().map(|(&number, &last_write)| Item::Row(number, last_write)).collect();
         let (created, destroyed) = (Vec::new(), Vec::new());
         let mut new = Self { rng, items, alive, seq: 9, next, since: 0, created, destroyed };
         // Batches copied from the predecessor, then the initial marker, which lists all groups.
@@ -54,16 +55,16 @@ impl History {
     fn write(&mut self, is_marked: bool) {
         self.seq += 1;
         let seq = self.seq;
-        let what = self.rng.below(10);
+        let action = self.rng.below(10);
         let mut numbers: Vec<GroupNumber> = self.alive.keys().copied().collect();
         self.rng.shuffle(&mut numbers);
         numbers.truncate(1 + self.rng.below(3) / 2);
         numbers.sort_unstable();
         let mut all: Vec<GroupChange> = Vec::new();
         for &number in &numbers {
-            let wrote = self.alive.insert(number, seq).unwrap_or_default();
-            let link = if wrote == 0 { 0 } else { seq_distance(seq, wrote) };
-            let is_destroyed = what == 0 && is_marked && number != 0;
+            let last_write = self.alive.insert(number, seq).unwrap_or_default();
+            let link = if last_write == 0 { 0 } else { seq_distance(seq, last_write) };
+            let is_destroyed = action == 0 && is_marked && number != 0;
             if is_destroyed {
                 self.alive.remove(&number);
                 self.created.retain(|created| *created != number);
@@ -71,7 +72,7 @@ impl History {
             }
             all.push(GroupChange { number, link, is_destroyed, ..GroupChange::default() });
         }
-        if what == 1 {
+        if action == 1 {
             let created = Some(Box::new(NewGroup { key: 7, first: 1 }));
             all.push(GroupChange { number: self.next, created, ..GroupChange::default() });
             self.alive.insert(self.next, seq);
@@ -79,15 +80,16 @@ impl History {
             self.next += 1;
         }
         self.items.push(Item::Batch(seq, GroupChanges::Many(all)));
-        if is_marked && (what < 4 || self.rng.below(5) == 0) {
+        if is_marked && (action < 4 || self.rng.below(5) == 0) {
             self.marker(false);
         }
     }
 
     fn marker(&mut self, all: bool) {
         let (seq, since) = (self.seq, self.since);
-        let wrote = self.alive.iter().filter(|(_, wrote)| all || **wrote > since);
-        let wrote = wrote.map(|(&number, &wrote)| (number, seq_distance(seq, wrote))).collect();
+        let writers = self.alive.iter().filter(|(_, last_write)| all || **last_write > since);
+        let writers =
+            writers.map(|(&number, &last_write)| (number, seq_distance(seq, last_write))).collect();
         let added: Vec<GroupNumber> =
             self.alive.keys().copied().filter(|number| *number > 0).collect();
         let created = std::mem::take(&mut self.created);
@@ -95,7 +97,7 @@ impl History {
         let summary = MarkerSummary {
             since: (!all).then_some(since),
             shared: SharedState::default(),
-            writers: wrote,
+            writers,
             created: created.iter().map(|&n| (n, NewGroup { key: 7, first: 1 })).collect(),
             destroyed: std::mem::take(&mut self.destroyed),
             hard_states: Vec::new(),
@@ -106,39 +108,39 @@ impl History {
 }
 
 /// Runs the attribution with the items `from..to` replaced by a gap.
-fn ask(items: &[Item], (from, to): (usize, usize)) -> GapAttribution {
-    let mut whose = GapAttribution::default();
-    whose.begin_segment();
-    let (mut before, mut is_stated) = (None, false);
+fn attribute(items: &[Item], (from, to): (usize, usize)) -> GapAttribution {
+    let mut attribution = GapAttribution::default();
+    attribution.begin_segment();
+    let (mut before, mut state_ended) = (None, false);
     let lost = |before| LostRange { segment: 1, from: 0, to: 1, prev_seq: before };
     for (at, item) in items.iter().enumerate() {
         let is_row = matches!(item, Item::Row(..));
-        if !is_row && !std::mem::replace(&mut is_stated, true) {
-            whose.end_state();
+        if !is_row && !std::mem::replace(&mut state_ended, true) {
+            attribution.end_state();
         }
         if at == from {
-            whose.add_gap(lost(before.filter(|_| !is_row)));
+            attribution.add_gap(lost(before.filter(|_| !is_row)));
         }
         if (from..to).contains(&at) {
             continue;
         }
         match item {
-            Item::Row(number, wrote) => {
-                whose.observe_row(*number, *wrote);
+            Item::Row(number, last_write) => {
+                attribution.observe_row(*number, *last_write);
                 before = Some(9);
             }
-            Item::Batch(seq, deeds) | Item::Marker(seq, deeds) => {
-                whose.observe(*seq, deeds);
+            Item::Batch(seq, changes) | Item::Marker(seq, changes) => {
+                attribution.observe(*seq, changes);
                 before = Some(*seq);
             }
         }
     }
-    whose
+    attribution
 }
 
 #[test]
-fn whoever_lost_a_batch_is_named_and_nobody_else() {
-    let (mut told, mut untold) = (0, 0);
+fn exactly_the_groups_that_lost_data_are_reported() {
+    let (mut attributed, mut unattributed) = (0, 0);
     for seed in 0..20_000 {
         let mut history = History::new(seed);
         let items = std::mem::take(&mut history.items);
@@ -147,30 +149,34 @@ fn whoever_lost_a_batch_is_named_and_nobody_else() {
         let lost = &items[from..to];
         let writers = lost.iter().flat_map(|item| match item {
             Item::Row(number, _) => vec![*number],
-            Item::Batch(_, deeds) => deeds.per_group().iter().map(|done| done.number).collect(),
+            Item::Batch(_, changes) => {
+                changes.per_group().iter().map(|group| group.number).collect()
+            }
             Item::Marker(..) => Vec::new(),
         });
-        let truth: BTreeSet<GroupNumber> =
+        let expected: BTreeSet<GroupNumber> =
             writers.filter(|number| history.alive.contains_key(number)).collect();
-        let whose = ask(&items, (from, to));
+        let attribution = attribute(&items, (from, to));
         let is_marker = |item: &Item| matches!(item, Item::Marker(..));
-        if whose.first_unattributed().is_some() {
-            untold += 1;
+        if attribution.first_unattributed().is_some() {
+            unattributed += 1;
             // A marker starts a new page, so a later marker always attributes a one-page gap.
             let one_page = !lost[1..].iter().any(is_marker);
             let is_followed = items[to..].iter().any(is_marker);
-            let is_nothing = lost.iter().all(is_marker);
+            let only_markers = lost.iter().all(is_marker);
             assert!(
-                !one_page || !is_followed || is_nothing,
+                !one_page || !is_followed || only_markers,
                 "seed {seed}: {from}..{to} {items:#?}"
             );
-            let hit = |number: &GroupNumber| whose.impact_on(*number) != GapImpact::Unaffected;
-            assert!(truth.iter().all(hit), "seed {seed}: {from}..{to} {items:#?}");
+            let is_reported =
+                |number: &GroupNumber| attribution.impact_on(*number) != GapImpact::Unaffected;
+            assert!(expected.iter().all(is_reported), "seed {seed}: {from}..{to} {items:#?}");
             continue;
         }
-        told += 1;
-        let hits: BTreeSet<GroupNumber> = whose.affected_groups().keys().copied().collect();
-        assert_eq!(hits, truth, "seed {seed}: {from}..{to} of {items:#?}");
+        attributed += 1;
+        let affected: BTreeSet<GroupNumber> =
+            attribution.affected_groups().keys().copied().collect();
+        assert_eq!(affected, expected, "seed {seed}: {from}..{to} of {items:#?}");
     }
-    assert!(told > 5_000, "{told} gaps attributed, {untold} unattributed");
+    assert!(attributed > 5_000, "{attributed} gaps attributed, {unattributed} unattributed");
 }
