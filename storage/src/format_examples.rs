@@ -29,12 +29,12 @@ fn check(name: &str, bytes: &[u8]) {
         format!("{:04x}  {}\n", i * 16, hex.join(" "))
     });
     let expected = format!("```\n{}```", rows.collect::<String>());
-    let document = include_str!("../FORMAT.md");
+    let document = include_str!("../../docs/format.md");
     let (_, rest) = document
         .split_once(&format!("<!-- example: {name} -->\n"))
-        .unwrap_or_else(|| panic!("FORMAT.md has no example {name}"));
+        .unwrap_or_else(|| panic!("docs/format.md has no example {name}"));
     let (found, _) = rest.split_once("<!-- end -->").expect("an example ends");
-    assert!(found.trim() == expected, "FORMAT.md must have for {name}:\n{expected}\n");
+    assert!(found.trim() == expected, "docs/format.md must show for {name}:\n{expected}\n");
 }
 
 #[test]

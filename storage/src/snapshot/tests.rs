@@ -84,10 +84,10 @@ fn file_matches_the_documented_example() {
         .chunks(16)
         .map(|row| row.iter().map(|b| format!("{b:02x}")).collect::<Vec<_>>().join(" "))
         .collect();
-    let document = include_str!("../../FORMAT.md");
+    let document = include_str!("../../../docs/format.md");
     for (i, row) in hex.iter().enumerate() {
         let row = format!("{:04x}  {row}", i * 16);
-        assert!(document.contains(&row), "FORMAT.md lacks the row\n{}", hex.join("\n"));
+        assert!(document.contains(&row), "docs/format.md must show:\n{}", hex.join("\n"));
     }
 }
 
