@@ -234,9 +234,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
             let (bad, zero_header) = match step {
                 ScanStep::Batch(at) => {
-                    if self.check_padding(here, at.offset)?.is_break()
-                        || self.batch(&at, bytes).is_break()
-                    {
+                    let padding = self.check_padding(here, at.offset)?;
+                    if padding.is_break() || self.batch(&at, bytes).is_break() {
                         return Ok(clean_end(here, before));
                     }
                     continue;
@@ -258,8 +257,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 ScanStep::BadBody(at) => (Some((at, bytes)), false),
                 ScanStep::Stop(stop) => (None, stop.zero_header),
             };
-            let (seq, state_read, marker_due) =
-                (before.wrapping_add(1), self.state_read, self.marker_due);
+            let (state_read, marker_due) = (self.state_read, self.marker_due);
+            let seq = before.wrapping_add(1);
             let point = SuspectPoint { valid_end: here, zero_header, seq, state_read, marker_due };
             let outcome = segment.classify(self.sealed, point)?;
             let evidence = outcome.evidence;
