@@ -115,7 +115,7 @@ impl Fs for DiskFs {
         let root = rustix::fs::fstat(self.dirs().get(Dir::Root)?)?;
         if root.st_mode & 0o077 != 0 {
             let mode = format!("{:o}", root.st_mode & 0o7777);
-            tracing::warn!(path = %path.display(), mode, "the log directory is accessible to other users");
+            tracing::warn!(path = %path.display(), mode, "other users can access the log");
         }
         if self.dirs().make_subs()? {
             // DURABILITY: a file is durable only if the entry of its subdirectory is.

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_portrait_is_read_whatever_the_host_is_called() {
+    fn a_holder_is_parsed_for_any_host_name() {
         let text = "process 12 on a, since b, since 1700000000 (seconds after 1970, UTC)";
         let read = Portrait { pid: 12, host: "a, since b", since: 1_700_000_000 };
         assert_eq!(portrait(text), Some(read));
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_a_date_and_whatever_is_no_portrait_as_it_is() {
+    fn dates_are_formatted_and_unrecognized_text_is_unchanged() {
         for (seconds, expected) in [
             (0_u64, "1970-01-01 00:00:00 UTC"),
             (951_827_696, "2000-02-29 12:34:56 UTC"),

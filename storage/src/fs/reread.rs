@@ -23,11 +23,11 @@ use bytes::Bytes;
 use super::{Access, Dir, File, Found, Fs, LockState, disk::is_unreadable, read_full};
 
 /// Number of failed reads after which a sector is considered lost.
-pub(crate) const FAILURES: u32 = 3;
+pub(crate) const FAILURES_MAX: u32 = 3;
 /// Pause between those reads.
-pub(crate) const APART: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Limit on the total number of pauses. A disk that fails every read has no localized corruption.
-const WAITS: u32 = 60;
+const PAUSES_MAX: u32 = 60;
 const SECTOR: u64 = 512;
 /// The kernel usually reads, and fails, a whole page at a time.
 const PAGE: u64 = 4096;
@@ -61,18 +61,18 @@ struct Lost(Mutex<BTreeSet<u64>>);
 
 impl Reread {
     pub(crate) fn new(fs: Arc<dyn Fs>) -> Self {
-        let (waits, first, lost) = (AtomicU32::new(WAITS), Mutex::default(), Mutex::default());
+        let (waits, first, lost) = (AtomicU32::new(PAUSES_MAX), Mutex::default(), Mutex::default());
         Self(Arc::new(Shared { fs, waits, first, lost }))
     }
 
     /// Takes the file name and the error of the first lost sector. The error includes the offset.
-    pub(crate) fn given_up(&self) -> Option<(String, io::Error)> {
+    pub(crate) fn take_first_error(&self) -> Option<(String, io::Error)> {
         self.0.first.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
     /// lost.
-    pub(crate) fn settle(&self) {
+    pub(crate) fn stop_retrying(&self) {
         self.0.waits.store(0, Relaxed);
     }
 }
@@ -82,7 +82,7 @@ impl Shared {
     fn wait(&self) -> bool {
         let left = self.waits.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         if left {
-            self.fs.wait(APART);
+            self.fs.wait(RETRY_PAUSE);
         }
         left
     }
@@ -138,7 +138,7 @@ impl Target<'_> {
 
 impl RereadFile {
     /// Reads `range`. Returns `Some` if it is unreadable.
-    fn ask(&self, to: &mut Target<'_>, range: Range<u64>) -> io::Result<Option<Failed>> {
+    fn try_read(&self, to: &mut Target<'_>, range: Range<u64>) -> io::Result<Option<Failed>> {
         match read_full(&*self.file, to.part(&range), range.start) {
             Err(e) if is_unreadable(&e) => Ok(Some((range, e))),
             read => read.map(|_| None),
@@ -148,7 +148,7 @@ impl RereadFile {
     /// Reads the readable sectors of a page and returns the ranges that failed.
     fn page(&self, to: &mut Target<'_>, page: Range<u64>) -> io::Result<Vec<Failed>> {
         let is_known = self.lost.touches(&page);
-        if !is_known && self.ask(to, page.clone())?.is_none() {
+        if !is_known && self.try_read(to, page.clone())?.is_none() {
             return Ok(Vec::new());
         }
         let mut failed = Vec::new();
@@ -157,7 +157,7 @@ impl RereadFile {
                 to.part(&sector).fill(LOST);
                 continue;
             }
-            failed.extend(self.ask(to, sector)?);
+            failed.extend(self.try_read(to, sector)?);
             // A failed read can take seconds. If the first two sectors fail, assume that the kernel
             // reads whole pages and skip the rest.
             if at == 1 && failed.len() == 2 && !is_known {
@@ -167,29 +167,29 @@ impl RereadFile {
         Ok(failed)
     }
 
-    fn give_up(&self, to: &mut Target<'_>, failed: Vec<Failed>) {
+    fn mark_lost(&self, to: &mut Target<'_>, failed: Vec<Failed>) {
         let bytes: u64 = failed.iter().map(|(range, _)| range.end - range.start).sum();
         for (range, _) in &failed {
             to.part(range).fill(LOST);
             self.lost.sectors().extend(range.start / SECTOR..range.end.div_ceil(SECTOR));
         }
-        let Some(error) = named(failed) else { return };
+        let Some(error) = first_error(failed) else { return };
         let name = &self.name;
-        tracing::error!(name, bytes, %error, "read failed three times; treating the range as corrupt");
+        tracing::error!(name, bytes, %error, "read failed three times; treating data as corrupt");
         let mut first = self.shared.first.lock().unwrap_or_else(PoisonError::into_inner);
         first.get_or_insert_with(|| (name.clone(), error));
     }
 }
 
 /// Returns the error of the first failed range, with its offset.
-fn named(failed: Vec<Failed>) -> Option<io::Error> {
+fn first_error(failed: Vec<Failed>) -> Option<io::Error> {
     let (sector, source) = failed.into_iter().next()?;
     Some(io::Error::new(source.kind(), Unreadable { offset: sector.start, source }))
 }
 
 /// Splits `range` at the multiples of `size`.
-fn split_aligned(whole: &Range<u64>, size: u64) -> impl Iterator<Item = Range<u64>> + use<> {
-    let Range { start, end } = *whole;
+fn split_aligned(range: &Range<u64>, size: u64) -> impl Iterator<Item = Range<u64>> + use<> {
+    let Range { start, end } = *range;
     let numbers = start / size..end.div_ceil(size);
     numbers.map(move |number| start.max(number * size)..end.min((number + 1) * size))
 }
@@ -211,15 +211,15 @@ impl File for RereadFile {
         for page in split_aligned(&range, PAGE) {
             failed.extend(self.page(&mut to, page)?);
         }
-        let mut asked = 1;
-        while !failed.is_empty() && asked < FAILURES && self.shared.wait() {
-            asked += 1;
-            let again = failed.into_iter().map(|(range, _)| self.ask(&mut to, range));
+        let mut attempts = 1;
+        while !failed.is_empty() && attempts < FAILURES_MAX && self.shared.wait() {
+            attempts += 1;
+            let again = failed.into_iter().map(|(range, _)| self.try_read(&mut to, range));
             failed = again.filter_map(Result::transpose).collect::<io::Result<_>>()?;
         }
-        if asked == FAILURES {
-            self.give_up(&mut to, failed);
-        } else if let Some(error) = named(failed) {
+        if attempts == FAILURES_MAX {
+            self.mark_lost(&mut to, failed);
+        } else if let Some(error) = first_error(failed) {
             return Err(error);
         }
         Ok(usize::try_from(range.end - range.start).unwrap_or(usize::MAX))

@@ -95,7 +95,7 @@ struct Shared {
     /// call left it.
     hook: Mutex<Option<Hook>>,
     /// The thread that is running the hook. Its own calls bypass the `hook` lock.
-    inside: Mutex<Option<ThreadId>>,
+    hook_thread: Mutex<Option<ThreadId>>,
     /// Each guard returned by [`Fs::pin`] holds a clone.
     pins: Arc<()>,
 }
@@ -112,7 +112,7 @@ impl SimFs {
         let shared = Shared {
             state,
             hook: Mutex::new(None),
-            inside: Mutex::new(None),
+            hook_thread: Mutex::new(None),
             pins: Arc::default(),
         };
         Self { shared: Arc::new(shared) }
@@ -215,11 +215,11 @@ impl SimFs {
     ///
     /// # Panics
     /// If either value is not a power of two or is below 4 KiB.
-    pub fn set_block(&self, bytes: u64, said: u64) {
+    pub fn set_block(&self, bytes: u64, reported: u64) {
         let fits = |block: u64| block.is_power_of_two() && block >= PAGE;
-        assert!(fits(bytes) && fits(said), "blocks of {bytes} and {reported} bytes");
+        assert!(fits(bytes) && fits(reported), "blocks of {bytes} and {reported} bytes");
         let mut state = self.state();
-        (state.whole_block, state.said_block) = (Some(bytes), Some(said));
+        (state.whole_block, state.reported_block) = (Some(bytes), Some(reported));
     }
 
     /// Simulates a file system that cannot flush the drive's cache, such as a network volume on
@@ -255,7 +255,11 @@ impl SimFs {
     }
 
     /// Runs a non-mutating call, unless a fault makes it fail.
-    fn look<T>(&self, call: Call, run: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+    fn read_only_call<T>(
+        &self,
+        call: Call,
+        run: impl FnOnce(&mut State) -> io::Result<T>,
+    ) -> io::Result<T> {
         let mut state = self.state();
         match state.begin(call)? {
             None | Some(Effect::Short(_) | Effect::Lie) => run(&mut state),
@@ -271,18 +275,18 @@ impl SimFs {
         step: Step,
         run: impl FnOnce(&mut State, Option<Effect>) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.step_judged(step, run, io::Result::is_err)
+        self.step_with(step, run, io::Result::is_err)
     }
 
     /// Like [`Self::step`], with `failed` deciding whether the result is recorded as a failure.
-    fn step_judged<T>(
+    fn step_with<T>(
         &self,
         mut step: Step,
         run: impl FnOnce(&mut State, Option<Effect>) -> io::Result<T>,
         failed: impl FnOnce(&io::Result<T>) -> bool,
     ) -> io::Result<T> {
         let me = thread::current().id();
-        let reentered = *lock(&self.shared.inside) == Some(me);
+        let reentered = *lock(&self.shared.hook_thread) == Some(me);
         let mut hook = (!reentered).then(|| lock(&self.shared.hook));
         let result = {
             let mut state = self.state();
@@ -296,7 +300,7 @@ impl SimFs {
             result
         };
         if let Some(hook) = hook.as_mut().and_then(|hook| hook.as_mut()) {
-            let _inside = Inside::enter(&self.shared.inside, me);
+            let _guard = HookGuard::enter(&self.shared.hook_thread, me);
             hook(self, &step);
         }
         result
@@ -316,15 +320,15 @@ impl Fs for SimFs {
     }
 
     fn make_dirs(&self) -> io::Result<()> {
-        self.look(Call::MakeDirs, |state| {
+        self.read_only_call(Call::MakeDirs, |state| {
             state.made = true;
             Ok(())
         })
     }
 
     fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
-        self.look(Call::List, |state| {
-            state.there()?;
+        self.read_only_call(Call::List, |state| {
+            state.check_dirs_exist()?;
             let files = state.names.iter().filter(|((of, _), _)| *of == dir);
             let mut found: Vec<Found> = files
                 .map(|((_, name), ino)| Found {
@@ -345,7 +349,7 @@ impl Fs for SimFs {
 
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
         check_name(name)?;
-        self.look(Call::Open, |state| {
+        self.read_only_call(Call::Open, |state| {
             if state.made && is_dir(dir, name) {
                 return Err(Errno::INVAL.into());
             }
@@ -389,7 +393,7 @@ impl Fs for SimFs {
         self.step(on(Call::SyncDir, dir, ""), |state, effect| {
             state.may_sync()?;
             match effect {
-                Some(Effect::Lie) => state.there(),
+                Some(Effect::Lie) => state.check_dirs_exist(),
                 other => plain(other, || state.sync_dir(dir)),
             }
         })
@@ -402,14 +406,14 @@ impl Fs for SimFs {
     }
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        let token = self.look(Call::Lock, |state| {
-            state.there()?;
+        let token = self.read_only_call(Call::Lock, |state| {
+            state.check_dirs_exist()?;
             if state.lock.is_some() {
                 return Err(Errno::WOULDBLOCK.into());
             }
             if state.lookup(Dir::Root, LOCK).is_err() {
                 let ino = state.add(Inode::default());
-                state.plant(Dir::Root, LOCK, Some(ino));
+                state.set_durable_entry(Dir::Root, LOCK, Some(ino));
             }
             state.locks_taken += 1;
             state.lock = Some(state.locks_taken);
@@ -435,18 +439,18 @@ impl Fs for SimFs {
     }
 
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
-        self.look(Call::FreeSpace, |state| {
-            state.there()?;
+        self.read_only_call(Call::FreeSpace, |state| {
+            state.check_dirs_exist()?;
             Ok(state.free_pages(dir).map_or(UNBOUNDED, |pages| pages * PAGE))
         })
     }
 
     fn block(&self) -> u64 {
-        self.state().said_block.unwrap_or(PAGE)
+        self.state().reported_block.unwrap_or(PAGE)
     }
 
     fn random(&self) -> io::Result<u64> {
-        self.look(Call::Random, |state| Ok(state.rng.next_u64()))
+        self.read_only_call(Call::Random, |state| Ok(state.rng.next_u64()))
     }
 
     fn now(&self) -> Duration {
@@ -476,16 +480,16 @@ impl Drop for Lock {
 }
 
 /// Marks a thread as running the hook. The mark is cleared on drop, even after a panic.
-struct Inside<'a>(&'a Mutex<Option<ThreadId>>);
+struct HookGuard<'a>(&'a Mutex<Option<ThreadId>>);
 
-impl<'a> Inside<'a> {
+impl<'a> HookGuard<'a> {
     fn enter(slot: &'a Mutex<Option<ThreadId>>, me: ThreadId) -> Self {
         *lock(slot) = Some(me);
         Self(slot)
     }
 }
 
-impl Drop for Inside<'_> {
+impl Drop for HookGuard<'_> {
     fn drop(&mut self) {
         *lock(self.0) = None;
     }

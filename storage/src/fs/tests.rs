@@ -13,19 +13,19 @@ use super::{
 const NAMES: [&str; 5] = ["a", "b", "c", "tmp", "../a"];
 
 /// A backend and its open handles, keyed by slot.
-struct Player {
+struct Backend {
     fs: Arc<dyn Fs>,
     files: BTreeMap<usize, Arc<dyn File>>,
     lock: Option<Box<dyn Any + Send + Sync>>,
 }
 
-impl Player {
+impl Backend {
     fn new(fs: impl Fs + 'static) -> Self {
         Self { fs: Arc::new(fs), files: BTreeMap::new(), lock: None }
     }
 
     /// Makes one random call and describes its visible result.
-    fn play(&mut self, rng: &mut Rng) -> String {
+    fn random_call(&mut self, rng: &mut Rng) -> String {
         let (dir, name) = (Dir::ALL[rng.below(4)], NAMES[rng.below(NAMES.len())]);
         let (slot, offset, len) = (rng.below(4), rng.below(9_000) as u64, rng.below(6_000));
         let second = (Dir::ALL[rng.below(4)], NAMES[rng.below(NAMES.len())]);
@@ -61,11 +61,11 @@ impl Player {
             }
             13 => show("free".to_owned(), fs.free_space().map(|bytes| bytes > 0)),
             11 | 14 => show("list".to_owned(), list(&*fs, dir)),
-            other => self.play_file(other, slot, offset, len),
+            other => self.file_call(other, slot, offset, len),
         }
     }
 
-    fn play_file(&mut self, call: usize, slot: usize, offset: u64, len: usize) -> String {
+    fn file_call(&mut self, call: usize, slot: usize, offset: u64, len: usize) -> String {
         let Some(file) = self.files.get(&slot).cloned() else { return "no handle".to_owned() };
         let label = format!("{call} on {slot} at {offset}+{len}");
         match call {
@@ -94,7 +94,7 @@ impl Player {
     }
 
     /// Describes all visible files and their contents.
-    fn survey(&self) -> String {
+    fn describe(&self) -> String {
         let mut out = String::new();
         for dir in Dir::ALL {
             for found in list(&*self.fs, dir).unwrap() {
@@ -129,19 +129,19 @@ fn show<T: fmt::Debug>(label: String, result: io::Result<T>) -> String {
 }
 
 #[test]
-fn both_storages_answer_every_call_alike() {
+fn both_backends_return_the_same_results() {
     let mut outcomes = BTreeMap::new();
     for seed in 0..16 {
         let dir = tempfile::tempdir().unwrap();
-        let mut disk = Player::new(DiskFs::new(dir.path().join("log")));
-        let mut sim = Player::new(SimFs::new(seed));
+        let mut disk = Backend::new(DiskFs::new(dir.path().join("log")));
+        let mut sim = Backend::new(SimFs::new(seed));
         let (mut left, mut right) = (Rng::new(seed), Rng::new(seed));
         if seed % 4 != 0 {
             disk.fs.make_dirs().unwrap();
             sim.fs.make_dirs().unwrap();
         }
         for step in 0..150 {
-            let (real, simulated) = (disk.play(&mut left), sim.play(&mut right));
+            let (real, simulated) = (disk.random_call(&mut left), sim.random_call(&mut right));
             assert_eq!(real, simulated, "seed {seed}, step {step}: real, simulated");
             let kind = real.rsplit(": ").next().unwrap();
             *outcomes
@@ -150,7 +150,7 @@ fn both_storages_answer_every_call_alike() {
         }
         disk.fs.make_dirs().unwrap();
         sim.fs.make_dirs().unwrap();
-        assert_eq!(disk.survey(), sim.survey(), "seed {seed}");
+        assert_eq!(disk.describe(), sim.describe(), "seed {seed}");
     }
     // A comparison in which everything fails, or nothing does, would prove nothing.
     let outcomes: BTreeMap<String, i32> = outcomes;
@@ -248,7 +248,7 @@ fn a_file_with_a_map_or_a_second_name_is_not_sole() {
 
 /// Recovery uses this length when it adopts a preallocated file.
 #[test]
-fn a_file_tells_how_far_it_was_written_unless_bytes_follow_a_hole() {
+fn the_written_length_is_known_unless_data_follows_a_hole() {
     let (_dir, both) = both();
     for (at, fs) in both.iter().enumerate() {
         if at == 0 && !cfg!(target_os = "linux") {
@@ -275,7 +275,7 @@ fn syncs_space_randomness_and_time_come_from_the_system() {
 }
 
 #[test]
-fn a_full_write_goes_on_after_short_ones_and_gives_up_when_nothing_goes() {
+fn write_full_continues_after_short_writes_and_fails_on_an_empty_one() {
     use sim::{Call, Effect, Fault, When};
     let sim = SimFs::new(1);
     sim.make_dirs().unwrap();
@@ -292,7 +292,7 @@ fn a_full_write_goes_on_after_short_ones_and_gives_up_when_nothing_goes() {
 }
 
 #[test]
-fn a_full_disk_is_told_from_a_broken_one() {
+fn a_full_disk_is_distinguished_from_other_errors() {
     use sim::{EDQUOT, EIO, EMFILE, ENOSPC, EROFS};
     let full = |errno| is_full(&io::Error::from_raw_os_error(errno));
     assert!([ENOSPC, EDQUOT, Errno::FBIG.raw_os_error()].into_iter().all(full));
@@ -301,7 +301,7 @@ fn a_full_disk_is_told_from_a_broken_one() {
 
 /// Simulates a network volume on macOS.
 #[test]
-fn a_log_that_no_sync_makes_durable_is_refused_unless_that_is_allowed() {
+fn a_file_system_with_weak_syncs_is_rejected_unless_allowed() {
     use crate::{Error, Log, Options};
     let options = || Options::new().background(false);
     let sim = SimFs::new(1);

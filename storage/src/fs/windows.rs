@@ -274,7 +274,7 @@ fn sync_parent(path: &Path, made: bool) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied && !made => {
             // DURABILITY: skipped for lack of permission. An administrator created the log
             // directory inside one that this user cannot write.
-            tracing::warn!(path = %parent.display(), "skipping sync of unwritable parent directory");
+            tracing::warn!(path = %parent.display(), "parent is not writable; sync skipped");
             Ok(())
         }
         // DURABILITY: persists the directory entry of `path`.

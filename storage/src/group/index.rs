@@ -44,7 +44,7 @@ use crate::{
 /// Minimum distance between rows, in bytes of the segment.
 const ROW_BYTES: u32 = 4096;
 /// Value of `IndexRow::bytes` for a row that was partly truncated.
-const CUT: u32 = u32::MAX;
+const BYTES_UNKNOWN: u32 = u32::MAX;
 
 /// One row of the sparse index: the position of a range of entries in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,12 +60,12 @@ pub(crate) struct IndexRow {
 impl IndexRow {
     /// Creates a row whose payload size is unknown.
     pub(crate) const fn truncated(first: Index, offset: u32) -> Self {
-        Self { first, offset, bytes: CUT }
+        Self { first, offset, bytes: BYTES_UNKNOWN }
     }
 
     /// Returns the payload size, or `None` if the row was partly truncated.
     pub(crate) fn payload_bytes(&self) -> Option<u64> {
-        (self.bytes != CUT).then_some(u64::from(self.bytes))
+        (self.bytes != BYTES_UNKNOWN).then_some(u64::from(self.bytes))
     }
 }
 
@@ -142,7 +142,7 @@ impl ActiveRows {
         if begins {
             rows.push(row);
             self.len = rows.len();
-        } else if let Some(last) = rows.last_mut().filter(|last| last.bytes != CUT) {
+        } else if let Some(last) = rows.last_mut().filter(|last| last.bytes != BYTES_UNKNOWN) {
             last.bytes = last.bytes.saturating_add(row.bytes);
         }
         begins
@@ -153,7 +153,7 @@ impl ActiveRows {
         let mut rows = self.with(<[IndexRow]>::to_vec);
         rows.truncate(rows.partition_point(|row| row.first < from));
         if let Some(last) = rows.last_mut() {
-            last.bytes = CUT;
+            last.bytes = BYTES_UNKNOWN;
         }
         let lo = self.lo.filter(|&lo| lo < from);
         Self { lo, len: rows.len(), rows: Arc::new(RwLock::new(rows)) }
@@ -227,11 +227,11 @@ pub(crate) struct EntryIndex {
     active: Arc<Segment>,
     /// Rows of the live entries in the active segment.
     active_rows: ActiveRows,
-    active_cut: Option<Index>,
+    lowest_truncation: Option<Index>,
     /// Set if entries were dropped since the last row started. The next append then starts a row.
     row_due: bool,
     /// Offset of the last batch that appended entries, and its first index if that is still live.
-    own: Option<(u32, Option<Index>)>,
+    last_append: Option<(u32, Option<Index>)>,
     /// Offset of a batch containing entries that it or a later batch dropped. Its row must end with
     /// that batch.
     stale: Option<u32>,
@@ -248,9 +248,9 @@ impl EntryIndex {
             sealed: Arc::default(),
             active,
             active_rows: ActiveRows::default(),
-            active_cut: None,
+            lowest_truncation: None,
             row_due: false,
-            own: None,
+            last_append: None,
             stale: None,
             refills: Arc::default(),
             rewritten: RewrittenRuns::default(),
@@ -278,9 +278,9 @@ impl EntryIndex {
     pub(crate) fn covers(&self, first: Index, next: Index) -> bool {
         let mut at = first;
         while at < next && !self.in_active(at) {
-            let carried = self.rewritten.at(at).map(|(_, moved)| moved.next);
-            match carried.or_else(|| self.sealed_span(at).map(|span| span.hi)) {
-                Some(behind) => at = behind,
+            let rewritten = self.rewritten.at(at).map(|(_, run)| run.next);
+            match rewritten.or_else(|| self.sealed_span(at).map(|span| span.hi)) {
+                Some(end) => at = end,
                 None => return false,
             }
         }
@@ -292,14 +292,14 @@ impl EntryIndex {
     /// # Errors
     /// `Io` or `Corrupt` if the rows of the segment cannot be loaded.
     pub(crate) fn find(&self, index: Index, next: Index) -> Result<Option<RowLocation<'_>>> {
-        if let Some((segment, moved)) = self.rewritten.at(index) {
-            let row = IndexRow::truncated(moved.first.index, moved.offset);
+        if let Some((segment, run)) = self.rewritten.at(index) {
+            let row = IndexRow::truncated(run.first.index, run.offset);
             let sealed = segment.id() != self.active.id();
             return Ok(Some(RowLocation {
                 segment,
                 row,
                 end: None,
-                next: moved.next,
+                next: run.next,
                 sealed,
                 is_rewritten: true,
             }));
@@ -313,7 +313,7 @@ impl EntryIndex {
                 && after.map_or(span.rows.info.next, |after| after.first) > span.hi
             {
                 // A newer segment truncated part of this row.
-                row.bytes = CUT;
+                row.bytes = BYTES_UNKNOWN;
             }
             (&span.segment, true, span.hi, found)
         };
@@ -383,14 +383,14 @@ impl EntryIndex {
         }
         let here = self.refills.iter().filter(|(_, place)| place.0.id() == self.active.id());
         let refills = here.map(|(&index, &(_, offset))| (index, offset)).collect();
-        let carried = self.rewritten.in_segment(self.active.id()).copied().collect();
+        let rewritten = self.rewritten.in_segment(self.active.id()).copied().collect();
         SegmentIndex {
             rows,
             runs,
             next,
-            lowest_truncation: self.active_cut,
+            lowest_truncation: self.lowest_truncation,
             refills,
-            rewritten: carried,
+            rewritten,
         }
     }
 
@@ -407,9 +407,9 @@ impl EntryIndex {
         if let Some(rows) = LazyRows::in_memory(rows, next) {
             Arc::make_mut(&mut self.sealed).push(SealedSpan { segment, hi: next, rows });
         }
-        self.active_cut = None;
+        self.lowest_truncation = None;
         self.row_due = false;
-        (self.own, self.stale) = (None, None);
+        (self.last_append, self.stale) = (None, None);
     }
 
     /// Records that the batch at `offset` of the active segment appended `entries`.
@@ -418,18 +418,19 @@ impl EntryIndex {
         let offset =
             u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation");
         // A batch that truncated some of its own entries stays in its current row.
-        let goes_on = self.own.is_some_and(|(at, first)| at == offset && first.is_some());
-        if !goes_on {
-            self.own = Some((offset, Some(first.index)));
+        let is_same_batch =
+            self.last_append.is_some_and(|(at, first)| at == offset && first.is_some());
+        if !is_same_batch {
+            self.last_append = Some((offset, Some(first.index)));
         }
-        let row_due = self.row_due && !goes_on;
+        let row_due = self.row_due && !is_same_batch;
         let row = IndexRow { first: first.index, offset, bytes: capped(bytes) };
-        let begun = self.active_rows.add(row, |last| {
+        let started_row = self.active_rows.add(row, |last| {
             last.is_none_or(|row| {
                 (row_due && row.offset < offset) || offset - row.offset >= ROW_BYTES
             })
         });
-        if begun {
+        if started_row {
             // If this batch dropped its own entries, the next batch must start a row too.
             self.row_due = self.stale == Some(offset);
         }
@@ -441,9 +442,9 @@ impl EntryIndex {
 
     /// Removes all entries from `from` on.
     pub(crate) fn truncate(&mut self, from: Index) {
-        self.active_cut = Some(self.active_cut.map_or(from, |cut| cut.min(from)));
+        self.lowest_truncation = Some(self.lowest_truncation.map_or(from, |cut| cut.min(from)));
         self.row_due = true;
-        if let Some((at, first)) = &mut self.own {
+        if let Some((at, first)) = &mut self.last_append {
             self.stale = Some(*at);
             *first = first.filter(|&first| first < from);
         }
@@ -477,9 +478,9 @@ impl EntryIndex {
         if self.releases_segment(first) {
             Arc::make_mut(&mut self.sealed).retain(|span| span.hi > first);
         }
-        let gone = self.runs.partition_point(|run| run.first <= first).saturating_sub(1);
-        if gone > 0 {
-            Arc::make_mut(&mut self.runs).drain(..gone);
+        let obsolete = self.runs.partition_point(|run| run.first <= first).saturating_sub(1);
+        if obsolete > 0 {
+            Arc::make_mut(&mut self.runs).drain(..obsolete);
         }
         if self.refills.first_key_value().is_some_and(|(&index, _)| index < first) {
             let refills = Arc::make_mut(&mut self.refills);
@@ -494,7 +495,7 @@ impl EntryIndex {
         self.trim(first);
         self.runs = Arc::default();
         self.active_rows = ActiveRows::default();
-        if let Some((_, first)) = &mut self.own {
+        if let Some((_, first)) = &mut self.last_append {
             *first = None;
         }
     }
@@ -515,16 +516,16 @@ impl EntryIndex {
         let mut out = Vec::new();
         let mut at = first;
         while at < next {
-            let Some(stretch) = self.find(at, next)? else { break };
-            at = stretch.next;
-            out.push(stretch);
+            let Some(location) = self.find(at, next)? else { break };
+            at = location.next;
+            out.push(location);
         }
         Ok(out)
     }
 }
 
 fn capped(bytes: u64) -> u32 {
-    u32::try_from(bytes).unwrap_or(CUT)
+    u32::try_from(bytes).unwrap_or(BYTES_UNKNOWN)
 }
 
 #[cfg(test)]

@@ -93,7 +93,8 @@ pub(crate) enum SpaceClass {
 /// A validated and encoded batch that has not been written. It does not depend on its file offset.
 pub(crate) struct PlannedBatch {
     pub(crate) bytes: EncodedBatch,
-    /// The marker that follows the batch, if it changes hard state. Empty until the writer fills it.
+    /// The marker that follows the batch, if it changes hard state. Empty until the writer fills
+    /// it.
     pub(crate) marker: Option<Vec<u8>>,
     pub(crate) space_class: SpaceClass,
     pub(crate) effect: Effect,
@@ -127,7 +128,8 @@ impl Effect {
 }
 
 impl PlannedBatch {
-    /// Whether the batch only appends one run of entries. Planning has fully validated such a batch.
+    /// Whether the batch only appends one run of entries. Planning has fully validated such a
+    /// batch.
     pub(crate) const fn is_plain_append(&self) -> bool {
         self.effect.is_plain_append() && self.others.is_empty()
     }
@@ -157,30 +159,24 @@ pub(crate) fn plan_groups(
     max: u64,
 ) -> Result<PlannedBatch> {
     let mut all = Vec::with_capacity(parts.len());
-    let (mut effects, mut need) = (Vec::with_capacity(parts.len()), SpaceClass::Vote);
-    let mut is_told = false;
+    let (mut effects, mut space_class) = (Vec::with_capacity(parts.len()), SpaceClass::Vote);
+    let mut needs_marker = false;
     for (part, before) in parts.iter().zip(before) {
         let ops = resolve_trims(part.ops, before)?;
-        let (effect, its) = before.foresee(&ops)?;
-        is_told |= effect.changes_hard_state || part.created.is_some() || part.is_destroyed;
-        need = need.max(if part.is_destroyed { SpaceClass::Reclaim } else { its });
+        let (effect, part_class) = before.compute_effect(&ops)?;
+        needs_marker |= effect.changes_hard_state || part.created.is_some() || part.is_destroyed;
+        space_class =
+            space_class.max(if part.is_destroyed { SpaceClass::Reclaim } else { part_class });
         effects.push(effect);
         all.push((part, ops));
     }
     let parts: Vec<GroupOps<'_>> =
         all.iter().map(|(part, ops)| GroupOps { ops, ..**part }).collect();
     let bytes = encode_groups(&parts, max)?;
-    let vow = is_told.then(Vec::new);
+    let marker = needs_marker.then(Vec::new);
     let mut effects = effects.into_iter();
     let effect = effects.next().expect("a batch writes to at least one group");
-    Ok(PlannedBatch {
-        bytes,
-        marker: vow,
-        space_class: need,
-        effect,
-        others: effects.collect(),
-        growth: 0,
-    })
+    Ok(PlannedBatch { bytes, marker, space_class, effect, others: effects.collect(), growth: 0 })
 }
 
 /// Like [`plan_groups`], for the common case of a batch that writes to one group.
@@ -189,17 +185,10 @@ pub(crate) fn plan_groups(
 /// As [`plan_groups`].
 pub(crate) fn plan_single(part: GroupOps<'_>, before: &Version, max: u64) -> Result<PlannedBatch> {
     let ops = &*resolve_trims(part.ops, before)?;
-    let (effect, need) = before.foresee(ops)?;
+    let (effect, space_class) = before.compute_effect(ops)?;
     let bytes = encode_groups(&[GroupOps { ops, ..part }], max)?;
-    let vow = effect.changes_hard_state.then(Vec::new);
-    Ok(PlannedBatch {
-        bytes,
-        marker: vow,
-        space_class: need,
-        effect,
-        others: Vec::new(),
-        growth: 0,
-    })
+    let marker = effect.changes_hard_state.then(Vec::new);
+    Ok(PlannedBatch { bytes, marker, space_class, effect, others: Vec::new(), growth: 0 })
 }
 
 /// A change to one group, decoded from a written batch.
@@ -211,23 +200,23 @@ pub(crate) enum ReplayedChange {
 /// Calls `visit` with each change in a written batch. `is_multi_group` selects the batch format.
 pub(crate) fn for_each_change(
     bytes: &[u8],
-    many: bool,
-    mut tell: impl FnMut(GroupNumber, ReplayedChange),
+    is_multi_group: bool,
+    mut visit: impl FnMut(GroupNumber, ReplayedChange),
 ) {
-    let head = BatchHeader::peek_any(bytes).expect("a batch that was written");
-    if !many {
-        let changes = changes_of_batch(&head, bytes).expect("a batch that was planned");
-        return tell(0, ReplayedChange::Change(changes));
+    let header = BatchHeader::peek_any(bytes).expect("a batch that was written");
+    if !is_multi_group {
+        let changes = changes_of_batch(&header, bytes).expect("a batch that was planned");
+        return visit(0, ReplayedChange::Change(changes));
     }
-    match decode_changes(&head, bytes).expect("a batch that was planned") {
-        GroupChanges::One(done) => tell(done.number, ReplayedChange::Change(done.changes)),
+    match decode_changes(&header, bytes).expect("a batch that was planned") {
+        GroupChanges::One(change) => visit(change.number, ReplayedChange::Change(change.changes)),
         GroupChanges::Many(all) => {
             all.into_iter()
-                .for_each(|done| tell(done.number, ReplayedChange::Change(done.changes)));
+                .for_each(|change| visit(change.number, ReplayedChange::Change(change.changes)));
         }
         GroupChanges::Rewritten(all) => {
-            for carried in all {
-                tell(carried.number(), ReplayedChange::Rewrite(carried.run()));
+            for rewrite in all {
+                visit(rewrite.number(), ReplayedChange::Rewrite(rewrite.run()));
             }
         }
         GroupChanges::Marker(_) => {}
@@ -247,38 +236,31 @@ impl Version {
     /// batch exceeds `max` bytes.
     pub(crate) fn plan(&self, ops: &[Op<'_>], max: u64) -> Result<PlannedBatch> {
         let ops = &*resolve_trims(ops, self)?;
-        let (effect, need) = self.foresee(ops)?;
+        let (effect, space_class) = self.compute_effect(ops)?;
         let bytes = encode_vectored(ops, max)?;
-        let vow = effect.changes_hard_state.then(Vec::new);
-        Ok(PlannedBatch {
-            bytes,
-            marker: vow,
-            space_class: need,
-            effect,
-            others: Vec::new(),
-            growth: 0,
-        })
+        let marker = effect.changes_hard_state.then(Vec::new);
+        Ok(PlannedBatch { bytes, marker, space_class, effect, others: Vec::new(), growth: 0 })
     }
 
     /// Computes the effect of operations that have been through `resolve_trims`.
     // Inlined because every append calls this. The multi-group caller is rare.
     #[inline(always)]
-    fn foresee(&self, ops: &[Op<'_>]) -> Result<(Effect, SpaceClass)> {
+    fn compute_effect(&self, ops: &[Op<'_>]) -> Result<(Effect, SpaceClass)> {
         let state = &self.state;
         let changes = changes_of_ops(ops);
         let after = plan(self, &changes, true)?;
-        let vows = !after.has_same_hard_state(state);
-        let need = if ops.iter().any(|op| matches!(op, Op::Entries(_) | Op::Refill(_))) {
+        let changes_hard_state = !after.has_same_hard_state(state);
+        let space_class = if ops.iter().any(|op| matches!(op, Op::Entries(_) | Op::Refill(_))) {
             SpaceClass::Entries
         } else {
-            self.need_without_entries(&after)
+            self.class_without_entries(&after)
         };
-        Ok((Effect { before: self.seq, changes, after, changes_hard_state: vows }, need))
+        Ok((Effect { before: self.seq, changes, after, changes_hard_state }, space_class))
     }
 
     /// A trim is large if it drops half of the entries, or all of them in the oldest segment. A log
     /// allows only a few of those, so they can have a share of the ballast to themselves.
-    fn need_without_entries(&self, after: &LogState) -> SpaceClass {
+    fn class_without_entries(&self, after: &LogState) -> SpaceClass {
         let state = &self.state;
         let (count, left) = (state.next - state.first, after.next - after.first);
         if left < count && (left <= count / 2 || self.index.releases_segment(after.first)) {
@@ -294,9 +276,9 @@ impl Version {
     /// of the active segment.
     #[inline(always)]
     pub(crate) fn after(&self, effect: Effect, seq: u64, offset: u64) -> Self {
-        let mut map = self.index.clone();
-        index_changes(&mut map, &self.state, &effect.changes, offset);
-        Self { state: effect.after, index: map, seq }
+        let mut index = self.index.clone();
+        index_changes(&mut index, &self.state, &effect.changes, offset);
+        Self { state: effect.after, index, seq }
     }
 
     /// Encodes the hard state as the body of a marker.
@@ -336,9 +318,9 @@ impl Version {
     }
 
     /// Returns the version after a batch that was copied to `offset` of the active segment.
-    pub(crate) fn after_copy(&self, did: &ReplayedChange, seq: u64, offset: u64) -> Self {
+    pub(crate) fn after_copy(&self, change: &ReplayedChange, seq: u64, offset: u64) -> Self {
         let mut after = self.clone();
-        match did {
+        match change {
             ReplayedChange::Change(changes) => {
                 after.add(changes, seq, offset).expect("a batch that was planned in this order");
             }

@@ -25,8 +25,8 @@ use crate::{
 /// # Errors
 /// The error for the first invalid change.
 pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result<LogState> {
-    let Version { state, index: map, .. } = before;
-    let mut planner = Planner { state: state.clone(), strict, brought: Vec::new(), map };
+    let Version { state, index: entry_index, .. } = before;
+    let mut planner = Planner { state: state.clone(), strict, appended: Vec::new(), entry_index };
     for change in changes {
         planner.change(change)?;
     }
@@ -37,8 +37,8 @@ struct Planner<'a> {
     state: LogState,
     strict: bool,
     /// Runs appended by this batch, which `entry_index` does not contain yet.
-    brought: Vec<AppendedRun>,
-    map: &'a EntryIndex,
+    appended: Vec<AppendedRun>,
+    entry_index: &'a EntryIndex,
 }
 
 impl Planner<'_> {
@@ -62,17 +62,17 @@ impl Planner<'_> {
     }
 
     fn id(&self, index: Index) -> Option<EntryId> {
-        let own = self.brought.iter().rev().find(|run| run.first.index <= index);
-        own.map(|run| EntryId { index, ..run.first }).or_else(|| self.map.id(index))
+        let appended = self.appended.iter().rev().find(|run| run.first.index <= index);
+        appended.map(|run| EntryId { index, ..run.first }).or_else(|| self.entry_index.id(index))
     }
 
     fn entries(&mut self, run: &AppendedRun) -> Result<()> {
         can_follow(&self.state, run)?;
         let before = self.state.last_term();
         if self.strict && run.first.term < before {
-            return misfit(Misfit::TermWentBack { before, found: run.first.term });
+            return invalid(Misfit::TermWentBack { before, found: run.first.term });
         }
-        self.brought.push(*run);
+        self.appended.push(*run);
         Ok(())
     }
 
@@ -80,16 +80,16 @@ impl Planner<'_> {
     fn truncate(&mut self, from: Index) -> Result<Option<EntryId>> {
         let LogState { first, next, .. } = self.state;
         if !(first..=next).contains(&from) {
-            return misfit(Misfit::OutsideWindow { index: from, first, next });
+            return invalid(Misfit::OutsideWindow { index: from, first, next });
         }
         let commit = self.state.hard_state.commit;
         if self.strict && commit != 0 && from <= commit && from < next {
-            return misfit(Misfit::Committed { from, commit });
+            return invalid(Misfit::Committed { from, commit });
         }
         if from == next {
             return Ok(self.state.last);
         }
-        self.brought.retain(|run| run.first.index < from);
+        self.appended.retain(|run| run.first.index < from);
         Ok(if from > first { self.id(from - 1) } else { None })
     }
 
@@ -97,7 +97,7 @@ impl Planner<'_> {
     fn trim(&self, to: Index, prev: Option<EntryId>) -> Result<Option<EntryId>> {
         let LogState { first, next, .. } = self.state;
         if to < first {
-            return misfit(Misfit::OutsideWindow { index: to, first, next });
+            return invalid(Misfit::OutsideWindow { index: to, first, next });
         }
         let held = match to.checked_sub(1) {
             Some(before) if to > first && to <= next => self.id(before),
@@ -106,16 +106,16 @@ impl Planner<'_> {
         let follows = |id: EntryId| id.index.checked_add(1) == Some(to);
         let contradicts = |id| held.is_some_and(|held| held != id);
         if self.strict && prev.is_some_and(|id| !follows(id) || contradicts(id)) {
-            return misfit(Misfit::BadPrevious);
+            return invalid(Misfit::BadPrevious);
         }
         Ok(prev.or(held))
     }
 
     fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<()> {
         if prev.is_some_and(|id| id.index.checked_add(1) != Some(first)) {
-            return misfit(Misfit::BadPrevious);
+            return invalid(Misfit::BadPrevious);
         }
-        self.brought.clear();
+        self.appended.clear();
         Ok(())
     }
 
@@ -123,10 +123,10 @@ impl Planner<'_> {
         let slots = &self.state.slots;
         let full = slots.len() >= META_SLOTS_MAX && !slots.contains_key(&key);
         if full || slot.value.len() > META_LEN_MAX {
-            return misfit(Misfit::Slots);
+            return invalid(Misfit::Slots);
         }
         if slots.get(&key).is_some_and(|old| old.class != slot.class) {
-            return misfit(Misfit::SlotClass(key));
+            return invalid(Misfit::SlotClass(key));
         }
         Ok(())
     }
@@ -134,11 +134,11 @@ impl Planner<'_> {
     fn refill(&self, id: &EntryId) -> Result<()> {
         let inside = (self.state.first..self.state.next).contains(&id.index);
         // When a sealed segment is scanned in isolation, the IDs in older segments are unknown.
-        let fits = self.id(id.index).map_or(!self.strict, |found| found == *id);
-        if inside && fits {
+        let matches_id = self.id(id.index).map_or(!self.strict, |found| found == *id);
+        if inside && matches_id {
             return Ok(());
         }
-        misfit(Misfit::NotFaulty(id.index))
+        invalid(Misfit::NotFaulty(id.index))
     }
 }
 
@@ -146,16 +146,16 @@ impl Planner<'_> {
 pub(super) fn can_follow(state: &LogState, run: &AppendedRun) -> Result<()> {
     let (found, expected) = (run.first.index, state.next);
     if found != expected {
-        return misfit(Misfit::Gap { found, expected });
+        return invalid(Misfit::Gap { found, expected });
     }
-    if INDEX_MAX.checked_sub(found).is_none_or(|room| room < run.count - 1) {
-        return misfit(Misfit::IndexSpace);
+    if INDEX_MAX.checked_sub(found).is_none_or(|remaining| remaining < run.count - 1) {
+        return invalid(Misfit::IndexSpace);
     }
     Ok(())
 }
 
-fn misfit<T>(misfit: Misfit) -> Result<T> {
-    Err(Error::Invalid(misfit))
+fn invalid<T>(invalid: Misfit) -> Result<T> {
+    Err(Error::Invalid(invalid))
 }
 
 /// Fills in the ID of the preceding entry for each trim, because it is stored with the trim.
@@ -178,7 +178,7 @@ pub(super) fn resolve_trims<'a, 'b>(
 /// Updates the index for the batch at `offset` of the active segment. `before` is the state before
 /// the batch, and [`plan`] must have accepted the changes.
 pub(super) fn index_changes(
-    map: &mut EntryIndex,
+    entry_index: &mut EntryIndex,
     before: &LogState,
     changes: &[Change],
     offset: u64,
@@ -187,27 +187,27 @@ pub(super) fn index_changes(
     for change in changes {
         match change {
             Change::Entries(run) => {
-                map.append(run, offset);
+                entry_index.append(run, offset);
                 next = run.last().index + 1;
             }
             Change::Truncate(from) if *from < next => {
-                map.truncate(*from);
-                map.trim(first);
+                entry_index.truncate(*from);
+                entry_index.trim(first);
                 next = *from;
             }
             Change::Trim(to, _) if *to >= next => {
-                map.trim_all(*to);
+                entry_index.trim_all(*to);
                 (first, next) = (*to, *to);
             }
             Change::Trim(to, _) if *to > first => {
-                map.trim(*to);
+                entry_index.trim(*to);
                 first = *to;
             }
             Change::Reset(to, _) => {
-                map.truncate(0);
+                entry_index.truncate(0);
                 (first, next) = (*to, *to);
             }
-            Change::Refill(id) => map.refill(id.index, offset),
+            Change::Refill(id) => entry_index.refill(id.index, offset),
             Change::Truncate(_)
             | Change::Trim(..)
             | Change::HardState(_)

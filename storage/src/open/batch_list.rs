@@ -75,14 +75,14 @@ impl BatchRecord {
 
 impl ExpectedBatch {
     /// Advances past a packed batch.
-    const fn go_on(&mut self, packed: PackedBatch) {
+    const fn advance_packed(&mut self, packed: PackedBatch) {
         self.seq = self.seq.wrapping_add(1);
         self.next.index = self.next.index.wrapping_add(packed.count as u64);
     }
 
-    fn pass(&mut self, item: &BatchRecord) {
-        self.seq = item.seq;
-        let last = item.group0_changes().iter().rev().find_map(|change| match change {
+    fn advance(&mut self, record: &BatchRecord) {
+        self.seq = record.seq;
+        let last = record.group0_changes().iter().rev().find_map(|change| match change {
             Change::Entries(run) => Some(run),
             _ => None,
         });
@@ -93,29 +93,30 @@ impl ExpectedBatch {
 }
 
 impl PackedBatch {
-    fn of(item: &BatchRecord, expected: &ExpectedBatch) -> Option<Self> {
+    fn of(record: &BatchRecord, expected: &ExpectedBatch) -> Option<Self> {
         let Some(GroupChanges::One(GroupChange { number: 0, link: 0, changes, .. })) =
-            &item.changes
+            &record.changes
         else {
             return None;
         };
         let Changes::One(Change::Entries(run)) = changes else { return None };
-        let goes_on =
-            !item.marker && item.seq == expected.seq.wrapping_add(1) && run.first == expected.next;
+        let is_predicted = !record.marker
+            && record.seq == expected.seq.wrapping_add(1)
+            && run.first == expected.next;
         let u32_of = |number: u64| u32::try_from(number).ok();
-        let (offset, len) = (u32_of(item.offset)?, u32_of(item.end - item.offset)?);
+        let (offset, len) = (u32_of(record.offset)?, u32_of(record.end - record.offset)?);
         let (count, bytes) = (u32_of(run.count)?, u32_of(run.bytes)?);
-        goes_on.then_some(Self { offset, len, count, bytes })
+        is_predicted.then_some(Self { offset, len, count, bytes })
     }
 
-    fn place(self, expected: &ExpectedBatch) -> BatchPosition {
+    fn position(self, expected: &ExpectedBatch) -> BatchPosition {
         let (offset, len) = (u64::from(self.offset), u64::from(self.len));
         let seq = expected.seq.wrapping_add(1);
         BatchPosition { offset, end: offset + len, seq, marker: false, is_batch: true }
     }
 
-    fn item(self, expected: &ExpectedBatch) -> BatchRecord {
-        let BatchPosition { offset, end, seq, marker, .. } = self.place(expected);
+    fn record(self, expected: &ExpectedBatch) -> BatchRecord {
+        let BatchPosition { offset, end, seq, marker, .. } = self.position(expected);
         let (count, bytes) = (self.count.into(), self.bytes.into());
         let run = Change::Entries(AppendedRun { first: expected.next, count, bytes });
         BatchRecord {
@@ -129,14 +130,14 @@ impl PackedBatch {
 }
 
 impl BatchList {
-    pub(crate) fn push(&mut self, item: BatchRecord) {
-        if let Some(packed) = PackedBatch::of(&item, &self.expected) {
-            self.expected.go_on(packed);
+    pub(crate) fn push(&mut self, record: BatchRecord) {
+        if let Some(packed) = PackedBatch::of(&record, &self.expected) {
+            self.expected.advance_packed(packed);
             self.rows.push(packed);
         } else {
-            self.expected.pass(&item);
+            self.expected.advance(&record);
             self.rows.push(PackedBatch { offset: 0, len: 0, count: 0, bytes: 0 });
-            self.others.push(item);
+            self.others.push(record);
         }
     }
 
@@ -163,13 +164,13 @@ impl BatchList {
         let (mut expected, mut others) = (ExpectedBatch::default(), self.others.iter());
         self.rows.iter().filter_map(move |&row| {
             if row.count == 0 {
-                let item = others.next()?;
-                expected.pass(item);
-                return Some(Cow::Borrowed(item));
+                let record = others.next()?;
+                expected.advance(record);
+                return Some(Cow::Borrowed(record));
             }
-            let item = row.item(&expected);
-            expected.go_on(row);
-            Some(Cow::Owned(item))
+            let record = row.record(&expected);
+            expected.advance_packed(row);
+            Some(Cow::Owned(record))
         })
     }
 
@@ -178,14 +179,19 @@ impl BatchList {
         let (mut expected, mut others) = (ExpectedBatch::default(), self.others.iter());
         self.rows.iter().filter_map(move |&row| {
             if row.count == 0 {
-                let BatchRecord { offset, end, seq, marker, changes: ref deeds } =
-                    *others.next()?;
+                let BatchRecord { offset, end, seq, marker, ref changes } = *others.next()?;
                 expected.seq = seq;
-                return Some(BatchPosition { offset, end, seq, marker, is_batch: deeds.is_some() });
+                return Some(BatchPosition {
+                    offset,
+                    end,
+                    seq,
+                    marker,
+                    is_batch: changes.is_some(),
+                });
             }
-            let place = row.place(&expected);
-            expected.go_on(row);
-            Some(place)
+            let position = row.position(&expected);
+            expected.advance_packed(row);
+            Some(position)
         })
     }
 }
@@ -198,13 +204,13 @@ mod tests {
     fn run(offset: u64, seq: u64, (index, term): (u64, u64), count: u64) -> BatchRecord {
         let first = EntryId::new(index, term);
         let run = Change::Entries(AppendedRun { first, count, bytes: 10 * count });
-        let deeds = Some(GroupChanges::for_group0(Changes::One(run)));
-        BatchRecord { offset, end: offset + 100 * count, seq, marker: false, changes: deeds }
+        let changes = Some(GroupChanges::for_group0(Changes::One(run)));
+        BatchRecord { offset, end: offset + 100 * count, seq, marker: false, changes }
     }
 
     fn other(offset: u64, seq: u64, marker: bool, changes: Option<Vec<Change>>) -> BatchRecord {
-        let deeds = changes.map(|changes| GroupChanges::for_group0(Changes::Many(changes)));
-        BatchRecord { offset, end: offset + 88, seq, marker, changes: deeds }
+        let changes = changes.map(|changes| GroupChanges::for_group0(Changes::Many(changes)));
+        BatchRecord { offset, end: offset + 88, seq, marker, changes }
     }
 
     fn sample() -> Vec<BatchRecord> {
@@ -228,33 +234,36 @@ mod tests {
         ]
     }
 
-    fn items(put: &[BatchRecord]) -> BatchList {
-        let mut items = BatchList::default();
-        put.iter().for_each(|item| items.push(item.clone()));
-        items
+    fn list(records: &[BatchRecord]) -> BatchList {
+        let mut list = BatchList::default();
+        records.iter().for_each(|record| list.push(record.clone()));
+        list
     }
 
     #[test]
-    fn what_was_put_in_comes_out() {
-        let put = sample();
-        let items = items(&put);
-        assert_eq!(format!("{:?}", items.iter().collect::<Vec<_>>()), format!("{put:?}"));
-        for (place, item) in items.positions().zip(&put) {
-            let BatchPosition { offset, end, seq, marker, is_batch } = place;
-            assert_eq!((offset, end, seq, marker), (item.offset, item.end, item.seq, item.marker));
-            assert_eq!(is_batch, item.changes.is_some());
+    fn records_round_trip() {
+        let records = sample();
+        let list = list(&records);
+        assert_eq!(format!("{:?}", list.iter().collect::<Vec<_>>()), format!("{records:?}"));
+        for (position, record) in list.positions().zip(&records) {
+            let BatchPosition { offset, end, seq, marker, is_batch } = position;
+            assert_eq!(
+                (offset, end, seq, marker),
+                (record.offset, record.end, record.seq, record.marker)
+            );
+            assert_eq!(is_batch, record.changes.is_some());
         }
-        let packed = items.rows.iter().filter(|row| row.count > 0).count();
+        let packed = list.rows.iter().filter(|row| row.count > 0).count();
         assert_eq!(packed, 5, "only predicted appends are packed");
     }
 
     #[test]
-    fn the_last_before_a_place_is_the_last_that_ends_by_it() {
-        let put = &sample()[..11];
-        let items = items(put);
+    fn last_before_finds_the_last_record_that_ends_by_an_offset() {
+        let records = &sample()[..11];
+        let list = list(records);
         for floor in 8000..13_300 {
-            let last = put.iter().rposition(|item| item.end <= floor);
-            assert_eq!(items.last_before(floor), last.unwrap_or(0), "{floor}");
+            let last = records.iter().rposition(|record| record.end <= floor);
+            assert_eq!(list.last_before(floor), last.unwrap_or(0), "{floor}");
         }
     }
 }

@@ -79,7 +79,7 @@ pub(crate) struct ChainBreak {
 }
 
 /// Returns the log's first index and the lowest truncation point, according to the newest segment.
-fn window_of(outline: &SegmentOutline) -> (Index, Option<Index>) {
+fn first_index_and_truncation(outline: &SegmentOutline) -> (Index, Option<Index>) {
     let (mut first, mut cut) = (outline.group0.state.first, None);
     for change in outline.batches.group0_changes() {
         match *change {
@@ -100,42 +100,45 @@ fn window_of(outline: &SegmentOutline) -> (Index, Option<Index>) {
 pub(crate) fn follow_chain(
     fs: &Arc<dyn Fs>,
     segments: &BTreeMap<SegmentId, u64>,
-    top: &SegmentHeader,
+    newest: &SegmentHeader,
     outline: &SegmentOutline,
 ) -> Result<(Chain, IndexBuilders)> {
-    let (first, mut cut) = window_of(outline);
+    let (first, mut cut) = first_index_and_truncation(outline);
     let (mut links, mut breaks, mut buf) = (Vec::new(), Vec::new(), Vec::new());
-    let mut maps = IndexBuilders::of(outline);
-    let (mut id, mut next, mut older) = (top.id, top.predecessor, outline.group0.state.end());
-    let (oldest, stopped) =
+    let mut builders = IndexBuilders::of(outline);
+    let (mut id, mut next, mut older) = (newest.id, newest.predecessor, outline.group0.state.end());
+    let (oldest, corrupt_groups) =
         (outline.hard_states.shared.oldest_segment, outline.all_corrupt_groups());
-    while if top.groups { id > oldest } else { needs_older(older, first, cut) } {
+    while if newest.groups { id > oldest } else { needs_older(older, first, cut) } {
         let Some(predecessor) = next else { break };
-        let successor = SuccessorInfo { id, log_id: top.log_id, stopped: &stopped };
+        let successor =
+            SuccessorInfo { id, log_id: newest.log_id, corrupt_groups: &corrupt_groups };
         match link(fs, &successor, &predecessor, &mut buf) {
-            Err(Error::Corrupt(damage)) if top.groups && is_whole_file(damage.reason) => {
+            Err(Error::Corrupt(damage)) if newest.groups && is_whole_file(damage.reason) => {
                 let segment = predecessor.id;
-                next = vouched(&**fs, segments, (top.log_id, segment));
-                let hits = stated(&**fs, id).zip(next).map(|(rows, before)| {
-                    let wrote_there = |(_, wrote): &(GroupNumber, u64)| *wrote > before.last_seq;
+                next = indexed_predecessor(&**fs, segments, (newest.log_id, segment));
+                let affected = last_write_seqs(&**fs, id).zip(next).map(|(rows, before)| {
+                    let wrote_there = |(_, last_write_seq): &(GroupNumber, u64)| {
+                        *last_write_seq > before.last_seq
+                    };
                     rows.into_iter().filter(wrote_there).map(|(number, _)| number).collect()
                 });
-                let harm =
+                let corruption =
                     GroupCorruption { segment, offset: damage.offset, reason: damage.reason };
-                breaks.push(ChainBreak { corruption: harm, affected_groups: hits });
+                breaks.push(ChainBreak { corruption, affected_groups: affected });
                 id = segment;
             }
             link => {
-                let (link, brought) = link?;
-                cut = brought.first().and_then(|(_, (group0, _))| group0.lowest_truncation);
+                let (link, indexes) = link?;
+                cut = indexes.first().and_then(|(_, (group0, _))| group0.lowest_truncation);
                 let segment = &link.segment;
                 (id, next, older) = (segment.id(), segment.header.predecessor, segment.older_end);
-                maps.add(segment, brought);
+                builders.add(segment, indexes);
                 links.push(link);
             }
         }
     }
-    Ok((Chain { links, breaks }, maps))
+    Ok((Chain { links, breaks }, builders))
 }
 
 /// Returns whether this kind of corruption makes the entire file unusable.
@@ -147,34 +150,34 @@ const fn is_whole_file(reason: Reason) -> bool {
 }
 
 /// Returns the newest segment before `missing` whose sealed length is known from its index file.
-fn vouched(
+fn indexed_predecessor(
     fs: &dyn Fs,
     segments: &BTreeMap<SegmentId, u64>,
     (log_id, missing): (LogId, SegmentId),
 ) -> Option<Predecessor> {
     let sealed = |id: SegmentId| {
-        let identity = read_prefix(fs, id).map(|front| front.identity);
+        let identity = read_prefix(fs, id).map(|prefix| prefix.identity);
         let identity = identity.or_else(|| read_index(fs, id).map(|(identity, _)| identity));
         let SegmentIdentity { salt, end, last_seq, .. } = identity?;
         let header = SegmentFile::open_any(fs, id).ok()?.header;
         // The index file of a segment with corrupt payloads records no last sequence number.
-        let is_its = (header.log_id, header.salt) == (log_id, salt) && last_seq > 0;
-        is_its.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
+        let is_match = (header.log_id, header.salt) == (log_id, salt) && last_seq > 0;
+        is_match.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
     };
     segments.range(..missing).rev().find_map(|(&id, _)| sealed(id))
 }
 
 /// Returns each group's last write sequence number as of the start of a segment, or `None` if any
 /// part of the segment's State is corrupt.
-fn stated(fs: &dyn Fs, id: SegmentId) -> Option<Vec<(GroupNumber, u64)>> {
-    let (mut rows, mut is_whole) = (Vec::new(), false);
-    let read = SegmentFile::open_any(fs, id).ok()?.walk(None, false, |met| {
-        let WalkEvent::State(_, state) = met else { return ControlFlow::Break(()) };
+fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Option<Vec<(GroupNumber, u64)>> {
+    let (mut rows, mut is_complete) = (Vec::new(), false);
+    let read = SegmentFile::open_any(fs, id).ok()?.walk(None, false, |event| {
+        let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };
         rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));
-        is_whole = state.shared.is_some();
-        if is_whole { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        is_complete = state.shared.is_some();
+        if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    read.ok().filter(|_| is_whole).map(|_| rows)
+    read.ok().filter(|_| is_complete).map(|_| rows)
 }
 
 /// The context needed to read a sealed segment: its successor and the log.
@@ -182,7 +185,7 @@ struct SuccessorInfo<'a> {
     id: SegmentId,
     log_id: LogId,
     /// Groups that the newest segment shows to be corrupt.
-    stopped: &'a CorruptGroups,
+    corrupt_groups: &'a CorruptGroups,
 }
 
 fn link(
@@ -206,19 +209,19 @@ fn link(
         return Err(missing(Reason::MissingSegment));
     }
     let identity = SegmentIdentity::of(&header, (predecessor.sealed_len, predecessor.last_seq));
-    let here = |harm: &GroupCorruption| harm.segment == header.id;
-    let stopped = successor.stopped.iter().filter(|(_, harm)| here(harm));
+    let here = |corruption: &GroupCorruption| corruption.segment == header.id;
+    let corrupt_groups = successor.corrupt_groups.iter().filter(|(_, corruption)| here(corruption));
     let sealed = Arc::new(SealedSegment {
         fs: Arc::clone(fs),
         found,
         predecessor: *predecessor,
         identity,
         successor: successor.id,
-        stopped: stopped.map(|(&number, &harm)| (number, harm)).collect(),
+        corrupt_groups: corrupt_groups.map(|(&number, &corruption)| (number, corruption)).collect(),
     });
     let indexed = if header.groups { sealed.group_indexes() } else { sealed.index(buf)? };
     let is_scanned = indexed.is_none();
-    let SealedContents { end, logs, bad, missing_markers, corrupt_groups: harms } =
+    let SealedContents { end, logs, bad, missing_markers, corrupt_groups } =
         indexed.map_or_else(|| sealed.scanned(), Ok)?;
     let summaries = || logs.iter().map(|(number, (summary, _))| (*number, summary.clone()));
     let scanned = is_scanned.then(|| summaries().collect());
@@ -226,10 +229,7 @@ fn link(
     let segment = Segment::new(header, file, end, sealed.found.len);
     segment.seal(predecessor.sealed_len, predecessor.last_seq);
     let segment = Arc::new(segment);
-    Ok((
-        ChainSegment { segment, identity, scanned, bad, missing_markers, corrupt_groups: harms },
-        logs,
-    ))
+    Ok((ChainSegment { segment, identity, scanned, bad, missing_markers, corrupt_groups }, logs))
 }
 
 /// A sealed segment whose header matches the record in its successor.
@@ -240,7 +240,7 @@ struct SealedSegment {
     identity: SegmentIdentity,
     successor: SegmentId,
     /// Groups whose corruption originates in this segment.
-    stopped: CorruptGroups,
+    corrupt_groups: CorruptGroups,
 }
 
 /// The result of reading a sealed segment or its index file.
@@ -265,7 +265,7 @@ impl SealedSegment {
     fn index(self: &Arc<Self>, buf: &mut Vec<u8>) -> Result<Option<SealedContents>> {
         let found = read_index_into(&*self.fs, self.identity.id, buf);
         let fits = |index: &VerifiedIndexFile<'_>| {
-            index.identity == self.identity && self.is_whole(index.last_offset())
+            index.identity == self.identity && self.is_complete(index.last_offset())
         };
         let Some(checked) = found.filter(fits) else { return Ok(None) };
         // A single log's segment consists almost entirely of payloads, so use its length.
@@ -273,7 +273,7 @@ impl SealedSegment {
         let end = self.found.state(Some(self.identity.end))?.end();
         Ok(Some(SealedContents {
             end,
-            logs: vec![(0, (checked.without_rows(), rows.map(|rows| self.stored(0, rows))))],
+            logs: vec![(0, (checked.without_rows(), rows.map(|rows| self.lazy_rows(0, rows))))],
             bad: Vec::new(),
             missing_markers: Vec::new(),
             corrupt_groups: CorruptGroups::new(),
@@ -282,37 +282,37 @@ impl SealedSegment {
 
     /// Like [`Self::index`], for a multi-group segment.
     fn group_indexes(self: &Arc<Self>) -> Option<SealedContents> {
-        let front = read_prefix(&*self.fs, self.identity.id)?;
-        let last = Some(front.last).filter(|&last| last > 0);
-        if front.identity != self.identity || !self.is_whole(last) {
+        let prefix = read_prefix(&*self.fs, self.identity.id)?;
+        let last = Some(prefix.last).filter(|&last| last > 0);
+        if prefix.identity != self.identity || !self.is_complete(last) {
             return None;
         }
-        let rowed = |GroupListing { number, index: summary, rows }| {
+        let with_rows = |GroupListing { number, index: summary, rows }| {
             let has_rows = rows.first < rows.next;
-            (number, (summary, has_rows.then(|| self.stored(number, rows))))
+            (number, (summary, has_rows.then(|| self.lazy_rows(number, rows))))
         };
-        let is_ours = front.groups.first().is_some_and(|group| group.number == 0);
+        let is_ours = prefix.groups.first().is_some_and(|group| group.number == 0);
         // `end` is unused in a multi-group store.
-        let (end, logs) = (0, front.groups.into_iter().map(rowed).collect());
-        let (bad, missing_markers, harms) = (Vec::new(), Vec::new(), CorruptGroups::new());
-        is_ours.then_some(SealedContents { end, logs, bad, missing_markers, corrupt_groups: harms })
+        let (end, logs) = (0, prefix.groups.into_iter().map(with_rows).collect());
+        let (bad, missing_markers, corrupt_groups) = (Vec::new(), Vec::new(), CorruptGroups::new());
+        is_ours.then_some(SealedContents { end, logs, bad, missing_markers, corrupt_groups })
     }
 
-    fn stored(self: &Arc<Self>, number: GroupNumber, rows: RowsInfo) -> Arc<LazyRows> {
+    fn lazy_rows(self: &Arc<Self>, number: GroupNumber, rows: RowsInfo) -> Arc<LazyRows> {
         Arc::new(LazyRows::new(number, rows, Arc::clone(self) as Arc<dyn LoadRows>))
     }
 
     /// Builds the contents by scanning all batches.
     fn scanned(&self) -> Result<SealedContents> {
-        let (outline, living) = self.scan()?;
-        let group0 = std::iter::once((0, living.group0.active_index()));
-        let all = group0.chain(living.segment_indexes());
+        let (outline, replayed) = self.scan()?;
+        let group0 = std::iter::once((0, replayed.group0.active_index()));
+        let all = group0.chain(replayed.segment_indexes());
         Ok(SealedContents {
             end: outline.group0.state.end(),
             logs: all.map(|(number, summary)| (number, (summary, None))).collect(),
             bad: outline.bad,
             missing_markers: outline.missing_markers,
-            corrupt_groups: living
+            corrupt_groups: replayed
                 .corrupt_groups
                 .into_iter()
                 .filter(|(_, h)| h.segment == self.identity.id)
@@ -322,7 +322,7 @@ impl SealedSegment {
 
     /// Returns whether the batches reach the sealed length. If not, the caller scans the segment to
     /// find out what is missing.
-    fn is_whole(&self, last: Option<u64>) -> bool {
+    fn is_complete(&self, last: Option<u64>) -> bool {
         // Ignore I/O errors here. A later read of the same bytes reports them.
         !ends_early(&self.found, last.unwrap_or(BATCHES_OFFSET), &self.predecessor).unwrap_or(false)
     }
@@ -337,7 +337,7 @@ impl SealedSegment {
         };
         match indexed.filter(same) {
             Some(checked) => Ok(checked.rows()),
-            None => self.scan().map(|(_, living)| living.group0.active_index().rows),
+            None => self.scan().map(|(_, replayed)| replayed.group0.active_index().rows),
         }
     }
 
@@ -346,8 +346,8 @@ impl SealedSegment {
         if let Some(rows) = read_rows(&*self.fs, self.identity.id, rows) {
             return Ok(rows);
         }
-        let (_, living) = self.scan()?;
-        Ok(living.get(number).map(|log| log.active_index().rows).unwrap_or_default())
+        let (_, replayed) = self.scan()?;
+        Ok(replayed.get(number).map(|log| log.active_index().rows).unwrap_or_default())
     }
 
     /// Scans the segment up to its sealed length and replays it in isolation from older segments.
@@ -366,39 +366,42 @@ impl SealedSegment {
             ));
         }
         if is_short || outline.lost.is_any() {
-            self.stop(&mut outline, is_short);
+            self.mark_lost_groups(&mut outline, is_short);
         }
         let end = outline.group0.state.end();
-        let alone = Segment::new(*header, (Arc::clone(file), path.clone()), end, 0);
-        let mut living = ReplayState::begin(&outline, IndexBuilders::of(&outline), Arc::new(alone));
+        let isolated = Segment::new(*header, (Arc::clone(file), path.clone()), end, 0);
+        let mut replayed =
+            ReplayState::begin(&outline, IndexBuilders::of(&outline), Arc::new(isolated));
         for item in outline.batches.iter() {
-            living.replay(&item, path)?;
+            replayed.replay(&item, path)?;
         }
-        Ok((outline, living))
+        Ok((outline, replayed))
     }
 
     /// Marks the groups that lost batches in this segment's gaps, using the last write sequence
     /// numbers in the successor's State.
-    fn stop(&self, outline: &mut SegmentOutline, is_short: bool) {
+    fn mark_lost_groups(&self, outline: &mut SegmentOutline, is_short: bool) {
         let (segment, end) = (self.identity.id, self.predecessor.sealed_len);
         if is_short {
             let (from, before) = (outline.ending.valid_end, Some(outline.ending.seq));
             outline.lost.gaps.push(LostRange { segment, from, to: end, prev_seq: before });
         }
-        let mut whose = outline.gap_attribution();
-        if let Some(rows) = stated(&*self.fs, self.successor) {
-            whose.begin_segment();
-            rows.into_iter().for_each(|(number, wrote)| whose.observe_row(number, wrote));
-            whose.end_state();
+        let mut attribution = outline.gap_attribution();
+        if let Some(rows) = last_write_seqs(&*self.fs, self.successor) {
+            attribution.begin_segment();
+            rows.into_iter().for_each(|(number, last_write_seq)| {
+                attribution.observe_row(number, last_write_seq)
+            });
+            attribution.end_state();
         }
-        let of_gap = |(number, fate)| match fate {
+        let of_gap = |(number, impact)| match impact {
             GapImpact::Unaffected => None,
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) => {
                 Some((number, GroupCorruption::of_gap(&gap)))
             }
         };
-        let hits: Vec<_> = whose.impacts().filter_map(of_gap).collect();
-        let known = self.stopped.iter().map(|(&number, &harm)| (number, harm));
-        outline.mark_corrupt(segment, hits.into_iter().chain(known));
+        let affected: Vec<_> = attribution.impacts().filter_map(of_gap).collect();
+        let known = self.corrupt_groups.iter().map(|(&number, &corruption)| (number, corruption));
+        outline.mark_corrupt(segment, affected.into_iter().chain(known));
     }
 }

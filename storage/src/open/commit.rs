@@ -56,47 +56,48 @@ pub(super) fn commit(
 ) -> Result<(Wal, RecoveryReport)> {
     let mut report = found.report;
     let Diagnosis {
-        newest_segment: top,
+        newest_segment,
         log_id,
         links,
         inventory,
         base,
         newest,
         next_group,
-        valid_end: x,
-        tail: again,
+        valid_end,
+        tail,
         durable,
         is_loaded,
-        replaces_tail: carry,
+        replaces_tail,
         faulty,
         damaged,
-        quarantined: aside,
+        quarantined,
         ..
     } = found;
     let mut chain: Vec<Arc<Segment>> =
         links.iter().rev().map(|link| Arc::clone(&link.segment)).collect();
-    let reach = WriteOffsets::new(fs.block(), durable.seq, durable.end).with_unsynced(x.seq, x.end);
-    let recent = BatchCache::new(top.id(), base, again, is_loaded);
+    let offsets = WriteOffsets::new(fs.block(), durable.seq, durable.end)
+        .with_unsynced(valid_end.seq, valid_end.end);
+    let cache = BatchCache::new(newest_segment.id(), base, tail, is_loaded);
     // Moved, not cloned: the open may remove this segment and need its space at once.
-    chain.push(top);
+    chain.push(newest_segment);
     let unindexed =
         |ChainSegment { segment, identity, scanned, .. }| Some((segment, identity, scanned?));
     let unindexed = links.into_iter().filter_map(unindexed).collect();
-    let mut stream = Stream::new(&options, chain, reach);
+    let mut stream = Stream::new(&options, chain, offsets);
     stream.mark_unwritable("the log is being opened".to_owned());
-    let roster = newest.into_group_list(next_group);
-    let wal = Wal::new((fs, options), log_id, stream, (roster, recent));
+    let groups = newest.into_group_list(next_group);
+    let wal = Wal::new((fs, options), log_id, stream, (groups, cache));
     wal.writer().tasks.unindexed = unindexed;
     wal.record_snapshots(&inventory, next_group.unwrap_or(0));
-    quarantine::quarantine_segments(&*wal.fs, &aside)?;
+    quarantine::quarantine_segments(&*wal.fs, &quarantined)?;
     // Must precede any index file write, so that the next open finds the faulty entries again.
     wal.group0.faulty.mark(damaged);
-    let made = wal.begin_anew(carry, &inventory, &mut report.removed)?;
-    report.read_only = made.map(|e| e.to_string());
+    let result = wal.start_active_segment(replaces_tail, &inventory, &mut report.removed)?;
+    report.read_only = result.map(|e| e.to_string());
     if report.read_only.is_none() {
         wal.remove_leftovers(&inventory, &mut report.removed);
         wal.delete_snapshots();
-        // Without room for the ballast the log still opens, and restocks it later.
+        // Without space for the ballast the log still opens, and restocks it later.
         let _ = wal.restock(&mut wal.writer());
     }
     let logs: Vec<Arc<PublishedLog>> = wal.writer().groups.logs().cloned().collect();
@@ -110,11 +111,11 @@ pub(super) fn commit(
     report.faulty = faulty.iter().filter(|(number, _)| *number == 0).map(|(_, id)| *id).collect();
     if wal.options.on_damage == OnDamage::Faulty {
         read_uncommitted(&wal, &wal.group0);
-        report.faulty = wal.group0.faulty_entries().into_iter().map(|lack| lack.id).collect();
+        report.faulty = wal.group0.faulty_entries().into_iter().map(|entry| entry.id).collect();
     }
     logs.iter().for_each(|log| log.faulty.warn_pending());
-    report.group_count = wal.added();
-    report.groups = wal.unwell();
+    report.group_count = wal.group_count();
+    report.groups = wal.unhealthy_groups();
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());
     if let Some(first) = corrupt.next() {
         tracing::error!(count = corrupt.count() + 1, %first, "groups are corrupt");
@@ -144,13 +145,13 @@ pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
 
 impl Wal {
     /// Returns the number of groups besides group 0, or `None` in a single-log store.
-    fn added(&self) -> Option<usize> {
-        let members = &self.writer().groups;
-        members.is_multi_group().then(|| members.logs().count() - 1)
+    fn group_count(&self) -> Option<usize> {
+        let groups = &self.writer().groups;
+        groups.is_multi_group().then(|| groups.logs().count() - 1)
     }
 
     /// Reports the groups that are corrupt, have faulty entries or may have lost their tail.
-    fn unwell(&self) -> Vec<GroupReport> {
+    fn unhealthy_groups(&self) -> Vec<GroupReport> {
         let (root, writer) = (self.root(), self.writer());
         if !writer.groups.is_multi_group() {
             return Vec::new();
@@ -159,35 +160,35 @@ impl Wal {
             let damage = writer.groups.damage(log.number, (&root, writer.stream.chain()));
             let maybe_lost = log.version().state.maybe_lost;
             let faulty: Vec<EntryId> =
-                log.faulty_entries().into_iter().map(|lack| lack.id).collect();
-            let is_well = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
+                log.faulty_entries().into_iter().map(|entry| entry.id).collect();
+            let is_healthy = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
             let key = (log.number != 0).then_some(*key);
-            (!is_well).then_some(GroupReport { key, damage, maybe_lost, faulty })
+            (!is_healthy).then_some(GroupReport { key, damage, maybe_lost, faulty })
         };
         writer.groups.all().filter_map(report).collect()
     }
 
     /// Creates the new active segment. Returns `Ok(Some(error))` if that is not possible now, in
     /// which case the log is read-only and the next write retries.
-    fn begin_anew(
+    fn start_active_segment(
         &self,
-        carry: bool,
+        replaces_tail: bool,
         found: &Inventory,
         removed: &mut Vec<String>,
     ) -> Result<Option<Error>> {
-        let next = || self.begin_after_open(carry);
-        let made = match self.prepare(found, removed).and_then(|()| next()) {
-            Err(Error::Full { .. }) if self.give_back(found, removed) => next(),
-            made => made,
+        let next = || self.begin_after_open(replaces_tail);
+        let result = match self.prepare(found, removed).and_then(|()| next()) {
+            Err(Error::Full { .. }) if self.free_space_for_open(found, removed) => next(),
+            result => result,
         };
-        match made {
+        match result {
             Ok(()) => Ok(None),
             Err(e) => {
                 self.writer()
                     .stream
                     .check_poison()
                     .map_err(|_| Error::Poisoned { why: e.to_string() })?;
-                tracing::warn!(error = %e, "failed to create a segment; the log is read-only for now");
+                tracing::warn!(error = %e, "failed to create a segment; the log is now read-only");
                 self.writer().stream.mark_unwritable(e.to_string());
                 Ok(Some(e))
             }
@@ -197,13 +198,13 @@ impl Wal {
     fn prepare(&self, found: &Inventory, removed: &mut Vec<String>) -> Result<()> {
         let io = |e| Error::io("make directories in", self.root(), e);
         self.fs.make_dirs().map_err(io)?;
-        let mut spares = Vec::new();
+        let mut preallocated = Vec::new();
         let keep = |name: &str, len| {
             let writer = &mut *self.writer();
             let is_ballast = writer.file_pool.ballast.claim(name, len);
-            let is_spare = !is_ballast && writer.file_pool.may_adopt(name, len);
-            spares.extend(is_spare.then(|| name.to_owned()));
-            is_ballast || is_spare
+            let is_preallocated = !is_ballast && writer.file_pool.may_adopt(name, len);
+            preallocated.extend(is_preallocated.then(|| name.to_owned()));
+            is_ballast || is_preallocated
         };
         removed.extend(empty_tmp(&*self.fs, keep)?);
         removed.extend(self.snapshots.remove_unfinished());
@@ -213,7 +214,7 @@ impl Wal {
             // once have had a name in this directory.
             self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
         }
-        removed.extend(self.writer().file_pool.adopt(spares));
+        removed.extend(self.writer().file_pool.adopt(preallocated));
         for id in self.replaced(found) {
             // A crash on a full disk may have interrupted its recycling as a standby file.
             let name = segment_name(*id);
@@ -226,7 +227,7 @@ impl Wal {
 
     /// Frees space on a full disk by deleting replaced segments and index files, which recovery
     /// does not need. Returns whether it deleted anything.
-    fn give_back(&self, found: &Inventory, removed: &mut Vec<String>) -> bool {
+    fn free_space_for_open(&self, found: &Inventory, removed: &mut Vec<String>) -> bool {
         let count = removed.len();
         self.remove(self.replaced(found), found.indexes.keys(), removed);
         removed.len() > count

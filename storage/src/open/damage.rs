@@ -39,31 +39,32 @@ use crate::{
 impl SegmentOutline {
     /// Collects the evidence about which groups wrote the batches that are missing in this segment.
     pub(super) fn gap_attribution(&self) -> GapAttribution {
-        let mut whose = GapAttribution::default();
-        whose.begin_segment();
-        let own = (!self.lost.group0_row).then_some(&self.group0);
-        own.into_iter()
+        let mut attribution = GapAttribution::default();
+        attribution.begin_segment();
+        let group0 = (!self.lost.group0_row).then_some(&self.group0);
+        group0
+            .into_iter()
             .chain(self.others.values())
-            .for_each(|r| whose.observe_row(r.number, r.last_write_seq));
+            .for_each(|r| attribution.observe_row(r.number, r.last_write_seq));
         let mut gaps = self.lost.gaps.iter().copied().peekable();
         while let Some(gap) = gaps.next_if(|gap| gap.prev_seq.is_none()) {
-            whose.add_gap(gap);
+            attribution.add_gap(gap);
         }
-        whose.end_state();
+        attribution.end_state();
         let mut markers = self.lost.markers.iter().peekable();
         for item in self.batches.iter() {
             while let Some(gap) = gaps.next_if(|gap| gap.from <= item.offset) {
-                whose.add_gap(gap);
+                attribution.add_gap(gap);
             }
-            if let Some(deeds) = &item.changes {
-                whose.observe(item.seq, deeds);
+            if let Some(changes) = &item.changes {
+                attribution.observe(item.seq, changes);
             }
             if let Some((_, marker)) = markers.next_if(|(offset, _)| *offset == item.offset) {
-                whose.observe(item.seq, marker);
+                attribution.observe(item.seq, marker);
             }
         }
-        gaps.for_each(|gap| whose.add_gap(gap));
-        whose
+        gaps.for_each(|gap| attribution.add_gap(gap));
+        attribution
     }
 
     /// Marks the groups that lost batches in the gaps of the newest segment.
@@ -74,17 +75,17 @@ impl SegmentOutline {
         if !self.lost.is_any() {
             return Ok(());
         }
-        let whose = self.gap_attribution();
-        if let Some(gap) = whose.first_unattributed() {
-            let born = (Reason::State, Evidence::BornEnd(found.header.initial_synced_len));
-            let (reason, evidence) = self.lost.first.unwrap_or(born);
+        let attribution = self.gap_attribution();
+        if let Some(gap) = attribution.first_unattributed() {
+            let default_cause = (Reason::State, Evidence::BornEnd(found.header.initial_synced_len));
+            let (reason, evidence) = self.lost.first.unwrap_or(default_cause);
             return Err(Error::corrupt(&found.path, gap.from, reason, evidence).unattributed());
         }
-        let hits = whose
+        let affected = attribution
             .affected_groups()
             .iter()
             .map(|(&number, gap)| (number, GroupCorruption::of_gap(gap)));
-        self.mark_corrupt(found.header.id, hits);
+        self.mark_corrupt(found.header.id, affected);
         Ok(())
     }
 
@@ -93,36 +94,35 @@ impl SegmentOutline {
     pub(super) fn mark_corrupt(
         &mut self,
         segment: SegmentId,
-        hits: impl IntoIterator<Item = (GroupNumber, GroupCorruption)>,
+        affected: impl IntoIterator<Item = (GroupNumber, GroupCorruption)>,
     ) {
         let slots = self.lost.slots.iter().map(|&(number, offset)| {
             (number, GroupCorruption { segment, offset, reason: Reason::Payload })
         });
-        for (number, harm) in hits.into_iter().chain(slots) {
-            let known = self.corrupt_groups.entry(number).or_insert(harm);
-            *known = if harm.offset < known.offset { harm } else { *known };
+        for (number, corruption) in affected.into_iter().chain(slots) {
+            let known = self.corrupt_groups.entry(number).or_insert(corruption);
+            *known = if corruption.offset < known.offset { corruption } else { *known };
         }
-        let row = |number, key, first: Index, promises: &GroupHardState| {
+        let row = |number, key, first: Index, hard_state: &GroupHardState| {
             let mut state = LogState::new(first);
-            promises.copy_to(&mut state);
+            hard_state.copy_to(&mut state);
             StateRow { number, key, state, ..StateRow::default() }
         };
         if self.lost.group0_row {
             self.group0 = row(0, 0, 1, &self.hard_states.group0);
             let at = self.lost.gaps.first().map(GroupCorruption::of_gap);
-            self.corrupt_groups.extend(at.map(|harm| (0, harm)));
+            self.corrupt_groups.extend(at.map(|corruption| (0, corruption)));
             self.lost.rows.push(0);
         }
-        for (&number, harm) in
-            self.corrupt_groups.iter().filter(|(_, harm)| harm.reason == Reason::State)
+        for (&number, corruption) in
+            self.corrupt_groups.iter().filter(|(_, corruption)| corruption.reason == Reason::State)
         {
-            let Some(LiveGroup { created, hard_state: promises }) =
-                self.hard_states.others.get(&number)
+            let Some(LiveGroup { created, hard_state }) = self.hard_states.others.get(&number)
             else {
                 continue;
             };
-            if harm.segment == segment && !self.others.contains_key(&number) {
-                self.others.insert(number, row(number, created.key, created.first, promises));
+            if corruption.segment == segment && !self.others.contains_key(&number) {
+                self.others.insert(number, row(number, created.key, created.first, hard_state));
                 self.lost.rows.push(number);
             }
         }
@@ -131,12 +131,12 @@ impl SegmentOutline {
     /// Returns the groups marked corrupt by their State rows or by [`Self::mark_corrupt`].
     pub(super) fn all_corrupt_groups(&self) -> CorruptGroups {
         let rows = std::iter::once(&self.group0).chain(self.others.values());
-        let mut harms: CorruptGroups =
+        let mut corrupt_groups: CorruptGroups =
             rows.filter_map(|row| Some((row.number, row.corruption?))).collect();
-        for (&number, &harm) in &self.corrupt_groups {
-            harms.entry(number).or_insert(harm);
+        for (&number, &corruption) in &self.corrupt_groups {
+            corrupt_groups.entry(number).or_insert(corruption);
         }
-        harms
+        corrupt_groups
     }
 }
 
@@ -154,26 +154,26 @@ impl ReplayState {
     pub(super) fn check_sealed(&mut self, chain: &Chain, end: (SegmentId, u64)) -> usize {
         let mut harmless = 0;
         for link in &chain.links {
-            for (&number, &harm) in &link.corrupt_groups {
-                self.mark_corrupt(harm, |other| other == number);
+            for (&number, &corruption) in &link.corrupt_groups {
+                self.mark_corrupt(corruption, |other| other == number);
                 harmless += usize::from(!self.corrupt_groups.contains_key(&number));
             }
         }
-        for ChainBreak { corruption: harm, affected_groups: hits } in &chain.breaks {
-            self.mark_corrupt(*harm, |number| {
-                hits.as_ref().is_none_or(|hits| hits.contains(&number))
+        for ChainBreak { corruption, affected_groups: affected } in &chain.breaks {
+            self.mark_corrupt(*corruption, |number| {
+                affected.as_ref().is_none_or(|affected| affected.contains(&number))
             });
         }
-        let mut holes = Vec::new();
-        for (number, Version { state, index: map, .. }) in self.iter() {
-            if !map.covers(state.first, state.next) {
-                holes.push(number);
+        let mut incomplete = Vec::new();
+        for (number, Version { state, index, .. }) in self.iter() {
+            if !index.covers(state.first, state.next) {
+                incomplete.push(number);
             }
         }
-        for number in holes {
+        for number in incomplete {
             let (segment, offset) = end;
-            let harm = GroupCorruption { segment, offset, reason: Reason::Entries };
-            self.corrupt_groups.entry(number).or_insert(harm);
+            let corruption = GroupCorruption { segment, offset, reason: Reason::Entries };
+            self.corrupt_groups.entry(number).or_insert(corruption);
         }
         harmless
     }
@@ -192,36 +192,40 @@ impl ReplayState {
         let found = list(fs, Dir::Snapshots)?;
         let names: BTreeSet<&str> = found.iter().map(|found| &*found.name).collect();
         for (number, _) in marks.iter().filter(|(_, name)| !names.contains(&**name)) {
-            let harm =
+            let corruption =
                 GroupCorruption { segment: newest, offset: 0, reason: Reason::MissingSnapshot };
-            self.corrupt_groups.entry(*number).or_insert(harm);
+            self.corrupt_groups.entry(*number).or_insert(corruption);
         }
         Ok(())
     }
 
     /// Marks each group selected by `is_affected` if it is missing entries or has live entries in
     /// or before the corrupt segment. Newer segments fully describe the other groups.
-    fn mark_corrupt(&mut self, harm: GroupCorruption, is_hit: impl Fn(GroupNumber) -> bool) {
+    fn mark_corrupt(
+        &mut self,
+        corruption: GroupCorruption,
+        is_affected: impl Fn(GroupNumber) -> bool,
+    ) {
         let needs = |(number, log): (GroupNumber, &mut Version)| {
-            let Version { state, index: map, .. } = log;
-            let is_old = map.oldest().is_some_and(|oldest| oldest <= harm.segment);
-            let needs = is_old || !map.covers(state.first, state.next);
-            (needs && is_hit(number)).then_some(number)
+            let Version { state, index, .. } = log;
+            let is_old = index.oldest().is_some_and(|oldest| oldest <= corruption.segment);
+            let needs = is_old || !index.covers(state.first, state.next);
+            (needs && is_affected(number)).then_some(number)
         };
-        let hit: Vec<GroupNumber> = self.iter().filter_map(needs).collect();
-        for number in hit {
-            self.corrupt_groups.entry(number).or_insert(harm);
+        let affected: Vec<GroupNumber> = self.iter().filter_map(needs).collect();
+        for number in affected {
+            self.corrupt_groups.entry(number).or_insert(corruption);
         }
     }
 
     /// Fails if group 0 is corrupt.
     pub(super) fn check_group0(&self, fs: &dyn Fs) -> Result<()> {
-        let Some(harm) = self.corrupt_groups.get(&0) else { return Ok(()) };
-        if harm.reason == Reason::MissingSnapshot {
+        let Some(corruption) = self.corrupt_groups.get(&0) else { return Ok(()) };
+        if corruption.reason == Reason::MissingSnapshot {
             return Err(self.missing_snapshot(fs));
         }
-        let path = segment_path(fs, harm.segment);
-        Err(Error::corrupt(path, harm.offset, harm.reason, Evidence::Noted))
+        let path = segment_path(fs, corruption.segment);
+        Err(Error::corrupt(path, corruption.offset, corruption.reason, Evidence::Noted))
     }
 
     /// Returns the error for a missing marked snapshot of group 0.
@@ -244,20 +248,22 @@ impl ReplayState {
             0 => Some(&outline.group0),
             _ => outline.others.get(&number),
         };
-        let is_new = |(number, harm): &(&GroupNumber, &GroupCorruption)| {
+        let is_new = |(number, corruption): &(&GroupNumber, &GroupCorruption)| {
             let known = row(**number).and_then(|row| row.corruption);
-            harm.is_permanent()
-                && (harm.segment == self.segment.id() || known.is_none_or(|known| known != **harm))
+            corruption.is_permanent()
+                && (corruption.segment == self.segment.id()
+                    || known.is_none_or(|known| known != **corruption))
         };
-        let new = self.corrupt_groups.iter().filter(is_new).map(|(_, harm)| harm.segment);
-        let mut aside: BTreeSet<SegmentId> = new.collect();
+        let new =
+            self.corrupt_groups.iter().filter(is_new).map(|(_, corruption)| corruption.segment);
+        let mut quarantined: BTreeSet<SegmentId> = new.collect();
         if let Some(last) = chain.breaks.last() {
             let links: BTreeSet<_> = chain.links.iter().map(|l| l.segment.id()).collect();
             let oldest = outline.hard_states.shared.oldest_segment.min(last.corruption.segment);
             let before = segments.range(oldest..last.corruption.segment).map(|(&id, _)| id);
-            aside.extend(before.filter(|id| !links.contains(id)));
+            quarantined.extend(before.filter(|id| !links.contains(id)));
         }
-        aside.retain(|id| segments.contains_key(id));
-        aside
+        quarantined.retain(|id| segments.contains_key(id));
+        quarantined
     }
 }

@@ -30,19 +30,19 @@ impl IndexBuilders {
     pub(super) fn add(
         &mut self,
         segment: &Arc<Segment>,
-        brought: impl IntoIterator<Item = (GroupNumber, IndexWithRows)>,
+        indexes: impl IntoIterator<Item = (GroupNumber, IndexWithRows)>,
     ) {
-        let mut maps = self.0.iter_mut().peekable();
-        for (number, (summary, stored)) in brought {
-            while maps.next_if(|map| map.0 < number).is_some() {}
-            if let Some((_, map)) = maps.next_if(|map| map.0 == number) {
-                map.add(segment, summary, stored);
+        let mut builders = self.0.iter_mut().peekable();
+        for (number, (index, lazy_rows)) in indexes {
+            while builders.next_if(|builder| builder.0 < number).is_some() {}
+            if let Some((_, builder)) = builders.next_if(|builder| builder.0 == number) {
+                builder.add(segment, index, lazy_rows);
             }
         }
     }
 
     /// Returns the builders, starting with that of group 0.
     pub(super) fn into_builders(self) -> impl Iterator<Item = EntryIndexBuilder> {
-        self.0.into_iter().map(|(_, map)| map)
+        self.0.into_iter().map(|(_, builder)| builder)
     }
 }

@@ -101,10 +101,10 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     empty_tmp(&*fs, |_, _| false)?;
     let mut log_id = LogId::default();
     for half in log_id.0.chunks_mut(8) {
-        let drawn = fs.random().map_err(|e| Error::io("generate a log ID for", &root, e))?;
-        half.copy_from_slice(&drawn.to_le_bytes());
+        let random = fs.random().map_err(|e| Error::io("generate a log ID for", &root, e))?;
+        half.copy_from_slice(&random.to_le_bytes());
     }
-    let site = SegmentFactory { fs: &*fs, options: &options, log_id };
+    let factory = SegmentFactory { fs: &*fs, options: &options, log_id };
     let state = LogState::new(options.first_index);
     let plan = SuccessorPlan {
         id: 1,
@@ -122,17 +122,17 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         tail: &[],
         batch_max_min: 0,
     };
-    let begun = site.create(&plan, None, None).map_err(|failure| match failure {
+    let created = factory.create(&plan, None, None).map_err(|failure| match failure {
         CreateError::BeforeRename(e) | CreateError::AfterRename(e) => e,
     })?;
-    let map = EntryIndex::new(Arc::clone(&begun.segment));
-    let version = Arc::new(Version { state, index: map, seq: 0 });
-    let state = DurablePoint { end: begun.state_end, seq: 0 };
-    let recent = BatchCache::new(begun.segment.id(), state, Vec::new(), true);
-    let reach = WriteOffsets::new(fs.block(), 0, begun.segment.header.initial_synced_len);
-    let stream = Stream::new(&options, vec![begun.segment], reach);
+    let index = EntryIndex::new(Arc::clone(&created.segment));
+    let version = Arc::new(Version { state, index, seq: 0 });
+    let state = DurablePoint { end: created.state_end, seq: 0 };
+    let cache = BatchCache::new(created.segment.id(), state, Vec::new(), true);
+    let offsets = WriteOffsets::new(fs.block(), 0, created.segment.header.initial_synced_len);
+    let stream = Stream::new(&options, vec![created.segment], offsets);
     let window = (version.state.first, version.state.next);
-    let wal = Wal::new((fs, options), log_id, stream, (GroupList::single(version), recent));
+    let wal = Wal::new((fs, options), log_id, stream, (GroupList::single(version), cache));
     let _ = wal.snapshots.remove_unfinished();
     // The log also works without ballast, and restocks it later.
     let _ = wal.restock(&mut wal.writer());
@@ -147,7 +147,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
 }
 
 /// Opens the logs in a directory. If `needs_group0` is set, fails if group 0 is corrupt.
-pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Result<Opened> {
+pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) -> Result<Opened> {
     let started = Instant::now();
     let _span = tracing::info_span!("open", log = %fs.root().display()).entered();
     if !is_log(&*fs)? {
@@ -161,7 +161,7 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Re
         }
         found => found?,
     };
-    if needs_own {
+    if needs_group0 {
         diagnosis.newest.check_group0(&*fs)?;
     }
     options.on_damage = diagnosis.on_damage;
@@ -188,12 +188,12 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_own: bool) -> Re
 fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let disk = Reread::new(Arc::clone(fs));
     let found = diagnose(&(Arc::new(disk.clone()) as Arc<dyn Fs>), options);
-    disk.settle();
+    disk.stop_retrying();
     let (is_damaged, on_damage) = match &found {
         Ok(found) => (found.report.verdict == Some(Verdict::Unproven), found.on_damage),
         Err(e) => (matches!(e, Error::Corrupt(_)), options.on_damage),
     };
-    match disk.given_up().filter(|_| is_damaged && on_damage == OnDamage::Refuse) {
+    match disk.take_first_error().filter(|_| is_damaged && on_damage == OnDamage::Refuse) {
         Some((name, e)) => Err(Error::io("read", fs.root().join(name), e)),
         None => found,
     }
@@ -247,15 +247,15 @@ fn inventory(fs: &dyn Fs) -> Result<Inventory> {
 
 /// Reads the newest segment.
 fn read_newest(fs: &dyn Fs, inventory: &Inventory) -> Result<(SegmentFile, SegmentOutline)> {
-    let Some((&top_id, _)) = inventory.segments.last_key_value() else {
+    let Some((&newest_id, _)) = inventory.segments.last_key_value() else {
         return Err(Error::corrupt(fs.root(), 0, Reason::MissingSegment, Evidence::Chain));
     };
-    let found = SegmentFile::open_any(fs, top_id)?;
+    let found = SegmentFile::open_any(fs, newest_id)?;
     let header = found.header;
     let index = if header.groups {
-        read_prefix(fs, top_id).map(|front| front.identity)
+        read_prefix(fs, newest_id).map(|prefix| prefix.identity)
     } else {
-        read_index(fs, top_id).map(|(identity, _)| identity)
+        read_index(fs, newest_id).map(|(identity, _)| identity)
     };
     if let Some(identity) = index
         && (identity.log_id, identity.salt) == (header.log_id, header.salt)
@@ -273,19 +273,19 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let inventory = inventory(fs)?;
     let (found, outline) = read_newest(fs, &inventory)?;
     let header = found.header;
-    let (chain, maps) = follow_chain(shared, &inventory.segments, &header, &outline)?;
-    one_log(fs, &inventory, &header, &chain.links)?;
+    let (chain, builders) = follow_chain(shared, &inventory.segments, &header, &outline)?;
+    check_no_foreign_segments(fs, &inventory, &header, &chain.links)?;
 
     let file = (found.file, found.path);
-    let top = Arc::new(Segment::new(header, file, outline.group0.state.end(), found.len));
-    let little = is_little(&outline, replace_max(options));
-    let carry = little
+    let segment = Arc::new(Segment::new(header, file, outline.group0.state.end(), found.len));
+    let is_small = is_small_and_intact(&outline, replace_max(options));
+    let replaces_tail = is_small
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
     let proven = outline.last_sealable(header.initial_synced_len, fs.block());
-    let is_loaded = little || may_be_standby(fs, &outline, found.len);
-    let p = if is_loaded { 0 } else { proven };
-    let (base, again, mut newest) = replay_all(&top, maps, &outline, p)?;
+    let is_loaded = is_small || may_be_standby(fs, &outline, found.len);
+    let base_pos = if is_loaded { 0 } else { proven };
+    let (base, tail, mut newest) = replay_all(&segment, builders, &outline, base_pos)?;
     let WalkEnd { seq, verdict, length, .. } = outline.ending;
     // Truncation can remove batches of any group, however long it was idle.
     let lost_from = if length == LengthVerdict::Truncated { 0 } else { seq.saturating_add(1) };
@@ -296,34 +296,34 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let snapshots = &inventory.snapshots;
     let mark = newest.group0.state.mark;
     let lost = mark.filter(|m| !snapshots.contains_key(&(m.id.index, m.id.term)));
-    let mut report = report_of(&top, &chain.links, &outline, &newest.group0);
+    let mut report = report_of(&segment, &chain.links, &outline, &newest.group0);
     report.foreign.clone_from(&inventory.foreign);
     report.lost_snapshot = lost.map(|mark| mark.id);
-    let mut aside = BTreeSet::new();
+    let mut quarantined = BTreeSet::new();
     if header.groups {
         report.harmless_damage = newest.check_sealed(&chain, (header.id, outline.ending.valid_end));
         if options.needs_snapshot {
             newest.check_snapshots(fs, header.id)?;
         }
-        aside = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
+        quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
     } else if lost.is_some() && options.needs_snapshot {
         return Err(newest.missing_snapshot(fs));
     }
     let links = chain.links;
-    let (mut durable, mut unproven) = (base, again.len());
+    let (mut durable, mut unproven) = (base, tail.len());
     if is_loaded {
         unproven =
             outline.batches.positions().skip(proven + 1).filter(|item| item.is_batch).count();
-        let last = again.iter().rev().nth(unproven).filter(|_| !little);
+        let last = tail.iter().rev().nth(unproven).filter(|_| !is_small);
         durable = last.map_or(base, |last| DurablePoint { end: last.end, seq: last.seq });
     }
     report.batches_again = unproven;
     // In a multi-group store, a corrupt payload in one group must not block the others.
     let on_damage = if header.groups { OnDamage::Faulty } else { options.on_damage };
     let (faulty, damaged) =
-        judge_payloads(on_damage, &newest, (&top, &outline.bad), &links, &mut report)?;
+        handle_bad_payloads(on_damage, &newest, (&segment, &outline.bad), &links, &mut report)?;
     Ok(Diagnosis {
-        newest_segment: top,
+        newest_segment: segment,
         log_id: header.log_id,
         links,
         inventory,
@@ -331,47 +331,48 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         newest,
         next_group: header.groups.then_some(outline.hard_states.shared.next_group),
         valid_end: DurablePoint { end: outline.ending.valid_end, seq: outline.ending.seq },
-        tail: again,
+        tail,
         durable,
         is_loaded,
-        replaces_tail: carry,
+        replaces_tail,
         on_damage,
         faulty,
         damaged,
-        quarantined: aside,
+        quarantined,
         report,
     })
 }
 
 /// Fails if the directory contains segments of another log, which must not be deleted as obsolete.
-fn one_log(
+fn check_no_foreign_segments(
     fs: &dyn Fs,
     found: &Inventory,
-    top: &SegmentHeader,
+    newest_segment: &SegmentHeader,
     links: &[ChainSegment],
 ) -> Result<()> {
     let chain: BTreeSet<SegmentId> =
-        links.iter().map(|link| link.segment.id()).chain([top.id]).collect();
-    let beside = found.segments.keys().filter(|id| !chain.contains(id));
-    let strangers = beside.filter(|&&id| {
-        SegmentFile::open_any(fs, id).is_ok_and(|segment| segment.header.log_id != top.log_id)
+        links.iter().map(|link| link.segment.id()).chain([newest_segment.id]).collect();
+    let outside_chain = found.segments.keys().filter(|id| !chain.contains(id));
+    let foreign = outside_chain.filter(|&&id| {
+        SegmentFile::open_any(fs, id)
+            .is_ok_and(|segment| segment.header.log_id != newest_segment.log_id)
     });
-    let strangers: Vec<SegmentId> = strangers.copied().collect();
-    let Some(&first) = strangers.first() else { return Ok(()) };
+    let foreign: Vec<SegmentId> = foreign.copied().collect();
+    let Some(&first) = foreign.first() else { return Ok(()) };
     // If at least half of the segments disagree with the newest one, blame the newest.
-    let ours = found.segments.len() - strangers.len();
-    let stranger = if strangers.len() >= ours { top.id } else { first };
-    Err(Error::corrupt(segment_path(fs, stranger), 0, Reason::ForeignLog, Evidence::Chain))
+    let ours = found.segments.len() - foreign.len();
+    let culprit = if foreign.len() >= ours { newest_segment.id } else { first };
+    Err(Error::corrupt(segment_path(fs, culprit), 0, Reason::ForeignLog, Evidence::Chain))
 }
 
 /// Returns whether the segment is intact up to the end of valid data and its batches total at most
 /// `max` bytes.
-fn is_little(outline: &SegmentOutline, max: u64) -> bool {
-    let sound =
+fn is_small_and_intact(outline: &SegmentOutline, max: u64) -> bool {
+    let is_intact =
         outline.bad.is_empty() && outline.missing_markers.is_empty() && !outline.lost.is_any();
     let batches = || outline.batches.positions().filter(|item| item.is_batch);
     let mut len = 0;
-    sound
+    is_intact
         && batches().all(|batch| {
             len += batch.end - batch.offset;
             len <= max
@@ -381,9 +382,9 @@ fn is_little(outline: &SegmentOutline, max: u64) -> bool {
 /// Whether the newest segment may be a standby file of the ballast. The open then loads all of its
 /// batches, because on a full disk the other standby file has to replace it.
 fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool {
-    let has_entries = |deeds: &GroupChanges| {
-        let mut changes = deeds.per_group().iter().flat_map(|done| done.changes.iter());
-        matches!(deeds, GroupChanges::Rewritten(_))
+    let has_entries = |group_changes: &GroupChanges| {
+        let mut changes = group_changes.per_group().iter().flat_map(|group| group.changes.iter());
+        matches!(group_changes, GroupChanges::Rewritten(_))
             || changes.any(|c| matches!(c, Change::Entries(_)))
     };
     let mut len = 0;
@@ -402,63 +403,65 @@ fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool 
 /// record at position `base_pos`, the batches after it (which the successor may have to copy), and
 /// the resulting logs.
 fn replay_all(
-    top: &Arc<Segment>,
-    maps: IndexBuilders,
+    newest_segment: &Arc<Segment>,
+    builders: IndexBuilders,
     outline: &SegmentOutline,
-    p: usize,
+    base_pos: usize,
 ) -> Result<(DurablePoint, Vec<CachedBatch>, ReplayState)> {
-    let mut living = ReplayState::begin(outline, maps, Arc::clone(top));
+    let mut replayed = ReplayState::begin(outline, builders, Arc::clone(newest_segment));
     let (mut items, mut base) =
         (outline.batches.iter(), DurablePoint { end: outline.ending.valid_end, seq: 0 });
-    for item in items.by_ref().take(p + 1) {
-        living.replay(&item, &top.path)?;
+    for item in items.by_ref().take(base_pos + 1) {
+        replayed.replay(&item, &newest_segment.path)?;
         base = DurablePoint { end: item.end, seq: item.seq };
     }
-    let mut again = Vec::new();
-    let mut source = BufferedReader::new(&*top.file, outline.ending.valid_end);
+    let mut tail = Vec::new();
+    let mut source = BufferedReader::new(&*newest_segment.file, outline.ending.valid_end);
     for item in items.filter(|item| item.changes.is_some()) {
-        let before = living.versions_before(&item);
-        living.replay(&item, &top.path)?;
+        let before = replayed.versions_before(&item);
+        replayed.replay(&item, &newest_segment.path)?;
         let BatchRecord { offset, end, seq, .. } = *item;
         let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
-        let bytes = source.get(offset, len).map_err(|e| Error::io("read", &top.path, e))?;
+        let bytes =
+            source.get(offset, len).map_err(|e| Error::io("read", &newest_segment.path, e))?;
         let bytes = CachedBytes::Contiguous(Bytes::copy_from_slice(bytes));
-        again.push(CachedBatch { segment: top.id(), offset, end, seq, bytes, before });
+        tail.push(CachedBatch { segment: newest_segment.id(), offset, end, seq, bytes, before });
     }
-    for version in living.versions() {
+    for version in replayed.versions() {
         let (first, next) = (version.state.first, version.state.next);
         if version.state.last.is_none() && first < next {
             // State may lack the last ID if a later trim had already released the older segments.
             version.state.last = version.index.id(next - 1);
         }
-        if !version.index.covers(first, next) && !top.header.groups {
+        if !version.index.covers(first, next) && !newest_segment.header.groups {
             let indexes = next.checked_sub(1).map(|last| (first, last));
-            let (x, evidence) = (outline.ending.valid_end, Evidence::Chain);
-            let corrupt = Error::corrupt(&top.path, x, Reason::Entries, evidence);
+            let (valid_end, evidence) = (outline.ending.valid_end, Evidence::Chain);
+            let corrupt =
+                Error::corrupt(&newest_segment.path, valid_end, Reason::Entries, evidence);
             return Err(corrupt.with_entries(indexes));
         }
     }
-    Ok((base, again, living))
+    Ok((base, tail, replayed))
 }
 
 fn report_of(
-    top: &Segment,
+    newest_segment: &Segment,
     links: &[ChainSegment],
     outline: &SegmentOutline,
     newest: &Version,
 ) -> RecoveryReport {
     let sealed = links.iter().flat_map(|link| &link.missing_markers);
     let missing_markers = outline.missing_markers.iter().chain(sealed);
-    let WalkEnd { valid_end: x, row, verdict, dropped, header_count: heads, .. } = outline.ending;
+    let WalkEnd { valid_end, row, verdict, dropped, header_count, .. } = outline.ending;
     RecoveryReport {
-        log_id: top.header.log_id,
-        incarnation: top.id(),
-        end: Some((top.path.clone(), x)),
+        log_id: newest_segment.header.log_id,
+        incarnation: newest_segment.id(),
+        end: Some((newest_segment.path.clone(), valid_end)),
         verdict: Some(verdict),
         row,
-        reused_file: top.header.recycled,
+        reused_file: newest_segment.header.recycled,
         dropped_bytes: if verdict == Verdict::Unproven { dropped } else { 0 },
-        batches_beyond: heads,
+        batches_beyond: header_count,
         length: outline.ending.length,
         maybe_lost: newest.state.maybe_lost,
         window: (newest.state.first, newest.state.next),
@@ -470,19 +473,22 @@ fn report_of(
 
 /// Handles corrupt payloads of live entries: fails under `OnDamage::Refuse`, and otherwise returns
 /// the entries and their segments.
-fn judge_payloads(
+fn handle_bad_payloads(
     on_damage: OnDamage,
     newest: &ReplayState,
-    (top, top_bad): (&Arc<Segment>, &[BadBatch]),
+    (newest_segment, newest_bad): (&Arc<Segment>, &[BadBatch]),
     links: &[ChainSegment],
     report: &mut RecoveryReport,
 ) -> Result<(BadEntries, Vec<SegmentId>)> {
     let (mut faulty, mut damaged) = (Vec::new(), Vec::new());
     let sealed = links.iter().flat_map(|l| l.bad.iter().map(move |bad| (&l.segment, bad)));
-    for (segment, bad) in sealed.chain(top_bad.iter().map(|bad| (top, bad))) {
+    for (segment, bad) in sealed.chain(newest_bad.iter().map(|bad| (newest_segment, bad))) {
         let mut live: Vec<(GroupNumber, EntryId)> = Vec::new();
         for BadPayload { number, id, .. } in &bad.payloads {
-            if newest.get(*number).map_or(Ok(false), |log| counts(log, segment, bad.offset, id))? {
+            if newest
+                .get(*number)
+                .map_or(Ok(false), |log| is_live_copy(log, segment, bad.offset, id))?
+            {
                 live.push((*number, *id));
             }
         }
@@ -503,7 +509,7 @@ fn judge_payloads(
 }
 
 /// Returns whether the batch at `offset` of `segment` holds the live copy of the entry `id`.
-fn counts(newest: &Version, segment: &Segment, offset: u64, id: &EntryId) -> Result<bool> {
+fn is_live_copy(newest: &Version, segment: &Segment, offset: u64, id: &EntryId) -> Result<bool> {
     let inside = (newest.state.first..newest.state.next).contains(&id.index);
     if !inside || newest.index.id(id.index) != Some(*id) {
         return Ok(false);
@@ -511,11 +517,11 @@ fn counts(newest: &Version, segment: &Segment, offset: u64, id: &EntryId) -> Res
     if let Some((refill, at)) = newest.index.refill_location(id.index) {
         return Ok(refill.id() == segment.id() && u64::from(at) == offset);
     }
-    let stretch = newest.index.find(id.index, newest.state.next)?;
-    Ok(stretch.is_some_and(|stretch| {
-        stretch.segment.id() == segment.id()
-            && u64::from(stretch.row.offset) <= offset
-            && stretch.end.is_none_or(|end| offset < u64::from(end))
+    let location = newest.index.find(id.index, newest.state.next)?;
+    Ok(location.is_some_and(|location| {
+        location.segment.id() == segment.id()
+            && u64::from(location.row.offset) <= offset
+            && location.end.is_none_or(|end| offset < u64::from(end))
     }))
 }
 

@@ -88,9 +88,9 @@ impl SegmentOutline {
     /// Returns the position of the record at whose end the segment can be sealed. That is the last
     /// record that is proven durable and ends before the block containing the first unproven
     /// record. See "Succession" in docs/format.md.
-    pub(crate) fn last_sealable(&self, born_end: u64, block: u64) -> usize {
+    pub(crate) fn last_sealable(&self, initial_synced_len: u64, block: u64) -> usize {
         let is_proven = |item: &BatchPosition| {
-            item.end <= born_end || (item.seq <= self.durable && !item.marker)
+            item.end <= initial_synced_len || (item.seq <= self.durable && !item.marker)
         };
         // Find the offset of the record after the last proven one, or else the end of valid data.
         let (mut unproven, mut before) = (self.ending.valid_end, true);
@@ -115,38 +115,46 @@ impl SegmentOutline {
 /// `Corrupt` if a durable range of a single log contains no valid batch, or if a batch with a valid
 /// checksum is malformed. `Io`.
 pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
-    let mut reading = OutlineReader {
+    let mut reader = OutlineReader {
         segment,
-        own: None,
+        group0: None,
         others: BTreeMap::new(),
-        is_stated: false,
+        has_state: false,
         lost: SegmentLoss::default(),
-        items: BatchList::default(),
+        batches: BatchList::default(),
         durable: 0,
         bad: Vec::new(),
         missing_markers: Vec::new(),
         refused: None,
     };
-    let (ending, heard) = segment.walk(sealed, false, |met| reading.take(met))?;
+    let (ending, hard_states) = segment.walk(sealed, false, |event| reader.take(event))?;
     let OutlineReader {
-        own, others, items, durable, bad, missing_markers, mut lost, refused, ..
-    } = reading;
+        group0,
+        others,
+        batches,
+        durable,
+        bad,
+        missing_markers,
+        mut lost,
+        refused,
+        ..
+    } = reader;
     if let Some(refused) = refused {
         return Err(refused);
     }
     let durable = durable.max(ending.durable);
-    let born = Evidence::BornEnd(segment.header.initial_synced_len);
-    lost.group0_row = own.is_none() && !lost.gaps.is_empty();
-    let own = own.or_else(|| lost.group0_row.then(StateRow::default));
-    let own =
-        own.ok_or_else(|| Error::corrupt(&segment.path, BATCHES_OFFSET, Reason::State, born))?;
+    let evidence = Evidence::BornEnd(segment.header.initial_synced_len);
+    lost.group0_row = group0.is_none() && !lost.gaps.is_empty();
+    let group0 = group0.or_else(|| lost.group0_row.then(StateRow::default));
+    let group0 = group0
+        .ok_or_else(|| Error::corrupt(&segment.path, BATCHES_OFFSET, Reason::State, evidence))?;
     Ok(SegmentOutline {
-        group0: own,
+        group0,
         others,
-        batches: items,
+        batches,
         ending,
         durable,
-        hard_states: heard,
+        hard_states,
         bad,
         missing_markers,
         lost,
@@ -156,12 +164,12 @@ pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result
 
 struct OutlineReader<'a> {
     segment: &'a SegmentFile,
-    own: Option<StateRow<LogState>>,
+    group0: Option<StateRow<LogState>>,
     others: BTreeMap<GroupNumber, StateRow<LogState>>,
     /// Whether State has been added to `batches`.
-    is_stated: bool,
+    has_state: bool,
     lost: SegmentLoss,
-    items: BatchList,
+    batches: BatchList,
     durable: u64,
     bad: Vec<BadBatch>,
     missing_markers: Vec<MissingMarkers>,
@@ -170,12 +178,12 @@ struct OutlineReader<'a> {
 }
 
 impl OutlineReader<'_> {
-    fn take(&mut self, met: WalkEvent<'_>) -> ControlFlow<()> {
-        match met {
-            WalkEvent::State(at, stated) => self.state(at, stated),
-            WalkEvent::Batch(at, _, deeds) => self.add(at.offset, at, Some(deeds)),
+    fn take(&mut self, event: WalkEvent<'_>) -> ControlFlow<()> {
+        match event {
+            WalkEvent::State(at, decoded) => self.state(at, decoded),
+            WalkEvent::Batch(at, _, changes) => self.add(at.offset, at, Some(changes)),
             // The IDs of the entries are still known.
-            WalkEvent::BadBody(bad) if bad.only_payloads_bad && self.own.is_some() => {
+            WalkEvent::BadBody(bad) if bad.only_payloads_bad && self.group0.is_some() => {
                 let (offset, payloads, evidence) = (bad.at.offset, bad.payloads, bad.evidence);
                 self.bad.push(BadBatch { offset, payloads, evidence });
                 self.add(offset, bad.at, Some(bad.changes));
@@ -207,18 +215,18 @@ impl OutlineReader<'_> {
         Continue(())
     }
 
-    fn state(&mut self, at: &FoundBatch, stated: DecodedState) {
-        for row in stated.rows {
+    fn state(&mut self, at: &FoundBatch, decoded: DecodedState) {
+        for row in decoded.rows {
             if row.number == 0 {
-                self.own = Some(row);
+                self.group0 = Some(row);
             } else {
                 self.others.insert(row.number, row);
             }
         }
         // Treat all of State as one record, so that the segment is never sealed in the middle of
         // it.
-        if stated.shared.is_some() {
-            self.is_stated = true;
+        if decoded.shared.is_some() {
+            self.has_state = true;
             self.add(BATCHES_OFFSET, at, None);
         }
     }
@@ -234,19 +242,19 @@ impl OutlineReader<'_> {
         }
         self.lost.gaps.push(gap.lost_range(self.segment.header.id));
         if !gap.in_state {
-            self.lost.last = self.items.len();
+            self.lost.last = self.batches.len();
             let seq = gap.seq.wrapping_sub(1).wrapping_add(gap.lost.unwrap_or(0));
             let (offset, end) = (gap.from, gap.to);
-            self.items.push(BatchRecord { offset, end, seq, marker: false, changes: None });
+            self.batches.push(BatchRecord { offset, end, seq, marker: false, changes: None });
         }
     }
 
-    fn add(&mut self, offset: u64, at: &FoundBatch, deeds: Option<GroupChanges>) {
+    fn add(&mut self, offset: u64, at: &FoundBatch, changes: Option<GroupChanges>) {
         let marker = at.header.is_marker();
-        if !std::mem::replace(&mut self.is_stated, true) {
+        if !std::mem::replace(&mut self.has_state, true) {
             // The last part of State is lost.
             let (seq, end) = (self.segment.first_seq(), offset);
-            self.items.push(BatchRecord {
+            self.batches.push(BatchRecord {
                 offset: BATCHES_OFFSET,
                 end,
                 seq,
@@ -254,23 +262,23 @@ impl OutlineReader<'_> {
                 changes: None,
             });
         }
-        if let Some(deeds) = deeds.as_ref().filter(|_| marker && !self.lost.gaps.is_empty()) {
-            self.lost.markers.push((offset, deeds.clone()));
+        if let Some(changes) = changes.as_ref().filter(|_| marker && !self.lost.gaps.is_empty()) {
+            self.lost.markers.push((offset, changes.clone()));
         }
         self.durable = self.durable.max(at.header.durable);
-        self.items.push(BatchRecord {
+        self.batches.push(BatchRecord {
             offset,
             end: at.end(),
             seq: at.header.seq,
             marker,
-            changes: deeds.filter(|_| !marker),
+            changes: changes.filter(|_| !marker),
         });
     }
 
-    fn reason(&self, why: GapCause) -> Reason {
-        match why {
+    fn reason(&self, cause: GapCause) -> Reason {
+        match cause {
             GapCause::Malformed => Reason::Meaning,
-            _ if self.own.is_none() => Reason::State,
+            _ if self.group0.is_none() => Reason::State,
             _ => Reason::BatchHead,
         }
     }
@@ -278,10 +286,10 @@ impl OutlineReader<'_> {
     fn refuse(
         &mut self,
         offset: u64,
-        why: Option<GapCause>,
+        cause: Option<GapCause>,
         evidence: Evidence,
     ) -> ControlFlow<()> {
-        let reason = self.reason(why.unwrap_or(GapCause::NoHeader));
+        let reason = self.reason(cause.unwrap_or(GapCause::NoHeader));
         self.refused = Some(Error::corrupt(&self.segment.path, offset, reason, evidence));
         Break(())
     }

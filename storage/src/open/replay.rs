@@ -46,30 +46,30 @@ impl ReplayState {
     /// have been created from `outline`.
     pub(crate) fn begin(
         outline: &SegmentOutline,
-        maps: IndexBuilders,
+        builders: IndexBuilders,
         segment: Arc<Segment>,
     ) -> Self {
         let rows = std::iter::once(&outline.group0).chain(outline.others.values());
-        let mut all = rows.zip(maps.into_builders()).map(|(row, builder)| {
+        let mut all = rows.zip(builders.into_builders()).map(|(row, builder)| {
             let mut index = builder.build(Arc::clone(&segment));
             index.trim(row.state.first);
             (row, Version { state: row.state.clone(), index, seq: row.last_write_seq })
         });
-        let (_, own) = all.next().expect("the builder of group 0 comes first");
+        let (_, group0) = all.next().expect("the builder of group 0 comes first");
         let others = all
             .map(|(row, version)| (row.number, ReplayedGroup { key: row.key, version }))
             .collect();
-        let mut living =
-            Self { segment, group0: own, others, corrupt_groups: outline.all_corrupt_groups() };
+        let mut replayed =
+            Self { segment, group0, others, corrupt_groups: outline.all_corrupt_groups() };
         for &number in &outline.lost.rows {
-            let Some(Version { state, index, .. }) = living.get_mut(number) else { continue };
+            let Some(Version { state, index, .. }) = replayed.get_mut(number) else { continue };
             // The group cannot be opened, but its remaining entries are retained.
             let (first, next) = index.sealed_bounds().unwrap_or((state.first, state.first));
             state.first = if number == 0 { first } else { state.first.min(next) };
             state.next = next;
             state.last = if state.is_empty() { None } else { index.id(next - 1) };
         }
-        living
+        replayed
     }
 
     /// Returns the log of a group, or `None` if the group does not exist.
@@ -99,12 +99,12 @@ impl ReplayState {
     /// Returns the current versions of the logs that a batch is about to change.
     pub(crate) fn versions_before(&self, item: &BatchRecord) -> ReplacedVersions {
         let mut replaced = ReplacedVersions::default();
-        for done in item.changes.iter().flat_map(GroupChanges::per_group) {
+        for group in item.changes.iter().flat_map(GroupChanges::per_group) {
             let empty =
                 |created: &NewGroup| Version::empty(created.first, Arc::clone(&self.segment));
-            let created = || done.created.as_deref().map(empty);
-            if let Some(version) = self.get(done.number).cloned().or_else(created) {
-                replaced.and(done.number, Arc::new(version));
+            let created = || group.created.as_deref().map(empty);
+            if let Some(version) = self.get(group.number).cloned().or_else(created) {
+                replaced.and(group.number, Arc::new(version));
             }
         }
         if let Some(GroupChanges::Rewritten(all)) = &item.changes {
@@ -122,7 +122,7 @@ impl ReplayState {
     /// # Errors
     /// `Corrupt` if a batch of a single log is inconsistent with the batches before it.
     pub(crate) fn replay(&mut self, item: &BatchRecord, path: &Path) -> Result<()> {
-        let deeds = match &item.changes {
+        let changes = match &item.changes {
             None => {
                 if !item.marker {
                     // Readers scan from the start of a row and cannot cross a gap.
@@ -131,37 +131,44 @@ impl ReplayState {
                 return Ok(());
             }
             Some(GroupChanges::Rewritten(all)) => {
-                for carried in all {
-                    if let Some(version) = self.get_mut(carried.number()) {
-                        version.record_rewrite(&carried.run(), item.offset);
+                for rewrite in all {
+                    if let Some(version) = self.get_mut(rewrite.number()) {
+                        version.record_rewrite(&rewrite.run(), item.offset);
                     }
                 }
                 return Ok(());
             }
-            Some(deeds) => deeds,
+            Some(changes) => changes,
         };
-        for done in deeds.per_group() {
-            if let Some(created) = &done.created {
-                self.create(done.number, **created);
+        for group in changes.per_group() {
+            if let Some(created) = &group.created {
+                self.create(group.number, **created);
             }
             // Copied batches may belong to a group that has since been removed.
             let (segment, offset) = (self.segment.id(), item.offset);
-            let stops = |harm: &GroupCorruption| harm.segment != segment || harm.offset <= offset;
-            let is_stopped = self.corrupt_groups.get(&done.number).is_some_and(stops);
-            let Some(version) = self.get_mut(done.number) else { continue };
-            if !is_stopped && let Err(e) = version.add(&done.changes, item.seq, offset) {
-                tracing::error!(error = %e, offset, number = done.number, "replay failed: batch is inconsistent with the log");
+            let precedes_batch = |corruption: &GroupCorruption| {
+                corruption.segment != segment || corruption.offset <= offset
+            };
+            let is_corrupt = self.corrupt_groups.get(&group.number).is_some_and(precedes_batch);
+            let Some(version) = self.get_mut(group.number) else { continue };
+            if !is_corrupt && let Err(e) = version.add(&group.changes, item.seq, offset) {
+                tracing::error!(
+                    error = %e,
+                    offset,
+                    number = group.number,
+                    "replay failed: batch is inconsistent with the log"
+                );
                 if !self.segment.header.groups {
                     return Err(Error::corrupt(path, offset, Reason::Entries, Evidence::Chain));
                 }
                 self.corrupt_groups.insert(
-                    done.number,
+                    group.number,
                     GroupCorruption { segment, offset, reason: Reason::Entries },
                 );
             }
-            if done.is_destroyed {
-                self.others.remove(&done.number);
-                self.corrupt_groups.remove(&done.number);
+            if group.is_destroyed {
+                self.others.remove(&group.number);
+                self.corrupt_groups.remove(&group.number);
             }
         }
         Ok(())
@@ -170,29 +177,29 @@ impl ReplayState {
     /// Takes the set of groups and their hard state from the newest valid batch headers, including
     /// those past the end of valid data. If `lost` is set, the batches from that sequence number on
     /// are lost and may have been durable.
-    pub(crate) fn apply_hard_states(&mut self, heard: &LatestHardStates, lost: Option<u64>) {
-        self.others.retain(|number, _| heard.others.contains_key(number));
-        self.corrupt_groups.retain(|number, _| *number == 0 || heard.others.contains_key(number));
-        for (&number, hard_states::LiveGroup { created, .. }) in &heard.others {
+    pub(crate) fn apply_hard_states(&mut self, latest: &LatestHardStates, lost: Option<u64>) {
+        self.others.retain(|number, _| latest.others.contains_key(number));
+        self.corrupt_groups.retain(|number, _| *number == 0 || latest.others.contains_key(number));
+        for (&number, hard_states::LiveGroup { created, .. }) in &latest.others {
             self.create(number, *created);
         }
-        let others = self.others.iter_mut().zip(heard.others.values());
-        let others = others
-            .map(|((&number, other), member)| (number, &mut other.version, &member.hard_state));
-        let own = std::iter::once((0, &mut self.group0, &heard.group0));
-        for (number, Version { state, seq, .. }, promises) in own.chain(others) {
+        let others = self.others.iter_mut().zip(latest.others.values());
+        let others =
+            others.map(|((&number, other), group)| (number, &mut other.version, &group.hard_state));
+        let group0 = std::iter::once((0, &mut self.group0, &latest.group0));
+        for (number, Version { state, seq, .. }, hard_state) in group0.chain(others) {
             // After a longer idle period, the group's next batch would have been followed by a
             // marker.
             let may_lose = |lost: u64| {
                 lost.saturating_sub(*seq) <= IDLE_SEQS.into()
-                    || heard.wrote_after_end.contains(&number)
+                    || latest.wrote_after_end.contains(&number)
             };
             if lost.is_some_and(may_lose) {
                 // Do this first. A commit index from a header past the end of valid data must not
                 // narrow the reported loss, because it is unknown what else was lost.
                 state.mark_tail_lost();
             }
-            promises.copy_to(state);
+            hard_state.copy_to(state);
         }
     }
 
@@ -215,17 +222,17 @@ impl ReplayState {
 
     /// Converts the result for the writer. `next` is the next group number in a multi-group store.
     pub(crate) fn into_group_list(self, next: Option<GroupNumber>) -> GroupList {
-        let harms = self.corrupt_groups;
-        let member = |number, key, version| {
-            let harm = harms.get(&number).copied();
-            GroupEntry { number, key, corruption: harm, version: Arc::new(version) }
+        let corrupt_groups = self.corrupt_groups;
+        let group = |number, key, version| {
+            let corruption = corrupt_groups.get(&number).copied();
+            GroupEntry { number, key, corruption, version: Arc::new(version) }
         };
-        let own = member(0, 0, self.group0);
+        let group0 = group(0, 0, self.group0);
         let others = self.others.into_iter();
         let others =
-            others.map(|(number, ReplayedGroup { key, version })| member(number, key, version));
-        let members = std::iter::once(own).chain(others).collect();
-        GroupList { groups: members, next }
+            others.map(|(number, ReplayedGroup { key, version })| group(number, key, version));
+        let groups = std::iter::once(group0).chain(others).collect();
+        GroupList { groups, next }
     }
 }
 

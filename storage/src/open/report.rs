@@ -133,11 +133,14 @@ impl RecoveryReport {
                 }
                 Verdict::Unproven if self.reused_file => write!(
                     f,
-                    "\n  {name} ends at {offset:#x} in a recycled file, followed by data of an older segment; any lost writes were not proven durable (normal after a power failure)"
+                    "\n  {name} ends at {offset:#x} in a recycled file, followed by data of an \
+                     older segment; any lost writes were not proven durable \
+                     (normal after a power failure)"
                 )?,
                 Verdict::Unproven => write!(
                     f,
-                    "\n  {name}: unproven tail at {offset:#x}: {dropped} bytes dropped; they were not proven durable (normal after a power failure)"
+                    "\n  {name}: unproven tail at {offset:#x}: {dropped} bytes dropped; they \
+                     were not proven durable (normal after a power failure)"
                 )?,
                 Verdict::MarkersMissing => write!(f, "\n  {name}: only markers are missing")?,
                 Verdict::Corrupt => write!(f, "\n  {name}: damaged at {offset:#x}")?,
@@ -150,9 +153,9 @@ impl RecoveryReport {
     }
 
     /// Describes the unhealthy groups, up to a limit.
-    fn say_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const NAMED: usize = 20;
-        for GroupReport { key, damage, maybe_lost, faulty } in self.groups.iter().take(NAMED) {
+    fn fmt_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const LISTED_MAX: usize = 20;
+        for GroupReport { key, damage, maybe_lost, faulty } in self.groups.iter().take(LISTED_MAX) {
             let name = key.map_or_else(|| "default log".to_owned(), |key| format!("group {key}"));
             match damage {
                 Some(damage) if key.is_some() => write!(f, "\n  {damage}")?,
@@ -167,7 +170,7 @@ impl RecoveryReport {
                 write!(f, "\n  {name}: {count} entries are faulty, the first is {index}")?;
             }
         }
-        match self.groups.len().checked_sub(NAMED) {
+        match self.groups.len().checked_sub(LISTED_MAX) {
             None | Some(0) => Ok(()),
             Some(more) => write!(f, "\n  {more} more groups are unhealthy"),
         }
@@ -194,10 +197,7 @@ impl fmt::Display for RecoveryReport {
         self.fmt_tail(f)?;
         if self.batches_again > 0 {
             let count = self.batches_again;
-            write!(
-                f,
-                "\n  {count} valid batches were not proven durable and were copied to the new segment"
-            )?;
+            write!(f, "\n  {count} valid batches were not proven durable and were copied")?;
         }
         if let Some(index) = self.maybe_lost {
             write!(f, "\n  maybe lost: entries from index {index} on (not yet acknowledged)")?;
@@ -209,7 +209,7 @@ impl fmt::Display for RecoveryReport {
         if let Some(id) = self.lost_snapshot {
             write!(f, "\n  the snapshot of entry {} (term {}) is missing", id.index, id.term)?;
         }
-        self.say_groups(f)?;
+        self.fmt_groups(f)?;
         if self.harmless_damage > 0 {
             write!(f, "\n  {} damaged batches contain no live data", self.harmless_damage)?;
         }

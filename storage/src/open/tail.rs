@@ -42,9 +42,10 @@ pub(crate) fn ends_early(
 
 /// Returns the end of the batch at `offset`, or `None` if there is no valid header.
 fn end_of(source: &mut BufferedReader<'_>, salt: u64, offset: u64) -> io::Result<Option<u64>> {
-    let Some(head) = BatchHeader::peek(source.get(offset, BATCH_HEADER_LEN)?, salt, offset) else {
+    let Some(header) = BatchHeader::peek(source.get(offset, BATCH_HEADER_LEN)?, salt, offset)
+    else {
         return Ok(None);
     };
-    let valid = head.is_crc_valid(source.get(offset, head.metadata_len())?, salt, offset);
-    Ok(valid.then_some(offset + head.len() as u64))
+    let valid = header.is_crc_valid(source.get(offset, header.metadata_len())?, salt, offset);
+    Ok(valid.then_some(offset + header.len() as u64))
 }

@@ -30,7 +30,7 @@ fn newest(fs: &SimFs) -> u64 {
 /// Regression test: the new segment's header recorded the smaller limit, so the next open reported
 /// the large copied batch as corrupt.
 #[test]
-fn a_smaller_batch_max_does_not_spoil_batches_that_are_written_again() {
+fn a_smaller_batch_max_does_not_invalidate_copied_batches() {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(on(&fs), options()).expect("creates");
     let entry = Entry::new(1, 1, vec![7; 300 << 10]);
@@ -45,7 +45,7 @@ fn a_smaller_batch_max_does_not_spoil_batches_that_are_written_again() {
 
 /// Commit 0 means that nothing is committed, not that entry 0 is.
 #[test]
-fn a_lost_entry_0_is_said_to_be_lost() {
+fn the_loss_of_entry_0_is_reported() {
     for (first, commit, lost) in [(0, 0, 0), (1, 0, 1), (1, 2, 3), (5, 0, 5)] {
         let fs = SimFs::new(2);
         let options = options().first_index(first);
@@ -79,7 +79,7 @@ fn segments(fs: &SimFs) -> usize {
 /// Regression test: a node without a quorum left a segment and an index file behind at every start,
 /// 203 files after 100 starts.
 #[test]
-fn restarts_that_write_little_leave_no_pile_and_forget_nothing() {
+fn restarts_with_few_writes_accumulate_no_files_and_lose_nothing() {
     let fs = SimFs::new(4);
     let mut log = Log::create_on(on(&fs), options()).expect("creates");
     log.append(&[Entry::new(1, 1, "x")]).expect("appends");
@@ -113,7 +113,7 @@ fn restarts_that_write_little_leave_no_pile_and_forget_nothing() {
 
 /// The replacement segment must preserve truncations, trims and metadata slots.
 #[test]
-fn a_last_segment_is_replaced_with_all_that_it_says() {
+fn replacing_the_newest_segment_preserves_its_changes() {
     let fs = SimFs::new(5);
     let mut log = Log::create_on(on(&fs), options()).expect("creates");
     let entries: Vec<Entry> = (1..40).map(|i| Entry::new(i, 1, vec![7; 4000])).collect();
@@ -153,8 +153,8 @@ fn an_older_copy_in_place_of_a_sealed_segment_is_refused_at_open() {
     (20..200).for_each(&mut append);
     log.close().expect("closes");
     assert_ne!(segment_name(newest(&fs)), first);
-    let sound = fs.read_file(Dir::Root, &first).expect("there");
-    assert_eq!(older.len(), sound.len(), "the segment is preallocated");
+    let intact = fs.read_file(Dir::Root, &first).expect("there");
+    assert_eq!(older.len(), intact.len(), "the segment is preallocated");
     drop(Log::open_on(on(&fs), options()).expect("opens"));
     fs.write_file(Dir::Root, &first, &older);
     match Log::open_on(on(&fs), options()) {
@@ -164,7 +164,7 @@ fn an_older_copy_in_place_of_a_sealed_segment_is_refused_at_open() {
         }
         other => panic!("not refused: {other:?}"),
     }
-    fs.write_file(Dir::Root, &first, &sound);
+    fs.write_file(Dir::Root, &first, &intact);
     let (log, _) = Log::open_on(on(&fs), options()).expect("opens again");
     assert_eq!(log.entries(1..200, u64::MAX).filter(Result::is_ok).count(), 199);
 }
@@ -191,7 +191,7 @@ fn a_sealed_segment_without_its_successor_is_refused_where_the_index_file_proves
 
 /// Code that expects a single log would misread the sections of other groups.
 #[test]
-fn tools_refuse_a_directory_of_many_groups_by_name() {
+fn single_log_readers_reject_a_multi_group_segment() {
     let fs = SimFs::new(7);
     let groups = Groups::create_on(on(&fs), options()).expect("creates");
     groups.add(5).expect("adds");
@@ -202,7 +202,7 @@ fn tools_refuse_a_directory_of_many_groups_by_name() {
 }
 
 #[test]
-fn groups_are_there_again_after_a_kill_and_after_a_close() {
+fn groups_survive_a_kill_and_a_close() {
     let fs = SimFs::new(8);
     let groups = Groups::create_on(on(&fs), options()).expect("creates");
     let mut own = groups.own().expect("free");

@@ -89,7 +89,7 @@ pub(crate) struct BatchCache {
     /// The end of the active segment's last evicted batch, or of its State if none was evicted.
     base: DurablePoint,
     /// Whether all batches of the active segment are cached.
-    whole: bool,
+    is_complete: bool,
     /// No batch of the active segment is evicted, because a successor will replace that segment.
     pub(crate) keeps_active: bool,
 }
@@ -100,36 +100,36 @@ impl BatchCache {
     pub(crate) fn new(
         active: SegmentId,
         base: DurablePoint,
-        again: Vec<CachedBatch>,
-        whole: bool,
+        batches: Vec<CachedBatch>,
+        is_complete: bool,
     ) -> Self {
-        let bytes = again.iter().map(weight).sum();
-        Self { batches: again.into(), bytes, active, base, whole, keeps_active: false }
+        let bytes = batches.iter().map(weight).sum();
+        Self { batches: batches.into(), bytes, active, base, is_complete, keeps_active: false }
     }
 
-    pub(crate) fn push(&mut self, kept: CachedBatch) {
-        self.bytes += weight(&kept);
-        self.batches.push_back(kept);
+    pub(crate) fn push(&mut self, batch: CachedBatch) {
+        self.bytes += weight(&batch);
+        self.batches.push_back(batch);
     }
 
     /// Evicts and returns the oldest batches until at most `max` bytes remain. Only batches in
     /// older segments, or that end at or before `safe`, can be evicted.
     pub(crate) fn evict(&mut self, max: u64, safe: u64) -> Vec<CachedBatch> {
-        let mut gone = Vec::new();
+        let mut evicted = Vec::new();
         while self.bytes > max
-            && let Some(kept) = self.pop(safe)
+            && let Some(batch) = self.pop(safe)
         {
-            gone.push(kept);
+            evicted.push(batch);
         }
-        self.begin_behind(gone.last());
-        gone
+        self.advance_base(evicted.last());
+        evicted
     }
 
     /// Like [`Self::evict`], but evicts at most one batch.
     pub(crate) fn evict_one(&mut self, max: u64, safe: u64) -> Option<CachedBatch> {
-        let gone = if self.is_over(max) { self.pop(safe)? } else { return None };
-        self.begin_behind(Some(&gone));
-        Some(gone)
+        let evicted = if self.is_over(max) { self.pop(safe)? } else { return None };
+        self.advance_base(Some(&evicted));
+        Some(evicted)
     }
 
     /// Returns whether the cache holds more than `max` bytes.
@@ -140,21 +140,21 @@ impl BatchCache {
     /// Removes the replaced versions from the batches of older segments. They are no longer needed
     /// and keep obsolete files open. The caller should drop them outside of any lock.
     pub(crate) fn take_versions(&mut self) -> Vec<ReplacedVersions> {
-        let mut gone = Vec::new();
-        let old = self.batches.iter_mut().take_while(|kept| kept.segment < self.active);
-        for kept in old.filter(|kept| !kept.before.all().is_empty()) {
-            self.bytes -= weight(kept);
-            gone.push(std::mem::take(&mut kept.before));
-            self.bytes += weight(kept);
+        let mut evicted = Vec::new();
+        let old = self.batches.iter_mut().take_while(|batch| batch.segment < self.active);
+        for batch in old.filter(|batch| !batch.before.all().is_empty()) {
+            self.bytes -= weight(batch);
+            evicted.push(std::mem::take(&mut batch.before));
+            self.bytes += weight(batch);
         }
-        gone
+        evicted
     }
 
     /// Makes the retained versions release the segments before `oldest`, which are about to be
     /// deleted. Their entries were trimmed, truncated or rewritten by a cached or older batch.
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
-        let here = self.batches.iter_mut().rev().take_while(|kept| kept.segment >= self.active);
-        for (_, before) in here.flat_map(|kept| kept.before.all_mut()) {
+        let here = self.batches.iter_mut().rev().take_while(|batch| batch.segment >= self.active);
+        for (_, before) in here.flat_map(|batch| batch.before.all_mut()) {
             if before.index.oldest().is_some_and(|held| held < oldest) {
                 Arc::make_mut(before).index.release_before(oldest);
             }
@@ -179,32 +179,34 @@ impl BatchCache {
     }
 
     /// Advances `base` past the last evicted batch.
-    fn begin_behind(&mut self, last: Option<&CachedBatch>) {
+    fn advance_base(&mut self, last: Option<&CachedBatch>) {
         if let Some(last) = last.filter(|last| last.segment == self.active) {
             self.base = DurablePoint { end: last.end, seq: last.seq };
-            self.whole = false;
+            self.is_complete = false;
         }
     }
 
     /// The batches of the active segment, in order.
-    fn of_active(&self) -> impl Iterator<Item = &CachedBatch> {
-        self.batches.iter().skip_while(|kept| kept.segment < self.active)
+    fn active_batches(&self) -> impl Iterator<Item = &CachedBatch> {
+        self.batches.iter().skip_while(|batch| batch.segment < self.active)
     }
 
     /// Returns the end of the last batch that ends at or before `limit`, but no less than `base`,
     /// and the batches after that point. A successor seals the segment there and copies them.
     pub(crate) fn since(&self, limit: u64) -> (DurablePoint, Vec<CachedBatch>) {
-        let last = self.of_active().take_while(|kept| kept.end <= limit).last();
-        let p = last.map_or(self.base, |last| DurablePoint { end: last.end, seq: last.seq });
-        let again = self.of_active().skip_while(|kept| kept.end <= p.end).cloned().collect();
-        (p, again)
+        let last = self.active_batches().take_while(|batch| batch.end <= limit).last();
+        let point = last.map_or(self.base, |last| DurablePoint { end: last.end, seq: last.seq });
+        let batches =
+            self.active_batches().skip_while(|batch| batch.end <= point.end).cloned().collect();
+        (point, batches)
     }
 
     /// Returns the end of the active segment's State and all of its batches. Returns `None` if they
     /// exceed `max` bytes or some have been evicted.
     pub(crate) fn all(&self, max: u64) -> Option<(DurablePoint, Vec<CachedBatch>)> {
-        let len: u64 = self.of_active().map(|kept| kept.bytes.len() as u64).sum();
-        (self.whole && len <= max).then(|| (self.base, self.of_active().cloned().collect()))
+        let len: u64 = self.active_batches().map(|batch| batch.bytes.len() as u64).sum();
+        (self.is_complete && len <= max)
+            .then(|| (self.base, self.active_batches().cloned().collect()))
     }
 
     /// Switches to the segment `next`, whose State ends at `base`. The old segment's batches from
@@ -213,13 +215,13 @@ impl BatchCache {
         &mut self,
         end: u64,
         (next, base): (SegmentId, DurablePoint),
-        moved: Vec<CachedBatch>,
+        copied: Vec<CachedBatch>,
     ) {
         while self.batches.back().is_some_and(|k| k.segment == self.active && k.offset >= end) {
             self.bytes -= self.batches.pop_back().as_ref().map_or(0, weight);
         }
-        (self.active, self.base, self.whole) = (next, base, true);
-        moved.into_iter().for_each(|kept| self.push(kept));
+        (self.active, self.base, self.is_complete) = (next, base, true);
+        copied.into_iter().for_each(|batch| self.push(batch));
     }
 
     /// Returns the first result of `visit` for the batches of `segment` that start in
@@ -230,17 +232,17 @@ impl BatchCache {
         segment: SegmentId,
         (offset, end): (u64, u64),
         seq: u64,
-        mut holds: impl FnMut(&CachedBatch) -> Option<T>,
+        mut visit: impl FnMut(&CachedBatch) -> Option<T>,
     ) -> Option<T> {
         let at = self.batches.partition_point(|k| (k.segment, k.offset) < (segment, offset));
         self.batches
             .range(at..)
             .take_while(|k| k.segment == segment && k.offset < end && k.seq <= seq)
-            .find_map(&mut holds)
+            .find_map(&mut visit)
     }
 }
 
 /// Estimates the memory use of a batch, including the versions that it replaced.
-fn weight(kept: &CachedBatch) -> u64 {
-    kept.bytes.len() as u64 + 512 * kept.before.all().len().max(1) as u64
+fn weight(batch: &CachedBatch) -> u64 {
+    batch.bytes.len() as u64 + 512 * batch.before.all().len().max(1) as u64
 }

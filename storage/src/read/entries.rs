@@ -23,8 +23,8 @@ use crate::{
 };
 
 /// Limits on the entries and payload bytes verified ahead, chosen to fit the L1 cache.
-const AHEAD: u64 = 32;
-const AHEAD_BYTES: usize = 16 << 10;
+const VERIFY_AHEAD: u64 = 32;
+const VERIFY_AHEAD_BYTES: usize = 16 << 10;
 
 /// An iterator over entries, created by [`LogReader::entries`](super::LogReader::entries). It ends
 /// after the first error.
@@ -55,9 +55,9 @@ impl Entries {
 pub(super) struct RunCursor {
     segment: Arc<Segment>,
     region: Region,
-    place: RunPosition,
+    position: RunPosition,
     /// One past the last index of the current index row.
-    stretch_next: Index,
+    row_next: Index,
     /// One past the last entry whose payload has been verified.
     verified: Index,
     /// Offset in the region of the next payload to return.
@@ -79,13 +79,13 @@ struct RunPosition {
 }
 
 impl RunPosition {
-    fn of(run: &RunLocation<'_>, region: &Region, stretch_next: Index) -> Self {
-        let head = usize::try_from(run.batch - region.base).expect("within the region");
+    fn of(run: &RunLocation<'_>, region: &Region, row_next: Index) -> Self {
+        let batch_start = usize::try_from(run.batch - region.base).expect("within the region");
         Self {
             first: run.run.first,
-            table: head + run.table,
-            body: head + run.run.body,
-            next: (run.run.last() + 1).min(stretch_next),
+            table: batch_start + run.table,
+            body: batch_start + run.run.body,
+            next: (run.run.last() + 1).min(row_next),
             after: run.after,
         }
     }
@@ -93,21 +93,26 @@ impl RunPosition {
 
 impl RunCursor {
     /// Creates a cursor for `run`, or returns `None` if its batch extends past `region`.
-    fn new(stretch: &RowLocation<'_>, region: &Region, run: &RunLocation<'_>) -> Option<Self> {
+    fn new(location: &RowLocation<'_>, region: &Region, run: &RunLocation<'_>) -> Option<Self> {
         (run.end <= region.end()).then(|| Self {
-            segment: Arc::clone(stretch.segment),
-            place: RunPosition::of(run, region, stretch.next),
+            segment: Arc::clone(location.segment),
+            position: RunPosition::of(run, region, location.next),
             region: region.clone(),
-            stretch_next: stretch.next,
+            row_next: location.next,
             verified: 0,
             start: 0,
         })
     }
 
     /// Like [`Self::new`], after searching from `offset` for the run that contains `index`.
-    fn find(stretch: &RowLocation<'_>, region: &Region, offset: u64, index: Index) -> Option<Self> {
-        match find(region.as_slice(stretch.segment), offset, index) {
-            Lookup::Run(run) => Self::new(stretch, region, &run),
+    fn find(
+        location: &RowLocation<'_>,
+        region: &Region,
+        offset: u64,
+        index: Index,
+    ) -> Option<Self> {
+        match find(region.as_slice(location.segment), offset, index) {
+            Lookup::Run(run) => Self::new(location, region, &run),
             _ => None,
         }
     }
@@ -115,12 +120,12 @@ impl RunCursor {
     /// Advances to the run that contains `index`. Returns false if it is not in this row and
     /// region.
     fn follow(&mut self, index: Index) -> bool {
-        if index >= self.stretch_next {
+        if index >= self.row_next {
             return false;
         }
-        match find(self.region.as_slice(&self.segment), self.place.after, index) {
+        match find(self.region.as_slice(&self.segment), self.position.after, index) {
             Lookup::Run(run) if run.end <= self.region.end() => {
-                self.place = RunPosition::of(&run, &self.region, self.stretch_next);
+                self.position = RunPosition::of(&run, &self.region, self.row_next);
                 true
             }
             _ => false,
@@ -130,15 +135,18 @@ impl RunCursor {
     /// Returns the end offset in the region and the CRC of the payload of `index`.
     #[inline]
     fn row(&self, index: Index) -> Option<(usize, u32)> {
-        let i = usize::try_from(index.checked_sub(self.place.first.index)?).ok()?;
-        let row = self.region.bytes.get(self.place.table + i * 8..)?.first_chunk::<8>()?;
+        let i = usize::try_from(index.checked_sub(self.position.first.index)?).ok()?;
+        let row = self.region.bytes.get(self.position.table + i * 8..)?.first_chunk::<8>()?;
         let [a, b, c, d, crc @ ..] = *row;
-        Some((self.place.body + u32::from_le_bytes([a, b, c, d]) as usize, u32::from_le_bytes(crc)))
+        Some((
+            self.position.body + u32::from_le_bytes([a, b, c, d]) as usize,
+            u32::from_le_bytes(crc),
+        ))
     }
 
     fn start_of(&self, index: Index) -> Option<usize> {
-        if index == self.place.first.index {
-            Some(self.place.body)
+        if index == self.position.first.index {
+            Some(self.position.body)
         } else {
             self.row(index - 1).map(|row| row.0)
         }
@@ -151,9 +159,9 @@ impl RunCursor {
         self.verified = index;
         let Some(start) = self.start_of(index) else { return };
         self.start = start;
-        let end = end.min(self.place.next).min(index.saturating_add(AHEAD));
+        let end = end.min(self.position.next).min(index.saturating_add(VERIFY_AHEAD));
         let mut from = start;
-        while self.verified < end && from - start <= AHEAD_BYTES {
+        while self.verified < end && from - start <= VERIFY_AHEAD_BYTES {
             let Some((to, sum)) = self.row(self.verified) else { return };
             let Some(payload) = self.region.bytes.get(from..to) else { return };
             if crc::hash(payload) != sum {
@@ -171,7 +179,7 @@ impl RunCursor {
         }
         let (end, _) = self.row(index)?;
         let payload = self.region.bytes.slice(std::mem::replace(&mut self.start, end)..end);
-        Some(Entry { id: EntryId { index, ..self.place.first }, payload })
+        Some(Entry { id: EntryId { index, ..self.position.first }, payload })
     }
 }
 
@@ -187,7 +195,7 @@ impl Entries {
         if let Some((segment, offset)) = self.version.index.refill_location(index) {
             return self.published.read_refill(&self.version, (segment, offset), index);
         }
-        let here = |run: &mut RunCursor| index < run.place.next || run.follow(index);
+        let here = |run: &mut RunCursor| index < run.position.next || run.follow(index);
         if !self.run.as_mut().is_some_and(here) {
             self.run = Some(self.locate()?);
         }
@@ -204,58 +212,58 @@ impl Entries {
     /// Finds the run that contains the next entry and loads its whole batch.
     fn locate(&self) -> Result<RunCursor> {
         let (index, number) = (self.next, self.published.number);
-        let Some(stretch) = self.version.index.find(index, self.version.state.next)? else {
+        let Some(location) = self.version.index.find(index, self.version.state.next)? else {
             return Err(missing_entry(&self.published, index));
         };
-        let segment = stretch.segment;
-        let from = u64::from(stretch.row.offset);
+        let segment = location.segment;
+        let from = u64::from(location.row.offset);
         if let Some(map) = segment.mapped() {
             let region = Region { bytes: map.clone(), base: 0, number };
-            if let Some(cursor) = RunCursor::find(&stretch, &region, from, index) {
+            if let Some(cursor) = RunCursor::find(&location, &region, from, index) {
                 return Ok(cursor);
             }
         }
-        let (between, seq) = stretch.in_memory(self.version.seq);
-        let recent = self.published.shared.recent().find(segment.id(), between, seq, |kept| {
-            let (bytes, base) = (kept.bytes.prefix(), kept.offset);
+        let (between, seq) = location.in_memory(self.version.seq);
+        let recent = self.published.shared.recent().find(segment.id(), between, seq, |batch| {
+            let (bytes, base) = (batch.bytes.prefix(), batch.offset);
             let mut region = Region { bytes, base, number };
-            let Lookup::Run(run) = find(region.as_slice(segment), kept.offset, index) else {
+            let Lookup::Run(run) = find(region.as_slice(segment), batch.offset, index) else {
                 return None;
             };
-            RunCursor::new(&stretch, &region, &run).or_else(|| {
+            RunCursor::new(&location, &region, &run).or_else(|| {
                 // Make only the batch that contains the entry contiguous.
-                region.bytes = kept.bytes.contiguous();
-                RunCursor::find(&stretch, &region, kept.offset, index)
+                region.bytes = batch.bytes.contiguous();
+                RunCursor::find(&location, &region, batch.offset, index)
             })
         });
         match recent {
             Some(cursor) => Ok(cursor),
-            None => self.locate_on_disk(&stretch, index),
+            None => self.locate_on_disk(&location, index),
         }
     }
 
     /// Returns the size of the next read, limited to what the caller can still consume.
-    fn stride(&self, stretch: &RowLocation<'_>) -> usize {
+    fn stride(&self, location: &RowLocation<'_>) -> usize {
         let most = if self.run.is_some() { STRIDE } else { FIRST_STRIDE };
         let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);
-        let rest = if self.end <= stretch.next { span(stretch) } else { usize::MAX };
+        let rest = if self.end <= location.next { span(location) } else { usize::MAX };
         most.min(budget).min(rest)
     }
 
-    fn locate_on_disk(&self, stretch: &RowLocation<'_>, index: Index) -> Result<RunCursor> {
-        let segment = stretch.segment;
-        let from = u64::from(stretch.row.offset);
+    fn locate_on_disk(&self, location: &RowLocation<'_>, index: Index) -> Result<RunCursor> {
+        let segment = location.segment;
+        let from = u64::from(location.row.offset);
         // The previous read may already cover this row.
         if let Some(run) = &self.run
             && run.segment.id() == segment.id()
             && run.region.base <= from
-            && let Some(cursor) = RunCursor::find(stretch, &run.region, from, index)
+            && let Some(cursor) = RunCursor::find(location, &run.region, from, index)
         {
             return Ok(cursor);
         }
-        let lens = (self.stride(stretch), STRIDE);
+        let lens = (self.stride(location), STRIDE);
         self.published
-            .on_disk(stretch, lens, index, |region, run| RunCursor::new(stretch, region, run))
+            .on_disk(location, lens, index, |region, run| RunCursor::new(location, region, run))
     }
 }
 

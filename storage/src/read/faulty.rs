@@ -27,7 +27,7 @@ use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader},
     entry::{Entry, Index, Lack},
     error::{Error, Reason, Result},
-    fs::reread::{self, FAILURES},
+    fs::reread::{self, FAILURES_MAX},
     group::Version,
     layout::SegmentId,
     metrics,
@@ -35,9 +35,10 @@ use crate::{
 };
 
 /// After logging corruption, further findings are collected for this long and logged together.
-const QUIET: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum interval between two read failures for both to count.
-const RETRY_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(10) } else { reread::APART };
+const RETRY_INTERVAL: Duration =
+    if cfg!(test) { Duration::from_millis(10) } else { reread::RETRY_PAUSE };
 
 /// The location of an entry's live copy: an index row, or the batch that refilled the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ struct PayloadSource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FaultyEntry {
     lack: Lack,
-    spot: Option<PayloadSource>,
+    source: Option<PayloadSource>,
 }
 
 /// The I/O errors seen while reading one entry.
@@ -73,23 +74,23 @@ impl ReadFailures {
 pub(crate) struct FaultyEntries {
     /// Whether anything was ever recorded. Lets the common case skip the lock.
     any: AtomicBool,
-    noted: Mutex<FaultyState>,
+    state: Mutex<FaultyState>,
 }
 
 #[derive(Debug, Default)]
 struct FaultyState {
-    holes: BTreeMap<Index, FaultyEntry>,
+    entries: BTreeMap<Index, FaultyEntry>,
     failures: BTreeMap<Index, ReadFailures>,
     /// Segments that contain faulty entries.
     marked: BTreeMap<SegmentId, DamageMark>,
     /// Segments to scrub right away, because one corrupt entry suggests that there are more.
     suspects: Vec<SegmentId>,
     /// Corruption that has not been logged yet.
-    untold: Option<PendingWarning>,
+    pending: Option<PendingWarning>,
     /// When corruption was last logged without being deferred.
-    told: Option<Instant>,
+    last_warned: Option<Instant>,
     /// Set during a search for corruption, which logs its findings at the end.
-    is_searched: bool,
+    is_deferred: bool,
 }
 
 /// How the index file of a segment with faulty entries must be marked.
@@ -98,7 +99,7 @@ struct DamageMark {
     /// Whether the next open must scan the segment to find its corrupt payloads. False if a batch
     /// header is corrupt: a scan would stop there, and only the index file still describes the
     /// rest.
-    is_scanned: bool,
+    must_scan: bool,
     /// Whether the index file already reflects `must_scan`.
     is_written: bool,
 }
@@ -114,8 +115,8 @@ struct PendingWarning {
 }
 
 impl FaultyEntries {
-    fn noted(&self) -> MutexGuard<'_, FaultyState> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, FaultyState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_empty(&self) -> bool {
@@ -125,15 +126,15 @@ impl FaultyEntries {
     /// Records the segments in which recovery found corrupt payloads.
     pub(crate) fn mark(&self, segments: impl IntoIterator<Item = SegmentId>) {
         for segment in segments {
-            let mark = DamageMark { is_scanned: true, is_written: false };
-            self.noted().marked.entry(segment).or_insert(mark);
+            let mark = DamageMark { must_scan: true, is_written: false };
+            self.state().marked.entry(segment).or_insert(mark);
             self.any.store(true, Ordering::Release);
         }
     }
 
     /// Whether the next open must scan the segment.
     pub(crate) fn is_marked(&self, segment: SegmentId) -> bool {
-        !self.is_empty() && self.noted().marked.get(&segment).is_some_and(|mark| mark.is_scanned)
+        !self.is_empty() && self.state().marked.get(&segment).is_some_and(|mark| mark.must_scan)
     }
 
     /// Returns the segments whose index file does not reflect [`Self::is_marked`] yet.
@@ -141,46 +142,46 @@ impl FaultyEntries {
         if self.is_empty() {
             return Vec::new();
         }
-        let noted = self.noted();
-        noted.marked.iter().filter(|(_, mark)| !mark.is_written).map(|(&id, _)| id).collect()
+        let state = self.state();
+        state.marked.iter().filter(|(_, mark)| !mark.is_written).map(|(&id, _)| id).collect()
     }
 
     /// Records that the segment's index file was written with the given `must_scan` mark.
-    pub(crate) fn mark_written(&self, segment: SegmentId, is_scanned: bool) {
-        if let Some(mark) = self.noted().marked.get_mut(&segment) {
-            mark.is_written = mark.is_scanned == is_scanned;
+    pub(crate) fn mark_written(&self, segment: SegmentId, must_scan: bool) {
+        if let Some(mark) = self.state().marked.get_mut(&segment) {
+            mark.is_written = mark.must_scan == must_scan;
         }
     }
 
     /// Takes the segments that should be scrubbed ahead of schedule.
     pub(crate) fn take_suspects(&self) -> Vec<SegmentId> {
-        if self.is_empty() { Vec::new() } else { std::mem::take(&mut self.noted().suspects) }
+        if self.is_empty() { Vec::new() } else { std::mem::take(&mut self.state().suspects) }
     }
 
     /// Records that the scrubber has read `segment`.
     pub(crate) fn scrubbed(&self, segment: SegmentId) {
         if !self.is_empty() {
-            self.noted().suspects.retain(|&id| id != segment);
+            self.state().suspects.retain(|&id| id != segment);
         }
     }
 
     /// Records a faulty entry. Returns false if it was already known.
-    fn note(&self, hole: FaultyEntry, has_bad_payload: bool) -> bool {
-        let mut noted = self.noted();
-        noted.failures.remove(&hole.lack.id.index);
-        let is_new = noted.holes.insert(hole.lack.id.index, hole) != Some(hole);
-        if let Some(spot) = hole.spot.filter(|_| is_new) {
-            let mark = noted.marked.get(&spot.segment).copied();
-            if hole.lack.checksum.is_none() {
-                let is_written = mark.is_none_or(|mark| !mark.is_scanned && mark.is_written);
-                noted.marked.insert(spot.segment, DamageMark { is_scanned: false, is_written });
+    fn record(&self, faulty: FaultyEntry, has_bad_payload: bool) -> bool {
+        let mut state = self.state();
+        state.failures.remove(&faulty.lack.id.index);
+        let is_new = state.entries.insert(faulty.lack.id.index, faulty) != Some(faulty);
+        if let Some(source) = faulty.source.filter(|_| is_new) {
+            let mark = state.marked.get(&source.segment).copied();
+            if faulty.lack.checksum.is_none() {
+                let is_written = mark.is_none_or(|mark| !mark.must_scan && mark.is_written);
+                state.marked.insert(source.segment, DamageMark { must_scan: false, is_written });
             } else if has_bad_payload && mark.is_none() {
-                noted
+                state
                     .marked
-                    .insert(spot.segment, DamageMark { is_scanned: true, is_written: false });
+                    .insert(source.segment, DamageMark { must_scan: true, is_written: false });
             }
-            if !noted.suspects.contains(&spot.segment) {
-                noted.suspects.push(spot.segment);
+            if !state.suspects.contains(&source.segment) {
+                state.suspects.push(source.segment);
             }
         }
         self.any.store(true, Ordering::Release);
@@ -188,66 +189,67 @@ impl FaultyEntries {
     }
 
     /// Logs a faulty entry, or queues it if corruption was logged recently.
-    fn hear(&self, index: Index, error: &Error) {
-        let mut noted = self.noted();
+    fn queue_warning(&self, index: Index, error: &Error) {
+        let mut state = self.state();
         let new =
             || PendingWarning { count: 0, first: index, last: index, error: format!("{error:#}") };
-        let untold = noted.untold.get_or_insert_with(new);
-        untold.count += 1;
-        (untold.first, untold.last) = (untold.first.min(index), untold.last.max(index));
-        drop(noted);
+        let pending = state.pending.get_or_insert_with(new);
+        pending.count += 1;
+        (pending.first, pending.last) = (pending.first.min(index), pending.last.max(index));
+        drop(state);
         self.warn_if_due();
     }
 
     /// Logs the queued findings, unless warnings are deferred or one was logged recently.
     pub(crate) fn warn_if_due(&self) {
-        let mut noted = self.noted();
-        let is_late = noted.told.is_none_or(|told| told.elapsed() >= QUIET);
-        if noted.untold.is_some() && !noted.is_searched && is_late {
-            noted.told = Some(Instant::now());
-            drop(noted);
+        let mut state = self.state();
+        let is_due =
+            state.last_warned.is_none_or(|last_warned| last_warned.elapsed() >= WARNING_INTERVAL);
+        if state.pending.is_some() && !state.is_deferred && is_due {
+            state.last_warned = Some(Instant::now());
+            drop(state);
             self.warn_pending();
         }
     }
 
     /// Suppresses log messages until the next call of [`Self::warn_pending`].
     pub(crate) fn defer_warnings(&self) {
-        self.noted().is_searched = true;
+        self.state().is_deferred = true;
     }
 
     /// Logs all queued findings in one message.
     pub(crate) fn warn_pending(&self) {
-        let untold = {
-            let mut noted = self.noted();
-            noted.is_searched = false;
-            noted.untold.take()
+        let pending = {
+            let mut state = self.state();
+            state.is_deferred = false;
+            state.pending.take()
         };
-        if let Some(PendingWarning { count, first, last, error }) = untold {
+        if let Some(PendingWarning { count, first, last, error }) = pending {
             tracing::error!(count, first, last, %error, "found damaged entries on disk");
         }
     }
 
     /// Removes a record, unless a different one has replaced it.
-    fn close(&self, hole: &FaultyEntry) {
-        let (mut noted, index) = (self.noted(), hole.lack.id.index);
-        if noted.holes.get(&index) == Some(hole) {
-            noted.holes.remove(&index);
+    fn remove(&self, faulty: &FaultyEntry) {
+        let (mut state, index) = (self.state(), faulty.lack.id.index);
+        if state.entries.get(&index) == Some(faulty) {
+            state.entries.remove(&index);
         }
     }
 
     fn get(&self, index: Index) -> Option<FaultyEntry> {
-        if self.is_empty() { None } else { self.noted().holes.get(&index).copied() }
+        if self.is_empty() { None } else { self.state().entries.get(&index).copied() }
     }
 
     /// Counts an I/O error at `now`. Returns true once the entry must be treated as faulty.
     fn record_failure(&self, index: Index, now: Instant) -> bool {
         self.any.store(true, Ordering::Release);
-        let mut noted = self.noted();
-        let failures = noted.failures.entry(index).or_insert(ReadFailures { count: 0, last: None });
+        let mut state = self.state();
+        let failures = state.failures.entry(index).or_insert(ReadFailures { count: 0, last: None });
         if failures.is_due(now) {
             *failures = ReadFailures { count: failures.count + 1, last: Some(now) };
         }
-        failures.count >= FAILURES
+        failures.count >= FAILURES_MAX
     }
 
     /// Returns the entries whose failed read is due for a retry.
@@ -255,13 +257,13 @@ impl FaultyEntries {
         if self.is_empty() {
             return Vec::new();
         }
-        let noted = self.noted();
-        noted.failures.iter().filter(|(_, f)| f.is_due(now)).map(|(&index, _)| index).collect()
+        let state = self.state();
+        state.failures.iter().filter(|(_, f)| f.is_due(now)).map(|(&index, _)| index).collect()
     }
 
     /// Makes all failed reads due, after the caller has waited for the retry interval.
-    fn waited(&self) {
-        self.noted().failures.values_mut().for_each(|failures| failures.last = None);
+    fn make_retries_due(&self) {
+        self.state().failures.values_mut().for_each(|failures| failures.last = None);
     }
 }
 
@@ -271,9 +273,13 @@ impl PublishedLog {
         if self.faulty.is_empty() {
             return Vec::new();
         }
-        let holes: Vec<FaultyEntry> = self.faulty.noted().holes.values().copied().collect();
+        let entries: Vec<FaultyEntry> = self.faulty.state().entries.values().copied().collect();
         let version = self.version();
-        holes.iter().filter(|hole| self.is_open(&version, hole)).map(|hole| hole.lack).collect()
+        entries
+            .iter()
+            .filter(|faulty| self.is_still_faulty(&version, faulty))
+            .map(|faulty| faulty.lack)
+            .collect()
     }
 
     /// Reads the entry at `index` and returns its record if it is faulty.
@@ -283,7 +289,7 @@ impl PublishedLog {
         if !inside || self.read(&version, index).is_ok() {
             return None;
         }
-        self.faulty.get(index).map(|hole| hole.lack)
+        self.faulty.get(index).map(|faulty| faulty.lack)
     }
 
     /// Retries the failed reads that are due.
@@ -292,34 +298,35 @@ impl PublishedLog {
             let version = self.version();
             let inside = (version.state.first..version.state.next).contains(&index);
             if !inside || self.read(&version, index).is_ok() {
-                self.faulty.noted().failures.remove(&index);
+                self.faulty.state().failures.remove(&index);
             }
         }
     }
 
     /// Retries failed reads, pausing with `wait`, until each has succeeded or its entry is faulty.
     pub(crate) fn resolve_failed_reads(&self, wait: impl Fn(Duration)) {
-        for _ in 1..FAILURES {
-            if self.faulty.is_empty() || self.faulty.noted().failures.is_empty() {
+        for _ in 1..FAILURES_MAX {
+            if self.faulty.is_empty() || self.faulty.state().failures.is_empty() {
                 return;
             }
-            wait(reread::APART);
-            self.faulty.waited();
+            wait(reread::RETRY_PAUSE);
+            self.faulty.make_retries_due();
             self.retry_failed_reads(Instant::now());
         }
     }
 
     /// Returns whether the entry is still faulty, and removes its record if not.
-    fn is_open(&self, version: &Version, hole: &FaultyEntry) -> bool {
-        let id = hole.lack.id;
+    fn is_still_faulty(&self, version: &Version, faulty: &FaultyEntry) -> bool {
+        let id = faulty.lack.id;
         let inside = (version.state.first..version.state.next).contains(&id.index);
-        let is_open = inside
+        let is_still_faulty = inside
             && version.index.id(id.index) == Some(id)
-            && (hole.spot == source_of(version, id.index) || self.read(version, id.index).is_err());
-        if !is_open {
-            self.faulty.close(hole);
+            && (faulty.source == source_of(version, id.index)
+                || self.read(version, id.index).is_err());
+        if !is_still_faulty {
+            self.faulty.remove(faulty);
         }
-        is_open
+        is_still_faulty
     }
 
     /// Handles a failed read of `index` and records the entry if it is faulty. An I/O error may
@@ -338,14 +345,15 @@ impl PublishedLog {
             e => e,
         };
         let Some(id) = version.index.id(index) else { return Err(e) };
-        let spot = source_of(version, index);
+        let source = source_of(version, index);
         let reason = match &e {
             Error::Corrupt(damage) => Some(damage.reason),
             _ => None,
         };
         let is_bad = match &e {
             Error::Io { .. } => {
-                let is_known = |hole: FaultyEntry| hole.lack.id == id && hole.spot == spot;
+                let is_known =
+                    |faulty: FaultyEntry| faulty.lack.id == id && faulty.source == source;
                 self.faulty.get(index).is_some_and(is_known)
                     || self.faulty.record_failure(index, Instant::now())
             }
@@ -354,10 +362,10 @@ impl PublishedLog {
         if !is_bad {
             return Err(e);
         }
-        let lack = Lack { id, checksum: self.stated(version, index) };
-        if self.faulty.note(FaultyEntry { lack, spot }, reason == Some(Reason::Payload)) {
+        let lack = Lack { id, checksum: self.recorded_checksum(version, index) };
+        if self.faulty.record(FaultyEntry { lack, source }, reason == Some(Reason::Payload)) {
             metrics::damaged(1);
-            self.faulty.hear(index, &e);
+            self.faulty.queue_warning(index, &e);
         }
         Err(match self.shared.on_damage {
             OnDamage::Faulty => Error::Faulty { id },
@@ -366,18 +374,19 @@ impl PublishedLog {
     }
 
     /// Returns the payload checksum of `index`, if its batch header is valid.
-    fn stated(&self, version: &Version, index: Index) -> Option<u32> {
+    fn recorded_checksum(&self, version: &Version, index: Index) -> Option<u32> {
         if let Some((segment, offset)) = version.index.refill_location(index) {
             return self.find_refill(version, (segment, offset), index).ok().map(|(at, _)| at.crc);
         }
-        let stretch = version.index.find(index, version.state.next).ok()??;
-        let salt = stretch.segment.header.salt;
+        let location = version.index.find(index, version.state.next).ok()??;
+        let salt = location.segment.header.salt;
         let found =
-            self.on_disk(&stretch, (BATCH_HEADER_LEN, BATCH_HEADER_LEN), index, |region, run| {
+            self.on_disk(&location, (BATCH_HEADER_LEN, BATCH_HEADER_LEN), index, |region, run| {
                 let bytes = region.bytes.get(usize::try_from(run.batch - region.base).ok()?..)?;
-                let head = BatchHeader::peek(bytes, salt, run.batch)?;
-                let sound = head.is_crc_valid(bytes.get(..head.metadata_len())?, salt, run.batch);
-                Some(sound.then(|| run.payload(index).crc))
+                let header = BatchHeader::peek(bytes, salt, run.batch)?;
+                let is_valid =
+                    header.is_crc_valid(bytes.get(..header.metadata_len())?, salt, run.batch);
+                Some(is_valid.then(|| run.payload(index).crc))
             });
         found.ok().flatten()
     }
@@ -388,8 +397,8 @@ fn source_of(version: &Version, index: Index) -> Option<PayloadSource> {
     if let Some((segment, offset)) = version.index.refill_location(index) {
         return Some(PayloadSource { segment: segment.id(), offset, refill: true });
     }
-    let stretch = version.index.find(index, version.state.next).ok()??;
-    let (segment, offset) = (stretch.segment.id(), stretch.row.offset);
+    let location = version.index.find(index, version.state.next).ok()??;
+    let (segment, offset) = (location.segment.id(), location.row.offset);
     Some(PayloadSource { segment, offset, refill: false })
 }
 

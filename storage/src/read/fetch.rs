@@ -26,25 +26,25 @@ use crate::{
 };
 
 /// For a large batch, the number of locations to cache around the entry that was read.
-const NOTED: u64 = 64;
+const CACHED_NEIGHBORS: u64 = 64;
 
 /// Returns the file range `range` from `bytes`, which start at the file offset `base`.
-fn slice(bytes: &Bytes, base: u64, place: &Range<u64>) -> Option<Bytes> {
-    let from = usize::try_from(place.start.checked_sub(base)?).ok()?;
-    let to = usize::try_from(place.end.checked_sub(base)?).ok()?;
+fn slice(bytes: &Bytes, base: u64, range: &Range<u64>) -> Option<Bytes> {
+    let from = usize::try_from(range.start.checked_sub(base)?).ok()?;
+    let to = usize::try_from(range.end.checked_sub(base)?).ok()?;
     (from <= to && to <= bytes.len()).then(|| bytes.slice(from..to))
 }
 
 /// Returns a large payload that a cached batch holds in a separate buffer.
-fn long(kept: &CachedBatch, payload: &PayloadRef) -> Option<Bytes> {
-    let from = usize::try_from(payload.range.start.checked_sub(kept.offset)?).ok()?;
-    kept.bytes.payload(from, usize::try_from(payload.range.end - payload.range.start).ok()?)
+fn large_payload(batch: &CachedBatch, payload: &PayloadRef) -> Option<Bytes> {
+    let from = usize::try_from(payload.range.start.checked_sub(batch.offset)?).ok()?;
+    batch.bytes.payload(from, usize::try_from(payload.range.end - payload.range.start).ok()?)
 }
 
 impl PublishedLog {
     /// Fast path: returns the entry at `index` if its location is cached and its checksum matches.
     /// On any failure, the caller falls back to [`Self::read`], which diagnoses it.
-    pub(super) fn read_known(&self, index: Index) -> Option<Entry> {
+    pub(super) fn read_cached(&self, index: Index) -> Option<Entry> {
         // `found` is the mapped payload, or else the segment to read it from.
         let (id, cached, found) = {
             // Nothing in this block waits, so hold the lock instead of cloning the version.
@@ -83,75 +83,75 @@ impl PublishedLog {
         if let Some((segment, offset)) = version.index.refill_location(index) {
             return self.read_refill(version, (segment, offset), index);
         }
-        let Some(stretch) = version.index.find(index, version.state.next)? else {
+        let Some(location) = version.index.find(index, version.state.next)? else {
             return Err(missing_entry(self, index));
         };
-        let (payload, bytes) = match self.in_memory(&stretch, index, version.seq) {
+        let (payload, bytes) = match self.in_memory(&location, index, version.seq) {
             Some(found) => found,
             // One read for small batches, two for large ones.
             None => self.on_disk(
-                &stretch,
-                (span(&stretch).min(PROBE_LEN), PROBE_LEN),
+                &location,
+                (span(&location).min(PROBE_LEN), PROBE_LEN),
                 index,
                 |region, run| {
-                    Some(self.payload_in_run(&stretch, (&region.bytes, region.base), run, index))
+                    Some(self.payload_in_run(&location, (&region.bytes, region.base), run, index))
                 },
             )?,
         };
         match bytes {
-            None => self.read_payload(stretch.segment, &payload),
-            bytes => self.checked(stretch.segment, &payload, bytes),
+            None => self.read_payload(location.segment, &payload),
+            bytes => self.checked(location.segment, &payload, bytes),
         }
     }
 
     /// Like [`Self::try_read`], but reads as few unrelated bytes as possible.
     pub(super) fn read_narrow(&self, version: &Version, index: Index) -> Result<Entry> {
-        let stretch = version.index.find(index, version.state.next)?;
-        let stretch = stretch.filter(|_| version.index.refill_location(index).is_none());
-        let Some(stretch) = stretch else { return self.try_read(version, index) };
+        let location = version.index.find(index, version.state.next)?;
+        let location = location.filter(|_| version.index.refill_location(index).is_none());
+        let Some(location) = location else { return self.try_read(version, index) };
         let least = (BATCH_HEADER_LEN, BATCH_HEADER_LEN);
-        let payload = self.on_disk(&stretch, least, index, |_, run| Some(run.payload(index)))?;
-        self.read_payload(stretch.segment, &payload)
+        let payload = self.on_disk(&location, least, index, |_, run| Some(run.payload(index)))?;
+        self.read_payload(location.segment, &payload)
     }
 
     /// Looks for the entry in the segment's memory map or in the batch cache.
     fn in_memory(
         &self,
-        stretch: &RowLocation<'_>,
+        location: &RowLocation<'_>,
         index: Index,
         seq: u64,
     ) -> Option<(PayloadRef, Option<Bytes>)> {
-        let segment = stretch.segment;
-        let look = |bytes: &Bytes, base, offset| {
-            let piece = segment_slice(segment, self.number, (bytes, base));
-            let Lookup::Run(run) = find(piece, offset, index) else { return None };
-            Some(self.payload_in_run(stretch, (bytes, base), &run, index))
+        let segment = location.segment;
+        let search = |bytes: &Bytes, base, offset| {
+            let view = segment_slice(segment, self.number, (bytes, base));
+            let Lookup::Run(run) = find(view, offset, index) else { return None };
+            Some(self.payload_in_run(location, (bytes, base), &run, index))
         };
-        let from = u64::from(stretch.row.offset);
+        let from = u64::from(location.row.offset);
         if let Some(map) = segment.mapped() {
-            return look(map, 0, from);
+            return search(map, 0, from);
         }
-        let (between, seq) = stretch.in_memory(seq);
+        let (between, seq) = location.in_memory(seq);
         // The search needs only the batch headers, so large payloads are not copied.
-        let look = |kept: &CachedBatch| {
-            let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset, kept.offset)?;
-            let bytes = bytes.or_else(|| long(kept, &payload));
+        let search = |batch: &CachedBatch| {
+            let (payload, bytes) = search(&batch.bytes.prefix(), batch.offset, batch.offset)?;
+            let bytes = bytes.or_else(|| large_payload(batch, &payload));
             Some((payload, bytes))
         };
-        self.shared.recent().find(segment.id(), between, seq, look)
+        self.shared.recent().find(segment.id(), between, seq, search)
     }
 
     /// Returns the location of the payload of `index` in `run`, and the payload itself if it lies
     /// within `bytes`, which start at the file offset `base`. Also fills the location cache.
     fn payload_in_run(
         &self,
-        stretch: &RowLocation<'_>,
+        location: &RowLocation<'_>,
         (bytes, base): (&Bytes, u64),
         run: &RunLocation<'_>,
         index: Index,
     ) -> (PayloadRef, Option<Bytes>) {
-        let piece = segment_slice(stretch.segment, self.number, (bytes, base));
-        self.cache_locations(piece, stretch, run, index);
+        let view = segment_slice(location.segment, self.number, (bytes, base));
+        self.cache_locations(view, location, run, index);
         let payload = run.payload(index);
         let bytes = slice(bytes, base, &payload.range);
         (payload, bytes)
@@ -162,12 +162,12 @@ impl PublishedLog {
     /// later ones at least `least`.
     pub(super) fn on_disk<T>(
         &self,
-        stretch: &RowLocation<'_>,
+        location: &RowLocation<'_>,
         (mut len, least): (usize, usize),
         index: Index,
         take: impl Fn(&Region, &RunLocation<'_>) -> Option<T>,
     ) -> Result<T> {
-        let (segment, mut offset) = (stretch.segment, u64::from(stretch.row.offset));
+        let (segment, mut offset) = (location.segment, u64::from(location.row.offset));
         let lost = |offset| Err(self.damage(segment, offset, index, Reason::BatchHead));
         loop {
             let region = self.region(segment, offset, len)?;
@@ -177,7 +177,7 @@ impl PublishedLog {
                     None => (run.batch, usize::try_from(run.end - run.batch).unwrap_or(STRIDE)),
                 },
                 Lookup::NeedMore { offset, len } => (offset, len),
-                Lookup::BadHeader { offset: at } => match self.past_damage(stretch, index)? {
+                Lookup::BadHeader { offset: at } => match self.past_damage(location, index)? {
                     Some(batch) if batch > offset => (batch, least),
                     _ => return lost(at),
                 },
@@ -191,52 +191,56 @@ impl PublishedLog {
 
     /// Searches the row for the batch of `index`, skipping corrupt markers and other groups'
     /// batches.
-    fn past_damage(&self, stretch: &RowLocation<'_>, index: Index) -> Result<Option<u64>> {
-        let row = u64::from(stretch.row.offset);
-        let region = self.region(stretch.segment, row, span(stretch).min(STRIDE))?;
-        Ok(find_past_damage(region.as_slice(stretch.segment), row, index))
+    fn past_damage(&self, location: &RowLocation<'_>, index: Index) -> Result<Option<u64>> {
+        let row = u64::from(location.row.offset);
+        let region = self.region(location.segment, row, span(location).min(STRIDE))?;
+        Ok(find_past_damage(region.as_slice(location.segment), row, index))
     }
 
     /// Caches locations: those around `index` for a large batch, or the whole row for small
     /// batches.
     fn cache_locations(
         &self,
-        piece: SegmentSlice<'_>,
-        stretch: &RowLocation<'_>,
+        view: SegmentSlice<'_>,
+        location: &RowLocation<'_>,
         run: &RunLocation<'_>,
         index: Index,
     ) {
-        if !stretch.sealed || stretch.is_rewritten {
+        if !location.sealed || location.is_rewritten {
             return;
         }
-        if span(stretch) > PROBE_LEN {
-            let first = (index / NOTED * NOTED).max(stretch.row.first);
-            return self.note_run(stretch, run, first..(first | (NOTED - 1)).saturating_add(1));
+        if span(location) > PROBE_LEN {
+            let first = (index / CACHED_NEIGHBORS * CACHED_NEIGHBORS).max(location.row.first);
+            return self.cache_run(
+                location,
+                run,
+                first..(first | (CACHED_NEIGHBORS - 1)).saturating_add(1),
+            );
         }
-        let (mut offset, mut next) = (u64::from(stretch.row.offset), stretch.row.first);
-        while next < stretch.next {
-            let Lookup::Run(run) = find(piece, offset, next) else { return };
+        let (mut offset, mut next) = (u64::from(location.row.offset), location.row.first);
+        while next < location.next {
+            let Lookup::Run(run) = find(view, offset, next) else { return };
             if !run.is_only_run || run.run.first.index != next {
                 return;
             }
-            self.note_run(stretch, &run, next..Index::MAX);
+            self.cache_run(location, &run, next..Index::MAX);
             (offset, next) = (run.after, run.run.last() + 1);
         }
     }
 
     /// Caches the locations of the live entries of `run` that are in `wanted`.
-    fn note_run(&self, stretch: &RowLocation<'_>, run: &RunLocation<'_>, wanted: Range<Index>) {
+    fn cache_run(&self, location: &RowLocation<'_>, run: &RunLocation<'_>, wanted: Range<Index>) {
         let first = run.run.first.index.max(wanted.start);
-        let end = (run.run.last() + 1).min(wanted.end).min(stretch.next);
+        let end = (run.run.last() + 1).min(wanted.end).min(location.next);
         if !run.is_only_run {
             return;
         }
-        let places = (first..end).map_while(|index| {
-            let PayloadRef { range: place, crc, .. } = run.payload(index);
-            let len = u32::try_from(place.end - place.start).ok()?;
-            Some((index, CachedLocation { start: u32::try_from(place.start).ok()?, len, crc }))
+        let locations = (first..end).map_while(|index| {
+            let PayloadRef { range, crc, .. } = run.payload(index);
+            let len = u32::try_from(range.end - range.start).ok()?;
+            Some((index, CachedLocation { start: u32::try_from(range.start).ok()?, len, crc }))
         });
-        self.locations.put(stretch.segment.id(), places);
+        self.locations.put(location.segment.id(), locations);
     }
 
     fn region(&self, segment: &Segment, base: u64, len: usize) -> Result<Region> {
@@ -287,7 +291,7 @@ impl PublishedLog {
         index: Index,
     ) -> Result<(PayloadRef, Option<Bytes>)> {
         let (salt, offset) = (segment.header.salt, u64::from(offset));
-        let look = |bytes: &Bytes, base| {
+        let search = |bytes: &Bytes, base| {
             let payload =
                 find_refill(segment_slice(segment, self.number, (bytes, base)), offset, index)?;
             let bytes = slice(bytes, base, &payload.range);
@@ -295,9 +299,9 @@ impl PublishedLog {
         };
         let here = (offset, offset + 1);
         // The batch may not have been written to the file yet.
-        let recent = self.shared.recent().find(segment.id(), here, version.seq, |kept| {
-            let (payload, bytes) = look(&kept.bytes.prefix(), kept.offset)?;
-            let bytes = bytes.or_else(|| long(kept, &payload));
+        let recent = self.shared.recent().find(segment.id(), here, version.seq, |batch| {
+            let (payload, bytes) = search(&batch.bytes.prefix(), batch.offset)?;
+            let bytes = bytes.or_else(|| large_payload(batch, &payload));
             Some((payload, bytes))
         });
         if let Some(found) = recent {
@@ -306,14 +310,14 @@ impl PublishedLog {
         let mut len = PROBE_LEN;
         loop {
             let region = self.region(segment, offset, len)?;
-            if let Some(found) = look(&region.bytes, region.base) {
+            if let Some(found) = search(&region.bytes, region.base) {
                 return Ok(found);
             }
-            let head = region
+            let header = region
                 .bytes
                 .get(..BATCH_HEADER_LEN)
                 .and_then(|b| BatchHeader::peek(b, salt, offset));
-            match head.map(|head| head.metadata_len()).filter(|need| *need > len) {
+            match header.map(|header| header.metadata_len()).filter(|need| *need > len) {
                 Some(need) if region.bytes.len() == len => len = need,
                 _ => return Err(self.damage(segment, offset, index, Reason::BatchHead)),
             }

@@ -29,9 +29,9 @@ use std::sync::{
 use crate::{entry::Index, layout::SegmentId};
 
 /// Entries per line.
-const OF_LINE: u64 = 4;
+const ENTRIES_PER_LINE: u64 = 4;
 /// Lines per allocation.
-const OF_PIECE: usize = 512;
+const LINES_PER_CHUNK: usize = 512;
 /// The length that marks an empty cell. No payload is this long.
 const UNKNOWN: u32 = u32::MAX;
 
@@ -66,7 +66,7 @@ struct Cell {
 /// A lock-free cache of payload locations.
 #[derive(Debug)]
 pub(crate) struct LocationCache {
-    pieces: Box<[OnceLock<Box<[Line]>>]>,
+    chunks: Box<[OnceLock<Box<[Line]>>]>,
     /// A power of two, or 0 if the cache is disabled.
     lines: usize,
 }
@@ -76,28 +76,28 @@ impl LocationCache {
     pub(crate) fn new(max: usize) -> Self {
         let fit = max / size_of::<Line>();
         let lines: usize = if fit == 0 { 0 } else { 1 << fit.ilog2() };
-        let pieces = lines.div_ceil(OF_PIECE);
-        Self { pieces: (0..pieces).map(|_| OnceLock::new()).collect(), lines }
+        let chunks = lines.div_ceil(LINES_PER_CHUNK);
+        Self { chunks: (0..chunks).map(|_| OnceLock::new()).collect(), lines }
     }
 
     /// Returns the cached location of the payload of `index` in `segment`.
     pub(crate) fn get(&self, segment: SegmentId, index: Index) -> Option<CachedLocation> {
-        let group = index / OF_LINE;
+        let group = index / ENTRIES_PER_LINE;
         let at = self.line_of(group)?;
-        let line = self.pieces.get(at / OF_PIECE)?.get()?.get(at % OF_PIECE)?;
+        let line = self.chunks.get(at / LINES_PER_CHUNK)?.get()?.get(at % LINES_PER_CHUNK)?;
         let version = line.version.load(Acquire);
         let known =
             u64::from(line.segment.load(Relaxed)) == segment && line.group.load(Relaxed) == group;
-        let cell = &line.cells[of_line(index)];
-        let place = CachedLocation {
+        let cell = &line.cells[cell_of(index)];
+        let location = CachedLocation {
             start: cell.start.load(Relaxed),
             len: cell.len.load(Relaxed),
             crc: cell.crc.load(Relaxed),
         };
         // The values above are consistent only if no thread wrote the line in the meantime.
         fence(Acquire);
-        let whole = version.is_multiple_of(2) && line.version.load(Relaxed) == version;
-        (whole && known && place.len != UNKNOWN).then_some(place)
+        let is_consistent = version.is_multiple_of(2) && line.version.load(Relaxed) == version;
+        (is_consistent && known && location.len != UNKNOWN).then_some(location)
     }
 
     /// Caches locations in `segment`, given in index order. Skips lines that another thread is
@@ -105,23 +105,27 @@ impl LocationCache {
     pub(crate) fn put(
         &self,
         segment: SegmentId,
-        places: impl IntoIterator<Item = (Index, CachedLocation)>,
+        locations: impl IntoIterator<Item = (Index, CachedLocation)>,
     ) {
         let Ok(segment) = u32::try_from(segment) else { return };
-        let mut places = places.into_iter().peekable();
-        while let Some(&(index, _)) = places.peek() {
-            let group = index / OF_LINE;
-            let Some(line) = self.line_of(group).and_then(|at| self.made(at)) else { return };
-            let free = line.begin();
-            if free {
+        let mut locations = locations.into_iter().peekable();
+        while let Some(&(index, _)) = locations.peek() {
+            let group = index / ENTRIES_PER_LINE;
+            let Some(line) = self.line_of(group).and_then(|at| self.get_or_allocate(at)) else {
+                return;
+            };
+            let is_locked = line.try_lock();
+            if is_locked {
                 line.claim(segment, group);
             }
-            while let Some((index, place)) = places.next_if(|(index, _)| index / OF_LINE == group) {
-                if free {
-                    line.cells[of_line(index)].set(place);
+            while let Some((index, location)) =
+                locations.next_if(|(index, _)| index / ENTRIES_PER_LINE == group)
+            {
+                if is_locked {
+                    line.cells[cell_of(index)].set(location);
                 }
             }
-            if free {
+            if is_locked {
                 line.version.fetch_add(1, Release);
             }
         }
@@ -132,24 +136,24 @@ impl LocationCache {
         usize::try_from(group & mask).ok()
     }
 
-    fn made(&self, at: usize) -> Option<&Line> {
-        let piece = || (0..self.lines.min(OF_PIECE)).map(|_| Line::default()).collect();
-        self.pieces.get(at / OF_PIECE)?.get_or_init(piece).get(at % OF_PIECE)
+    fn get_or_allocate(&self, at: usize) -> Option<&Line> {
+        let new_chunk = || (0..self.lines.min(LINES_PER_CHUNK)).map(|_| Line::default()).collect();
+        self.chunks.get(at / LINES_PER_CHUNK)?.get_or_init(new_chunk).get(at % LINES_PER_CHUNK)
     }
 }
 
 impl Line {
     /// Locks the line for writing. Returns false if another thread has locked it.
-    fn begin(&self) -> bool {
+    fn try_lock(&self) -> bool {
         let version = self.version.load(Relaxed);
-        let free = version.is_multiple_of(2)
+        let is_locked = version.is_multiple_of(2)
             && self
                 .version
                 .compare_exchange(version, version.wrapping_add(1), Acquire, Relaxed)
                 .is_ok();
         // Readers must see the odd version before any of the following stores.
         fence(Release);
-        free
+        is_locked
     }
 
     /// Assigns the line to `group` of `segment`, clearing it if it held other entries.
@@ -164,16 +168,16 @@ impl Line {
 }
 
 impl Cell {
-    fn set(&self, place: CachedLocation) {
-        self.start.store(place.start, Relaxed);
-        self.len.store(place.len, Relaxed);
-        self.crc.store(place.crc, Relaxed);
+    fn set(&self, location: CachedLocation) {
+        self.start.store(location.start, Relaxed);
+        self.len.store(location.len, Relaxed);
+        self.crc.store(location.crc, Relaxed);
     }
 }
 
 /// Returns the position of `index` within its line.
-const fn of_line(index: Index) -> usize {
-    (index % OF_LINE) as usize
+const fn cell_of(index: Index) -> usize {
+    (index % ENTRIES_PER_LINE) as usize
 }
 
 #[cfg(test)]
@@ -181,79 +185,86 @@ mod tests {
     use super::*;
 
     /// Returns a location that is unique to the segment and index.
-    fn place(segment: u64, index: u64) -> CachedLocation {
+    fn location(segment: u64, index: u64) -> CachedLocation {
         let number = u32::try_from(segment * 10_000 + index).unwrap();
         CachedLocation { start: number, len: number + 1, crc: number + 2 }
     }
 
-    fn put(places: &LocationCache, segment: u64, range: std::ops::Range<u64>) {
-        places.put(segment, range.map(|index| (index, place(segment, index))));
+    fn put(locations: &LocationCache, segment: u64, range: std::ops::Range<u64>) {
+        locations.put(segment, range.map(|index| (index, location(segment, index))));
     }
 
     #[test]
-    fn a_place_is_found_under_its_own_segment_and_index_only() {
-        let places = LocationCache::new(1 << 20);
-        put(&places, 3, 6..11);
+    fn a_location_is_found_only_under_its_segment_and_index() {
+        let locations = LocationCache::new(1 << 20);
+        put(&locations, 3, 6..11);
         for index in 0..20 {
             let known = (6..11).contains(&index);
-            assert_eq!(places.get(3, index), known.then(|| place(3, index)), "{index}");
+            assert_eq!(locations.get(3, index), known.then(|| location(3, index)), "{index}");
         }
-        assert_eq!(places.get(2, 7), None);
-        assert_eq!(places.get(3, 7 + (1 << 20)), None, "the same line, another index");
-        put(&places, 3, 4..6);
-        assert_eq!((places.get(3, 5), places.get(3, 6)), (Some(place(3, 5)), Some(place(3, 6))));
-        put(&places, 4, 5..6);
-        assert_eq!((places.get(3, 6), places.get(4, 6)), (None, None), "the line was reassigned");
+        assert_eq!(locations.get(2, 7), None);
+        assert_eq!(locations.get(3, 7 + (1 << 20)), None, "the same line, another index");
+        put(&locations, 3, 4..6);
+        assert_eq!(
+            (locations.get(3, 5), locations.get(3, 6)),
+            (Some(location(3, 5)), Some(location(3, 6)))
+        );
+        put(&locations, 4, 5..6);
+        assert_eq!(
+            (locations.get(3, 6), locations.get(4, 6)),
+            (None, None),
+            "the line was reassigned"
+        );
     }
 
     #[test]
-    fn neighbours_do_not_push_each_other_out_before_the_table_is_full() {
-        let places = LocationCache::new(100 << 10);
-        let count = places.lines as u64 * OF_LINE;
-        assert!((64 << 10..=100 << 10).contains(&(places.lines * size_of::<Line>())));
-        put(&places, 1, 7..7 + count - OF_LINE);
-        assert!((7..7 + count - OF_LINE).all(|index| places.get(1, index).is_some()));
+    fn consecutive_entries_do_not_evict_each_other_until_the_table_is_full() {
+        let locations = LocationCache::new(100 << 10);
+        let count = locations.lines as u64 * ENTRIES_PER_LINE;
+        assert!((64 << 10..=100 << 10).contains(&(locations.lines * size_of::<Line>())));
+        put(&locations, 1, 7..7 + count - ENTRIES_PER_LINE);
+        assert!((7..7 + count - ENTRIES_PER_LINE).all(|index| locations.get(1, index).is_some()));
     }
 
     #[test]
-    fn without_room_nothing_is_kept() {
+    fn a_cache_smaller_than_one_line_stores_nothing() {
         for max in [0, 63] {
-            let places = LocationCache::new(max);
-            put(&places, 1, 0..9);
-            assert_eq!(places.get(1, 3), None);
+            let locations = LocationCache::new(max);
+            put(&locations, 1, 0..9);
+            assert_eq!(locations.get(1, 3), None);
         }
     }
 
     #[test]
-    fn a_line_that_is_being_written_is_not_found_and_not_written_by_another() {
-        let places = LocationCache::new(64);
-        put(&places, 1, 0..4);
-        let line = places.made(0).unwrap();
-        assert!(line.begin());
-        assert_eq!(places.get(1, 2), None);
-        put(&places, 2, 0..4);
+    fn a_locked_line_is_skipped_by_readers_and_writers() {
+        let locations = LocationCache::new(64);
+        put(&locations, 1, 0..4);
+        let line = locations.get_or_allocate(0).unwrap();
+        assert!(line.try_lock());
+        assert_eq!(locations.get(1, 2), None);
+        put(&locations, 2, 0..4);
         line.version.fetch_add(1, Release);
-        assert_eq!((places.get(1, 2), places.get(2, 2)), (Some(place(1, 2)), None));
+        assert_eq!((locations.get(1, 2), locations.get(2, 2)), (Some(location(1, 2)), None));
     }
 
     #[test]
-    fn readers_beside_writers_see_whole_places() {
-        let places = LocationCache::new(64);
+    fn concurrent_readers_never_see_torn_locations() {
+        let locations = LocationCache::new(64);
         std::thread::scope(|scope| {
             for segment in 1..3 {
-                let places = &places;
+                let locations = &locations;
                 scope.spawn(move || {
                     for round in 0..20_000 {
                         let first = round % 8 * 4;
-                        put(places, segment, first..first + 4);
+                        put(locations, segment, first..first + 4);
                     }
                 });
             }
             for _ in 0..20_000 {
                 for index in 0..32 {
                     for segment in 1..3 {
-                        let found = places.get(segment, index);
-                        assert!(found.is_none_or(|found| found == place(segment, index)));
+                        let found = locations.get(segment, index);
+                        assert!(found.is_none_or(|found| found == location(segment, index)));
                     }
                 }
             }

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Longer headers are verified only when the whole segment is scanned, not on every read.
-const CHECKED_HEAD_MAX: usize = 16 << 10;
+const CHECKED_HEADER_MAX: usize = 16 << 10;
 
 /// Alignment of batches and markers.
 const ALIGN: u64 = 8;
@@ -56,8 +56,8 @@ impl RunLocation<'_> {
     pub(crate) fn payload(&self, index: Index) -> PayloadRef {
         let i = u32::try_from(index - self.run.first.index).expect("an index of the run");
         let (range, crc) = self.run.payload(i);
-        let place = self.batch + range.start as u64..self.batch + range.end as u64;
-        PayloadRef { id: self.run.id(index), range: place, crc }
+        let range = self.batch + range.start as u64..self.batch + range.end as u64;
+        PayloadRef { id: self.run.id(index), range, crc }
     }
 }
 
@@ -85,55 +85,48 @@ pub(crate) enum Lookup<'a> {
 }
 
 /// Finds the first batch at or after `offset` that contains `index`.
-pub(crate) fn find(piece: SegmentSlice<'_>, mut offset: u64, index: Index) -> Lookup<'_> {
+pub(crate) fn find(slice: SegmentSlice<'_>, mut offset: u64, index: Index) -> Lookup<'_> {
     loop {
-        let Some(rest) = tail(piece, offset, BATCH_HEADER_LEN) else {
+        let Some(rest) = tail(slice, offset, BATCH_HEADER_LEN) else {
             return Lookup::NeedMore { offset, len: BATCH_HEADER_LEN };
         };
-        let Some(head) = BatchHeader::peek(rest, piece.salt, offset) else {
+        let Some(header) = BatchHeader::peek(rest, slice.salt, offset) else {
             let marker = marker_offset(offset);
             let zero = crate::batch::is_zero(&rest[..BATCH_HEADER_LEN]);
             if !zero || marker == offset {
                 return Lookup::BadHeader { offset };
             }
-            match tail(piece, marker, BATCH_HEADER_LEN) {
+            match tail(slice, marker, BATCH_HEADER_LEN) {
                 None => return Lookup::NeedMore { offset: marker, len: BATCH_HEADER_LEN },
-                Some(rest) if BatchHeader::peek(rest, piece.salt, marker).is_some() => {
+                Some(rest) if BatchHeader::peek(rest, slice.salt, marker).is_some() => {
                     offset = marker
                 }
                 Some(_) => return Lookup::BadHeader { offset },
             }
             continue;
         };
-        let Some(bytes) = rest.get(..head.metadata_len()) else {
-            return Lookup::NeedMore { offset, len: head.metadata_len() };
+        let Some(bytes) = rest.get(..header.metadata_len()) else {
+            return Lookup::NeedMore { offset, len: header.metadata_len() };
         };
-        let found = match piece.group {
-            None => run_with(&head, bytes, index),
-            Some(number) => match run_of(number, &head, bytes, index) {
+        let found = match slice.group {
+            None => run_with(&header, bytes, index),
+            Some(number) => match run_of(number, &header, bytes, index) {
                 Ok(found) => found,
                 Err(PayloadLost) => return Lookup::BadHeader { offset },
             },
         };
-        if let Some((run, left, only)) = found {
-            let checked = head.metadata_len() <= CHECKED_HEAD_MAX;
-            if checked && !head.is_crc_valid(bytes, piece.salt, offset) {
+        if let Some((run, remaining, only)) = found {
+            let checked = header.metadata_len() <= CHECKED_HEADER_MAX;
+            if checked && !header.is_crc_valid(bytes, slice.salt, offset) {
                 return Lookup::BadHeader { offset };
             }
-            let end = offset + head.len() as u64;
-            let table = head.metadata_len() - left - run.table.len();
-            let after = if left == 0 { end } else { offset };
-            let alone = only && checked;
-            return Lookup::Run(RunLocation {
-                run,
-                batch: offset,
-                end,
-                is_only_run: alone,
-                table,
-                after,
-            });
+            let end = offset + header.len() as u64;
+            let table = header.metadata_len() - remaining - run.table.len();
+            let after = if remaining == 0 { end } else { offset };
+            let is_only_run = only && checked;
+            return Lookup::Run(RunLocation { run, batch: offset, end, is_only_run, table, after });
         }
-        offset += head.len() as u64;
+        offset += header.len() as u64;
     }
 }
 
@@ -144,54 +137,55 @@ pub(crate) fn find(piece: SegmentSlice<'_>, mut offset: u64, index: Index) -> Lo
 /// follow from the previous one. This ensures that no corrupt batch that might contain the entry is
 /// skipped.
 pub(crate) fn find_past_damage(
-    piece: SegmentSlice<'_>,
+    slice: SegmentSlice<'_>,
     mut offset: u64,
     index: Index,
 ) -> Option<u64> {
     let mut last = None;
-    while let Some(rest) = tail(piece, offset, BATCH_HEADER_LEN) {
-        let head = BatchHeader::peek(rest, piece.salt, offset);
-        let Some(head) = head.filter(|head| head.is_crc_valid(rest, piece.salt, offset)) else {
+    while let Some(rest) = tail(slice, offset, BATCH_HEADER_LEN) {
+        let header = BatchHeader::peek(rest, slice.salt, offset);
+        let Some(header) = header.filter(|header| header.is_crc_valid(rest, slice.salt, offset))
+        else {
             // Give up if no valid batch of this log has been seen yet.
             last?;
             offset += ALIGN;
             continue;
         };
-        let bytes = &rest[..head.metadata_len()];
-        let link = piece.group.map(|number| link_of(number, &head, bytes));
+        let bytes = &rest[..header.metadata_len()];
+        let link = slice.group.map(|number| link_of(number, &header, bytes));
         // Markers and batches of other groups are irrelevant to the continuity check.
-        if !head.is_marker() && link != Some(None) {
+        if !header.is_marker() && link != Some(None) {
             let follows = |last: u64| match link.flatten() {
-                None | Some(0) => head.seq == last.wrapping_add(1),
-                Some(link) => seq_distance(head.seq, last.min(head.seq)) == link,
+                None | Some(0) => header.seq == last.wrapping_add(1),
+                Some(link) => seq_distance(header.seq, last.min(header.seq)) == link,
             };
             if !last.is_none_or(follows) {
                 return None;
             }
-            last = Some(head.seq);
-            if run_in(piece, &head, bytes, index).ok()?.is_some() {
+            last = Some(header.seq);
+            if run_in(slice, &header, bytes, index).ok()?.is_some() {
                 return Some(offset);
             }
         }
-        offset += head.len() as u64;
+        offset += header.len() as u64;
     }
     None
 }
 
 /// Returns the distance in sequence numbers to the group's previous write, or `None` if the group
 /// did not write in this batch.
-fn link_of(number: GroupNumber, head: &BatchHeader, bytes: &[u8]) -> Option<u32> {
-    let mut all = GroupSections::of(head, bytes).map_while(Result::ok);
-    let wrote = |told: &GroupSection<'_>| {
-        told.number == number
-            && !matches!(told.body, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..))
+fn link_of(number: GroupNumber, header: &BatchHeader, bytes: &[u8]) -> Option<u32> {
+    let mut all = GroupSections::of(header, bytes).map_while(Result::ok);
+    let wrote = |section: &GroupSection<'_>| {
+        section.number == number
+            && !matches!(section.body, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..))
     };
-    all.find(wrote).map(|told| told.link)
+    all.find(wrote).map(|section| section.link)
 }
 
-fn tail(piece: SegmentSlice<'_>, offset: u64, len: usize) -> Option<&[u8]> {
-    let at = usize::try_from(offset.checked_sub(piece.base)?).ok()?;
-    piece.bytes.get(at..).filter(|rest| rest.len() >= len)
+fn tail(slice: SegmentSlice<'_>, offset: u64, len: usize) -> Option<&[u8]> {
+    let at = usize::try_from(offset.checked_sub(slice.base)?).ok()?;
+    slice.bytes.get(at..).filter(|rest| rest.len() >= len)
 }
 
 /// The last run in a batch that contains an index (the batch may have truncated earlier ones), the
@@ -202,20 +196,20 @@ type RunMatch<'a> = Option<(EntryRun<'a>, usize, bool)>;
 struct PayloadLost;
 
 fn run_in<'a>(
-    piece: SegmentSlice<'_>,
-    head: &BatchHeader,
+    slice: SegmentSlice<'_>,
+    header: &BatchHeader,
     bytes: &'a [u8],
     index: Index,
 ) -> Result<RunMatch<'a>, PayloadLost> {
-    match piece.group {
-        None => Ok(run_with(head, bytes, index)),
-        Some(number) => run_of(number, head, bytes, index),
+    match slice.group {
+        None => Ok(run_with(header, bytes, index)),
+        Some(number) => run_of(number, header, bytes, index),
     }
 }
 
-fn run_with<'a>(head: &BatchHeader, bytes: &'a [u8], index: Index) -> RunMatch<'a> {
+fn run_with<'a>(header: &BatchHeader, bytes: &'a [u8], index: Index) -> RunMatch<'a> {
     let (mut found, mut runs) = (None, 0);
-    let mut sections = Sections::of(head, bytes);
+    let mut sections = Sections::of(header, bytes);
     while let Some(section) = sections.next() {
         let Section::Entries(run) = section.ok()? else { continue };
         runs += 1;
@@ -223,7 +217,7 @@ fn run_with<'a>(head: &BatchHeader, bytes: &'a [u8], index: Index) -> RunMatch<'
             found = Some((run, sections.remaining_len()));
         }
     }
-    found.map(|(run, left)| (run, left, runs == 1))
+    found.map(|(run, remaining)| (run, remaining, runs == 1))
 }
 
 /// Like [`run_with`], for one group. Other groups may have the same index in the same batch. A
@@ -232,18 +226,18 @@ fn run_with<'a>(head: &BatchHeader, bytes: &'a [u8], index: Index) -> RunMatch<'
 #[inline(never)]
 fn run_of<'a>(
     number: GroupNumber,
-    head: &BatchHeader,
+    header: &BatchHeader,
     bytes: &'a [u8],
     index: Index,
 ) -> Result<RunMatch<'a>, PayloadLost> {
     let (mut found, mut runs) = (None, 0);
-    let mut all = GroupSections::of(head, bytes);
-    while let Some(told) = all.next() {
-        let Ok(GroupSection { number: whose, body: what, .. }) = told else { return Ok(None) };
-        if whose != number {
+    let mut all = GroupSections::of(header, bytes);
+    while let Some(section) = all.next() {
+        let Ok(GroupSection { number: owner, body, .. }) = section else { return Ok(None) };
+        if owner != number {
             continue;
         }
-        match what {
+        match body {
             SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
                 runs += 1;
                 if run.first.index <= index && index <= run.last() {
@@ -254,40 +248,40 @@ fn run_of<'a>(
             _ => {}
         }
     }
-    Ok(found.map(|(run, left)| (run, left, runs == 1)))
+    Ok(found.map(|(run, remaining)| (run, remaining, runs == 1)))
 }
 
 /// Returns the payload that refills `index` in the batch at `offset`.
 pub(crate) fn find_refill(
-    piece: SegmentSlice<'_>,
+    slice: SegmentSlice<'_>,
     offset: u64,
     index: Index,
 ) -> Option<PayloadRef> {
-    let rest = tail(piece, offset, BATCH_HEADER_LEN)?;
-    let head = BatchHeader::peek(rest, piece.salt, offset)?;
+    let rest = tail(slice, offset, BATCH_HEADER_LEN)?;
+    let header = BatchHeader::peek(rest, slice.salt, offset)?;
     let bytes =
-        rest.get(..head.metadata_len()).filter(|b| head.is_crc_valid(b, piece.salt, offset))?;
+        rest.get(..header.metadata_len()).filter(|b| header.is_crc_valid(b, slice.salt, offset))?;
     let mut found = None;
-    let mut look = |section: Section<'_>| {
+    let mut visit = |section: Section<'_>| {
         if let Section::Refill { id, crc, body } = section
             && id.index == index
         {
-            let place = offset + body.start as u64..offset + body.end as u64;
-            found = Some(PayloadRef { id, range: place, crc });
+            let range = offset + body.start as u64..offset + body.end as u64;
+            found = Some(PayloadRef { id, range, crc });
         }
     };
-    if let Some(number) = piece.group {
-        for item in GroupSections::of(&head, bytes) {
-            if let GroupSection { number: whose, body: SectionBody::Log(section), .. } =
+    if let Some(number) = slice.group {
+        for item in GroupSections::of(&header, bytes) {
+            if let GroupSection { number: owner, body: SectionBody::Log(section), .. } =
                 item.ok()?
-                && whose == number
+                && owner == number
             {
-                look(section);
+                visit(section);
             }
         }
     } else {
-        for section in Sections::of(&head, bytes) {
-            look(section.ok()?);
+        for section in Sections::of(&header, bytes) {
+            visit(section.ok()?);
         }
     }
     found

@@ -144,7 +144,7 @@ impl LogReader {
     /// `Trimmed` or `BeyondEnd` if `index` is out of range, `Faulty` or `Corrupt` if the entry is
     /// damaged, and `Io` if the read fails.
     pub fn at(&self, index: Index) -> Result<Entry> {
-        if let Some(entry) = self.published.read_known(index) {
+        if let Some(entry) = self.published.read_cached(index) {
             return Ok(entry);
         }
         let version = self.published.version();
@@ -209,14 +209,14 @@ impl LogReader {
         let mut bytes = (next - first).saturating_mul(ENTRY_OVERHEAD) + HARD_STATE_BYTES;
         let mut at = first;
         // If the index rows cannot be loaded, only the per-entry overhead is counted.
-        for stretch in version.index.row_locations(first, next).unwrap_or_default() {
-            let whole = stretch.row.first == at;
-            let known = stretch.row.payload_bytes().filter(|_| whole);
+        for location in version.index.row_locations(first, next).unwrap_or_default() {
+            let is_whole_row = location.row.first == at;
+            let known = location.row.payload_bytes().filter(|_| is_whole_row);
             bytes += known.unwrap_or_else(|| {
-                let cut = self.entries(at..stretch.next, u64::MAX);
+                let cut = self.entries(at..location.next, u64::MAX);
                 cut.filter_map(Result::ok).map(|entry| entry.payload.len() as u64).sum()
             });
-            at = stretch.next;
+            at = location.next;
         }
         bytes
     }
@@ -280,8 +280,8 @@ fn segment_slice<'a>(
 }
 
 /// Returns the length of a row in the file, or `usize::MAX` for the last row.
-fn span(stretch: &RowLocation<'_>) -> usize {
-    stretch.end.map_or(usize::MAX, |end| (end - stretch.row.offset) as usize)
+fn span(location: &RowLocation<'_>) -> usize {
+    location.end.map_or(usize::MAX, |end| (end - location.row.offset) as usize)
 }
 
 #[cfg(test)]

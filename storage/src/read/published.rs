@@ -48,9 +48,9 @@ impl ReadShared {
     /// If the cache is over its limit, this evicts a batch that ends at or before `safe` and
     /// returns it, so that the caller can drop it outside of any lock.
     #[inline(always)]
-    pub(crate) fn cache_batch(&self, kept: CachedBatch, safe: u64) -> Option<CachedBatch> {
+    pub(crate) fn cache_batch(&self, batch: CachedBatch, safe: u64) -> Option<CachedBatch> {
         let mut recent = self.recent();
-        recent.push(kept);
+        recent.push(batch);
         if !recent.is_over(self.recent_max) {
             return None;
         }
@@ -79,16 +79,16 @@ pub(crate) struct PublishedLog {
 }
 
 impl PublishedLog {
-    pub(crate) fn new(number: GroupNumber, memory: Arc<ReadShared>, newest: Arc<Version>) -> Self {
+    pub(crate) fn new(number: GroupNumber, shared: Arc<ReadShared>, newest: Arc<Version>) -> Self {
         // Only group 0 gets a location cache, so that there is one per directory. Other groups
         // always use the index.
-        let max = if number == 0 { memory.recent_max / 2 } else { 0 };
-        let places = LocationCache::new(usize::try_from(max).unwrap_or(usize::MAX));
+        let max = if number == 0 { shared.recent_max / 2 } else { 0 };
+        let locations = LocationCache::new(usize::try_from(max).unwrap_or(usize::MAX));
         Self {
             number,
-            shared: memory,
+            shared,
             newest: RwLock::new(newest),
-            locations: places,
+            locations,
             faulty: FaultyEntries::default(),
         }
     }

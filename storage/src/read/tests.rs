@@ -40,7 +40,7 @@ fn bytes(index: Index) -> Vec<u8> {
 }
 
 /// Flips a bit in the payload of `index`, in the file.
-fn rot(dir: &Path, index: Index) {
+fn corrupt(dir: &Path, index: Index) {
     let path = dir.join("log/00000000000000000001.wal");
     let (content, payload) = (std::fs::read(&path).unwrap(), bytes(index));
     let at = content.windows(payload.len()).position(|window| window == payload).unwrap();
@@ -55,7 +55,7 @@ fn put(path: &Path, at: usize, byte: u8) {
 }
 
 #[test]
-fn a_place_that_is_known_spares_no_checksum() {
+fn a_read_with_a_cached_location_still_verifies_the_checksum() {
     for index in [7, 64] {
         let dir = tempfile::tempdir().unwrap();
         let log = sealed(dir.path(), OnDamage::Faulty);
@@ -65,31 +65,31 @@ fn a_place_that_is_known_spares_no_checksum() {
             "cached by the first read"
         );
         assert_eq!(log.at(index).unwrap().id, EntryId::new(index, 1));
-        rot(dir.path(), index);
+        corrupt(dir.path(), index);
         assert!(matches!(log.at(index), Err(Error::Faulty { id }) if id.index == index));
         assert_eq!(log.at(index + 1).unwrap().payload, bytes(index + 1));
     }
 }
 
 #[test]
-fn places_are_noted_of_the_whole_row_and_of_sealed_segments_only() {
+fn locations_are_cached_per_row_and_only_for_sealed_segments() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = sealed(dir.path(), OnDamage::Refuse);
     log.append(&[Entry::new(COUNT + 1, 2, "new")]).unwrap();
     assert_eq!(log.at(COUNT + 1).unwrap().payload, "new");
     log.at(1).unwrap();
-    let places = &log.reader().published.locations;
-    assert!(places.get(1, 5).is_some(), "in the row that was read");
-    assert!(places.get(1, 95).is_none(), "in another");
-    assert!((1..3).all(|segment| places.get(segment, COUNT + 1).is_none()), "not sealed");
+    let locations = &log.reader().published.locations;
+    assert!(locations.get(1, 5).is_some(), "in the row that was read");
+    assert!(locations.get(1, 95).is_none(), "in another");
+    assert!((1..3).all(|segment| locations.get(segment, COUNT + 1).is_none()), "not sealed");
 }
 
 #[test]
-fn an_iterator_yields_what_is_before_the_damage_then_the_error_then_nothing() {
+fn an_iterator_yields_the_entries_before_the_corruption_then_one_error() {
     for index in [1, 7, 33, 64, 100] {
         let dir = tempfile::tempdir().unwrap();
         let log = sealed(dir.path(), OnDamage::Faulty);
-        rot(dir.path(), index);
+        corrupt(dir.path(), index);
         let mut entries = log.entries(1..u64::MAX, u64::MAX);
         for before in 1..index {
             assert_eq!(entries.next().unwrap().unwrap().payload, bytes(before));
@@ -101,7 +101,7 @@ fn an_iterator_yields_what_is_before_the_damage_then_the_error_then_nothing() {
 }
 
 #[test]
-fn a_budget_ends_an_iterator_in_the_midst_of_what_it_verified() {
+fn the_byte_limit_applies_to_entries_verified_ahead() {
     let dir = tempfile::tempdir().unwrap();
     let log = sealed(dir.path(), OnDamage::Refuse);
     let len = bytes(1).len() as u64;
@@ -115,7 +115,7 @@ fn a_budget_ends_an_iterator_in_the_midst_of_what_it_verified() {
 }
 
 /// Deletes, empties or corrupts the sealed segment's index file before its rows are loaded.
-fn spoil_index(dir: &Path, how: &str) {
+fn damage_index(dir: &Path, how: &str) {
     let path = dir.join("log/00000000000000000001.idx");
     match how {
         "gone" => std::fs::remove_file(&path).unwrap(),
@@ -135,7 +135,7 @@ fn rows_whose_index_file_was_lost_since_the_open_come_from_the_segment() {
         for by_iterator in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let log = sealed(dir.path(), OnDamage::Refuse);
-            spoil_index(dir.path(), how);
+            damage_index(dir.path(), how);
             if !by_iterator {
                 assert_eq!(log.at(7).unwrap().payload, bytes(7), "{how}");
                 assert_eq!(log.at(64).unwrap().payload, bytes(64), "{how}");
@@ -149,10 +149,10 @@ fn rows_whose_index_file_was_lost_since_the_open_come_from_the_segment() {
 }
 
 #[test]
-fn where_neither_index_nor_segment_says_where_an_entry_lies_the_damage_is_named() {
+fn corruption_is_reported_if_both_the_index_file_and_the_segment_are_unusable() {
     let dir = tempfile::tempdir().unwrap();
     let log = sealed(dir.path(), OnDamage::Refuse);
-    spoil_index(dir.path(), "gone");
+    damage_index(dir.path(), "gone");
     // The entry table precedes the payloads, so this invalidates the batch header.
     let path = dir.path().join("log/00000000000000000001.wal");
     let content = std::fs::read(&path).unwrap();
@@ -172,7 +172,7 @@ fn where_neither_index_nor_segment_says_where_an_entry_lies_the_damage_is_named(
 }
 
 #[test]
-fn entries_behind_a_damaged_marker_are_read() {
+fn entries_after_a_corrupt_marker_are_readable() {
     const ROUNDS: u64 = 5;
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new().segment_size(256 << 10).background(false);
@@ -188,15 +188,15 @@ fn entries_behind_a_damaged_marker_are_read() {
     log.close().unwrap();
 
     let path = dir.path().join("log/00000000000000000001.wal");
-    let sound = std::fs::read(&path).unwrap();
+    let intact = std::fs::read(&path).unwrap();
     let is_marker =
-        |at: &usize| BatchHeader::peek_any(&sound[*at..]).is_some_and(|head| head.is_marker());
-    let markers: Vec<usize> = (16384..sound.len()).step_by(4096).filter(is_marker).collect();
+        |at: &usize| BatchHeader::peek_any(&intact[*at..]).is_some_and(|header| header.is_marker());
+    let markers: Vec<usize> = (16384..intact.len()).step_by(4096).filter(is_marker).collect();
     assert_eq!(markers.len() as u64, ROUNDS);
     for at in markers {
         // Corrupt its first word, then its length.
         for byte in [at, at + 8] {
-            put(&path, byte, sound[byte] ^ 1);
+            put(&path, byte, intact[byte] ^ 1);
             let (log, _) = Log::open(dir.path().join("log"), options.clone()).unwrap();
             let all = 1..3 * ROUNDS + 1;
             for index in all.clone() {
@@ -204,25 +204,29 @@ fn entries_behind_a_damaged_marker_are_read() {
             }
             let read = log.entries(all.clone(), u64::MAX).map(|entry| entry.unwrap().id.index);
             assert_eq!(read.collect::<Vec<_>>(), all.collect::<Vec<_>>());
-            put(&path, byte, sound[byte]);
+            put(&path, byte, intact[byte]);
         }
     }
 }
 
 /// Counts the cached batches that still keep their large payloads in the caller's buffers.
-fn in_pieces(log: &Log) -> usize {
+fn vectored_count(log: &Log) -> usize {
     let (reader, mut count) = (log.reader(), 0);
-    let _ =
-        reader.published.shared.recent().find(log.incarnation(), (0, u64::MAX), u64::MAX, |kept| {
-            let CachedBytes::Vectored(_, pieces) = &kept.bytes else { return None };
+    let _ = reader.published.shared.recent().find(
+        log.incarnation(),
+        (0, u64::MAX),
+        u64::MAX,
+        |batch| {
+            let CachedBytes::Vectored(_, pieces) = &batch.bytes else { return None };
             count += usize::from(pieces.lock().unwrap().len() > 1);
             None::<()>
-        });
+        },
+    );
     count
 }
 
 #[test]
-fn a_read_puts_no_long_batch_together_but_that_of_an_iterator() {
+fn only_an_iterator_makes_a_large_batch_contiguous() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = Log::create(dir.path().join("log"), Options::new().background(false)).unwrap();
     let entry = |index| Entry::new(index, 1, vec![u8::try_from(index).unwrap(); 50_000]);
@@ -234,7 +238,7 @@ fn a_read_puts_no_long_batch_together_but_that_of_an_iterator() {
         let found = log.at(entry.id.index).unwrap();
         assert_eq!((&found, found.payload.as_ptr()), (entry, entry.payload.as_ptr()));
     }
-    assert_eq!(in_pieces(&log), 8);
+    assert_eq!(vectored_count(&log), 8);
     assert_eq!(log.entries(7..8, u64::MAX).map(Result::unwrap).collect::<Vec<_>>(), [entry(7)]);
-    assert_eq!(in_pieces(&log), 7);
+    assert_eq!(vectored_count(&log), 7);
 }

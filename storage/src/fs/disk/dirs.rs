@@ -82,7 +82,7 @@ impl Dirs {
     /// Returns a handle for adding an entry to `dir`, recreating the directory if it was deleted.
     pub(super) fn for_change(&self, dir: Dir) -> io::Result<Arc<File>> {
         let fd = match self.get(dir) {
-            Err(error) if error.kind() == ErrorKind::NotFound && self.was_here(dir) => {
+            Err(error) if error.kind() == ErrorKind::NotFound && self.was_on_root_device(dir) => {
                 tracing::warn!(
                     dir = dir.name(),
                     "subdirectory was deleted externally; recreating it"
@@ -110,20 +110,20 @@ impl Dirs {
 
     /// Creates the missing subdirectories. Returns whether any were missing.
     pub(super) fn make_subs(&self) -> io::Result<bool> {
-        let mut made = false;
+        let mut created = false;
         for dir in Dir::ALL.into_iter().filter(|dir| *dir != Dir::Root) {
-            made |= self.make_sub(dir)?;
+            created |= self.make_sub(dir)?;
             // Fails if something other than a directory has this name.
             self.get(dir)?;
         }
         let tmp = self.get(Dir::Tmp)?;
         if system::is_apart(&tmp, &*self.get(Dir::Root)?) {
-            let what = "tmp/ is a separate mount, so files cannot be renamed from it into the \
+            let message = "tmp/ is a separate mount, so files cannot be renamed from it into the \
                         log directory: replace it with a plain directory";
-            return Err(io::Error::new(ErrorKind::CrossesDevices, what));
+            return Err(io::Error::new(ErrorKind::CrossesDevices, message));
         }
         system::write_in_place(&tmp);
-        Ok(made)
+        Ok(created)
     }
 
     fn make_sub(&self, dir: Dir) -> io::Result<bool> {
@@ -139,30 +139,30 @@ impl Dirs {
         let fd = open_sub(root, dir)?;
         let disk = rustix::fs::fstat(&fd)?.st_dev;
         if *self.subs[dir as usize].disk.get_or_init(|| disk) != disk {
-            let what = "moved to another device while the log was open: check its mount";
-            return Err(io::Error::other(format!("{}/ {what}", dir.name())));
+            let message = "moved to another device while the log was open: check its mount";
+            return Err(io::Error::other(format!("{}/ {message}", dir.name())));
         }
         Ok(Arc::new(fd))
     }
 
     /// Returns whether the subdirectory was previously seen on the root's device.
-    fn was_here(&self, dir: Dir) -> bool {
+    fn was_on_root_device(&self, dir: Dir) -> bool {
         let disk = self.root.get().and_then(|root| rustix::fs::fstat(root).ok());
         disk.is_some_and(|root| self.subs[dir as usize].disk.get() == Some(&root.st_dev))
     }
 
     /// Syncs the parent directory of `path`, which must exist. `created` is true if this process
     /// created `path`.
-    pub(super) fn sync_parent(&self, path: &Path, made: bool) -> io::Result<()> {
+    pub(super) fn sync_parent(&self, path: &Path, created: bool) -> io::Result<()> {
         let path = path.canonicalize()?;
         let Some(parent) = path.parent() else {
             return Ok(()); // `/` has no parent
         };
         let fd = match rustix::fs::open(parent, DIR_FLAGS, Mode::empty()) {
-            Err(Errno::ACCESS) if !made => {
+            Err(Errno::ACCESS) if !created => {
                 // DURABILITY: skipped for lack of permission. An administrator created the log
                 // directory inside one that this user cannot read.
-                tracing::warn!(path = %parent.display(), "skipping sync of unreadable parent directory");
+                tracing::warn!(path = %parent.display(), "parent is not readable; sync skipped");
                 return Ok(());
             }
             other => other?,
@@ -171,7 +171,7 @@ impl Dirs {
             // DURABILITY: skipped if the parent's file system cannot sync directories (squashfs,
             // proc). The root is then the mount point of another file system, because otherwise the
             // sync of the root itself would fail in the same way.
-            Err(error) if !made && syncs_no_directory(&error) => Ok(()),
+            Err(error) if !created && is_dir_sync_unsupported(&error) => Ok(()),
             other => other,
         }
     }
@@ -185,7 +185,7 @@ impl Dirs {
 fn open_sub(root: &File, dir: Dir) -> io::Result<File> {
     let name = dir.name();
     let follow = if dir == Dir::Tmp { OFlags::NOFOLLOW } else { OFlags::empty() };
-    let wrong = match rustix::fs::openat(root, name, DIR_FLAGS | follow, Mode::empty()) {
+    let problem = match rustix::fs::openat(root, name, DIR_FLAGS | follow, Mode::empty()) {
         // If the name itself exists, it is a dangling symlink.
         Err(Errno::NOENT) if rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() => {
             "is a dangling symlink: check that its disk is mounted"
@@ -197,10 +197,10 @@ fn open_sub(root: &File, dir: Dir) -> io::Result<File> {
         Err(Errno::NOTDIR) => "is neither a directory nor a symlink to one",
         other => return Ok(other?.into()),
     };
-    Err(io::Error::new(ErrorKind::NotADirectory, format!("{name}/ {wrong}")))
+    Err(io::Error::new(ErrorKind::NotADirectory, format!("{name}/ {problem}")))
 }
 
 /// Returns whether the error means that the file system cannot sync directories.
-fn syncs_no_directory(error: &io::Error) -> bool {
+fn is_dir_sync_unsupported(error: &io::Error) -> bool {
     error.kind() == ErrorKind::Unsupported || Errno::from_io_error(error) == Some(Errno::INVAL)
 }

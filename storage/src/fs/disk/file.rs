@@ -58,7 +58,7 @@ impl Disk {
 
     /// Closes the cached files that have not been used since the previous call.
     pub(super) fn close_idle(&self) {
-        self.keep(|handle| !handle.close(false));
+        self.retain(|handle| !handle.close(false));
     }
 
     /// Adds a file to the cache and evicts others if it is over capacity.
@@ -67,7 +67,7 @@ impl Disk {
         // Second-chance eviction: the first pass skips recently used files.
         for _ in 0..2 {
             let mut over = self.lock().len().saturating_sub(OPEN_MAX);
-            self.keep(|handle| {
+            self.retain(|handle| {
                 let closed = over > 0 && handle.close(false);
                 over -= usize::from(closed);
                 !closed
@@ -75,8 +75,8 @@ impl Disk {
         }
     }
 
-    fn keep(&self, mut stays: impl FnMut(&Handle) -> bool) {
-        self.lock().retain(|handle| handle.upgrade().is_some_and(|handle| stays(&handle)));
+    fn retain(&self, mut keep: impl FnMut(&Handle) -> bool) {
+        self.lock().retain(|handle| handle.upgrade().is_some_and(|handle| keep(&handle)));
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Weak<Handle>>> {
@@ -84,19 +84,19 @@ impl Disk {
     }
 
     /// Reopens an evicted file and checks its identity.
-    fn reopen(&self, home: &Home, access: Access) -> io::Result<fs::File> {
-        let file = match open(&self.dirs, home.dir, &home.name, access) {
+    fn reopen(&self, origin: &Origin, access: Access) -> io::Result<fs::File> {
+        let file = match open(&self.dirs, origin.dir, &origin.name, access) {
             Err(error) if is_out_of_descriptors(&error) => {
-                self.keep(|handle| !handle.close(true));
-                open(&self.dirs, home.dir, &home.name, access)?
+                self.retain(|handle| !handle.close(true));
+                open(&self.dirs, origin.dir, &origin.name, access)?
             }
             other => other?,
         };
-        if Identity::of(&rustix::fs::fstat(&file)?).is(&home.identity) {
+        if Identity::of(&rustix::fs::fstat(&file)?).is(&origin.identity) {
             return Ok(file);
         }
         let what = "the file was replaced after it was opened";
-        Err(io::Error::other(format!("{}: {what}", home.name)))
+        Err(io::Error::other(format!("{}: {what}", origin.name)))
     }
 }
 
@@ -115,13 +115,13 @@ struct Handle {
     /// `None` while the file is evicted.
     file: RwLock<Option<fs::File>>,
     /// Where to reopen the file. Set only after [`File::rest`].
-    home: Mutex<Option<Home>>,
+    origin: Mutex<Option<Origin>>,
     /// Whether the file was used since the last eviction pass.
     used: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Home {
+struct Origin {
     dir: Dir,
     name: String,
     identity: Identity,
@@ -164,8 +164,8 @@ impl Handle {
         self.file.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn home(&self) -> MutexGuard<'_, Option<Home>> {
-        self.home.lock().unwrap_or_else(PoisonError::into_inner)
+    fn origin(&self) -> MutexGuard<'_, Option<Origin>> {
+        self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tries to evict the file. Fails if it is in use or, unless `even_used` is set, was used since
@@ -174,10 +174,10 @@ impl Handle {
         if self.used.swap(false, Ordering::Relaxed) && !even_used {
             return false;
         }
-        let (Ok(home), Ok(mut file)) = (self.home.try_lock(), self.file.try_write()) else {
+        let (Ok(origin), Ok(mut file)) = (self.origin.try_lock(), self.file.try_write()) else {
             return false;
         };
-        if home.is_some() {
+        if origin.is_some() {
             *file = None;
         }
         true
@@ -186,8 +186,8 @@ impl Handle {
 
 impl DiskFile {
     pub(super) fn new(disk: &Arc<Disk>, file: fs::File, access: Access) -> Self {
-        let (file, home) = (RwLock::new(Some(file)), Mutex::default());
-        let handle = Arc::new(Handle { access, file, home, used: AtomicBool::new(false) });
+        let (file, origin) = (RwLock::new(Some(file)), Mutex::default());
+        let handle = Arc::new(Handle { access, file, origin, used: AtomicBool::new(false) });
         Self { disk: Arc::clone(disk), handle, maps: map::Maps::default() }
     }
 
@@ -202,7 +202,7 @@ impl DiskFile {
                 return Ok(Opened(file));
             }
             drop(file);
-            if self.reopen(self.handle.home().as_ref())? {
+            if self.reopen(self.handle.origin().as_ref())? {
                 self.disk.opened(&self.handle);
             }
         }
@@ -210,9 +210,11 @@ impl DiskFile {
 
     /// Reopens the file if it is closed, and returns whether it was. The caller holds the `origin`
     /// lock.
-    fn reopen(&self, home: Option<&Home>) -> io::Result<bool> {
-        let Some(home) = home.filter(|_| self.handle.file().is_none()) else { return Ok(false) };
-        let file = self.disk.reopen(home, self.handle.access)?;
+    fn reopen(&self, origin: Option<&Origin>) -> io::Result<bool> {
+        let Some(origin) = origin.filter(|_| self.handle.file().is_none()) else {
+            return Ok(false);
+        };
+        let file = self.disk.reopen(origin, self.handle.access)?;
         *self.handle.file.write().unwrap_or_else(PoisonError::into_inner) = Some(file);
         Ok(true)
     }
@@ -226,7 +228,7 @@ impl File for DiskFile {
         // write.
         let mut done = 0;
         while let Some(rest) = buf.get_mut(done..).filter(|rest| !rest.is_empty()) {
-            match uninterrupted(|| file.read_at(rest, offset.saturating_add(done as u64)))? {
+            match retry_on_eintr(|| file.read_at(rest, offset.saturating_add(done as u64)))? {
                 0 => break,
                 len => done += len,
             }
@@ -237,13 +239,13 @@ impl File for DiskFile {
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
         self.hold()?;
         let file = self.open()?;
-        uninterrupted(|| file.write_at(buf, offset))
+        retry_on_eintr(|| file.write_at(buf, offset))
     }
 
     fn write_pieces_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
         self.hold()?;
         let file = self.open()?;
-        uninterrupted(|| Ok(rustix::io::pwritev(&*file, pieces, offset)?))
+        retry_on_eintr(|| Ok(rustix::io::pwritev(&*file, pieces, offset)?))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -285,7 +287,7 @@ impl File for DiskFile {
     #[cfg(target_os = "linux")]
     fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let file = self.open()?;
-        uninterrupted(|| system::read_direct(&file, buf, offset))
+        retry_on_eintr(|| system::read_direct(&file, buf, offset))
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {
@@ -305,18 +307,18 @@ impl File for DiskFile {
 
     fn rest(&self, dir: Dir, name: &str) {
         {
-            let mut home = self.handle.home();
+            let mut origin = self.handle.origin();
             let known = self.handle.file().as_ref().and_then(|file| rustix::fs::fstat(file).ok());
-            let Some(stat) = known.filter(|_| home.is_none()) else { return };
-            *home = Some(Home { dir, name: name.to_owned(), identity: Identity::of(&stat) });
+            let Some(stat) = known.filter(|_| origin.is_none()) else { return };
+            *origin = Some(Origin { dir, name: name.to_owned(), identity: Identity::of(&stat) });
         }
         self.disk.opened(&self.handle);
     }
 
     fn hold(&self) -> io::Result<()> {
-        let mut home = self.handle.home();
-        self.reopen(home.as_ref())?;
-        *home = None;
+        let mut origin = self.handle.origin();
+        self.reopen(origin.as_ref())?;
+        *origin = None;
         Ok(())
     }
 }
@@ -333,11 +335,11 @@ pub(super) fn open(dirs: &Dirs, dir: Dir, name: &str, access: Access) -> io::Res
         Access::ReadWrite => OFlags::RDWR,
     };
     let flags = mode | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
-    regular(rustix::fs::openat(dir, name, flags, Mode::empty()).map_err(not_followed)?)
+    regular(rustix::fs::openat(dir, name, flags, Mode::empty()).map_err(nofollow_error)?)
 }
 
 /// Calls `call` until it is not interrupted.
-pub(super) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub(super) fn retry_on_eintr<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -354,7 +356,7 @@ pub(super) fn allocate(
     mut reserve: impl FnMut(u64) -> io::Result<()>,
 ) -> io::Result<()> {
     let before = file.metadata()?.len();
-    match uninterrupted(|| reserve(before)) {
+    match retry_on_eintr(|| reserve(before)) {
         Err(error) if !cannot_reserve(&error) => {
             // Release any space that was reserved past the old end.
             let _ = file.set_len(before);
@@ -379,7 +381,7 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 }
 
 /// Converts an error from an open with `O_NOFOLLOW` to the error that `Fs::open` documents.
-pub(super) fn not_followed(errno: Errno) -> io::Error {
+pub(super) fn nofollow_error(errno: Errno) -> io::Error {
     match errno {
         Errno::LOOP | Errno::MLINK => irregular("a symlink"), // FreeBSD returns MLINK
         Errno::ISDIR => irregular("a directory"),

@@ -34,7 +34,7 @@ use rustix::{
 use super::{
     FILE_MODE,
     dirs::Dirs,
-    file::{not_followed, open, regular},
+    file::{nofollow_error, open, regular},
     record, system,
 };
 use crate::fs::{Access, Dir, LockState, holder};
@@ -72,7 +72,7 @@ impl Lock {
         }
         let file = open_lock(dirs)?;
         Flock::try_lock_exclusive(&file)?;
-        let text = self_portrait(record::take(&file));
+        let text = describe_self(record::take(&file));
         // DURABILITY: not synced, and errors such as a full disk are ignored. The text is only
         // informational; the kernel enforces the lock.
         let _ = file.set_len(0).and_then(|()| file.write_all_at(text.as_bytes(), 0));
@@ -109,7 +109,7 @@ fn open_lock(dirs: &Dirs) -> io::Result<fs::File> {
         }
         other => other,
     };
-    let file = fd.map_err(not_followed).and_then(regular);
+    let file = fd.map_err(nofollow_error).and_then(regular);
     file.map_err(|error| io::Error::new(error.kind(), format!("{LOCK}: {error}")))
 }
 
@@ -130,12 +130,12 @@ fn read(file: &fs::File) -> Option<String> {
 pub(super) fn state(dirs: &Dirs) -> LockState {
     let root = dirs.get(Dir::Root).ok();
     let flocked = root.as_ref().and_then(|root| system::flock_holder(root, LOCK));
-    judge(dirs, flocked, root.is_some_and(|root| system::shows_each_flock(&root)))
+    classify(dirs, flocked, root.is_some_and(|root| system::shows_each_flock(&root)))
 }
 
 /// Implements [`state`]. `flocked` is the `flock` holder according to the kernel's lock table.
 /// `shown` is true if a record lock query reports every `flock`.
-pub(super) fn judge(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState {
+pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState {
     let file = open(dirs, Dir::Root, LOCK, Access::Read).ok();
     let text = file.as_ref().and_then(read);
     let recorded = file.as_ref().is_some_and(record::is_taken);
@@ -152,7 +152,9 @@ pub(super) fn judge(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState
             let now = file.as_ref().and_then(read);
             match now {
                 Some(now) if now == text && shown => LockState::Stale(trimmed(text)),
-                Some(now) if now == text => by_portrait(trimmed(text), now.ends_with(RECORDED)),
+                Some(now) if now == text => {
+                    classify_by_holder(trimmed(text), now.ends_with(RECORDED))
+                }
                 Some(now) => LockState::Held(trimmed(now)),
                 None => LockState::Free,
             }
@@ -162,13 +164,13 @@ pub(super) fn judge(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState
 
 /// Determines the state from the process named in `text`, when no lock is visible. A local holder
 /// that took a record lock must be dead. Locks held on another host may be invisible.
-fn by_portrait(text: String, recorded: bool) -> LockState {
+fn classify_by_holder(text: String, recorded: bool) -> LockState {
     let here = rustix::system::uname();
-    let Some(who) = holder::portrait(&text) else { return LockState::Unknown(text) };
-    if who.host != here.nodename().to_string_lossy() {
+    let Some(holder_info) = holder::portrait(&text) else { return LockState::Unknown(text) };
+    if holder_info.host != here.nodename().to_string_lossy() {
         return LockState::Unknown(text);
     }
-    match if recorded { Some(false) } else { system::lives(&who) } {
+    match if recorded { Some(false) } else { system::lives(&holder_info) } {
         Some(true) => LockState::Held(text),
         Some(false) => LockState::Stale(text),
         None => LockState::Unknown(text),
@@ -176,7 +178,7 @@ fn by_portrait(text: String, recorded: bool) -> LockState {
 }
 
 /// Returns the description of this process to write to `LOCK`.
-pub(super) fn self_portrait(recorded: bool) -> String {
+pub(super) fn describe_self(recorded: bool) -> String {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy();
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -25,7 +25,7 @@ pub(super) fn flock_holder(root: &fs::File, name: &str) -> Option<u32> {
 pub(super) fn lives(who: &Portrait<'_>) -> Option<bool> {
     let read = |path: &str| fs::read_to_string(path).ok();
     let started = read(&format!("/proc/{}/stat", who.pid))
-        .filter(|process| !is_ended(process))
+        .filter(|process| !has_exited(process))
         .map(|process| started(&process, &read("/proc/stat").unwrap_or_default()));
     match started {
         Some(Some(started)) if started <= who.since.saturating_add(CLOCK_SLACK_SECS) => Some(true),
@@ -39,9 +39,10 @@ pub(super) fn lives(who: &Portrait<'_>) -> Option<bool> {
 /// namespace, and `/proc` may hide the processes of other users.
 pub(super) fn sees_all_processes() -> bool {
     /// The initial PID namespace has this inode number on every Linux system.
-    const FIRST: &str = "pid:[4026531836]";
+    const INITIAL_NAMESPACE: &str = "pid:[4026531836]";
     let table = fs::read_link("/proc/self/ns/pid");
-    table.is_ok_and(|table| table == Path::new(FIRST)) && Path::new("/proc/1/stat").exists()
+    table.is_ok_and(|table| table == Path::new(INITIAL_NAMESPACE))
+        && Path::new("/proc/1/stat").exists()
 }
 
 /// Finds the `flock` holder of a file in the text of `/proc/locks`, whose lines look like `1: FLOCK
@@ -57,20 +58,20 @@ fn holder_in(table: &str, (major, minor): (u32, u32), inode: u64) -> Option<u32>
 
 /// Returns whether the text of `/proc/PID/stat` describes a zombie or dead process, which holds no
 /// locks.
-fn is_ended(of_process: &str) -> bool {
+fn has_exited(process_stat: &str) -> bool {
     let state =
-        of_process.rsplit_once(')').and_then(|(_, fields)| fields.trim_start().chars().next());
+        process_stat.rsplit_once(')').and_then(|(_, fields)| fields.trim_start().chars().next());
     matches!(state, Some('Z' | 'X'))
 }
 
 /// Returns a process's start as a Unix time, from the texts of `/proc/PID/stat` and `/proc/stat`.
-fn started(of_process: &str, of_system: &str) -> Option<u64> {
+fn started(process_stat: &str, system_stat: &str) -> Option<u64> {
     /// `USER_HZ`: clock ticks per second as reported to user space.
     const TICKS: u64 = 100;
     // The command name may contain any character, so parse from the last parenthesis.
-    let (_, fields) = of_process.rsplit_once(')')?;
+    let (_, fields) = process_stat.rsplit_once(')')?;
     let ticks: u64 = fields.split_whitespace().nth(19)?.parse().ok()?;
-    let boot = of_system.lines().find_map(|line| line.strip_prefix("btime "))?;
+    let boot = system_stat.lines().find_map(|line| line.strip_prefix("btime "))?;
     Some(boot.trim().parse::<u64>().ok()?.saturating_add(ticks / TICKS))
 }
 
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_table_names_the_holder_and_not_who_waits() {
+    fn the_lock_table_yields_the_holder_and_ignores_waiters() {
         let table = "1: POSIX  ADVISORY  WRITE 7 fe:00:5 0 EOF\n\
                      2: FLOCK  ADVISORY  WRITE 8 fe:00:5 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 9 fe:00:6 0 EOF\nrubbish\n";
@@ -89,11 +90,11 @@ mod tests {
     }
 
     #[test]
-    fn the_start_of_a_process_is_found_behind_any_name() {
+    fn the_start_time_is_parsed_for_any_command_name() {
         let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 250 1 1";
         assert_eq!(started(stat, "cpu 1\nbtime 1000\n"), Some(1002));
         assert_eq!(started(stat, "cpu 1\n"), None);
         assert_eq!(started("7 (x", "btime 1\n"), None);
-        assert!(!is_ended(stat) && is_ended("7 (a) S) Z 1") && is_ended("7 (a) X 1"));
+        assert!(!has_exited(stat) && has_exited("7 (a) S) Z 1") && has_exited("7 (a) X 1"));
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use bytes::Bytes;
 
 use super::{
-    file::{allocate, not_followed, regular, uninterrupted},
+    file::{allocate, nofollow_error, regular, retry_on_eintr},
     lock::HOLDER_LEN_MAX,
     *,
 };
@@ -14,7 +14,7 @@ use crate::fs::write_full;
 #[cfg(target_os = "linux")]
 mod linux;
 
-fn made() -> (tempfile::TempDir, DiskFs) {
+fn new_disk() -> (tempfile::TempDir, DiskFs) {
     let dir = tempfile::tempdir().unwrap();
     let disk = DiskFs::new(dir.path().join("log"));
     disk.make_dirs().unwrap();
@@ -41,7 +41,7 @@ fn a_missing_directory_is_no_error_before_it_is_used() {
 
 #[test]
 fn modes_are_0700_and_0600() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_disk();
     disk.create(Dir::Tmp, "file").unwrap();
     let _lock = disk.lock().unwrap();
     let mode = |path: &str| {
@@ -55,14 +55,14 @@ fn modes_are_0700_and_0600() {
 }
 
 #[test]
-fn a_wider_directory_is_used_all_the_same() {
+fn a_directory_with_wider_permissions_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     DiskFs::new(dir.path()).make_dirs().unwrap();
 }
 
 #[test]
-fn a_relative_root_and_one_behind_a_symlink_work() {
+fn a_relative_root_and_a_symlinked_root_work() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("real")).unwrap();
     symlink(dir.path().join("real"), dir.path().join("link")).unwrap();
@@ -84,7 +84,7 @@ fn with_elsewhere() -> (tempfile::TempDir, DiskFs) {
 
 /// An operator keeps the snapshots on a larger disk.
 #[test]
-fn snapshots_and_quarantine_may_lie_behind_a_symlink() {
+fn snapshots_and_quarantine_may_be_symlinks() {
     for sub in [Dir::Snapshots, Dir::Quarantine] {
         let (dir, disk) = with_elsewhere();
         symlink("../elsewhere", dir.path().join("log").join(sub.name())).unwrap();
@@ -111,7 +111,7 @@ fn a_symlinked_tmp_is_refused() {
 
 /// If the snapshot disk is not mounted, the log must not appear to have no snapshots.
 #[test]
-fn what_stands_in_the_way_of_a_sub_directory_is_named() {
+fn an_invalid_subdirectory_is_described_in_the_error() {
     type Put = fn(&Path);
     let ways: [(&str, Put); 3] = [
         ("snapshots/ is a dangling symlink: check that its disk is mounted", |at| {
@@ -131,8 +131,8 @@ fn what_stands_in_the_way_of_a_sub_directory_is_named() {
 
 /// A cleanup job may delete a subdirectory, or a restore may replace it.
 #[test]
-fn a_sub_directory_that_was_removed_or_replaced_is_used_all_the_same() {
-    let (dir, disk) = made();
+fn a_removed_or_replaced_subdirectory_keeps_working() {
+    let (dir, disk) = new_disk();
     let [tmp, snapshots] = ["tmp", "snapshots"].map(|name| dir.path().join("log").join(name));
     fs::remove_dir(&tmp).unwrap();
     assert_eq!(disk.list(Dir::Tmp).unwrap_err().kind(), ErrorKind::NotFound);
@@ -154,7 +154,7 @@ fn make_pipe(path: &Path) {
 
 #[test]
 fn symlinks_pipes_sockets_and_directories_are_listed_but_never_opened() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_disk();
     let root = dir.path().join("log");
     fs::write(dir.path().join("target"), b"x").unwrap();
     symlink("../target", root.join("link")).unwrap();
@@ -185,8 +185,8 @@ fn symlinks_pipes_sockets_and_directories_are_listed_but_never_opened() {
 }
 
 #[test]
-fn the_look_after_the_open_refuses_what_the_look_before_missed() {
-    let (dir, _) = made();
+fn the_check_after_the_open_rejects_non_regular_files() {
+    let (dir, _) = new_disk();
     let path = dir.path().join("pipe");
     make_pipe(&path);
     let flags = OFlags::RDWR | OFlags::NONBLOCK;
@@ -194,13 +194,13 @@ fn the_look_after_the_open_refuses_what_the_look_before_missed() {
     assert_eq!(regular(fd).unwrap_err().kind(), ErrorKind::InvalidInput);
     symlink("pipe", dir.path().join("link")).unwrap();
     let errno = rustix::fs::open(dir.path().join("link"), flags | OFlags::NOFOLLOW, Mode::empty());
-    assert_eq!(not_followed(errno.unwrap_err()).kind(), ErrorKind::InvalidInput);
+    assert_eq!(nofollow_error(errno.unwrap_err()).kind(), ErrorKind::InvalidInput);
 }
 
 #[test]
 fn a_lock_that_is_a_pipe_or_a_symlink_is_refused() {
     for symlinked in [true, false] {
-        let (dir, disk) = made();
+        let (dir, disk) = new_disk();
         let path = dir.path().join("log/LOCK");
         if symlinked {
             symlink("elsewhere", &path).unwrap();
@@ -213,8 +213,8 @@ fn a_lock_that_is_a_pipe_or_a_symlink_is_refused() {
 }
 
 #[test]
-fn one_holder_at_a_time_and_the_text_goes_with_it() {
-    let (dir, disk) = made();
+fn the_lock_is_exclusive_and_its_text_is_cleared_on_release() {
+    let (dir, disk) = new_disk();
     let other = DiskFs::new(dir.path().join("log"));
     assert_eq!(disk.lock_holder(), None);
     let lock = disk.lock().unwrap();
@@ -241,7 +241,7 @@ fn copies(lock: &Lock) -> (fs::File, fs::File) {
 /// An application may close and reopen its log while it spawns other programs.
 #[test]
 fn a_child_that_still_has_copies_of_the_handles_keeps_nothing_locked() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_disk();
     let other = DiskFs::new(dir.path().join("log"));
     let lock = disk.lock().unwrap();
     let _child = copies(lock.downcast_ref().unwrap());
@@ -252,7 +252,7 @@ fn a_child_that_still_has_copies_of_the_handles_keeps_nothing_locked() {
 
 #[test]
 fn a_child_that_drops_its_copy_releases_nothing() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_disk();
     let other = DiskFs::new(dir.path().join("log"));
     let mut lock = disk.lock().unwrap().downcast::<Lock>().unwrap();
     let _parent = copies(&lock);
@@ -263,15 +263,15 @@ fn a_child_that_drops_its_copy_releases_nothing() {
 }
 
 #[test]
-fn a_file_longer_than_the_name_of_a_holder_is_not_read_whole() {
-    let (dir, disk) = made();
+fn an_oversized_lock_file_is_read_only_up_to_the_limit() {
+    let (dir, disk) = new_disk();
     fs::write(dir.path().join("log/LOCK"), vec![b'x'; 1 << 20]).unwrap();
     assert_eq!(disk.lock_holder().unwrap().len(), HOLDER_LEN_MAX);
 }
 
 #[test]
-fn names_that_lead_elsewhere_are_refused() {
-    let (_dir, disk) = made();
+fn names_that_escape_the_directory_are_rejected() {
+    let (_dir, disk) = new_disk();
     for name in ["", ".", "..", "a/b", "/etc/passwd", "../log/LOCK", "a\0b"] {
         let errors = [
             disk.open(Dir::Root, name, Access::Read).map(drop),
@@ -287,8 +287,8 @@ fn names_that_lead_elsewhere_are_refused() {
 }
 
 #[test]
-fn a_map_outlives_the_name_and_the_handle() {
-    let (_dir, disk) = made();
+fn a_mapping_outlives_the_file_name_and_the_handle() {
+    let (_dir, disk) = new_disk();
     let file = disk.create(Dir::Root, "file").unwrap();
     assert_eq!(file.map().unwrap().unwrap(), Bytes::new());
     write_full(&*file, &[7; 10_000], 0).unwrap();
@@ -300,7 +300,7 @@ fn a_map_outlives_the_name_and_the_handle() {
 
 #[test]
 fn allocated_space_is_reserved() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_disk();
     let file = disk.create(Dir::Root, "file").unwrap();
     file.write_at(b"abc", 0).unwrap();
     file.allocate(1 << 16).unwrap();
@@ -311,7 +311,7 @@ fn allocated_space_is_reserved() {
 
 /// Covers the error codes of Linux, macOS, FreeBSD with ZFS, and old kernels.
 #[test]
-fn a_file_system_that_reserves_nothing_is_no_full_disk() {
+fn unsupported_preallocation_is_not_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let file = fs::File::create(dir.path().join("file")).unwrap();
     for (len, errno) in (1..).zip([Errno::OPNOTSUPP, Errno::NOTSUP, Errno::INVAL, Errno::NOSYS]) {
@@ -332,7 +332,7 @@ fn a_file_system_that_reserves_nothing_is_no_full_disk() {
 
 #[test]
 fn a_hint_to_write_back_changes_nothing_and_never_fails() {
-    let (_dir, disk) = made();
+    let (_dir, disk) = new_disk();
     let file = disk.create(Dir::Tmp, "a").unwrap();
     file.write_at(b"written", 0).unwrap();
     // Valid ranges, ranges past the end, and impossible ranges.
@@ -347,9 +347,9 @@ fn a_hint_to_write_back_changes_nothing_and_never_fails() {
 }
 
 #[test]
-fn a_call_interrupted_before_it_did_anything_is_made_again() {
+fn an_interrupted_call_is_retried() {
     let mut left = 3;
-    let result = uninterrupted(|| {
+    let result = retry_on_eintr(|| {
         left -= 1;
         if left == 0 { Ok(7) } else { Err(ErrorKind::Interrupted.into()) }
     });
@@ -359,24 +359,24 @@ fn a_call_interrupted_before_it_did_anything_is_made_again() {
 /// macOS and FreeBSD have no usable `/proc`, but report every `flock` on local file systems. The
 /// host name, which on a Mac changes with the network, is then irrelevant.
 #[test]
-fn where_each_lock_is_shown_one_that_is_not_is_stale() {
-    let (dir, disk) = made();
+fn if_all_locks_are_visible_an_invisible_one_is_stale() {
+    let (dir, disk) = new_disk();
     let path = dir.path().join("log/LOCK");
-    let judged = || lock::judge(disk.dirs(), None, true);
-    assert_eq!(judged(), LockState::Free);
+    let state = || lock::classify(disk.dirs(), None, true);
+    assert_eq!(state(), LockState::Free);
     let killed = "process 1 on another name, since 1700000000 (seconds after 1970, UTC)";
     fs::write(&path, killed).unwrap();
-    assert_eq!(judged(), LockState::Stale(killed.to_owned()));
+    assert_eq!(state(), LockState::Stale(killed.to_owned()));
     let _lock = disk.lock().unwrap();
-    assert!(matches!(judged(), LockState::Held(_)));
+    assert!(matches!(state(), LockState::Held(_)));
 }
 
 /// Marker placement and sealed lengths depend on the block size. A missing directory is no error.
 #[test]
-fn a_block_is_what_the_file_system_says_and_a_page_at_least() {
-    let (dir, disk) = made();
+fn the_block_size_comes_from_the_file_system_and_is_at_least_a_page() {
+    let (dir, disk) = new_disk();
     let page = rustix::param::page_size() as u64;
-    let said = fs::metadata(dir.path()).unwrap().blksize().max(page).clamp(4096, 64 << 10);
-    assert_eq!(disk.block(), said.next_power_of_two());
+    let reported = fs::metadata(dir.path()).unwrap().blksize().max(page).clamp(4096, 64 << 10);
+    assert_eq!(disk.block(), reported.next_power_of_two());
     assert_eq!(DiskFs::new(dir.path().join("nowhere")).block(), page);
 }

@@ -28,7 +28,7 @@ fn read(file: &dyn File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
 }
 
 #[test]
-fn only_sectors_that_cannot_be_read_are_given_up_and_that_once() {
+fn only_unreadable_sectors_are_lost_and_they_are_not_read_again() {
     let disk = disk(&[9, 21, 39]);
     let fs = Reread::new(Arc::new(disk.clone()));
     let before = disk.now();
@@ -36,21 +36,21 @@ fn only_sectors_that_cannot_be_read_are_given_up_and_that_once() {
     assert_eq!(found.len(), LEN - 100, "to the end of the file");
     assert_eq!(
         disk.now() - before,
-        2 * APART + Duration::from_secs(1),
+        2 * RETRY_PAUSE + Duration::from_secs(1),
         "the sectors share their pauses"
     );
     for (at, (is, was)) in (100..).zip(found.iter().zip(&bytes()[100..])) {
         let is_lost = [9, 21, 39].contains(&(at / 512));
         assert_eq!(*is, if is_lost { LOST } else { *was }, "{at}");
     }
-    let asked = disk.count(Call::Read);
+    let reads = disk.count(Call::Read);
     assert_eq!(read(&*open(&fs), 9 * 512 + 7, 100).unwrap(), [LOST; 100]);
-    assert_eq!(disk.count(Call::Read), asked, "handles share the lost sectors");
+    assert_eq!(disk.count(Call::Read), reads, "handles share the lost sectors");
     assert!(!open(&fs).is_sole().unwrap() && open(&fs).map().unwrap().is_none());
 }
 
 #[test]
-fn a_sector_that_comes_back_is_whole() {
+fn a_transient_read_error_loses_nothing() {
     for failures in 1..=4 {
         let disk = disk(&[]);
         let fs = Reread::new(Arc::new(disk.clone()));
@@ -63,22 +63,22 @@ fn a_sector_that_comes_back_is_whole() {
 }
 
 #[test]
-fn the_first_sector_that_was_given_up_is_named() {
+fn the_error_names_the_first_lost_sector() {
     let fs = Reread::new(Arc::new(disk(&[9, 21])));
     read(&*open(&fs), 0, LEN).unwrap();
-    let (name, error) = fs.given_up().unwrap();
-    let said = error.to_string();
-    assert!(said.starts_with("the sector at offset 0x1200 cannot be read: "), "{said}");
+    let (name, error) = fs.take_first_error().unwrap();
+    let message = error.to_string();
+    assert!(message.starts_with("the sector at offset 0x1200 cannot be read: "), "{message}");
     assert_eq!(name, "f");
 }
 
 #[test]
-fn once_settled_it_waits_no_more_and_gives_nothing_up() {
+fn after_retries_stop_new_failures_are_errors() {
     let disk = disk(&[9]);
     let fs = Reread::new(Arc::new(disk.clone()));
     let file = open(&fs);
     read(&*file, 0, LEN).unwrap();
-    fs.settle();
+    fs.stop_retrying();
     disk.make_unreadable(Dir::Root, "f", 21);
     assert_eq!(read(&*file, 9 * 512, 512).unwrap(), [LOST; 512]);
     let before = disk.now();
@@ -87,7 +87,7 @@ fn once_settled_it_waits_no_more_and_gives_nothing_up() {
 }
 
 #[test]
-fn a_disk_that_gives_nothing_is_no_damage() {
+fn a_disk_that_fails_every_read_returns_an_error() {
     let disk = disk(&[]);
     disk.write_file(Dir::Root, "f", &vec![7; 1 << 20]);
     disk.inject(Fault::from_then_on(When::Kind(Call::Read, 0), Effect::Fail(EIO)));
@@ -95,5 +95,5 @@ fn a_disk_that_gives_nothing_is_no_damage() {
     let before = disk.now();
     let failed = (0..256).find(|page| read(&*open(&fs), page * PAGE, 9).is_err());
     assert!(failed.is_some(), "retries must be limited");
-    assert!(disk.now() - before < 70 * APART);
+    assert!(disk.now() - before < 70 * RETRY_PAUSE);
 }

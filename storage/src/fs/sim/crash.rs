@@ -66,7 +66,7 @@ pub struct Harm {
 }
 
 /// Limit on the number of random combinations of directory changes.
-const RANDOM_SCENES_MAX: usize = 1 << 12;
+const RANDOM_NAMESPACES_MAX: usize = 1 << 12;
 /// The fill byte for a corrupt but readable sector.
 const GARBAGE: u8 = 0xEE;
 
@@ -74,21 +74,21 @@ const GARBAGE: u8 = 0xEE;
 #[derive(Debug)]
 pub struct CrashImages {
     frozen: Arc<State>,
-    scenes: Vec<Scene>,
+    namespaces: Vec<Namespace>,
     picks: std::vec::IntoIter<Pick>,
 }
 
 impl CrashImages {
     pub(super) fn new(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Self {
-        let scenes = scenes(state, model, limit, rng);
-        let count = |sum: u64, scene: &Scene| sum.checked_add(scene.count()?);
-        let total = scenes.iter().try_fold(0, count).filter(|total| *total <= limit as u64);
+        let namespaces = namespaces(state, model, limit, rng);
+        let count = |sum: u64, namespace: &Namespace| sum.checked_add(namespace.count()?);
+        let total = namespaces.iter().try_fold(0, count).filter(|total| *total <= limit as u64);
         let mut picks = match total {
-            Some(_) => all(&scenes),
-            None => sample(&scenes, limit, rng),
+            Some(_) => all(&namespaces),
+            None => sample(&namespaces, limit, rng),
         };
-        picks.extend(harms(&scenes, state, limit, rng));
-        Self { frozen: Arc::new(state.survivor()), scenes, picks: picks.into_iter() }
+        picks.extend(corrupted_states(&namespaces, state, limit, rng));
+        Self { frozen: Arc::new(state.survivor()), namespaces, picks: picks.into_iter() }
     }
 }
 
@@ -97,20 +97,20 @@ impl Iterator for CrashImages {
 
     fn next(&mut self) -> Option<Image> {
         let pick = self.picks.next()?;
-        let scene = &self.scenes[pick.scene];
+        let namespace = &self.namespaces[pick.namespace];
         let mut state = (*self.frozen).clone();
-        for (ino, file) in &scene.files {
+        for (ino, file) in &namespace.files {
             let content = match &pick.kept {
-                Kept::Old => file.content(&file.oldest()),
-                Kept::New => file.content(&file.newest()),
-                Kept::These(choices) => file.content(&choices[ino]),
+                Surviving::Old => file.content(&file.oldest()),
+                Surviving::New => file.content(&file.newest()),
+                Surviving::Chosen(choices) => file.content(&choices[ino]),
             };
             let mut inode = Inode::settled(content);
             inode.unreadable.clone_from(&file.unreadable);
             state.inodes.insert(*ino, inode);
         }
-        state.set_names(&scene.names);
-        let harmed = pick.harm.map(|harm| harm.inflict(&mut state));
+        state.set_names(&namespace.names);
+        let harmed = pick.corruption.map(|corruption| corruption.apply(&mut state));
         Some(Image { fs: SimFs::with(state), harmed })
     }
 
@@ -123,22 +123,22 @@ impl ExactSizeIterator for CrashImages {}
 
 /// One possible set of directory entries, and the possible contents of its files.
 #[derive(Debug)]
-struct Scene {
+struct Namespace {
     names: Names,
     files: BTreeMap<Ino, Arc<Variants>>,
-    how: How,
+    selection: Selection,
 }
 
 /// How a set of directory entries was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum How {
+enum Selection {
     /// By exhaustive enumeration, or as a boundary case: none, all, only one, or all but one.
     Planned,
     /// By random sampling.
     Random,
 }
 
-impl Scene {
+impl Namespace {
     /// Returns the number of states with these entries, or `None` on overflow.
     fn count(&self) -> Option<u64> {
         self.files.values().try_fold(1u64, |product, file| product.checked_mul(file.count()?))
@@ -152,31 +152,31 @@ impl Scene {
 /// One crash state: a namespace and the surviving contents of its files.
 #[derive(Debug)]
 struct Pick {
-    scene: usize,
-    kept: Kept,
-    harm: Option<PickHarm>,
+    namespace: usize,
+    kept: Surviving,
+    corruption: Option<Corruption>,
 }
 
 /// Which contents survive.
 #[derive(Debug, Hash)]
-enum Kept {
+enum Surviving {
     /// The durable contents of every file.
     Old,
     /// The newest contents of every file.
     New,
     /// An explicit choice for each file.
-    These(BTreeMap<Ino, Choice>),
+    Chosen(BTreeMap<Ino, Choice>),
 }
 
 #[derive(Clone, Copy, Debug)]
-struct PickHarm {
+struct Corruption {
     ino: Ino,
     sector: u64,
     unreadable: bool,
 }
 
-impl PickHarm {
-    fn inflict(self, state: &mut State) -> Harm {
+impl Corruption {
+    fn apply(self, state: &mut State) -> Harm {
         let (sector, unreadable) = (self.sector, self.unreadable);
         let (dir, name) = state.label(self.ino);
         let len = state.whole_block.unwrap_or(SECTOR);
@@ -185,26 +185,26 @@ impl PickHarm {
         if unreadable {
             inode.unreadable.extend(sector..sector + len.div_ceil(SECTOR));
         } else {
-            inode.rot(sector * SECTOR, len, |_, _| GARBAGE);
+            inode.corrupt(sector * SECTOR, len, |_, _| GARBAGE);
         }
         Harm { dir, name: name.to_string(), sector, unreadable }
     }
 }
 
 impl Pick {
-    fn of(scene: usize, kept: Kept) -> Self {
-        Self { scene, kept, harm: None }
+    fn of(namespace: usize, kept: Surviving) -> Self {
+        Self { namespace, kept, corruption: None }
     }
 
-    fn digest(&self, scenes: &[Scene]) -> u64 {
-        let scene = &scenes[self.scene];
+    fn digest(&self, namespaces: &[Namespace]) -> u64 {
+        let namespace = &namespaces[self.namespace];
         let mut hasher = DefaultHasher::new();
-        self.scene.hash(&mut hasher);
-        for (ino, file) in &scene.files {
+        self.namespace.hash(&mut hasher);
+        for (ino, file) in &namespace.files {
             let choice = match &self.kept {
-                Kept::Old => file.canonical(&file.oldest()),
-                Kept::New => file.canonical(&file.newest()),
-                Kept::These(choices) => file.canonical(&choices[ino]),
+                Surviving::Old => file.canonical(&file.oldest()),
+                Surviving::New => file.canonical(&file.newest()),
+                Surviving::Chosen(choices) => file.canonical(&choices[ino]),
             };
             choice.hash(&mut hasher);
         }
@@ -213,28 +213,28 @@ impl Pick {
 }
 
 /// Returns the distinct namespaces, from no surviving change to all of them.
-fn scenes(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<Scene> {
+fn namespaces(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<Namespace> {
     let mut base = state.durable_names.clone();
-    let mut open: Vec<&Change> = Vec::new();
+    let mut pending: Vec<&Change> = Vec::new();
     for change in &state.changes {
         match model {
             Model::Journal if state.is_committed(change) => change.apply(&mut base),
-            Model::Journal | Model::Strict => open.push(change),
+            Model::Journal | Model::Strict => pending.push(change),
         }
     }
     let mut variants: BTreeMap<Ino, Arc<Variants>> = BTreeMap::new();
     let mut seen: HashSet<Names> = HashSet::new();
-    let mut scenes: Vec<Scene> = Vec::new();
+    let mut namespaces: Vec<Namespace> = Vec::new();
     let masks = match model {
-        Model::Strict => masks(&open, limit, rng),
-        Model::Journal => prefixes(&open, |change| state.disk(change.dir)),
+        Model::Strict => masks(&pending, limit, rng),
+        Model::Journal => prefixes(&pending, |change| state.disk(change.dir)),
     };
-    for (mask, how) in masks {
+    for (mask, selection) in masks {
         let mut names = base.clone();
-        open.iter().zip(&mask).filter(|(_, kept)| **kept).for_each(|(c, _)| c.apply(&mut names));
+        pending.iter().zip(&mask).filter(|(_, kept)| **kept).for_each(|(c, _)| c.apply(&mut names));
         if mask.iter().all(|kept| *kept) {
             // The visible namespace must come last, even if an earlier choice equals it.
-            scenes.retain(|scene| scene.names != names);
+            namespaces.retain(|namespace| namespace.names != names);
         } else if !seen.insert(names.clone()) {
             continue;
         }
@@ -243,56 +243,60 @@ fn scenes(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<Scene
             let known = variants.entry(ino);
             (ino, Arc::clone(known.or_insert_with(|| Arc::new(Variants::of(state.inode(ino))))))
         };
-        scenes.push(Scene { files: files.into_iter().map(file).collect(), names, how });
+        namespaces.push(Namespace {
+            files: files.into_iter().map(file).collect(),
+            names,
+            selection,
+        });
     }
-    scenes
+    namespaces
 }
 
 /// Chooses which directory changes survive: all combinations if there are few, otherwise boundary
 /// cases and random ones. The first mask keeps none and the last keeps all.
-fn masks(open: &[&Change], limit: usize, rng: &mut Rng) -> Vec<(Vec<bool>, How)> {
-    let n = open.len();
+fn masks(pending: &[&Change], limit: usize, rng: &mut Rng) -> Vec<(Vec<bool>, Selection)> {
+    let n = pending.len();
     if n < 16 && 1 << n <= limit.max(1) {
         let subset = |bits: u32| (0..n).map(|i| bits >> i & 1 == 1).collect();
-        return (0..1 << n).map(|bits| (subset(bits), How::Planned)).collect();
+        return (0..1 << n).map(|bits| (subset(bits), Selection::Planned)).collect();
     }
-    let mut masks = vec![(vec![false; n], How::Planned)];
+    let mut masks = vec![(vec![false; n], Selection::Planned)];
     for i in 0..n {
-        masks.push(((0..n).map(|k| k == i).collect(), How::Planned));
-        masks.push(((0..n).map(|k| k != i).collect(), How::Planned));
+        masks.push(((0..n).map(|k| k == i).collect(), Selection::Planned));
+        masks.push(((0..n).map(|k| k != i).collect(), Selection::Planned));
     }
-    for _ in 0..limit.min(RANDOM_SCENES_MAX) {
-        masks.push(((0..n).map(|_| rng.next_u64() & 1 == 1).collect(), How::Random));
+    for _ in 0..limit.min(RANDOM_NAMESPACES_MAX) {
+        masks.push(((0..n).map(|_| rng.next_u64() & 1 == 1).collect(), Selection::Random));
     }
-    masks.push((vec![true; n], How::Planned));
+    masks.push((vec![true; n], Selection::Planned));
     masks
 }
 
 /// Like [`masks`], for the journal model. On each disk, the changes up to some call survive, and
 /// the parts of one call survive together.
-fn prefixes(open: &[&Change], disk: impl Fn(&Change) -> Dir) -> Vec<(Vec<bool>, How)> {
-    let disks: BTreeSet<Dir> = open.iter().map(|change| disk(change)).collect();
-    let mut masks = vec![vec![false; open.len()]];
+fn prefixes(pending: &[&Change], disk: impl Fn(&Change) -> Dir) -> Vec<(Vec<bool>, Selection)> {
+    let disks: BTreeSet<Dir> = pending.iter().map(|change| disk(change)).collect();
+    let mut masks = vec![vec![false; pending.len()]];
     for one in disks {
         let here = |change: &&Change| disk(change) == one;
-        let calls = open.iter().copied().filter(here).map(|change| change.call + 1);
+        let calls = pending.iter().copied().filter(here).map(|change| change.call + 1);
         let ends: Vec<u64> = std::iter::once(0).chain(calls).collect();
         let extended = |mask: &Vec<bool>, end: u64| {
             let kept =
                 |(kept, change): (&bool, &&Change)| *kept || here(change) && change.call < end;
-            mask.iter().zip(open).map(kept).collect()
+            mask.iter().zip(pending).map(kept).collect()
         };
         masks = masks.iter().flat_map(|m| ends.iter().map(move |end| extended(m, *end))).collect();
     }
-    masks.into_iter().map(|mask| (mask, How::Planned)).collect()
+    masks.into_iter().map(|mask| (mask, Selection::Planned)).collect()
 }
 
 /// Enumerates every state once.
-fn all(scenes: &[Scene]) -> Vec<Pick> {
+fn all(namespaces: &[Namespace]) -> Vec<Pick> {
     let mut picks = Vec::new();
-    for (at, scene) in scenes.iter().enumerate() {
+    for (at, namespace) in namespaces.iter().enumerate() {
         let mut choices = vec![BTreeMap::new()];
-        for (ino, file) in &scene.files {
+        for (ino, file) in &namespace.files {
             let mut longer = Vec::new();
             for choice in &choices {
                 for one in file.all() {
@@ -303,56 +307,57 @@ fn all(scenes: &[Scene]) -> Vec<Pick> {
             }
             choices = longer;
         }
-        picks.extend(choices.into_iter().map(|choice| Pick::of(at, Kept::These(choice))));
+        picks.extend(choices.into_iter().map(|choice| Pick::of(at, Surviving::Chosen(choice))));
     }
     picks
 }
 
 /// Samples up to `limit` states.
-fn sample(scenes: &[Scene], limit: usize, rng: &mut Rng) -> Vec<Pick> {
-    let old = |at| Pick::of(at, Kept::Old);
-    let new = |at| Pick::of(at, Kept::New);
-    let last = scenes.len() - 1;
+fn sample(namespaces: &[Namespace], limit: usize, rng: &mut Rng) -> Vec<Pick> {
+    let old = |at| Pick::of(at, Surviving::Old);
+    let new = |at| Pick::of(at, Surviving::New);
+    let last = namespaces.len() - 1;
     let mut picks = vec![old(0), new(last)];
     if last > 0 {
         picks.extend([new(0), old(last)]);
     }
-    let mut telling = Vec::new();
-    for (at, scene) in scenes.iter().enumerate() {
-        if scene.how == How::Planned {
-            telling.extend([old(at), new(at)]);
+    let mut boundary = Vec::new();
+    for (at, namespace) in namespaces.iter().enumerate() {
+        if namespace.selection == Selection::Planned {
+            boundary.extend([old(at), new(at)]);
         }
     }
-    for (ino, file) in &scenes[last].files {
+    for (ino, file) in &namespaces[last].files {
         let lens = usize::from(file.lens.len() > 1);
         for slot in 0..lens + file.sectors.len() {
             let put = |choice: &mut Choice, from: &Choice| match slot.checked_sub(lens) {
                 Some(at) => choice.sectors[at] = from.sectors[at],
                 None => choice.len = from.len,
             };
-            let mut all_but = scenes[last].choice(Variants::newest);
+            let mut all_but = namespaces[last].choice(Variants::newest);
             all_but.entry(*ino).and_modify(|choice| put(choice, &file.oldest()));
-            let mut only = scenes[last].choice(Variants::oldest);
+            let mut only = namespaces[last].choice(Variants::oldest);
             only.entry(*ino).and_modify(|choice| put(choice, &file.newest()));
-            telling.extend([all_but, only].map(|choice| Pick::of(last, Kept::These(choice))));
+            boundary
+                .extend([all_but, only].map(|choice| Pick::of(last, Surviving::Chosen(choice))));
         }
     }
     let mut seen: HashSet<u64> = HashSet::new();
-    picks.retain(|pick| seen.insert(pick.digest(scenes)));
+    picks.retain(|pick| seen.insert(pick.digest(namespaces)));
     picks.truncate(limit.max(1));
-    telling.retain(|pick| !seen.contains(&pick.digest(scenes)));
-    rng.shuffle(&mut telling);
-    telling.truncate((limit / 4 * 3).saturating_sub(picks.len()));
-    picks.extend(telling.into_iter().filter(|pick| seen.insert(pick.digest(scenes))));
+    boundary.retain(|pick| !seen.contains(&pick.digest(namespaces)));
+    rng.shuffle(&mut boundary);
+    boundary.truncate((limit / 4 * 3).saturating_sub(picks.len()));
+    picks.extend(boundary.into_iter().filter(|pick| seen.insert(pick.digest(namespaces))));
     // More than `limit` states exist, but random draws may keep repeating, so bound the attempts.
     for _ in 0..limit.saturating_mul(4) {
         if picks.len() >= limit {
             break;
         }
-        let at = rng.below(scenes.len());
-        let random = scenes[at].choice(|file| file.random(rng));
-        let pick = Pick::of(at, Kept::These(random));
-        if seen.insert(pick.digest(scenes)) {
+        let at = rng.below(namespaces.len());
+        let random = namespaces[at].choice(|file| file.random(rng));
+        let pick = Pick::of(at, Surviving::Chosen(random));
+        if seen.insert(pick.digest(namespaces)) {
             picks.push(pick);
         }
     }
@@ -360,21 +365,26 @@ fn sample(scenes: &[Scene], limit: usize, rng: &mut Rng) -> Vec<Pick> {
 }
 
 /// Returns up to `limit` states with one corrupt sector or block.
-fn harms(scenes: &[Scene], state: &State, limit: usize, rng: &mut Rng) -> Vec<Pick> {
+fn corrupted_states(
+    namespaces: &[Namespace],
+    state: &State,
+    limit: usize,
+    rng: &mut Rng,
+) -> Vec<Pick> {
     let mut picks = Vec::new();
     let step = state.whole_block.map_or(1, |block| block / SECTOR);
-    for (at, scene) in scenes.iter().enumerate() {
-        for (ino, file) in &scene.files {
-            let harmed = &state.inode(*ino).harmed;
+    for (at, namespace) in namespaces.iter().enumerate() {
+        for (ino, file) in &namespace.files {
+            let harmed = &state.inode(*ino).at_risk;
             for sector in harmed.iter().filter(|sector| sector.is_multiple_of(step)) {
                 for unreadable in [false, true] {
                     let len = file.lens[if unreadable { file.newest_len } else { 0 }];
                     if sector * SECTOR >= len {
                         continue;
                     }
-                    let kept = if unreadable { Kept::New } else { Kept::Old };
-                    let harm = Some(PickHarm { ino: *ino, sector: *sector, unreadable });
-                    picks.push(Pick { scene: at, kept, harm });
+                    let kept = if unreadable { Surviving::New } else { Surviving::Old };
+                    let corruption = Some(Corruption { ino: *ino, sector: *sector, unreadable });
+                    picks.push(Pick { namespace: at, kept, corruption });
                 }
             }
         }

@@ -49,7 +49,7 @@ impl SimFs {
         } else {
             state.made = true;
             let ino = state.add(Inode::settled(Content::of(bytes)));
-            state.plant(dir, name, Some(ino));
+            state.set_durable_entry(dir, name, Some(ino));
         }
     }
 
@@ -71,7 +71,7 @@ impl SimFs {
     /// If there is no such file.
     pub fn remove_file(&self, dir: Dir, name: &str) {
         self.with_file(dir, name, |_| {});
-        self.state().plant(dir, name, None);
+        self.state().set_durable_entry(dir, name, None);
     }
 
     /// Swaps the names of two files.
@@ -85,8 +85,8 @@ impl SimFs {
         });
         // The first file is unlinked between the two steps, so keep it alive with a handle.
         state.inode_mut(first).handles += 1;
-        state.plant(a.0, a.1, Some(second));
-        state.plant(b.0, b.1, Some(first));
+        state.set_durable_entry(a.0, a.1, Some(second));
+        state.set_durable_entry(b.0, b.1, Some(first));
         state.inode_mut(first).handles -= 1;
     }
 
@@ -96,7 +96,7 @@ impl SimFs {
     /// If there is no such byte, or `bit` is above 7.
     pub fn flip_bit(&self, dir: Dir, name: &str, offset: u64, bit: u32) {
         assert!(bit < 8, "a byte has no bit {bit}");
-        self.rot(dir, name, offset..offset + 1, |_, byte| byte ^ (1 << bit));
+        self.corrupt(dir, name, offset..offset + 1, |_, byte| byte ^ (1 << bit));
     }
 
     /// Overwrites a range with zeros.
@@ -104,7 +104,7 @@ impl SimFs {
     /// # Panics
     /// If the range extends past the end of the file.
     pub fn zero(&self, dir: Dir, name: &str, range: Range<u64>) {
-        self.rot(dir, name, range, |_, _| 0);
+        self.corrupt(dir, name, range, |_, _| 0);
     }
 
     /// Overwrites a range with pseudo-random bytes.
@@ -112,7 +112,7 @@ impl SimFs {
     /// # Panics
     /// If the range extends past the end of the file.
     pub fn garble(&self, dir: Dir, name: &str, range: Range<u64>, seed: u64) {
-        self.rot(dir, name, range, |offset, _| {
+        self.corrupt(dir, name, range, |offset, _| {
             super::Rng::new(seed ^ offset.rotate_left(32)).next_u64().to_le_bytes()[0]
         });
     }
@@ -176,10 +176,10 @@ impl SimFs {
         hasher.finish()
     }
 
-    fn rot(&self, dir: Dir, name: &str, range: Range<u64>, change: impl Fn(u64, u8) -> u8) {
+    fn corrupt(&self, dir: Dir, name: &str, range: Range<u64>, change: impl Fn(u64, u8) -> u8) {
         self.with_file(dir, name, |inode| {
             assert!(range.end <= inode.live.len, "{name} ends before {}", range.end);
-            inode.rot(range.start, range.end - range.start, change);
+            inode.corrupt(range.start, range.end - range.start, change);
         });
     }
 

@@ -156,7 +156,7 @@ impl Counts {
 
     /// Counts a call and returns the effect of the first fault that matches it.
     pub(super) fn count(&mut self, call: Call, faults: &[Fault]) -> Option<Effect> {
-        let strikes = |fault: &&Fault| {
+        let triggers = |fault: &&Fault| {
             let (at, now) = match fault.when {
                 When::Any(n) => (n, self.all),
                 When::Mutating(n) if call.mutates() => (n, self.mutating),
@@ -165,7 +165,7 @@ impl Counts {
             };
             now == at || fault.lasting && now > at
         };
-        let effect = faults.iter().find(strikes).map(|fault| fault.effect);
+        let effect = faults.iter().find(triggers).map(|fault| fault.effect);
         self.all += 1;
         self.mutating += u64::from(call.mutates());
         self.by_kind[call as usize] += 1;

@@ -29,16 +29,16 @@ pub(super) struct SimFile {
     /// Shared with the mappings created through this handle.
     maps: Arc<()>,
     /// The file's path, set by `rest`. The file then behaves as if it were reopened for every read.
-    home: Mutex<Option<Key>>,
+    origin: Mutex<Option<Key>>,
 }
 
 /// Simulates a mapping with a copy of the contents, counted in `maps` while it is alive.
-struct Copied {
+struct SimMapping {
     bytes: Vec<u8>,
     _counted: Arc<()>,
 }
 
-impl AsRef<[u8]> for Copied {
+impl AsRef<[u8]> for SimMapping {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -47,20 +47,30 @@ impl AsRef<[u8]> for Copied {
 impl SimFile {
     pub(super) fn open(fs: &SimFs, state: &mut State, ino: Ino, access: Access) -> Arc<dyn File> {
         state.inode_mut(ino).handles += 1;
-        Arc::new(Self { fs: fs.clone(), ino, access, maps: Arc::default(), home: Mutex::default() })
+        Arc::new(Self {
+            fs: fs.clone(),
+            ino,
+            access,
+            maps: Arc::default(),
+            origin: Mutex::default(),
+        })
     }
 
-    fn look<T>(&self, call: Call, run: impl FnOnce(&Inode) -> io::Result<T>) -> io::Result<T> {
-        self.fs.look(call, |state| {
-            self.found(state)?;
+    fn read_only_call<T>(
+        &self,
+        call: Call,
+        run: impl FnOnce(&Inode) -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.fs.read_only_call(call, |state| {
+            self.check_linked(state)?;
             run(state.inode(self.ino))
         })
     }
 
     /// Fails if the file would have to be reopened but has been unlinked or replaced.
-    fn found(&self, state: &State) -> io::Result<()> {
-        let home = lock(&self.home);
-        let is_linked = home.as_ref().is_none_or(|key| state.names.get(key) == Some(&self.ino));
+    fn check_linked(&self, state: &State) -> io::Result<()> {
+        let origin = lock(&self.origin);
+        let is_linked = origin.as_ref().is_none_or(|key| state.names.get(key) == Some(&self.ino));
         if is_linked { Ok(()) } else { Err(Errno::NOENT.into()) }
     }
 
@@ -70,10 +80,10 @@ impl SimFile {
         (call, offset, len): (Call, u64, u64),
         run: impl FnOnce(&mut State, Option<Effect>) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.fs.step(self.named(call, offset, len), run)
+        self.fs.step(self.new_step(call, offset, len), run)
     }
 
-    fn named(&self, call: Call, offset: u64, len: u64) -> Step {
+    fn new_step(&self, call: Call, offset: u64, len: u64) -> Step {
         let (dir, name) = self.fs.state().label(self.ino);
         Step { offset, len, ..on(call, dir, &name) }
     }
@@ -102,7 +112,7 @@ impl SimFile {
 
 impl File for SimFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.look(Call::Read, |inode| {
+        self.read_only_call(Call::Read, |inode| {
             if inode.is_unreadable(offset, buf.len() as u64) {
                 return Err(Errno::IO.into());
             }
@@ -122,7 +132,7 @@ impl File for SimFile {
             other => plain(other, || self.write(state, buf, offset)),
         };
         let is_short = |written: &io::Result<usize>| !matches!(written, Ok(n) if *n == buf.len());
-        self.fs.step_judged(self.named(Call::Write, offset, buf.len() as u64), write, is_short)
+        self.fs.step_with(self.new_step(Call::Write, offset, buf.len() as u64), write, is_short)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -146,7 +156,7 @@ impl File for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.look(Call::Len, |inode| Ok(inode.live.len))
+        self.read_only_call(Call::Len, |inode| Ok(inode.live.len))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -178,10 +188,10 @@ impl File for SimFile {
     }
 
     fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.look(Call::Read, |inode| {
+        self.read_only_call(Call::Read, |inode| {
             let len = buf.len() as u64;
             let sectors = offset / SECTOR..(offset + len) / SECTOR;
-            if inode.is_unreadable(offset, len) || inode.harmed.range(sectors).next().is_some() {
+            if inode.is_unreadable(offset, len) || inode.at_risk.range(sectors).next().is_some() {
                 return Err(Errno::IO.into());
             }
             Ok(inode.durable.read(buf, offset))
@@ -189,31 +199,31 @@ impl File for SimFile {
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {
-        self.look(Call::Map, |inode| {
+        self.read_only_call(Call::Map, |inode| {
             if inode.is_unreadable(0, inode.live.len) {
                 return Err(Errno::IO.into());
             }
-            let copy = Copied { bytes: inode.live.to_vec(), _counted: Arc::clone(&self.maps) };
+            let copy = SimMapping { bytes: inode.live.to_vec(), _counted: Arc::clone(&self.maps) };
             Ok(Some(Bytes::from_owner(copy)))
         })
     }
 
     fn is_sole(&self) -> io::Result<bool> {
         let unmapped = Arc::strong_count(&self.maps) == 1;
-        self.fs.look(Call::Len, |state| Ok(unmapped && state.links(self.ino) == 1))
+        self.fs.read_only_call(Call::Len, |state| Ok(unmapped && state.links(self.ino) == 1))
     }
 
     fn written(&self) -> io::Result<Option<u64>> {
-        self.fs.look(Call::Len, |state| Ok(state.inode(self.ino).live.written()))
+        self.fs.read_only_call(Call::Len, |state| Ok(state.inode(self.ino).live.written()))
     }
 
     fn rest(&self, dir: Dir, name: &str) {
-        *lock(&self.home) = Some((dir, name.into()));
+        *lock(&self.origin) = Some((dir, name.into()));
     }
 
     fn hold(&self) -> io::Result<()> {
-        self.found(&self.fs.state())?;
-        *lock(&self.home) = None;
+        self.check_linked(&self.fs.state())?;
+        *lock(&self.origin) = None;
         Ok(())
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct Inode {
     /// Whether the next sync writes back the length.
     len_dirty: bool,
     /// Sectors that a failed writeback may have corrupted.
-    pub(super) harmed: BTreeSet<u64>,
+    pub(super) at_risk: BTreeSet<u64>,
     /// Sectors that cannot be read.
     pub(super) unreadable: BTreeSet<u64>,
     /// Whether a writeback error has yet to be reported.
@@ -65,7 +65,7 @@ impl Inode {
         self.pending_lens.clear();
         self.dirty.clear();
         self.len_dirty = false;
-        self.harmed.clear();
+        self.at_risk.clear();
         self.unreported = false;
     }
 
@@ -87,12 +87,12 @@ impl Inode {
         self.scattered.extend((offset / PAGE..end.div_ceil(PAGE)).filter(|p| *p >= self.reserved));
         self.dirty.extend(offset / PAGE..end.div_ceil(PAGE));
         for sector in offset / SECTOR..end.div_ceil(SECTOR) {
-            self.note_sector(sector);
+            self.record_sector(sector);
             if offset <= sector * SECTOR && end >= (sector + 1) * SECTOR {
                 self.unreadable.remove(&sector); // a full overwrite remaps the sector
             }
         }
-        self.note_len();
+        self.record_len();
     }
 
     /// Reserves space and grows the length.
@@ -102,7 +102,7 @@ impl Inode {
         self.scattered = self.scattered.split_off(&self.reserved);
         if self.live.len < len {
             self.live.len = len;
-            self.note_len();
+            self.record_len();
         }
     }
 
@@ -116,9 +116,9 @@ impl Inode {
         self.scattered.retain(|page| *page < pages);
         self.dirty.retain(|page| *page < pages);
         self.pending.retain(|sector, _| *sector < sectors);
-        self.harmed.retain(|sector| *sector < sectors);
+        self.at_risk.retain(|sector| *sector < sectors);
         self.pending_lens.retain(|pending| *pending <= len);
-        self.note_len();
+        self.record_len();
     }
 
     /// A successful sync: makes the dirty pages durable.
@@ -146,7 +146,7 @@ impl Inode {
     pub(super) fn fail_writeback(&mut self, block: u64) {
         for page in std::mem::take(&mut self.dirty) {
             let from = page * PAGE / block * block;
-            self.harmed.extend(from / SECTOR..(from + block) / SECTOR);
+            self.at_risk.extend(from / SECTOR..(from + block) / SECTOR);
         }
         self.len_dirty = false;
     }
@@ -164,10 +164,10 @@ impl Inode {
 
     /// Simulates media corruption by applying `change` to every version of the sectors in the
     /// range.
-    pub(super) fn rot(&mut self, offset: u64, len: u64, change: impl Fn(u64, u8) -> u8) {
+    pub(super) fn corrupt(&mut self, offset: u64, len: u64, change: impl Fn(u64, u8) -> u8) {
         let end = offset + len;
         for sector in offset / SECTOR..end.div_ceil(SECTOR) {
-            let rotten = |mut bytes: Sector| {
+            let corrupted = |mut bytes: Sector| {
                 for (at, byte) in (sector * SECTOR..).zip(&mut bytes) {
                     if (offset..end).contains(&at) {
                         *byte = change(at, *byte);
@@ -175,10 +175,10 @@ impl Inode {
                 }
                 bytes
             };
-            self.live.set_sector(sector, &rotten(self.live.sector(sector)));
-            self.durable.set_sector(sector, &rotten(self.durable.sector(sector)));
+            self.live.set_sector(sector, &corrupted(self.live.sector(sector)));
+            self.durable.set_sector(sector, &corrupted(self.durable.sector(sector)));
             for version in self.pending.get_mut(&sector).into_iter().flatten() {
-                *version = rotten(*version);
+                *version = corrupted(*version);
             }
         }
     }
@@ -216,7 +216,7 @@ impl Inode {
             && self.unreadable.range(offset / SECTOR..end.div_ceil(SECTOR)).next().is_some()
     }
 
-    fn note_sector(&mut self, sector: u64) {
+    fn record_sector(&mut self, sector: u64) {
         let now = self.live.sector(sector);
         let versions = self.pending.entry(sector).or_default();
         if now != self.durable.sector(sector) && !versions.contains(&now) {
@@ -227,7 +227,7 @@ impl Inode {
         }
     }
 
-    fn note_len(&mut self) {
+    fn record_len(&mut self) {
         let now = self.live.len;
         if now != self.durable.len && !self.pending_lens.contains(&now) {
             self.pending_lens.push(now);

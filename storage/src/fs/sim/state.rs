@@ -83,7 +83,7 @@ pub(super) struct State {
     /// The block size, if a failed writeback corrupts whole blocks.
     pub(super) whole_block: Option<u64>,
     /// The block size that the file system reports.
-    pub(super) said_block: Option<u64>,
+    pub(super) reported_block: Option<u64>,
     /// Whether syncs cannot flush the drive's cache, and whether this process has accepted that.
     pub(super) weak_sync: bool,
     pub(super) weak_sync_allowed: bool,
@@ -143,7 +143,7 @@ impl State {
             capacity: self.capacity,
             mounts: self.mounts.clone(),
             whole_block: self.whole_block,
-            said_block: self.said_block,
+            reported_block: self.reported_block,
             weak_sync: self.weak_sync,
             rng: self.rng.clone(),
             clock: self.clock,
@@ -193,12 +193,12 @@ impl State {
 
     /// Resolves a name to an inode.
     pub(super) fn lookup(&self, dir: Dir, name: &str) -> io::Result<Ino> {
-        self.there()?;
+        self.check_dirs_exist()?;
         self.names.get(&(dir, name.into())).copied().ok_or_else(|| Errno::NOENT.into())
     }
 
     /// Fails if the directories have not been created.
-    pub(super) fn there(&self) -> io::Result<()> {
+    pub(super) fn check_dirs_exist(&self) -> io::Result<()> {
         if self.made { Ok(()) } else { Err(Errno::NOENT.into()) }
     }
 
@@ -229,7 +229,7 @@ impl State {
     }
 
     pub(super) fn create(&mut self, dir: Dir, name: &str) -> io::Result<Ino> {
-        self.there()?;
+        self.check_dirs_exist()?;
         if self.names.contains_key(&(dir, name.into())) || is_dir(dir, name) {
             return Err(Errno::EXIST.into());
         }
@@ -247,13 +247,13 @@ impl State {
         if from == to || self.names.get(&(to.0, to.1.into())) == Some(&ino) {
             return Ok(());
         }
-        let (gone, come) = ((from.1.into(), None), (to.1.into(), Some(ino)));
+        let (removal, addition) = ((from.1.into(), None), (to.1.into(), Some(ino)));
         self.change(if from.0 == to.0 {
-            vec![Change { call: 0, dir: to.0, names: vec![gone, come] }]
+            vec![Change { call: 0, dir: to.0, names: vec![removal, addition] }]
         } else {
             vec![
-                Change { call: 0, dir: to.0, names: vec![come] },
-                Change { call: 0, dir: from.0, names: vec![gone] },
+                Change { call: 0, dir: to.0, names: vec![addition] },
+                Change { call: 0, dir: from.0, names: vec![removal] },
             ]
         });
         Ok(())
@@ -280,8 +280,8 @@ impl State {
     }
 
     pub(super) fn sync_dir(&mut self, dir: Dir) -> io::Result<()> {
-        self.there()?;
-        let (settled, open): (Vec<_>, Vec<_>) =
+        self.check_dirs_exist()?;
+        let (settled, pending): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.changes).into_iter().partition(|change| change.dir == dir);
         let disk = self.disk(dir);
         for change in settled {
@@ -289,7 +289,7 @@ impl State {
             let committed = self.committed.entry(disk).or_default();
             *committed = (*committed).max(change.call + 1);
         }
-        self.changes = open;
+        self.changes = pending;
         self.collect();
         Ok(())
     }
@@ -317,15 +317,16 @@ impl State {
 
     /// Drops the inodes that are no longer referenced.
     pub(super) fn collect(&mut self) {
-        let mut led: BTreeSet<Ino> = self.names.values().copied().collect();
-        led.extend(self.durable_names.values());
-        led.extend(self.changes.iter().flat_map(|change| &change.names).filter_map(|(_, i)| *i));
-        self.inodes.retain(|ino, inode| inode.handles > 0 || led.contains(ino));
+        let mut referenced: BTreeSet<Ino> = self.names.values().copied().collect();
+        referenced.extend(self.durable_names.values());
+        referenced
+            .extend(self.changes.iter().flat_map(|change| &change.names).filter_map(|(_, i)| *i));
+        self.inodes.retain(|ino, inode| inode.handles > 0 || referenced.contains(ino));
         self.labels.retain(|ino, _| self.inodes.contains_key(ino));
     }
 
     /// Sets or removes a directory entry durably, discarding pending changes to that name.
-    pub(super) fn plant(&mut self, dir: Dir, name: &str, ino: Option<Ino>) {
+    pub(super) fn set_durable_entry(&mut self, dir: Dir, name: &str, ino: Option<Ino>) {
         for change in &mut self.changes {
             if change.dir == dir {
                 change.names.retain(|(changed, _)| **changed != *name);

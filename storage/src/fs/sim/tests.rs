@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::*;
 
 /// Creates a disk and its directories.
-fn made() -> SimFs {
+fn new_disk() -> SimFs {
     let sim = SimFs::new(7);
     sim.make_dirs().unwrap();
     sim
@@ -93,8 +93,8 @@ fn the_same_seed_and_calls_give_the_same_disk() {
 }
 
 #[test]
-fn randomness_goes_on_in_an_image_where_the_disk_stopped() {
-    let sim = made();
+fn an_image_continues_the_random_sequence() {
+    let sim = new_disk();
     let drawn = [sim.random().unwrap(), sim.random().unwrap()];
     let next = sim.kill_image().random().unwrap();
     let image = sim.crash_images(Model::Strict, 1, &mut Rng::new(1)).next().unwrap();
@@ -106,7 +106,7 @@ fn randomness_goes_on_in_an_image_where_the_disk_stopped() {
 
 #[test]
 fn the_lock_is_exclusive_and_no_image_holds_it() {
-    let sim = made();
+    let sim = new_disk();
     let lock = sim.lock().unwrap();
     assert_eq!(sim.clone().lock().map(drop).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     assert!(sim.lock_holder().is_some());
@@ -122,7 +122,7 @@ fn the_lock_is_exclusive_and_no_image_holds_it() {
 
 #[test]
 fn handles_see_each_others_writes_at_once_and_outlive_the_name() {
-    let sim = made();
+    let sim = new_disk();
     let writer = sim.create(Dir::Tmp, "a").unwrap();
     let reader = sim.open(Dir::Tmp, "a", Access::Read).unwrap();
     writer.write_at(&sector(b'x'), 0).unwrap();
@@ -136,7 +136,7 @@ fn handles_see_each_others_writes_at_once_and_outlive_the_name() {
 
 #[test]
 fn a_long_preallocated_file_costs_little() {
-    let sim = made();
+    let sim = new_disk();
     let file = sim.create(Dir::Root, "a").unwrap();
     file.allocate(1 << 30).unwrap();
     file.sync().unwrap();

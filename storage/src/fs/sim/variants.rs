@@ -3,7 +3,8 @@
 //! [`super::crash`] combines these with the possible directory entries.
 //!
 //! A [`Choice`] is a length and a content for each pending sector. Two choices that differ only in
-//! bytes beyond the length are the same state; [`Variants::all`] and [`Variants::count`] count it once.
+//! bytes beyond the length are the same state; [`Variants::all`] and [`Variants::count`] count it
+//! once.
 
 use std::collections::BTreeSet;
 

@@ -54,7 +54,7 @@ fn a_path_longer_than_windows_old_limit_works() {
 }
 
 #[test]
-fn names_that_lead_elsewhere_are_refused() {
+fn names_that_escape_the_directory_are_rejected() {
     let (_dir, disk) = made();
     let bad = ["", ".", "..", "a/b", r"a\b", r"C:\a", "C:a", "a:stream", "a\0b", "a?", "a.", "a "];
     for name in bad {
@@ -104,7 +104,7 @@ fn links_and_directories_are_listed_and_never_opened() {
 /// An operator may keep snapshots on a larger disk. Every open empties `tmp/`, so it must not be a
 /// link to a directory with other files.
 #[test]
-fn snapshots_may_lie_behind_a_link_and_tmp_may_not() {
+fn snapshots_may_be_a_link_and_tmp_may_not() {
     let dir = tempfile::tempdir().unwrap();
     let (elsewhere, log) = (dir.path().join("elsewhere"), dir.path().join("log"));
     fs::create_dir(&elsewhere).unwrap();
@@ -129,7 +129,7 @@ fn snapshots_may_lie_behind_a_link_and_tmp_may_not() {
 }
 
 #[test]
-fn what_stands_in_the_way_of_a_sub_directory_is_named() {
+fn an_invalid_subdirectory_is_described_in_the_error() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("snapshots"), "").unwrap();
     let error = DiskFs::new(dir.path()).make_dirs().unwrap_err();
@@ -138,7 +138,7 @@ fn what_stands_in_the_way_of_a_sub_directory_is_named() {
 }
 
 #[test]
-fn one_holder_at_a_time_and_the_text_goes_with_it() {
+fn the_lock_is_exclusive_and_its_text_is_cleared_on_release() {
     let (dir, disk) = made();
     let path = dir.path().join("log");
     let other = DiskFs::new(&path);
@@ -161,7 +161,7 @@ fn one_holder_at_a_time_and_the_text_goes_with_it() {
 
 /// Covers the text that a killed process leaves, and an unrelated file named `LOCK`.
 #[test]
-fn a_text_without_a_lock_is_stale_and_is_not_read_whole() {
+fn a_lock_file_without_a_lock_is_stale_and_read_only_up_to_the_limit() {
     let (dir, disk) = made();
     let text = "process 1 on a, since 1700000000 (seconds after 1970, UTC)";
     fs::write(dir.path().join("log/LOCK"), text).unwrap();
@@ -173,7 +173,7 @@ fn a_text_without_a_lock_is_stale_and_is_not_read_whole() {
 
 /// A query must not make a concurrent attempt to acquire the lock fail.
 #[test]
-fn who_looks_at_the_lock_keeps_nobody_from_taking_it() {
+fn querying_the_lock_does_not_block_acquiring_it() {
     let (dir, disk) = made();
     let other = DiskFs::new(dir.path().join("log"));
     thread::scope(|scope| {
@@ -217,7 +217,7 @@ fn the_lock_of_a_killed_process_is_taken() {
 
 /// A virus scanner opens new files in a mode that blocks renames and deletions.
 #[test]
-fn a_file_that_another_program_holds_for_a_moment_is_renamed_and_removed_all_the_same() {
+fn rename_and_unlink_wait_for_a_file_that_is_briefly_held_open() {
     let (dir, disk) = made();
     let hold = |name: &str| {
         let mut options = fs::OpenOptions::new();
@@ -239,7 +239,7 @@ fn a_file_that_another_program_holds_for_a_moment_is_renamed_and_removed_all_the
 }
 
 #[test]
-fn a_call_that_keeps_failing_ends_and_another_error_is_told_at_once() {
+fn retries_are_limited_and_other_errors_are_returned_at_once() {
     let held = || io::Error::from_raw_os_error(ERROR_SHARING_VIOLATION.cast_signed());
     let mut calls = 0;
     let result = patiently(Path::new("a"), Duration::from_millis(20), || {

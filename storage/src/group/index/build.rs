@@ -28,8 +28,8 @@ pub(crate) struct EntryIndexBuilder {
 
 impl Default for EntryIndexBuilder {
     fn default() -> Self {
-        let (spans, runs, carried) = (Vec::new(), Vec::new(), Vec::new());
-        Self { clip: Index::MAX, spans, runs, refills: BTreeMap::new(), rewritten: carried }
+        let (spans, runs, rewritten) = (Vec::new(), Vec::new(), Vec::new());
+        Self { clip: Index::MAX, spans, runs, refills: BTreeMap::new(), rewritten }
     }
 }
 
@@ -38,49 +38,50 @@ impl EntryIndexBuilder {
     pub(crate) fn add(
         &mut self,
         segment: &Arc<Segment>,
-        summary: SegmentIndex,
-        stored: Option<Arc<LazyRows>>,
+        segment_index: SegmentIndex,
+        lazy_rows: Option<Arc<LazyRows>>,
     ) {
         let clip = self.clip;
-        for &(index, offset) in summary.refills.iter().rev().filter(|r| r.0 < clip) {
+        for &(index, offset) in segment_index.refills.iter().rev().filter(|r| r.0 < clip) {
             self.refills.entry(index).or_insert((Arc::clone(segment), offset));
         }
-        for moved in summary.rewritten.iter().filter(|moved| moved.first.index < clip) {
-            let moved = RewrittenRun { next: moved.next.min(clip), ..*moved };
-            self.rewritten.push((Arc::clone(segment), moved));
+        for copy in segment_index.rewritten.iter().filter(|copy| copy.first.index < clip) {
+            let copy = RewrittenRun { next: copy.next.min(clip), ..*copy };
+            self.rewritten.push((Arc::clone(segment), copy));
         }
-        let hi = summary.next.min(clip);
-        let rows = stored.or_else(|| LazyRows::in_memory(summary.rows, summary.next));
+        let hi = segment_index.next.min(clip);
+        let rows =
+            lazy_rows.or_else(|| LazyRows::in_memory(segment_index.rows, segment_index.next));
         if let Some(rows) = rows.filter(|rows| rows.info.first < hi) {
-            let own = summary.runs.iter().filter(|run| run.first < hi).rev();
-            self.runs.extend(own.copied());
+            let live_runs = segment_index.runs.iter().filter(|run| run.first < hi).rev();
+            self.runs.extend(live_runs.copied());
             self.spans.push(SealedSpan { segment: Arc::clone(segment), hi, rows });
         }
-        self.clip = clip.min(summary.lowest_truncation.unwrap_or(Index::MAX));
+        self.clip = clip.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));
     }
 
     /// Returns the index as of the start of `active`.
     pub(crate) fn build(self, active: Arc<Segment>) -> EntryIndex {
-        let Self { mut spans, mut runs, mut refills, rewritten: carried, .. } = self;
-        let mut map = EntryIndex::new(active);
+        let Self { mut spans, mut runs, mut refills, rewritten, .. } = self;
+        let mut entry_index = EntryIndex::new(active);
         spans.reverse();
         runs.reverse();
         // The newest location wins. A rewrite and its original describe the same entries.
-        for (segment, moved) in carried.iter().rev() {
-            let EntryId { index: first, term, tag } = moved.first;
+        for (segment, copy) in rewritten.iter().rev() {
+            let EntryId { index: first, term, tag } = copy.first;
             runs.push(TermRun { first, term, tag });
             refills.retain(|index, (refill, _): &mut (Arc<Segment>, u32)| {
-                !(first..moved.next).contains(index) || refill.id() > segment.id()
+                !(first..copy.next).contains(index) || refill.id() > segment.id()
             });
-            map.rewritten.insert(segment, *moved);
+            entry_index.rewritten.insert(segment, *copy);
         }
-        if !carried.is_empty() {
+        if !rewritten.is_empty() {
             runs.sort_by_key(|run| run.first);
         }
         runs.dedup_by(|later, run| (later.term, later.tag) == (run.term, run.tag));
-        map.sealed = Arc::new(spans);
-        map.runs = Arc::new(runs);
-        map.refills = Arc::new(refills);
-        map
+        entry_index.sealed = Arc::new(spans);
+        entry_index.runs = Arc::new(runs);
+        entry_index.refills = Arc::new(refills);
+        entry_index
     }
 }

@@ -45,36 +45,42 @@ impl SegmentIdentity {
 }
 
 /// Encodes a complete index file.
-pub(crate) fn encode(identity: &SegmentIdentity, summary: &SegmentIndex) -> Vec<u8> {
-    let (rows, runs, refills) = (&summary.rows, &summary.runs, &summary.refills);
+pub(crate) fn encode(identity: &SegmentIdentity, segment_index: &SegmentIndex) -> Vec<u8> {
+    let (rows, runs, refills) = (&segment_index.rows, &segment_index.runs, &segment_index.refills);
     let mut out =
         Vec::with_capacity(FIXED_LEN + 16 * rows.len() + 24 * runs.len() + 16 * refills.len() + 4);
     out.extend_from_slice(&INDEX_MAGIC);
     u32s(&mut out, &[VERSION, 0]);
     out.extend_from_slice(&identity.log_id.0);
-    u64s(&mut out, &[identity.id, identity.salt, identity.end, identity.last_seq, summary.next]);
     u64s(
         &mut out,
-        &[u64::from(summary.lowest_truncation.is_some()), summary.lowest_truncation.unwrap_or(0)],
+        &[identity.id, identity.salt, identity.end, identity.last_seq, segment_index.next],
+    );
+    u64s(
+        &mut out,
+        &[
+            u64::from(segment_index.lowest_truncation.is_some()),
+            segment_index.lowest_truncation.unwrap_or(0),
+        ],
     );
     let count = |len: usize| u64::try_from(len).expect("a usize fits 64 bits");
     u64s(&mut out, &[count(rows.len()), count(runs.len()), count(refills.len())]);
-    write_tables(&mut out, summary);
+    write_tables(&mut out, segment_index);
     let crc = crc32fast::hash(&out);
     u32s(&mut out, &[crc]);
     out
 }
 
 /// Appends the tables of rows, term runs and refills to `out`.
-pub(super) fn write_tables(out: &mut Vec<u8>, summary: &SegmentIndex) {
-    for row in &summary.rows {
+pub(super) fn write_tables(out: &mut Vec<u8>, segment_index: &SegmentIndex) {
+    for row in &segment_index.rows {
         u64s(out, &[row.first]);
         u32s(out, &[row.offset, row.bytes]);
     }
-    for run in &summary.runs {
+    for run in &segment_index.runs {
         u64s(out, &[run.first, run.term, run.tag]);
     }
-    for &(index, offset) in &summary.refills {
+    for &(index, offset) in &segment_index.refills {
         u64s(out, &[index]);
         u32s(out, &[offset, 0]);
     }
@@ -82,8 +88,8 @@ pub(super) fn write_tables(out: &mut Vec<u8>, summary: &SegmentIndex) {
 
 /// Returns whether a file of `len` bytes that starts with `prefix` could be an index file. Call
 /// this before allocating a buffer for it.
-pub(crate) fn is_plausible(front: &[u8], len: u64) -> bool {
-    let Some(fixed) = front.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX) else {
+pub(crate) fn is_plausible(prefix: &[u8], len: u64) -> bool {
+    let Some(fixed) = prefix.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX) else {
         return false;
     };
     let count = |at: usize, each: u64| LE::read_u64(&fixed[at..at + 8]).checked_mul(each);
@@ -97,7 +103,7 @@ pub(crate) fn is_plausible(front: &[u8], len: u64) -> bool {
 pub(crate) struct VerifiedIndexFile<'a> {
     pub(crate) identity: SegmentIdentity,
     next: Index,
-    lowest_cut: Option<Index>,
+    lowest_truncation: Option<Index>,
     tables: IndexTables<'a>,
 }
 
@@ -128,7 +134,7 @@ pub(crate) fn check(bytes: &[u8]) -> Option<VerifiedIndexFile<'_>> {
     let checked = VerifiedIndexFile {
         identity: SegmentIdentity { log_id, id, salt, end, last_seq },
         next,
-        lowest_cut: (cut_present == 1).then_some(cut),
+        lowest_truncation: (cut_present == 1).then_some(cut),
         tables,
     };
     tables.is_ordered(next).then_some(checked)
@@ -142,7 +148,7 @@ impl VerifiedIndexFile<'_> {
 
     /// Decodes everything except the rows, which make up most of the file.
     pub(crate) fn without_rows(&self) -> SegmentIndex {
-        self.tables.without_rows(self.next, self.lowest_cut)
+        self.tables.without_rows(self.next, self.lowest_truncation)
     }
 
     pub(crate) fn rows(&self) -> Vec<IndexRow> {
@@ -182,12 +188,16 @@ impl<'a> IndexTables<'a> {
         self.rows.iter().map(row).collect()
     }
 
-    pub(super) fn without_rows(&self, next: Index, lowest_cut: Option<Index>) -> SegmentIndex {
+    pub(super) fn without_rows(
+        &self,
+        next: Index,
+        lowest_truncation: Option<Index>,
+    ) -> SegmentIndex {
         SegmentIndex {
             rows: Vec::new(),
             runs: self.runs.iter().map(run).collect(),
             next,
-            lowest_truncation: lowest_cut,
+            lowest_truncation,
             refills: self.refills.iter().map(|r| (row(r).first, row(r).offset)).collect(),
             rewritten: Vec::new(),
         }

@@ -26,9 +26,9 @@ const VERSION: u32 = 2;
 /// Length of the fixed part that precedes the group list.
 pub(crate) const FIXED_LEN: usize = 80;
 /// Length of one element of the group list.
-const LISTED: usize = 60;
+const LISTING_LEN: usize = 60;
 /// Encoded length of a run of rewritten entries.
-const MOVED: usize = 40;
+const REWRITTEN_RUN_LEN: usize = 40;
 
 /// The decoded prefix of an index file: everything except the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,8 +65,8 @@ pub(crate) struct RowsInfo {
 impl SegmentIndex {
     /// Returns whether the segment leaves the group's index unchanged.
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { rows, refills, rewritten: carried, lowest_truncation: lowest_cut, .. } = self;
-        rows.is_empty() && refills.is_empty() && carried.is_empty() && lowest_cut.is_none()
+        let Self { rows, refills, rewritten, lowest_truncation, .. } = self;
+        rows.is_empty() && refills.is_empty() && rewritten.is_empty() && lowest_truncation.is_none()
     }
 }
 
@@ -76,19 +76,19 @@ pub(crate) fn encode(
     groups: &[(GroupNumber, SegmentIndex)],
 ) -> Vec<u8> {
     let count = |len: usize| u32::try_from(len).expect("bounded by what a segment holds");
-    let fronts = groups.iter().map(|(_, summary)| {
-        let SegmentIndex { runs, refills, rewritten: carried, .. } = summary;
-        LISTED + 24 * runs.len() + 16 * refills.len() + MOVED * carried.len()
+    let group_lens = groups.iter().map(|(_, summary)| {
+        let SegmentIndex { runs, refills, rewritten, .. } = summary;
+        LISTING_LEN + 24 * runs.len() + 16 * refills.len() + REWRITTEN_RUN_LEN * rewritten.len()
     });
-    let front = FIXED_LEN + fronts.sum::<usize>() + 4;
+    let prefix = FIXED_LEN + group_lens.sum::<usize>() + 4;
     let last = groups.iter().filter_map(|(_, summary)| summary.rows.last());
     let last = last.map(|row| row.offset).max().unwrap_or(0);
-    let mut out = Vec::with_capacity(front);
+    let mut out = Vec::with_capacity(prefix);
     out.extend_from_slice(&INDEX_MAGIC);
     u32s(&mut out, &[VERSION, count(groups.len())]);
     out.extend_from_slice(&identity.log_id.0);
     u64s(&mut out, &words(identity));
-    u64s(&mut out, &[last.into(), u64::try_from(front).expect("a usize fits 64 bits")]);
+    u64s(&mut out, &[last.into(), u64::try_from(prefix).expect("a usize fits 64 bits")]);
     let mut rows = Vec::new();
     for (number, summary) in groups {
         let begin = rows.len();
@@ -100,8 +100,8 @@ pub(crate) fn encode(
         u32s(&mut out, &[*number, summary.lowest_truncation.is_some().into()]);
         let bytes = summary.rows.iter().filter_map(IndexRow::payload_bytes).sum();
         u64s(&mut out, &[first, summary.next, summary.lowest_truncation.unwrap_or(0), bytes]);
-        let SegmentIndex { rows: own, runs, refills, rewritten: carried, .. } = summary;
-        let counts = [own.len(), runs.len(), refills.len(), carried.len()].map(count);
+        let SegmentIndex { rows: own, runs, refills, rewritten, .. } = summary;
+        let counts = [own.len(), runs.len(), refills.len(), rewritten.len()].map(count);
         u32s(&mut out, &counts);
         u32s(&mut out, &[crc32fast::hash(&rows[begin..])]);
     }
@@ -127,9 +127,9 @@ const fn words(identity: &SegmentIdentity) -> [u64; 4] {
 pub(crate) fn prefix_len(fixed: &[u8], len: u64) -> Option<usize> {
     let fixed = fixed.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX)?;
     let is_ours = fixed[..8] == INDEX_MAGIC && LE::read_u32(&fixed[8..12]) == VERSION;
-    let front = LE::read_u64(&fixed[72..80]);
-    let fits = is_ours && front <= len && front >= FIXED_LEN as u64 + 4;
-    usize::try_from(front).ok().filter(|_| fits)
+    let prefix = LE::read_u64(&fixed[72..80]);
+    let is_valid = is_ours && prefix <= len && prefix >= FIXED_LEN as u64 + 4;
+    usize::try_from(prefix).ok().filter(|_| is_valid)
 }
 
 /// Verifies and decodes the prefix of a file of `len` bytes. The rows must fill the rest exactly.
@@ -145,14 +145,14 @@ pub(crate) fn decode_prefix(bytes: &[u8], len: u64) -> Option<IndexPrefix> {
     LE::read_u64_into(&fixed[32..72], &mut words);
     let [id, salt, end, last_seq, last] = words;
     let count = usize::try_from(LE::read_u32(&fixed[12..16])).ok()?;
-    let (list, mut rest) = rest.split_at_checked(count.checked_mul(LISTED)?)?;
+    let (list, mut rest) = rest.split_at_checked(count.checked_mul(LISTING_LEN)?)?;
     let mut at = bytes.len() as u64;
     let mut groups = Vec::with_capacity(count);
-    for row in list.as_chunks::<LISTED>().0 {
-        let (listed, behind) = listed(row, rest, at)?;
-        at = listed.rows.byte_range().end;
-        rest = behind;
-        groups.push(listed);
+    for row in list.as_chunks::<LISTING_LEN>().0 {
+        let (listing, remainder) = listing(row, rest, at)?;
+        at = listing.rows.byte_range().end;
+        rest = remainder;
+        groups.push(listing);
     }
     let is_ordered = groups.is_sorted_by(|a, b| a.number < b.number);
     let identity = SegmentIdentity { log_id, id, salt, end, last_seq };
@@ -161,31 +161,37 @@ pub(crate) fn decode_prefix(bytes: &[u8], len: u64) -> Option<IndexPrefix> {
 
 /// Decodes one element of the group list. `tables` starts with the group's term runs, refills and
 /// rewritten runs, and the remainder is returned. `at` is the file offset of the group's rows.
-fn listed<'a>(row: &[u8; LISTED], tables: &'a [u8], at: u64) -> Option<(GroupListing, &'a [u8])> {
+fn listing<'a>(
+    row: &[u8; LISTING_LEN],
+    tables: &'a [u8],
+    at: u64,
+) -> Option<(GroupListing, &'a [u8])> {
     let (mut words, mut counts) = ([0; 4], [0; 5]);
     LE::read_u64_into(&row[8..40], &mut words);
     LE::read_u32_into(&row[40..60], &mut counts);
-    let ([first, next, cut, bytes], [count, runs, refills, carried, crc]) = (words, counts);
+    let ([first, next, cut, bytes], [count, runs, refills, rewritten, crc]) = (words, counts);
     let (runs, refills) = (u64::from(runs), u64::from(refills));
-    let (own, behind) = tables.split_at_checked(usize::try_from(24 * runs + 16 * refills).ok()?)?;
+    let (own, remainder) =
+        tables.split_at_checked(usize::try_from(24 * runs + 16 * refills).ok()?)?;
     let tables = IndexTables::split(own, [0, runs, refills])?;
-    let len = usize::try_from(carried).ok()?.checked_mul(MOVED)?;
-    let (carried, behind) = behind.split_at_checked(len)?;
-    let carried: Vec<RewrittenRun> = carried.as_chunks::<MOVED>().0.iter().map(moved).collect();
+    let len = usize::try_from(rewritten).ok()?.checked_mul(REWRITTEN_RUN_LEN)?;
+    let (rewritten, remainder) = remainder.split_at_checked(len)?;
+    let rewritten: Vec<RewrittenRun> =
+        rewritten.as_chunks::<REWRITTEN_RUN_LEN>().0.iter().map(rewritten_run).collect();
     let cut = (LE::read_u32(&row[4..8]) == 1).then_some(cut);
-    let fits = tables.is_ordered(next)
+    let is_valid = tables.is_ordered(next)
         && first <= next
         && (count > 0) == (first < next)
-        && carried.iter().all(|moved| moved.first.index < moved.next);
-    let listed = GroupListing {
+        && rewritten.iter().all(|rewritten_run| rewritten_run.first.index < rewritten_run.next);
+    let listing = GroupListing {
         number: LE::read_u32(&row[..4]),
-        index: SegmentIndex { rewritten: carried, ..tables.without_rows(next, cut) },
+        index: SegmentIndex { rewritten, ..tables.without_rows(next, cut) },
         rows: RowsInfo { first, next, bytes, count, crc, at },
     };
-    fits.then_some((listed, behind))
+    is_valid.then_some((listing, remainder))
 }
 
-fn moved(bytes: &[u8; MOVED]) -> RewrittenRun {
+fn rewritten_run(bytes: &[u8; REWRITTEN_RUN_LEN]) -> RewrittenRun {
     let mut words = [0; 4];
     LE::read_u64_into(&bytes[..32], &mut words);
     let [index, term, tag, next] = words;
@@ -217,10 +223,10 @@ impl RowsInfo {
     /// Decodes the rows from the bytes at [`Self::byte_range`]. Returns `None` if they are invalid.
     pub(crate) fn read(&self, bytes: &[u8]) -> Option<Vec<IndexRow>> {
         let tables = IndexTables::split(bytes, [self.count.into(), 0, 0])?;
-        let fits = crc32fast::hash(bytes) == self.crc
+        let is_valid = crc32fast::hash(bytes) == self.crc
             && tables.first().unwrap_or(self.next) == self.first
             && tables.is_ordered(self.next);
-        fits.then(|| tables.rows())
+        is_valid.then(|| tables.rows())
     }
 }
 
@@ -245,15 +251,18 @@ mod tests {
                 next: 300,
                 lowest_truncation: is_cut.then_some(number.into()),
                 refills: (0..refills).map(|i| (i.into(), 77)).collect(),
-                rewritten: (0..refills).map(|i| moved(&[i / 2 + 1; MOVED])).map(in_order).collect(),
+                rewritten: (0..refills)
+                    .map(|i| rewritten_run(&[i / 2 + 1; REWRITTEN_RUN_LEN]))
+                    .map(in_order)
+                    .collect(),
             };
             (number, summary)
         };
         groups.iter().map(summary).collect()
     }
 
-    fn in_order(moved: RewrittenRun) -> RewrittenRun {
-        RewrittenRun { next: moved.first.index + 1, ..moved }
+    fn in_order(rewritten_run: RewrittenRun) -> RewrittenRun {
+        RewrittenRun { next: rewritten_run.first.index + 1, ..rewritten_run }
     }
 
     fn bytes_of(groups: &[(GroupNumber, SegmentIndex)]) -> Vec<u8> {
@@ -276,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_can_speak_of_another_state_of_its_segment() {
+    fn the_identity_of_an_encoded_file_can_be_replaced() {
         let groups = summaries(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true)]);
         let mut bytes = bytes_of(&groups);
         let before = decode(&bytes).expect("an index");
@@ -287,15 +296,15 @@ mod tests {
     }
 
     #[test]
-    fn damage_of_one_group_leaves_the_others() {
+    fn corrupt_rows_of_one_group_do_not_affect_other_groups() {
         let groups =
             summaries(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true), (9, [1, 1, 0], false)]);
         let good = bytes_of(&groups);
         let table = prefix_len(&good, good.len() as u64).expect("an index");
         for at in 0..good.len() {
-            let mut bent = good.clone();
-            bent[at] ^= 1;
-            let found = decode(&bent);
+            let mut corrupted = good.clone();
+            corrupted[at] ^= 1;
+            let found = decode(&corrupted);
             assert_eq!(found.is_none(), at < table, "byte {at}");
             let lost =
                 found.iter().flat_map(|(_, groups)| groups).filter(|group| group.1.is_none());
@@ -308,7 +317,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_groups_come_back(
+        fn arbitrary_groups_round_trip(
             groups in prop::collection::btree_map(any::<u32>(), (any::<[u8; 3]>(), any::<bool>()), 0..9),
         ) {
             let groups: Vec<_> = groups.into_iter().map(|(n, (counts, cut))| (n, counts, cut)).collect();
@@ -318,15 +327,15 @@ mod tests {
         }
 
         #[test]
-        fn anything_under_good_checksums_is_bounded(
+        fn arbitrary_bytes_with_a_valid_checksum_do_not_panic(
             words in prop::collection::vec(prop_oneof![Just(0), 0..4u32, any::<u32>()], 0..80),
         ) {
             let mut bytes = bytes_of(&[]);
             bytes.truncate(FIXED_LEN);
             LE::write_u32(&mut bytes[12..16], u32::try_from(words.len() / 20).expect("few"));
             u32s(&mut bytes, &words);
-            let front = bytes.len() as u64 + 4;
-            LE::write_u64(&mut bytes[72..80], front);
+            let prefix = bytes.len() as u64 + 4;
+            LE::write_u64(&mut bytes[72..80], prefix);
             let crc = crc32fast::hash(&bytes);
             u32s(&mut bytes, &[crc]);
             let _ = decode(&bytes);

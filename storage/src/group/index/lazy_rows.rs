@@ -24,7 +24,7 @@ pub(crate) trait LoadRows: Send + Sync {
     ///
     /// # Errors
     /// `Io`, `Corrupt`.
-    fn load(&self, number: GroupNumber, about: &RowsInfo) -> Result<Vec<IndexRow>>;
+    fn load(&self, number: GroupNumber, info: &RowsInfo) -> Result<Vec<IndexRow>>;
 }
 
 /// Index rows that are either in memory or can be loaded on demand.
@@ -40,9 +40,9 @@ pub(crate) struct LazyRows {
 
 impl LazyRows {
     /// Creates rows that `load` will read on first use.
-    pub(crate) fn new(number: GroupNumber, about: RowsInfo, load: Arc<dyn LoadRows>) -> Self {
+    pub(crate) fn new(number: GroupNumber, info: RowsInfo, load: Arc<dyn LoadRows>) -> Self {
         let (loading, rows) = (Mutex::new(()), OnceLock::new());
-        Self { info: about, number, loading, rows, load: Some(load) }
+        Self { info, number, loading, rows, load: Some(load) }
     }
 
     /// Wraps rows that end before the index `next`. Returns `None` if `rows` is empty.
@@ -50,8 +50,8 @@ impl LazyRows {
         let first = rows.first()?.first;
         let bytes = rows.iter().filter_map(IndexRow::payload_bytes).sum();
         let rows = rows.into_boxed_slice().into();
-        let (about, loading) = (RowsInfo::of_log((first, next), bytes), Mutex::new(()));
-        Some(Arc::new(Self { info: about, number: 0, loading, rows, load: None }))
+        let (info, loading) = (RowsInfo::of_log((first, next), bytes), Mutex::new(()));
+        Some(Arc::new(Self { info, number: 0, loading, rows, load: None }))
     }
 
     /// Returns the rows, loading them if necessary.
@@ -59,12 +59,12 @@ impl LazyRows {
     /// # Errors
     /// `Io`, `Corrupt`.
     pub(crate) fn rows(&self) -> Result<&[IndexRow]> {
-        let _first = match self.rows.get() {
+        let _guard = match self.rows.get() {
             Some(rows) => return Ok(rows),
             None => self.loading.lock().unwrap_or_else(PoisonError::into_inner),
         };
-        if let (None, Some(disk)) = (self.rows.get(), &self.load) {
-            let rows = disk.load(self.number, &self.info)?;
+        if let (None, Some(loader)) = (self.rows.get(), &self.load) {
+            let rows = loader.load(self.number, &self.info)?;
             let _ = self.rows.set(rows.into());
         }
         Ok(self.rows.get().expect("loaded by now"))

@@ -26,9 +26,9 @@ pub(crate) fn read_index_into<'a>(
 ) -> Option<VerifiedIndexFile<'a>> {
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
     let len = file.len().ok()?;
-    let mut front = [0; FIXED_LEN];
-    let read = read_full(&*file, &mut front, 0).ok()?;
-    if !is_plausible(&front[..read], len) {
+    let mut prefix = [0; FIXED_LEN];
+    let read = read_full(&*file, &mut prefix, 0).ok()?;
+    if !is_plausible(&prefix[..read], len) {
         return None;
     }
     buf.resize(usize::try_from(len).ok()?, 0);
@@ -49,11 +49,11 @@ pub(crate) fn read_prefix(fs: &dyn Fs, id: SegmentId) -> Option<IndexPrefix> {
 
 /// Reads one group's rows from a multi-group index file and verifies them against `rows`.
 pub(crate) fn read_rows(fs: &dyn Fs, id: SegmentId, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
-    let place = rows.byte_range();
+    let range = rows.byte_range();
     let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
-    file.len().ok().filter(|&len| place.end <= len)?;
-    let mut bytes = vec![0; usize::try_from(place.end - place.start).ok()?];
-    let read = read_full(&*file, &mut bytes, place.start).ok()?;
+    file.len().ok().filter(|&len| range.end <= len)?;
+    let mut bytes = vec![0; usize::try_from(range.end - range.start).ok()?];
+    let read = read_full(&*file, &mut bytes, range.start).ok()?;
     rows.read(&bytes[..read])
 }
 

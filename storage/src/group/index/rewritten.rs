@@ -55,13 +55,13 @@ impl RewrittenRuns {
 
     /// Returns the start of the first run after `index`, or `Index::MAX` if there is none.
     pub(super) fn next_start_after(&self, index: Index) -> Index {
-        let behind = index.saturating_add(1)..;
-        self.0.range(behind).next().map_or(Index::MAX, |(&first, _)| first)
+        let after = index.saturating_add(1)..;
+        self.0.range(after).next().map_or(Index::MAX, |(&first, _)| first)
     }
 
     /// Returns the runs stored in `segment`.
     pub(super) fn in_segment(&self, segment: SegmentId) -> impl Iterator<Item = &RewrittenRun> {
-        self.0.values().filter(move |(at, _)| at.id() == segment).map(|(_, moved)| moved)
+        self.0.values().filter(move |(at, _)| at.id() == segment).map(|(_, copy)| copy)
     }
 
     /// Returns the oldest segment that contains a run.
@@ -70,8 +70,8 @@ impl RewrittenRuns {
     }
 
     /// Records a run in `segment`, replacing the overlapping parts of existing runs.
-    pub(super) fn insert(&mut self, segment: &Arc<Segment>, moved: RewrittenRun) {
-        let (first, next) = (moved.first.index, moved.next);
+    pub(super) fn insert(&mut self, segment: &Arc<Segment>, copy: RewrittenRun) {
+        let (first, next) = (copy.first.index, copy.next);
         let all = Arc::make_mut(&mut self.0);
         let begins = all.range(..first).next_back().map_or(first, |(&begins, _)| begins);
         let old: Vec<Index> = all.range(begins..next).map(|(&first, _)| first).collect();
@@ -89,7 +89,7 @@ impl RewrittenRuns {
             keep(old.first.index, old.next.min(first));
             keep(old.first.index.max(next), old.next);
         }
-        all.insert(first, (Arc::clone(segment), moved));
+        all.insert(first, (Arc::clone(segment), copy));
     }
 
     fn release_before(&mut self, oldest: SegmentId) {
@@ -104,15 +104,15 @@ impl RewrittenRuns {
         let all = Arc::make_mut(&mut self.0);
         all.split_off(&from);
         if let Some(mut last) = all.last_entry() {
-            let moved = &mut last.get_mut().1;
-            moved.next = moved.next.min(from);
+            let copy = &mut last.get_mut().1;
+            copy.next = copy.next.min(from);
         }
     }
 
     /// Removes the runs that lie entirely before `first`.
     pub(super) fn trim(&mut self, first: Index) {
         if self.0.first_key_value().is_some_and(|(_, (_, oldest))| oldest.next <= first) {
-            Arc::make_mut(&mut self.0).retain(|_, (_, moved)| moved.next > first);
+            Arc::make_mut(&mut self.0).retain(|_, (_, copy)| copy.next > first);
         }
     }
 }
@@ -130,23 +130,23 @@ impl EntryIndex {
     /// Returns whether an unreadable entry was rewritten without its payload. A run whose payloads
     /// are all empty gives the same result.
     pub(crate) fn is_payload_lost(&self, index: Index) -> bool {
-        self.rewritten.at(index).is_some_and(|(_, moved)| moved.bytes == 0)
+        self.rewritten.at(index).is_some_and(|(_, copy)| copy.bytes == 0)
     }
 
     /// Returns the oldest sealed segment that contains a live entry.
     pub(crate) fn oldest(&self) -> Option<SegmentId> {
         let newest = self.active.sealed().is_none().then(|| self.active.id());
-        let own = self.active_rows.lo.map(|_| self.active.id());
+        let active = self.active_rows.lo.map(|_| self.active.id());
         let sealed = self.sealed.first().map(|span| span.segment.id());
-        let all = [sealed, self.rewritten.oldest(), own].into_iter().flatten();
+        let all = [sealed, self.rewritten.oldest(), active].into_iter().flatten();
         all.filter(|&id| Some(id) != newest).min()
     }
 
     /// Returns the smallest half-open range that covers all sealed spans and rewritten runs.
     pub(crate) fn sealed_bounds(&self) -> Option<(Index, Index)> {
         let sealed = self.sealed.iter().map(|span| (span.rows.info.first, span.hi));
-        let carried = self.rewritten.0.values().map(|(_, moved)| (moved.first.index, moved.next));
-        sealed.chain(carried).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+        let rewritten = self.rewritten.0.values().map(|(_, copy)| (copy.first.index, copy.next));
+        sealed.chain(rewritten).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
 
     /// Makes the next append start a new row. Called when a gap follows the last batch.
@@ -161,13 +161,13 @@ impl EntryIndex {
         segment: SegmentId,
         first: Index,
     ) -> Option<(Index, Index)> {
-        let carried = self.rewritten.in_segment(segment).find(|moved| moved.next > first);
-        if let Some(moved) = carried {
-            return Some((moved.first.index.max(first), moved.next));
+        let rewritten = self.rewritten.in_segment(segment).find(|copy| copy.next > first);
+        if let Some(copy) = rewritten {
+            return Some((copy.first.index.max(first), copy.next));
         }
         let (mut at, hi) = self.span(segment, first)?;
-        while let Some((_, moved)) = self.rewritten.at(at) {
-            at = moved.next;
+        while let Some((_, copy)) = self.rewritten.at(at) {
+            at = copy.next;
         }
         (at < hi).then(|| (at, hi.min(self.rewritten.next_start_after(at))))
     }
@@ -188,16 +188,16 @@ impl EntryIndex {
                 );
             }
         };
-        for (segment, moved) in self.rewritten.0.values() {
-            let count = moved.next.saturating_sub(moved.first.index.max(first));
-            let total = moved.next - moved.first.index;
-            add(segment, count, u64::from(moved.bytes).saturating_mul(count) / total.max(1));
+        for (segment, copy) in self.rewritten.0.values() {
+            let count = copy.next.saturating_sub(copy.first.index.max(first));
+            let total = copy.next - copy.first.index;
+            add(segment, count, u64::from(copy.bytes).saturating_mul(count) / total.max(1));
         }
         for span in self.sealed.iter() {
             let (mut at, mut count) = (span.rows.info.first.max(first), 0);
             while at < span.hi {
-                if let Some((_, moved)) = self.rewritten.at(at) {
-                    at = moved.next;
+                if let Some((_, copy)) = self.rewritten.at(at) {
+                    at = copy.next;
                 } else {
                     let next = span.hi.min(self.rewritten.next_start_after(at));
                     (at, count) = (next, count + (next - at));
@@ -217,8 +217,8 @@ impl EntryIndex {
     /// Records that the batch at `offset` of the active segment rewrote `run`. The log starts at
     /// `first`.
     pub(crate) fn record_rewrite(&mut self, first: Index, run: &AppendedRun, offset: u64) {
-        let moved = RewrittenRun::of(run, offset);
-        self.rewritten.insert(&self.active, moved);
+        let copy = RewrittenRun::of(run, offset);
+        self.rewritten.insert(&self.active, copy);
         // Otherwise the trimmed remainder of an older run would keep its segment alive.
         self.rewritten.trim(first);
         let EntryId { index, term, tag } = run.first;
@@ -227,8 +227,8 @@ impl EntryIndex {
             let at = self.runs.partition_point(|run| run.first <= index);
             Arc::make_mut(&mut self.runs).insert(at, TermRun { first: index, term, tag });
         }
-        if self.refills.range(run.first.index..moved.next).next().is_some() {
-            let range = run.first.index..moved.next;
+        if self.refills.range(run.first.index..copy.next).next().is_some() {
+            let range = run.first.index..copy.next;
             Arc::make_mut(&mut self.refills).retain(|index, _| !range.contains(index));
         }
         self.release_rewritten(first);
@@ -243,17 +243,18 @@ impl EntryIndex {
 
     /// Drops the spans whose entries from `first` on have all been rewritten.
     pub(crate) fn release_rewritten(&mut self, first: Index) {
-        let is_spent = |span: &SealedSpan| {
+        let is_fully_rewritten = |span: &SealedSpan| {
             let mut at = span.rows.info.first.max(first);
             while at < span.hi {
-                let Some((_, moved)) = self.rewritten.at(at) else { return false };
-                at = moved.next;
+                let Some((_, copy)) = self.rewritten.at(at) else { return false };
+                at = copy.next;
             }
             true
         };
-        if !self.rewritten.is_empty() && self.sealed.iter().any(is_spent) {
-            let left = self.sealed.iter().filter(|span| !is_spent(span)).cloned().collect();
-            self.sealed = Arc::new(left);
+        if !self.rewritten.is_empty() && self.sealed.iter().any(is_fully_rewritten) {
+            let remaining =
+                self.sealed.iter().filter(|span| !is_fully_rewritten(span)).cloned().collect();
+            self.sealed = Arc::new(remaining);
         }
     }
 }

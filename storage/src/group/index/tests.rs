@@ -65,17 +65,17 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 /// The location of an entry: segment ID and batch offset.
-type Place = (u64, u64);
+type Location = (u64, u64);
 
 #[derive(Clone, Debug, Default)]
 struct Model {
     first: u64,
     next: u64,
     term: u64,
-    entries: BTreeMap<u64, (Place, EntryId)>,
-    refills: BTreeMap<u64, Place>,
+    entries: BTreeMap<u64, (Location, EntryId)>,
+    refills: BTreeMap<u64, Location>,
     /// Every run ever written, by batch.
-    written: BTreeMap<Place, Vec<std::ops::Range<u64>>>,
+    written: BTreeMap<Location, Vec<std::ops::Range<u64>>>,
 }
 
 impl Model {
@@ -84,7 +84,7 @@ impl Model {
     }
 
     /// Applies `act` and returns the change that a batch at `here` would record for it.
-    fn act(&mut self, act: &Act, here: Place) -> Option<Change> {
+    fn act(&mut self, act: &Act, here: Location) -> Option<Change> {
         Some(match *act {
             Act::Append { count, term, tag } => {
                 self.term += term;
@@ -135,12 +135,12 @@ impl Model {
         assert!(map.covers(self.first, self.next), "{what}: a gap in {self:?}");
         for (&index, &((segment, offset), id)) in &self.entries {
             assert_eq!(map.id(index), Some(id), "{what}: id of {index}");
-            let stretch = map.find(index, self.next).unwrap().expect("a live entry");
-            assert_eq!(stretch.segment.id(), segment, "{what}: segment of {index}");
-            assert!(stretch.row.first <= index && index < stretch.next, "{what}: row of {index}");
+            let location = map.find(index, self.next).unwrap().expect("a live entry");
+            assert_eq!(location.segment.id(), segment, "{what}: segment of {index}");
+            assert!(location.row.first <= index && index < location.next, "{what}: row of {index}");
             // Readers use the first batch in the row that contains the index.
-            let from = (segment, u64::from(stretch.row.offset));
-            let to = (segment, stretch.end.map_or(u64::MAX, u64::from));
+            let from = (segment, u64::from(location.row.offset));
+            let to = (segment, location.end.map_or(u64::MAX, u64::from));
             let holds = |runs: &[std::ops::Range<u64>]| runs.iter().any(|run| run.contains(&index));
             let first = self.written.range(from..to).find(|(_, runs)| holds(runs));
             assert_eq!(
@@ -152,13 +152,13 @@ impl Model {
                 map.refill_location(index).map(|(segment, at)| (segment.id(), u64::from(at)));
             assert_eq!(refill, self.refills.get(&index).copied(), "{what}: refill of {index}");
         }
-        let stretches = map.row_locations(self.first, self.next).unwrap();
+        let locations = map.row_locations(self.first, self.next).unwrap();
         // The last row of an older version may have grown since.
-        for RowLocation { row, next, .. } in stretches.iter().filter(|s| s.sealed) {
+        for RowLocation { row, next, .. } in locations.iter().filter(|s| s.sealed) {
             let known = row.payload_bytes().is_none_or(|bytes| bytes == (next - row.first) * 10);
             assert!(known, "{what}: {row:?} up to {next}");
         }
-        let ends: Vec<u64> = stretches.iter().map(|s| s.next).collect();
+        let ends: Vec<u64> = locations.iter().map(|s| s.next).collect();
         assert!(ends.is_sorted_by(|a, b| a < b), "{what}: {ends:?}");
         assert_eq!(ends.last().copied().unwrap_or(self.first), self.next, "{what}");
     }
@@ -186,7 +186,7 @@ fn identity(segment: &Segment) -> SegmentIdentity {
 }
 
 /// A sealed segment and its index.
-type Part = (Arc<Segment>, SegmentIndex);
+type SealedPart = (Arc<Segment>, SegmentIndex);
 
 /// Loads rows by calling a closure.
 struct Disk<F>(F);
@@ -197,22 +197,22 @@ impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for Disk<F> {
     }
 }
 
-fn from_sealed(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
+fn from_sealed(parts: &[SealedPart], active: &Arc<Segment>) -> EntryIndex {
     let mut map = EntryIndexBuilder::default();
     parts.iter().rev().for_each(|(segment, summary)| map.add(segment, summary.clone(), None));
     map.build(Arc::clone(active))
 }
 
 /// Builds the index as recovery does, with rows that are loaded on first use.
-fn from_disk(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
+fn from_disk(parts: &[SealedPart], active: &Arc<Segment>) -> EntryIndex {
     let mut map = EntryIndexBuilder::default();
     for (segment, summary) in parts.iter().rev() {
-        let stored = summary.rows.first().map(|row| {
-            let (rows, about) =
+        let lazy_rows = summary.rows.first().map(|row| {
+            let (rows, info) =
                 (summary.rows.clone(), RowsInfo::of_log((row.first, summary.next), 0));
-            Arc::new(LazyRows::new(0, about, Arc::new(Disk(move || Ok(rows.clone())))))
+            Arc::new(LazyRows::new(0, info, Arc::new(Disk(move || Ok(rows.clone())))))
         });
-        map.add(segment, SegmentIndex { rows: Vec::new(), ..summary.clone() }, stored);
+        map.add(segment, SegmentIndex { rows: Vec::new(), ..summary.clone() }, lazy_rows);
     }
     map.build(Arc::clone(active))
 }
@@ -222,7 +222,7 @@ fn from_disk(parts: &[Part], active: &Arc<Segment>) -> EntryIndex {
 fn play(events: &[Event]) {
     let mut map = EntryIndex::new(segment(1));
     let mut model = Model { first: 1, next: 1, ..Model::default() };
-    let mut parts: Vec<Part> = Vec::new();
+    let mut parts: Vec<SealedPart> = Vec::new();
     let mut offset = 8416;
     for event in events {
         match event {
@@ -261,7 +261,7 @@ fn play(events: &[Event]) {
 }
 
 #[test]
-fn a_batch_that_drops_what_it_brought_and_brings_it_again_is_found() {
+fn entries_that_one_batch_truncates_and_appends_again_are_found() {
     let again = vec![
         Act::Append { count: 3, term: 1, tag: 0 },
         Act::Truncate(128),
@@ -275,7 +275,7 @@ fn a_batch_that_drops_what_it_brought_and_brings_it_again_is_found() {
 /// Regression test: the next batch joined a row that contained dropped entries, so a read of entry
 /// 5 returned the dropped one.
 #[test]
-fn a_batch_that_dropped_what_it_brought_ends_its_row() {
+fn a_batch_that_drops_its_own_entries_ends_its_row() {
     let append = |count| Act::Append { count, term: 0, tag: 0 };
     let batch = |acts: &[Act]| Event::Batch { acts: acts.to_vec(), len: 40 };
     let drops = [append(3), Act::Truncate(0), append(1)];
@@ -287,7 +287,7 @@ fn a_batch_that_dropped_what_it_brought_ends_its_row() {
 /// Regression test: the third action started a new row, so the row of entry 2 ended before its
 /// batch. Payload corruption in that batch was then reported as harmless.
 #[test]
-fn a_batch_that_drops_a_part_of_what_it_brought_stays_in_its_row() {
+fn a_batch_that_drops_some_of_its_own_entries_stays_in_its_row() {
     let first = vec![Act::Append { count: 1, term: 0, tag: 0 }];
     let second = vec![
         Act::Append { count: 2, term: 0, tag: 0 },
@@ -299,7 +299,7 @@ fn a_batch_that_drops_a_part_of_what_it_brought_stays_in_its_row() {
 }
 
 #[test]
-fn rows_are_a_page_of_log_apart_and_so_few() {
+fn rows_are_at_least_a_page_apart() {
     let mut map = EntryIndex::new(segment(1));
     for i in 0..1000u64 {
         let first = EntryId::new(1 + i, 1);
@@ -332,9 +332,9 @@ fn an_index_file_with_any_bit_flipped_or_any_part_missing_is_ignored() {
     let good = encode(&identity, &summary);
     assert_eq!(decode(&good), Some((identity, summary)));
     for bit in 0..good.len() * 8 {
-        let mut bent = good.clone();
-        bent[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(decode(&bent), None, "bit {bit}");
+        let mut modified = good.clone();
+        modified[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(decode(&modified), None, "bit {bit}");
     }
     for len in 0..good.len() {
         assert_eq!(decode(&good[..len]), None, "{len} bytes");
@@ -344,7 +344,7 @@ fn an_index_file_with_any_bit_flipped_or_any_part_missing_is_ignored() {
 }
 
 /// Overwrites one field, recomputes the checksum and decodes the file.
-fn bent(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
+fn modified(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
     let (identity, summary) = sample();
     let mut bytes = encode(&identity, &summary);
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
@@ -355,8 +355,8 @@ fn bent(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
 }
 
 #[test]
-fn counts_and_orders_that_lie_under_a_good_checksum_are_ignored() {
-    assert!(bent(80, 4).is_some(), "the original value is accepted");
+fn invalid_counts_and_ordering_are_rejected_despite_a_valid_checksum() {
+    assert!(modified(80, 4).is_some(), "the original value is accepted");
     for (at, value, what) in [
         (8, 2, "another version"),
         (88, 3, "more rows than there are"),
@@ -369,7 +369,7 @@ fn counts_and_orders_that_lie_under_a_good_checksum_are_ignored() {
         (64, 9, "a row beyond the end"),
         (144, 8, "runs that are not sorted"),
     ] {
-        assert_eq!(bent(at, value), None, "{what}");
+        assert_eq!(modified(at, value), None, "{what}");
     }
 }
 
@@ -377,12 +377,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_map_agrees_with_a_naive_model(events in prop::collection::vec(event(), 1..40)) {
+    fn the_index_agrees_with_a_naive_model(events in prop::collection::vec(event(), 1..40)) {
         play(&events);
     }
 
     #[test]
-    fn hostile_bytes_of_an_index_file_end_without_a_panic(
+    fn arbitrary_index_file_bytes_do_not_panic(
         counts in prop::array::uniform3(0..6u64),
         tail in prop::collection::vec(any::<u8>(), 0..200),
     ) {
@@ -400,7 +400,7 @@ proptest! {
 }
 
 #[test]
-fn a_row_is_found_wherever_it_stands_between_its_neighbours() {
+fn row_search_works_for_unevenly_spaced_rows() {
     for shape in [[1, 1, 1], [1, 50, 3], [900, 1, 1], [1, 1, 4000]] {
         for count in 1..40usize {
             let steps = shape.iter().cycle().take(count);
@@ -421,21 +421,21 @@ fn a_row_is_found_wherever_it_stands_between_its_neighbours() {
 }
 
 #[test]
-fn rows_that_cannot_be_loaded_are_an_error_until_they_can() {
+fn a_failed_row_load_is_retried() {
     let broken = Arc::new(std::sync::atomic::AtomicBool::new(true));
-    let tell = Arc::clone(&broken);
+    let flag = Arc::clone(&broken);
     let load = move || {
         let io = std::io::Error::from(std::io::ErrorKind::Interrupted);
-        let broken = tell.load(std::sync::atomic::Ordering::Relaxed);
+        let broken = flag.load(std::sync::atomic::Ordering::Relaxed);
         if broken {
             Err(Error::io("read", "x", io))
         } else {
             Ok(vec![IndexRow { first: 1, offset: 9000, bytes: 9 }])
         }
     };
-    let stored = Arc::new(LazyRows::new(0, RowsInfo::of_log((1, 9), 0), Arc::new(Disk(load))));
+    let lazy_rows = Arc::new(LazyRows::new(0, RowsInfo::of_log((1, 9), 0), Arc::new(Disk(load))));
     let mut map = EntryIndexBuilder::default();
-    map.add(&segment(1), SegmentIndex { next: 9, ..SegmentIndex::default() }, Some(stored));
+    map.add(&segment(1), SegmentIndex { next: 9, ..SegmentIndex::default() }, Some(lazy_rows));
     let map = map.build(segment(2));
     assert!(map.covers(1, 9), "known without rows");
     assert_eq!(map.sealed_at(3).map(|segment| segment.id()), Some(1), "without rows, too");

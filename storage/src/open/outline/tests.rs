@@ -11,8 +11,8 @@ use crate::{
     },
 };
 
-fn read(tape: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
-    let file = CountingFile::of(tape).file(tape.header);
+fn read(segment: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
+    let file = CountingFile::of(segment).file(segment.header);
     let outline = read_segment(&file, sealed)?;
     // A multi-group scan returns losses instead of failing. Convert them to the single-log error.
     let SegmentLoss { first, gaps, slots, .. } = &outline.lost;
@@ -25,12 +25,12 @@ fn read(tape: &TestSegment, sealed: Option<u64>) -> Result<SegmentOutline> {
     }
 }
 
-fn open(tape: &TestSegment) -> SegmentOutline {
-    read(tape, None).expect("no corruption")
+fn open(segment: &TestSegment) -> SegmentOutline {
+    read(segment, None).expect("no corruption")
 }
 
-fn refused(tape: &TestSegment, sealed: Option<u64>) -> (u64, Reason, Evidence) {
-    match read(tape, sealed) {
+fn refused(segment: &TestSegment, sealed: Option<u64>) -> (u64, Reason, Evidence) {
+    match read(segment, sealed) {
         Err(Error::Corrupt(damage)) => (damage.offset, damage.reason, damage.evidence),
         other => panic!("not refused: {other:?}"),
     }
@@ -45,18 +45,18 @@ fn term(term: u64) -> HardState {
 }
 
 /// Writes a hard state change and its marker, and returns their offsets.
-fn vote(tape: &mut TestSegment, number: u64) -> (u64, u64) {
-    tape.state.hard_state = term(number);
-    let at = tape.batch(&[Op::HardState(term(number))]);
-    (at, tape.marker())
+fn vote(segment: &mut TestSegment, number: u64) -> (u64, u64) {
+    segment.state.hard_state = term(number);
+    let at = segment.batch(&[Op::HardState(term(number))]);
+    (at, segment.marker())
 }
 
 #[test]
-fn row_1_what_was_born_with_the_file_may_not_be_bad() {
+fn row_1_corruption_within_the_initial_synced_length_is_rejected() {
     let mut state = TestSegment::fresh();
     state.flip(BATCHES_OFFSET + 50);
-    let born = Evidence::BornEnd(state.header.initial_synced_len);
-    assert_eq!(refused(&state, None), (BATCHES_OFFSET, Reason::State, born));
+    let evidence = Evidence::BornEnd(state.header.initial_synced_len);
+    assert_eq!(refused(&state, None), (BATCHES_OFFSET, Reason::State, evidence));
 
     // The marker only repeats State, and the next batch proves that nothing else is missing.
     let mut marker = TestSegment::fresh();
@@ -69,126 +69,129 @@ fn row_1_what_was_born_with_the_file_may_not_be_bad() {
 }
 
 #[test]
-fn row_1_covers_batches_that_were_written_again() {
-    let mut tape = TestSegment::fresh();
-    let at = tape.entry(1, 10);
-    tape.header.initial_synced_len = tape.at;
-    tape.flip(at + 8);
-    let evidence = Evidence::BornEnd(tape.header.initial_synced_len);
-    assert_eq!(refused(&tape, None), (at, Reason::BatchHead, evidence));
+fn row_1_covers_copied_batches() {
+    let mut segment = TestSegment::fresh();
+    let at = segment.entry(1, 10);
+    segment.header.initial_synced_len = segment.at;
+    segment.flip(at + 8);
+    let evidence = Evidence::BornEnd(segment.header.initial_synced_len);
+    assert_eq!(refused(&segment, None), (at, Reason::BatchHead, evidence));
 }
 
 #[test]
-fn row_2_what_lies_before_the_stated_end_was_durable() {
-    let mut tape = TestSegment::fresh();
-    tape.entry(1, 10);
-    let bad = tape.entry(2, 10);
-    tape.entry(3, 10);
-    let p = tape.at;
-    assert_eq!(ended(&read(&tape, Some(p)).expect("intact")), (p, None, Verdict::CleanEnd));
-    tape.flip(bad + 8);
-    assert_eq!(ended(&open(&tape)).2, Verdict::Unproven, "without a successor it is unproven");
-    let evidence = Evidence::SealedEnd(p);
-    assert_eq!(refused(&tape, Some(p)), (bad, Reason::BatchHead, evidence));
-    tape.zero(bad, p);
-    assert_eq!(ended(&open(&tape)).2, Verdict::CleanEnd);
-    assert_eq!(refused(&tape, Some(p)), (bad, Reason::BatchHead, evidence));
+fn row_2_data_before_the_sealed_length_was_durable() {
+    let mut segment = TestSegment::fresh();
+    segment.entry(1, 10);
+    let bad = segment.entry(2, 10);
+    segment.entry(3, 10);
+    let sealed_len = segment.at;
+    assert_eq!(
+        ended(&read(&segment, Some(sealed_len)).expect("intact")),
+        (sealed_len, None, Verdict::CleanEnd)
+    );
+    segment.flip(bad + 8);
+    assert_eq!(ended(&open(&segment)).2, Verdict::Unproven, "without a successor it is unproven");
+    let evidence = Evidence::SealedEnd(sealed_len);
+    assert_eq!(refused(&segment, Some(sealed_len)), (bad, Reason::BatchHead, evidence));
+    segment.zero(bad, sealed_len);
+    assert_eq!(ended(&open(&segment)).2, Verdict::CleanEnd);
+    assert_eq!(refused(&segment, Some(sealed_len)), (bad, Reason::BatchHead, evidence));
 }
 
 #[test]
-fn row_2_excuses_missing_markers() {
-    let mut tape = TestSegment::fresh();
-    let (_, marker) = vote(&mut tape, 1);
-    let behind = tape.at;
-    let last = tape.entry(1, 10);
-    let p = tape.at;
-    tape.zero(marker, behind);
-    let outline = read(&tape, Some(p)).expect("only a marker is missing");
-    assert_eq!((outline.ending.valid_end, outline.missing_markers.len()), (p, 1));
+fn row_2_tolerates_missing_markers() {
+    let mut segment = TestSegment::fresh();
+    let (_, marker) = vote(&mut segment, 1);
+    let after = segment.at;
+    let last = segment.entry(1, 10);
+    let sealed_len = segment.at;
+    segment.zero(marker, after);
+    let outline = read(&segment, Some(sealed_len)).expect("only a marker is missing");
+    assert_eq!((outline.ending.valid_end, outline.missing_markers.len()), (sealed_len, 1));
     assert_eq!(outline.batches.iter().last().map(|item| item.offset), Some(last));
 }
 
 #[test]
-fn nothing_beyond_the_stated_end_counts() {
-    let mut tape = TestSegment::fresh();
-    tape.entry(1, 10);
-    let p = tape.at;
-    tape.durable = 1;
-    vote(&mut tape, 9);
-    let outline = read(&tape, Some(p)).expect("intact");
+fn data_after_the_sealed_length_is_ignored() {
+    let mut segment = TestSegment::fresh();
+    segment.entry(1, 10);
+    let sealed_len = segment.at;
+    segment.durable = 1;
+    vote(&mut segment, 9);
+    let outline = read(&segment, Some(sealed_len)).expect("intact");
     assert_eq!(
         (outline.ending.valid_end, outline.ending.seq, outline.ending.header_count),
-        (p, 1, 0)
+        (sealed_len, 1, 0)
     );
     assert_eq!(outline.hard_states.group0.term_and_vote, Some((0, None)));
 }
 
 #[test]
-fn row_3_a_later_head_that_states_it_durable_is_proof() {
+fn row_3_a_later_header_proves_durability() {
     for by_marker in [false, true] {
-        let mut tape = TestSegment::fresh();
-        tape.entry(1, 10);
-        let bad = tape.entry(2, 10);
-        tape.entry(3, 10);
-        tape.durable = 2;
-        let proof = if by_marker { tape.marker() } else { tape.entry(4, 10) };
-        tape.flip(bad + 8);
+        let mut segment = TestSegment::fresh();
+        segment.entry(1, 10);
+        let bad = segment.entry(2, 10);
+        segment.entry(3, 10);
+        segment.durable = 2;
+        let proof = if by_marker { segment.marker() } else { segment.entry(4, 10) };
+        segment.flip(bad + 8);
         let evidence = Evidence::LaterBatch { offset: proof, durable: 2 };
-        assert_eq!(refused(&tape, None), (bad, Reason::BatchHead, evidence));
+        assert_eq!(refused(&segment, None), (bad, Reason::BatchHead, evidence));
         // Zeroing the batch is corruption too.
-        tape.zero(bad, bad + 104);
-        assert_eq!(refused(&tape, None), (bad, Reason::BatchHead, evidence));
+        segment.zero(bad, bad + 104);
+        assert_eq!(refused(&segment, None), (bad, Reason::BatchHead, evidence));
     }
 }
 
 /// The marker has the sequence number of the lost batch, but must not be mistaken for it.
 #[test]
-fn row_3_a_marker_is_no_excuse_for_the_batch_before_it() {
-    let mut tape = TestSegment::fresh();
-    tape.entry(1, 10);
-    let bad = tape.entry(2, 10);
-    let end = tape.at;
-    tape.durable = 2;
-    let proof = tape.marker();
-    tape.zero(bad, end);
+fn row_3_a_marker_does_not_replace_the_batch_before_it() {
+    let mut segment = TestSegment::fresh();
+    segment.entry(1, 10);
+    let bad = segment.entry(2, 10);
+    let end = segment.at;
+    segment.durable = 2;
+    let proof = segment.marker();
+    segment.zero(bad, end);
     let evidence = Evidence::LaterBatch { offset: proof, durable: 2 };
-    assert_eq!(refused(&tape, None), (bad, Reason::BatchHead, evidence));
+    assert_eq!(refused(&segment, None), (bad, Reason::BatchHead, evidence));
 }
 
 #[test]
-fn row_3_excuses_missing_markers_that_a_later_batch_proves() {
-    let mut tape = TestSegment::fresh();
-    let (_, marker) = vote(&mut tape, 1);
-    let behind = tape.at;
-    tape.entry(1, 10);
-    tape.durable = 2;
-    let last = tape.entry(2, 10);
-    tape.zero(marker, behind);
-    let outline = open(&tape);
-    assert_eq!((outline.ending.valid_end, outline.ending.verdict), (tape.at, Verdict::CleanEnd));
+fn row_3_tolerates_missing_markers_that_a_later_batch_proves() {
+    let mut segment = TestSegment::fresh();
+    let (_, marker) = vote(&mut segment, 1);
+    let after = segment.at;
+    segment.entry(1, 10);
+    segment.durable = 2;
+    let last = segment.entry(2, 10);
+    segment.zero(marker, after);
+    let outline = open(&segment);
+    assert_eq!((outline.ending.valid_end, outline.ending.verdict), (segment.at, Verdict::CleanEnd));
     assert_eq!(outline.batches.iter().last().map(|item| item.offset), Some(last));
 }
 
 #[test]
-fn row_4_zeros_behind_a_batch_are_a_clean_end() {
-    let mut tape = TestSegment::fresh();
-    assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
-    tape.entry(1, 10);
-    assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
-    vote(&mut tape, 1);
-    assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
+fn row_4_zeros_after_a_batch_are_a_clean_end() {
+    let mut segment = TestSegment::fresh();
+    assert_eq!(ended(&open(&segment)), (segment.at, Some(Row::Zeros), Verdict::CleanEnd));
+    segment.entry(1, 10);
+    assert_eq!(ended(&open(&segment)), (segment.at, Some(Row::Zeros), Verdict::CleanEnd));
+    vote(&mut segment, 1);
+    assert_eq!(ended(&open(&segment)), (segment.at, Some(Row::Zeros), Verdict::CleanEnd));
     // Repeating the same vote changes nothing, so no marker is expected.
-    tape.batch(&[Op::HardState(HardState { commit: 5, ..term(1) })]);
-    assert_eq!(ended(&open(&tape)), (tape.at, Some(Row::Zeros), Verdict::CleanEnd));
+    segment.batch(&[Op::HardState(HardState { commit: 5, ..term(1) })]);
+    assert_eq!(ended(&open(&segment)), (segment.at, Some(Row::Zeros), Verdict::CleanEnd));
 }
 
 #[test]
-fn row_5_zeros_where_a_marker_was_due_are_said_aloud() {
-    let mut tape = TestSegment::fresh();
-    let (_, marker) = vote(&mut tape, 1);
-    let end = tape.at;
-    tape.zero(marker, end);
-    let outline = open(&tape);
+fn row_5_zeros_in_place_of_an_expected_marker_are_reported() {
+    let mut segment = TestSegment::fresh();
+    let (_, marker) = vote(&mut segment, 1);
+    let end = segment.at;
+    segment.zero(marker, end);
+    let outline = open(&segment);
     assert_eq!(
         (outline.ending.row, outline.ending.verdict),
         (Some(Row::Otherwise), Verdict::Unproven)
@@ -202,15 +205,15 @@ fn row_5_zeros_where_a_marker_was_due_are_said_aloud() {
 
 #[test]
 fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
-    let mut tape = TestSegment::fresh();
-    tape.entry(1, 10);
-    let torn = tape.entry(2, 3000);
-    tape.entry(3, 10);
-    tape.durable = 1;
-    let last = tape.entry(4, 10);
-    let end = tape.at;
-    tape.flip(torn + 8);
-    let outline = open(&tape);
+    let mut segment = TestSegment::fresh();
+    segment.entry(1, 10);
+    let torn = segment.entry(2, 3000);
+    segment.entry(3, 10);
+    segment.durable = 1;
+    let last = segment.entry(4, 10);
+    let end = segment.at;
+    segment.flip(torn + 8);
+    let outline = open(&segment);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
     assert_eq!((outline.ending.header_count, outline.ending.dropped), (2, end - torn));
     assert_eq!(
@@ -219,33 +222,37 @@ fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
         "recorded past the end of valid data: {last:#x}"
     );
     // A single byte where zeros should be is enough.
-    let mut tape = TestSegment::fresh();
-    let x = tape.at;
-    tape.flip(60_000);
-    assert_eq!(ended(&open(&tape)), (x, Some(Row::Otherwise), Verdict::Unproven));
+    let mut segment = TestSegment::fresh();
+    let valid_end = segment.at;
+    segment.flip(60_000);
+    assert_eq!(ended(&open(&segment)), (valid_end, Some(Row::Otherwise), Verdict::Unproven));
 }
 
 #[test]
-fn promises_are_the_newest_found_anywhere() {
-    let mut tape = TestSegment::fresh();
-    vote(&mut tape, 1);
-    let torn = tape.entry(1, 10);
-    let (_, marker) = vote(&mut tape, 5);
-    tape.flip(torn + 8);
-    assert_eq!(open(&tape).hard_states.group0.term_and_vote, Some((5, Some(2))));
-    tape.zero(marker, tape.at);
-    assert_eq!(open(&tape).hard_states.group0.term_and_vote, Some((5, Some(2))), "the batch alone");
+fn the_newest_hard_state_in_any_valid_header_wins() {
+    let mut segment = TestSegment::fresh();
+    vote(&mut segment, 1);
+    let torn = segment.entry(1, 10);
+    let (_, marker) = vote(&mut segment, 5);
+    segment.flip(torn + 8);
+    assert_eq!(open(&segment).hard_states.group0.term_and_vote, Some((5, Some(2))));
+    segment.zero(marker, segment.at);
+    assert_eq!(
+        open(&segment).hard_states.group0.term_and_vote,
+        Some((5, Some(2))),
+        "the batch alone"
+    );
 }
 
 #[test]
-fn payloads_that_rotted_after_they_were_durable_are_named() {
-    let mut tape = TestSegment::fresh();
+fn corrupt_durable_payloads_are_reported() {
+    let mut segment = TestSegment::fresh();
     let entries = [Entry::new(1, 4, "good"), Entry::new(2, 4, "bad"), Entry::new(3, 4, "")];
-    let bad = tape.batch(&[Op::Entries(entries.as_slice().into())]);
-    tape.durable = 1;
-    tape.entry(4, 10);
-    tape.flip(bad + 40 + 16 + 32 + 24 + 5);
-    let outline = open(&tape);
+    let bad = segment.batch(&[Op::Entries(entries.as_slice().into())]);
+    segment.durable = 1;
+    segment.entry(4, 10);
+    segment.flip(bad + 40 + 16 + 32 + 24 + 5);
+    let outline = open(&segment);
     assert_eq!((outline.ending.seq, outline.ending.verdict), (2, Verdict::CleanEnd));
     let [found] = outline.bad.as_slice() else { panic!("{:?}", outline.bad) };
     let [payload] = found.payloads.as_slice() else { panic!("{found:?}") };
@@ -254,99 +261,107 @@ fn payloads_that_rotted_after_they_were_durable_are_named() {
 }
 
 #[test]
-fn payloads_that_rotted_unproven_end_the_log_there_but_their_promise_counts() {
-    let mut tape = TestSegment::fresh();
-    tape.state.hard_state = term(3);
+fn a_corrupt_unproven_payload_ends_the_log_but_its_hard_state_is_kept() {
+    let mut segment = TestSegment::fresh();
+    segment.state.hard_state = term(3);
     let entries = vec![Entry::new(1, 3, "payload")];
-    let torn = tape.batch(&[Op::Entries(entries.into()), Op::HardState(term(3))]);
-    tape.marker();
-    tape.flip(torn + 40 + 16 + 40 + 16 + 32 + 1);
-    let outline = open(&tape);
+    let torn = segment.batch(&[Op::Entries(entries.into()), Op::HardState(term(3))]);
+    segment.marker();
+    segment.flip(torn + 40 + 16 + 40 + 16 + 32 + 1);
+    let outline = open(&segment);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
     assert_eq!(outline.hard_states.group0.term_and_vote, Some((3, Some(2))));
     assert!(outline.bad.is_empty());
 }
 
 #[test]
-fn a_slot_that_rotted_is_no_payload() {
-    let mut tape = TestSegment::fresh();
+fn a_corrupt_slot_is_not_treated_as_a_corrupt_payload() {
+    let mut segment = TestSegment::fresh();
     let value = bytes::Bytes::from_static(b"vote");
-    let at = tape.batch(&[Op::Meta { key: 1, class: Class::Ordered, value }]);
-    tape.durable = 1;
-    tape.entry(1, 10);
-    tape.flip(at + 40 + 16 + 24);
-    assert_eq!(refused(&tape, None).1, Reason::BatchHead);
+    let at = segment.batch(&[Op::Meta { key: 1, class: Class::Ordered, value }]);
+    segment.durable = 1;
+    segment.entry(1, 10);
+    segment.flip(at + 40 + 16 + 24);
+    assert_eq!(refused(&segment, None).1, Reason::BatchHead);
 }
 
 #[test]
-fn a_valid_batch_that_no_version_writes_is_refused() {
-    let mut tape = TestSegment::fresh();
-    let at = tape.batch(&[Op::SnapshotMark(SnapshotMark::default())]);
+fn a_malformed_batch_with_a_valid_checksum_is_rejected() {
+    let mut segment = TestSegment::fresh();
+    let at = segment.batch(&[Op::SnapshotMark(SnapshotMark::default())]);
     // An unknown section kind with a valid checksum.
-    let mut bytes = tape.bytes[usize::try_from(at).expect("small")..][..96].to_vec();
+    let mut bytes = segment.bytes[usize::try_from(at).expect("small")..][..96].to_vec();
     bytes[40] = 0x77;
-    let place = crate::batch::HeaderParams {
-        salt: tape.header.salt,
+    let params = crate::batch::HeaderParams {
+        salt: segment.header.salt,
         offset: at,
         seq: 1,
         durable: 0,
         marker: false,
     };
-    crate::batch::seal(&mut bytes, place);
-    tape.bytes[usize::try_from(at).expect("small")..][..96].copy_from_slice(&bytes);
-    assert_eq!(refused(&tape, None).1, Reason::Meaning);
+    crate::batch::seal(&mut bytes, params);
+    segment.bytes[usize::try_from(at).expect("small")..][..96].copy_from_slice(&bytes);
+    assert_eq!(refused(&segment, None).1, Reason::Meaning);
 }
 
 #[test]
-fn p_is_the_end_of_what_is_proven_before_the_page_of_the_first_unproven_byte() {
-    let p_of = |tape: &TestSegment| {
-        let outline = open(tape);
+fn the_sealed_length_ends_before_the_page_of_the_first_unproven_byte() {
+    let sealed_len_of = |segment: &TestSegment| {
+        let outline = open(segment);
         outline
             .batches
             .iter()
-            .nth(outline.last_sealable(tape.header.initial_synced_len, PAGE))
+            .nth(outline.last_sealable(segment.header.initial_synced_len, PAGE))
             .expect("one")
             .end
     };
     // Only the initially synced part is proven: State, and its marker if that ends early enough.
-    let mut tape = TestSegment::fresh();
-    let state_end = tape.initial_offsets.0;
-    assert_eq!(p_of(&tape), state_end, "the marker shares its page with what comes next");
-    tape.next_page();
-    let proven = tape.at;
-    tape.entry(1, 10);
-    assert_eq!(p_of(&tape), state_end, "the first batch is not proven durable");
-    tape.durable = 1;
-    tape.entry(2, 10);
-    assert_eq!(p_of(&tape), proven, "entry 1 shares its page with entry 2, so only batch 1");
-    tape.durable = 3;
-    tape.marker();
-    let batches = open(&tape).batches;
+    let mut segment = TestSegment::fresh();
+    let state_end = segment.initial_offsets.0;
+    assert_eq!(
+        sealed_len_of(&segment),
+        state_end,
+        "the marker shares its page with what comes next"
+    );
+    segment.next_page();
+    let proven = segment.at;
+    segment.entry(1, 10);
+    assert_eq!(sealed_len_of(&segment), state_end, "the first batch is not proven durable");
+    segment.durable = 1;
+    segment.entry(2, 10);
+    assert_eq!(
+        sealed_len_of(&segment),
+        proven,
+        "entry 1 shares its page with entry 2, so only batch 1"
+    );
+    segment.durable = 3;
+    segment.marker();
+    let batches = open(&segment).batches;
     let last = batches.iter().filter(|item| !item.marker).last().expect("one").end;
     assert!(last > proven + 100);
-    assert_eq!(p_of(&tape), last);
+    assert_eq!(sealed_len_of(&segment), last);
 }
 
 /// A multi-group store that contains only group 0 gets the same verdicts as a single log.
 #[test]
-fn the_feature_of_groups_changes_no_verdict() {
+fn the_multi_group_format_changes_no_verdict() {
     with_groups(&[
-        row_1_what_was_born_with_the_file_may_not_be_bad,
-        row_1_covers_batches_that_were_written_again,
-        row_2_what_lies_before_the_stated_end_was_durable,
-        row_2_excuses_missing_markers,
-        nothing_beyond_the_stated_end_counts,
-        row_3_a_later_head_that_states_it_durable_is_proof,
-        row_3_a_marker_is_no_excuse_for_the_batch_before_it,
-        row_3_excuses_missing_markers_that_a_later_batch_proves,
-        row_4_zeros_behind_a_batch_are_a_clean_end,
-        row_5_zeros_where_a_marker_was_due_are_said_aloud,
+        row_1_corruption_within_the_initial_synced_length_is_rejected,
+        row_1_covers_copied_batches,
+        row_2_data_before_the_sealed_length_was_durable,
+        row_2_tolerates_missing_markers,
+        data_after_the_sealed_length_is_ignored,
+        row_3_a_later_header_proves_durability,
+        row_3_a_marker_does_not_replace_the_batch_before_it,
+        row_3_tolerates_missing_markers_that_a_later_batch_proves,
+        row_4_zeros_after_a_batch_are_a_clean_end,
+        row_5_zeros_in_place_of_an_expected_marker_are_reported,
         row_5_anything_else_is_unproven_and_what_follows_proves_nothing,
-        promises_are_the_newest_found_anywhere,
-        payloads_that_rotted_after_they_were_durable_are_named,
-        payloads_that_rotted_unproven_end_the_log_there_but_their_promise_counts,
-        a_slot_that_rotted_is_no_payload,
-        a_valid_batch_that_no_version_writes_is_refused,
-        p_is_the_end_of_what_is_proven_before_the_page_of_the_first_unproven_byte,
+        the_newest_hard_state_in_any_valid_header_wins,
+        corrupt_durable_payloads_are_reported,
+        a_corrupt_unproven_payload_ends_the_log_but_its_hard_state_is_kept,
+        a_corrupt_slot_is_not_treated_as_a_corrupt_payload,
+        a_malformed_batch_with_a_valid_checksum_is_rejected,
+        the_sealed_length_ends_before_the_page_of_the_first_unproven_byte,
     ]);
 }

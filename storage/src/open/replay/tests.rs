@@ -66,10 +66,10 @@ impl Log {
 /// A minimal writer. All segments except the last are on the simulated disk.
 struct Store {
     fs: SimFs,
-    tape: TestSegment,
+    segment: TestSegment,
     logs: BTreeMap<GroupNumber, Log>,
     /// The segment of each entry.
-    places: BTreeMap<(GroupNumber, u64), u64>,
+    locations: BTreeMap<(GroupNumber, u64), u64>,
     next: GroupNumber,
     oldest: u64,
     /// Groups created, and below those destroyed, since the last marker.
@@ -93,9 +93,9 @@ impl Store {
         let logs = BTreeMap::from([(0, Log::new(0, 1))]);
         let mut store = Self {
             fs,
-            tape: TestSegment::fresh(),
+            segment: TestSegment::fresh(),
             logs,
-            places: BTreeMap::new(),
+            locations: BTreeMap::new(),
             next: 1,
             oldest: 1,
             created: Vec::new(),
@@ -106,16 +106,17 @@ impl Store {
     }
 
     fn begin(&mut self, id: u64, predecessor: Option<Predecessor>) {
-        let places = self.places.iter().filter(|((number, index), _)| {
+        let locations = self.locations.iter().filter(|((number, index), _)| {
             let log = self.logs.get(number);
             log.is_some_and(|log| (log.first..log.next()).contains(index))
         });
         let before = predecessor.map_or(id, |p| p.id);
-        self.oldest = places.map(|(_, segment)| *segment).min().map_or(before, |o| o.min(before));
+        self.oldest =
+            locations.map(|(_, segment)| *segment).min().map_or(before, |o| o.min(before));
         let states: Vec<LogState> = self.logs.values().map(Log::state).collect();
         let mut rows = Vec::new();
         for ((&number, log), state) in self.logs.iter().zip(&states) {
-            let wrote = self.tape.last_write_seqs.get(&number).copied().unwrap_or(0);
+            let wrote = self.segment.last_write_seqs.get(&number).copied().unwrap_or(0);
             rows.push(StateRow {
                 number,
                 key: log.key,
@@ -125,22 +126,22 @@ impl Store {
             });
         }
         let shared = SharedState { next_group: self.next, oldest_segment: self.oldest };
-        self.tape = TestSegment::of_groups((LEN, id, predecessor), &rows, shared);
+        self.segment = TestSegment::of_groups((LEN, id, predecessor), &rows, shared);
         self.marker(true);
-        self.tape.header.initial_synced_len = self.tape.at;
+        self.segment.header.initial_synced_len = self.segment.at;
     }
 
     fn rotate(&mut self) {
         self.save();
-        let (header, seq) = (self.tape.header, self.tape.seq);
-        let end = self.tape.at;
+        let (header, seq) = (self.segment.header, self.segment.seq);
+        let end = self.segment.at;
         let predecessor =
             Predecessor { id: header.id, salt: header.salt, sealed_len: end, last_seq: seq };
         self.begin(header.id + 1, Some(predecessor));
     }
 
     fn save(&self) {
-        self.fs.write_file(Dir::Root, &segment_name(self.tape.header.id), &self.tape.file());
+        self.fs.write_file(Dir::Root, &segment_name(self.segment.header.id), &self.segment.file());
     }
 
     /// Writes a marker. If `all` is set, it lists every group.
@@ -150,9 +151,9 @@ impl Store {
         let created = |(&number, log): (&GroupNumber, &Log)| {
             (number, NewGroup { key: log.key, first: log.first })
         };
-        let seq = self.tape.seq;
+        let seq = self.segment.seq;
         let wrote = self.logs.keys().filter_map(|number| {
-            Some((*number, seq_distance(seq, *self.tape.last_write_seqs.get(number)?)))
+            Some((*number, seq_distance(seq, *self.segment.last_write_seqs.get(number)?)))
         });
         let summary = MarkerSummary {
             since: (!all).then_some(0),
@@ -165,13 +166,13 @@ impl Store {
             destroyed: std::mem::take(&mut self.destroyed),
             hard_states: states.iter().map(|(number, state)| (*number, state)).collect(),
         };
-        self.tape.summary_marker(&summary)
+        self.segment.summary_marker(&summary)
     }
 
     fn add(&mut self, key: u64, first: u64) -> GroupNumber {
         let (number, created) = (self.next, NewGroup { key, first });
         self.next += 1;
-        self.tape.group_batch(&[GroupOps {
+        self.segment.group_batch(&[GroupOps {
             number,
             created: Some(created),
             ops: &[],
@@ -184,7 +185,12 @@ impl Store {
     }
 
     fn remove(&mut self, number: GroupNumber) {
-        self.tape.group_batch(&[GroupOps { number, created: None, ops: &[], is_destroyed: true }]);
+        self.segment.group_batch(&[GroupOps {
+            number,
+            created: None,
+            ops: &[],
+            is_destroyed: true,
+        }]);
         self.logs.remove(&number);
         self.created.retain(|(created, _)| *created != number);
         self.destroyed.push(number);
@@ -200,13 +206,13 @@ impl Store {
             ops.push(match step {
                 Step::Append(count) => {
                     let entry = |index| {
-                        let payload = format!("{number}:{index}:{}", self.tape.seq).repeat(9);
+                        let payload = format!("{number}:{index}:{}", self.segment.seq).repeat(9);
                         Entry::new(index, log.hard.term, payload)
                     };
                     let entries: Vec<Entry> = (next..next + u64::from(count)).map(entry).collect();
                     log.entries.extend(entries.iter().cloned());
-                    let segment = self.tape.header.id;
-                    self.places.extend(entries.iter().map(|e| ((number, e.id.index), segment)));
+                    let segment = self.segment.header.id;
+                    self.locations.extend(entries.iter().map(|e| ((number, e.id.index), segment)));
                     Op::Entries(entries.into())
                 }
                 Step::Truncate(from) => {
@@ -235,7 +241,7 @@ impl Store {
             is_destroyed: false,
         };
         let parts: Vec<GroupOps<'_>> = steps.iter().zip(&ops).map(part).collect();
-        let at = self.tape.group_batch(&parts);
+        let at = self.segment.group_batch(&parts);
         if votes {
             self.marker(false);
         }
@@ -251,7 +257,7 @@ impl Store {
 
 /// Returns the recovered logs, reading each entry from the location in the index.
 fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, Log> {
-    let own = (0, 0, &opened.newest.group0);
+    let group0 = (0, 0, &opened.newest.group0);
     let others = opened.newest.others.iter().map(|(&n, other)| (n, other.key, &other.version));
     let log = |(number, key, version): (GroupNumber, u64, &Version)| {
         let LogState { first, next, hard_state: hard, last, .. } = version.state;
@@ -259,17 +265,17 @@ fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, Log> {
         assert_eq!(last, entries.last().map(|entry| entry.id), "of group {number}");
         (number, Log { key, first, entries, hard })
     };
-    std::iter::once(own).chain(others).map(log).collect()
+    std::iter::once(group0).chain(others).map(log).collect()
 }
 
 fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
-    let stretch = version
+    let location = version
         .index
         .find(index, version.state.next)
         .expect("in memory")
         .expect("the entry is indexed");
-    let segment = stretch.segment;
-    let offset = u64::from(stretch.row.offset);
+    let segment = location.segment;
+    let offset = u64::from(location.row.offset);
     let mut scan = Scan::new(&*segment.file, segment.read_context(LEN as u64), BATCHES_OFFSET, 0);
     // Take the starting sequence number from the batch header.
     let bytes = &mut [0; 40];
@@ -294,7 +300,7 @@ fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
 }
 
 #[test]
-fn an_open_finds_every_group_as_its_batches_left_it() {
+fn recovery_restores_every_group() {
     let mut store = Store::new();
     let (a, b) = (store.add(70, 1), store.add(u64::MAX, 100));
     store.write(&[(0, Step::Append(2)), (a, Step::Append(3)), (b, Step::Vote)]);
@@ -307,7 +313,10 @@ fn an_open_finds_every_group_as_its_batches_left_it() {
     store.remove(b);
     let opened = store.open().expect("opens");
     assert_eq!(found(&opened), store.logs);
-    assert_eq!((opened.log_id, opened.valid_end.seq), (store.tape.header.log_id, store.tape.seq));
+    assert_eq!(
+        (opened.log_id, opened.valid_end.seq),
+        (store.segment.header.log_id, store.segment.seq)
+    );
     assert_eq!(opened.report.verdict, Some(Verdict::CleanEnd));
     assert_eq!(store.logs.keys().copied().collect::<Vec<_>>(), [0, a, c]);
 }
@@ -323,9 +332,9 @@ fn steps() -> impl Strategy<Value = Step> {
 
 /// An action code and its steps. 0 adds a group, 1 removes one, 2 rotates and 3 writes a marker.
 /// Any other code writes a batch for up to three groups.
-type Doing = (u8, Vec<(u8, Step)>);
+type Action = (u8, Vec<(u8, Step)>);
 
-fn perform(store: &mut Store, (what, steps): &Doing) {
+fn perform(store: &mut Store, (what, steps): &Action) {
     let numbers: Vec<GroupNumber> = store.logs.keys().copied().collect();
     match what {
         0 => drop(store.add(store.next.into(), 1)),
@@ -340,52 +349,52 @@ fn perform(store: &mut Store, (what, steps): &Doing) {
     }
 }
 
-fn doings() -> impl Strategy<Value = Vec<Doing>> {
+fn actions() -> impl Strategy<Value = Vec<Action>> {
     prop::collection::vec((0..16u8, prop::collection::vec((any::<u8>(), steps()), 1..4)), 1..60)
 }
 
 proptest! {
     #[test]
-    fn an_open_finds_any_history_as_a_plain_list_does(doings in doings()) {
+    fn recovery_agrees_with_the_model_for_any_history(actions in actions()) {
         let mut store = Store::new();
-        doings.iter().for_each(|doing| perform(&mut store, doing));
+        actions.iter().for_each(|action| perform(&mut store, action));
         let opened = store.open().expect("opens");
         prop_assert_eq!(found(&opened), store.logs);
-        prop_assert_eq!(opened.newest.group0.seq, store.tape.last_write_seqs[&0]);
+        prop_assert_eq!(opened.newest.group0.seq, store.segment.last_write_seqs[&0]);
     }
 }
 
 /// Returns the affected groups as the inspection tools compute them, without recovery.
-fn told(store: &Store) -> Vec<GroupNumber> {
+fn affected_groups(store: &Store) -> Vec<GroupNumber> {
     let fs: &dyn Fs = &store.fs;
-    let segment = SegmentFile::open_any(fs, store.tape.header.id).expect("opens");
-    let mut whose = GapAttribution::default();
-    whose.begin_segment();
-    let walked = segment.walk(None, false, |met| {
-        met.report_to(segment.header.id, &mut whose);
+    let segment = SegmentFile::open_any(fs, store.segment.header.id).expect("opens");
+    let mut attribution = GapAttribution::default();
+    attribution.begin_segment();
+    let walked = segment.walk(None, false, |event| {
+        event.report_to(segment.header.id, &mut attribution);
         ControlFlow::Continue(())
     });
     walked.expect("readable");
-    assert_eq!(whose.first_unattributed(), None);
-    whose.affected_groups().keys().copied().collect()
+    assert_eq!(attribution.first_unattributed(), None);
+    attribution.affected_groups().keys().copied().collect()
 }
 
 #[test]
-fn a_gap_stops_the_groups_that_wrote_there_and_no_others() {
+fn a_gap_corrupts_only_the_groups_that_wrote_in_it() {
     let mut store = Store::new();
     let (a, b, c) = (store.add(70, 1), store.add(71, 1), store.add(72, 1));
     store.write(&[(a, Step::Append(3)), (b, Step::Append(3)), (c, Step::Append(1))]);
     let before = store.logs.clone();
     let bad = store.write(&[(a, Step::Append(2)), (c, Step::Vote)]);
-    let behind = store.write(&[(b, Step::Append(1))]);
+    let after = store.write(&[(b, Step::Append(1))]);
     store.write(&[(a, Step::Append(1))]);
-    store.tape.durable = store.tape.seq;
+    store.segment.durable = store.segment.seq;
     store.marker(false);
     store.write(&[(b, Step::Append(1))]);
-    store.tape.zero(bad, behind);
+    store.segment.zero(bad, after);
     let opened = store.open().expect("opens");
     assert_eq!(opened.newest.corrupt_groups.keys().copied().collect::<Vec<_>>(), [a, c]);
-    assert_eq!(told(&store), [a, c]);
+    assert_eq!(affected_groups(&store), [a, c]);
     let found = found(&opened);
     assert_eq!((&found[&b], &found[&0]), (&store.logs[&b], &store.logs[&0]));
     assert_eq!(found[&a].entries, before[&a].entries, "as it was before");
@@ -394,7 +403,7 @@ fn a_gap_stops_the_groups_that_wrote_there_and_no_others() {
 }
 
 #[test]
-fn a_bad_page_of_state_stops_the_groups_whose_rows_stood_there() {
+fn a_corrupt_state_page_corrupts_only_the_groups_listed_in_it() {
     let mut store = Store::new();
     let mut all: Vec<GroupNumber> = (0..30).map(|key| store.add(key, 1)).collect();
     store.rotate();
@@ -403,14 +412,17 @@ fn a_bad_page_of_state_stops_the_groups_whose_rows_stood_there() {
     store.rotate();
     store.write(&[(all[59], Step::Append(1))]);
     // In the second batch of State.
-    store.tape.flip(BATCHES_OFFSET + 6000);
+    store.segment.flip(BATCHES_OFFSET + 6000);
     let opened = store.open().expect("opens");
-    let hit: Vec<GroupNumber> = opened.newest.corrupt_groups.keys().copied().collect();
-    assert!((10..30).contains(&hit.len()), "{hit:?}");
-    assert_eq!(told(&store), hit);
+    let affected: Vec<GroupNumber> = opened.newest.corrupt_groups.keys().copied().collect();
+    assert!((10..30).contains(&affected.len()), "{affected:?}");
+    assert_eq!(affected_groups(&store), affected);
     for (number, log) in found(&opened) {
-        assert!(hit.contains(&number) || log == store.logs[&number], "group {number}");
+        assert!(affected.contains(&number) || log == store.logs[&number], "group {number}");
     }
-    let keys: Vec<u64> = hit.iter().map(|number| opened.newest.others[number].key).collect();
-    assert!(keys.iter().zip(&hit).all(|(key, number)| key + 1 == u64::from(*number)), "{keys:?}");
+    let keys: Vec<u64> = affected.iter().map(|number| opened.newest.others[number].key).collect();
+    assert!(
+        keys.iter().zip(&affected).all(|(key, number)| key + 1 == u64::from(*number)),
+        "{keys:?}"
+    );
 }

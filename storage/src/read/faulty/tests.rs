@@ -47,19 +47,19 @@ fn sealed() -> SimFs {
 }
 
 /// Returns the file offset of the payload of `index`.
-fn place(fs: &SimFs, index: Index) -> u64 {
+fn payload_offset(fs: &SimFs, index: Index) -> u64 {
     let (bytes, payload) = (fs.read_file(Dir::Root, SEALED).unwrap(), entry(index).payload);
     bytes.windows(payload.len()).position(|window| window == payload).unwrap() as u64
 }
 
-fn rot(fs: &SimFs, index: Index) {
-    fs.flip_bit(Dir::Root, SEALED, place(fs, index) + 3, 5);
+fn corrupt(fs: &SimFs, index: Index) {
+    fs.flip_bit(Dir::Root, SEALED, payload_offset(fs, index) + 3, 5);
 }
 
 #[test]
-fn a_hole_is_found_by_a_read_and_then_by_each_open_until_it_is_refilled() {
+fn a_faulty_entry_is_found_by_a_read_and_by_every_open_until_it_is_refilled() {
     let fs = sealed();
-    rot(&fs, 7);
+    corrupt(&fs, 7);
     let (log, faulty) = open(&fs);
     assert_eq!((faulty, log.lacks()), (vec![], vec![]), "recovery trusts the index file");
     assert!(matches!(log.at(7), Err(Error::Faulty { id }) if id == lack(7).id));
@@ -88,9 +88,9 @@ fn a_hole_is_found_by_a_read_and_then_by_each_open_until_it_is_refilled() {
 }
 
 #[test]
-fn a_hole_is_never_forgotten_before_the_refill_is_durable() {
+fn an_entry_stays_faulty_until_its_refill_is_durable() {
     let fs = sealed();
-    rot(&fs, 7);
+    corrupt(&fs, 7);
     let (log, _) = open(&fs);
     log.at(7).unwrap_err();
     log.close().unwrap();
@@ -122,15 +122,15 @@ fn a_hole_is_never_forgotten_before_the_refill_is_durable() {
     log.append(&[entry(COUNT + 2)]).unwrap();
     log.close().unwrap();
     fs.clear_hook();
-    let (whole, lacking) = *seen.lock().unwrap();
-    assert!(durable.0 > 0 && durable.1 > 0 && whole > durable.0, "{durable:?}, {whole}");
-    assert_eq!(lacking, durable.1, "once the refill was durable");
+    let (intact, missing) = *seen.lock().unwrap();
+    assert!(durable.0 > 0 && durable.1 > 0 && intact > durable.0, "{durable:?}, {intact}");
+    assert_eq!(missing, durable.1, "once the refill was durable");
 }
 
 #[test]
-fn other_entries_in_the_place_close_a_hole() {
+fn truncating_or_trimming_a_faulty_entry_clears_it() {
     let fs = sealed();
-    [20, 30, 35].iter().for_each(|&index| rot(&fs, index));
+    [20, 30, 35].iter().for_each(|&index| corrupt(&fs, index));
     let (mut log, _) = open(&fs);
     assert!([20, 30, 35].iter().all(|&index| log.at(index).is_err()));
     assert_eq!(log.lacks(), [20, 30, 35].map(lack));
@@ -147,7 +147,7 @@ fn other_entries_in_the_place_close_a_hole() {
 fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_read() {
     let fs = sealed();
     let (log, _) = open(&fs);
-    let sector = place(&fs, 7) / 512 + 1;
+    let sector = payload_offset(&fs, 7) / 512 + 1;
     fs.make_unreadable(Dir::Root, SEALED, sector);
     let neighbours: Vec<Entry> = log.entries(1..7, u64::MAX).map(Result::unwrap).collect();
     assert_eq!(neighbours, (1..7).map(entry).collect::<Vec<_>>());
@@ -165,38 +165,38 @@ fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_re
 }
 
 #[test]
-fn a_failure_that_passes_is_forgotten() {
-    let holes = FaultyEntries::default();
+fn read_failures_count_per_entry_and_once_per_retry_interval() {
+    let faulty = FaultyEntries::default();
     let start = Instant::now();
     assert!(
-        !holes.record_failure(7, start)
-            && !holes.record_failure(7, start)
-            && !holes.record_failure(7, start + RETRY_INTERVAL / 2)
+        !faulty.record_failure(7, start)
+            && !faulty.record_failure(7, start)
+            && !faulty.record_failure(7, start + RETRY_INTERVAL / 2)
     );
-    assert!(!holes.record_failure(7, start + RETRY_INTERVAL));
+    assert!(!faulty.record_failure(7, start + RETRY_INTERVAL));
     assert_eq!(
         (
-            holes.due_for_retry(start + RETRY_INTERVAL),
-            holes.due_for_retry(start + 2 * RETRY_INTERVAL)
+            faulty.due_for_retry(start + RETRY_INTERVAL),
+            faulty.due_for_retry(start + 2 * RETRY_INTERVAL)
         ),
         (vec![], vec![7])
     );
-    assert!(!holes.record_failure(8, start + 2 * RETRY_INTERVAL), "counted per entry");
-    assert!(holes.record_failure(7, start + 2 * RETRY_INTERVAL));
+    assert!(!faulty.record_failure(8, start + 2 * RETRY_INTERVAL), "counted per entry");
+    assert!(faulty.record_failure(7, start + 2 * RETRY_INTERVAL));
 }
 
 #[test]
-fn the_scrubber_finds_every_hole_behind_bad_payloads_bad_heads_and_unreadable_sectors() {
-    for (bad_head, bad_sector) in [(false, false), (true, false), (false, true), (true, true)] {
+fn the_scrubber_finds_corrupt_payloads_corrupt_headers_and_unreadable_sectors() {
+    for (bad_header, bad_sector) in [(false, false), (true, false), (false, true), (true, true)] {
         let fs = sealed();
         let (log, _) = open(&fs);
-        [3, 4, 38].iter().for_each(|&index| rot(&fs, index));
-        if bad_head {
+        [3, 4, 38].iter().for_each(|&index| corrupt(&fs, index));
+        if bad_header {
             // The last byte of the entry table, which precedes the payload.
-            fs.flip_bit(Dir::Root, SEALED, place(&fs, 12) - 1, 0);
+            fs.flip_bit(Dir::Root, SEALED, payload_offset(&fs, 12) - 1, 0);
         }
         if bad_sector {
-            fs.make_unreadable(Dir::Root, SEALED, place(&fs, 25) / 512 + 1);
+            fs.make_unreadable(Dir::Root, SEALED, payload_offset(&fs, 25) / 512 + 1);
         }
         for _ in 0..3 {
             let segment = Arc::clone(&log.wal().sealed_segments()[0]);
@@ -207,18 +207,18 @@ fn the_scrubber_finds_every_hole_behind_bad_payloads_bad_heads_and_unreadable_se
         let wanted: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();
         assert_eq!(found.iter().map(|lack| lack.id.index).collect::<Vec<_>>(), wanted);
         assert!([3, 4, 38].iter().all(|&index| found.contains(&lack(index))));
-        assert_eq!(found.contains(&Lack::new(EntryId::new(12, 1), None)), bad_head);
+        assert_eq!(found.contains(&Lack::new(EntryId::new(12, 1), None)), bad_header);
         assert_eq!(found.contains(&lack(25)), bad_sector);
     }
 }
 
 #[test]
-fn an_open_finds_each_hole_behind_the_commit_index() {
+fn recovery_finds_every_faulty_entry_after_the_commit_index() {
     let fs = sealed();
     let (mut log, _) = open(&fs);
     log.save_commit(30).unwrap();
     log.close().unwrap();
-    [7, 31, 35, 36].iter().for_each(|&index| rot(&fs, index));
+    [7, 31, 35, 36].iter().for_each(|&index| corrupt(&fs, index));
     let (log, faulty) = open(&fs);
     assert_eq!(
         (faulty, log.lacks()),
@@ -227,9 +227,9 @@ fn an_open_finds_each_hole_behind_the_commit_index() {
 }
 
 #[test]
-fn a_batch_refills_beside_other_changes_and_never_with_other_bytes() {
+fn a_refill_can_share_a_batch_but_must_match_the_checksum() {
     let fs = sealed();
-    rot(&fs, 7);
+    corrupt(&fs, 7);
     let (mut log, _) = open(&fs);
     for index in [7, 8] {
         let mut batch = crate::Batch::new();
@@ -255,18 +255,18 @@ fn a_batch_refills_beside_other_changes_and_never_with_other_bytes() {
 /// Regression test: the corrupt payload marked the segment for a scan on open, and that scan then
 /// failed at the corrupt header.
 #[test]
-fn a_segment_with_a_bad_payload_and_a_bad_head_still_opens() {
+fn a_segment_with_a_corrupt_payload_and_a_corrupt_header_still_opens() {
     for reads in [[7, 12], [12, 7]] {
         let fs = sealed();
         let (mut log, _) = open(&fs);
-        rot(&fs, 7);
-        fs.flip_bit(Dir::Root, SEALED, place(&fs, 12) - 1, 0);
+        corrupt(&fs, 7);
+        fs.flip_bit(Dir::Root, SEALED, payload_offset(&fs, 12) - 1, 0);
         for index in reads {
             assert!(log.at(index).is_err());
             log.sync().unwrap();
         }
-        let lacking: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();
-        for index in lacking {
+        let missing: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();
+        for index in missing {
             log.refill(&entry(index)).unwrap();
         }
         log.close().unwrap();
@@ -276,12 +276,12 @@ fn a_segment_with_a_bad_payload_and_a_bad_head_still_opens() {
 }
 
 #[test]
-fn a_bad_head_whose_entries_were_refilled_needs_no_operator() {
+fn a_corrupt_header_whose_entries_were_refilled_needs_no_manual_repair() {
     use crate::inspect::{Outcome, VerifyOptions, verify};
 
     let fs = sealed();
     let (mut log, _) = open(&fs);
-    fs.flip_bit(Dir::Root, SEALED, place(&fs, 12) - 1, 0);
+    fs.flip_bit(Dir::Root, SEALED, payload_offset(&fs, 12) - 1, 0);
     let outcome = || verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap().outcome();
     for index in 1..=COUNT {
         assert_eq!(outcome(), Outcome::Damaged);
@@ -326,7 +326,7 @@ impl tracing::Subscriber for Errors {
 }
 
 #[test]
-fn damage_of_many_entries_is_one_line() {
+fn many_faulty_entries_are_logged_in_one_message() {
     let errors = Errors::default();
     // With only one dispatcher, `tracing` would decide whether a callsite is enabled on the first
     // thread that reaches it, which may belong to another test.
@@ -335,7 +335,7 @@ fn damage_of_many_entries_is_one_line() {
     tracing::subscriber::with_default(errors.clone(), || {
         let fs = sealed();
         let (log, _) = open(&fs);
-        (1..=COUNT).for_each(|index| rot(&fs, index));
+        (1..=COUNT).for_each(|index| corrupt(&fs, index));
         (1..=COUNT).for_each(|index| assert!(log.at(index).is_err()));
         assert_eq!((lines(), log.lacks().len() as u64), (1, COUNT), "reads");
         log.reader().published.faulty.warn_pending();

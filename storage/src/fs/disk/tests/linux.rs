@@ -1,14 +1,14 @@
 //! Linux-only tests. `/proc` serves as another mount, and exposes locks, processes and descriptors.
 
 use super::{
-    super::{dirs::DIR_FLAGS, lock::self_portrait},
+    super::{dirs::DIR_FLAGS, lock::describe_self},
     *,
 };
 
 /// `/proc` stands in for another mount and for a file system that cannot sync directories.
 #[test]
-fn other_mounts_are_told_apart_and_a_parent_that_cannot_be_synced_is_let_off() {
-    let (_dir, disk) = made();
+fn other_mounts_are_detected_and_an_unsyncable_parent_is_tolerated() {
+    let (_dir, disk) = new_disk();
     let proc = rustix::fs::open("/proc", DIR_FLAGS, Mode::empty()).unwrap().into();
     let [root, tmp] = [Dir::Root, Dir::Tmp].map(|dir| disk.dirs().get(dir).unwrap());
     assert!(system::is_apart(&tmp, &proc) && !system::is_apart(&tmp, &root));
@@ -23,7 +23,7 @@ fn other_mounts_are_told_apart_and_a_parent_that_cannot_be_synced_is_let_off() {
 /// Files written under an unmounted mount point would be hidden once the disk is mounted again.
 #[test]
 fn a_sub_directory_does_not_move_to_another_disk_while_the_log_is_open() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_disk();
     let path = dir.path().join("log/snapshots");
     fs::remove_dir(&path).unwrap();
     symlink("/proc", &path).unwrap();
@@ -33,13 +33,13 @@ fn a_sub_directory_does_not_move_to_another_disk_while_the_log_is_open() {
 
 /// A query must not make a concurrent attempt to acquire the lock fail.
 #[test]
-fn the_state_of_the_lock_is_told_without_taking_it() {
-    let (dir, disk) = made();
+fn the_lock_state_is_queried_without_acquiring_it() {
+    let (dir, disk) = new_disk();
     let path = dir.path().join("log/LOCK");
     let other = DiskFs::new(dir.path().join("log"));
     assert_eq!(other.lock_state(), LockState::Free);
     let lock = disk.lock().unwrap();
-    assert_eq!(other.lock_state(), LockState::Held(self_portrait(true).trim().to_owned()));
+    assert_eq!(other.lock_state(), LockState::Held(describe_self(true).trim().to_owned()));
     // On a full disk, the holder cannot write its description.
     fs::write(&path, "").unwrap();
     let nameless = LockState::Held(format!("process {}", std::process::id()));
@@ -48,7 +48,7 @@ fn the_state_of_the_lock_is_told_without_taking_it() {
 
     let mut child = std::process::Command::new("true").spawn().unwrap();
     child.wait().unwrap();
-    let mine = self_portrait(true);
+    let mine = describe_self(true);
     let dead = mine
         .replace(&format!("process {} ", std::process::id()), &format!("process {} ", child.id()));
     fs::write(&path, &dead).unwrap();
@@ -67,8 +67,8 @@ fn the_state_of_the_lock_is_told_without_taking_it() {
 
 /// In another container, the holder's process ID belongs to a different process or to none.
 #[test]
-fn a_lock_is_seen_from_where_its_process_is_not() {
-    let (dir, disk) = made();
+fn a_lock_is_visible_from_another_pid_namespace() {
+    let (dir, disk) = new_disk();
     let path = dir.path().join("log/LOCK");
     let _lock = disk.lock().unwrap();
     let mut child = std::process::Command::new("true").spawn().unwrap();
@@ -77,7 +77,7 @@ fn a_lock_is_seen_from_where_its_process_is_not() {
     let text = fs::read_to_string(&path).unwrap().replacen(&mine, &theirs, 1);
     for text in [&*text, ""] {
         fs::write(&path, text).unwrap();
-        let state = lock::judge(disk.dirs(), None, false);
+        let state = lock::classify(disk.dirs(), None, false);
         assert!(matches!(state, LockState::Held(_)), "{text:?}: {state:?}");
     }
 }
@@ -89,8 +89,8 @@ fn descriptors(dir: &Path) -> usize {
 }
 
 #[test]
-fn files_at_rest_are_read_with_few_descriptors_and_need_none_unread() {
-    let (dir, disk) = made();
+fn read_only_files_use_few_descriptors_and_none_when_idle() {
+    let (dir, disk) = new_disk();
     let files: Vec<Arc<dyn File>> = (0..100_u8)
         .map(|n| {
             let file = disk.create(Dir::Root, &n.to_string()).unwrap();
@@ -114,8 +114,8 @@ fn files_at_rest_are_read_with_few_descriptors_and_need_none_unread() {
 }
 
 #[test]
-fn a_file_at_rest_is_found_again_or_the_error_says_why_not() {
-    let (dir, disk) = made();
+fn an_evicted_file_is_reopened_or_reports_why_it_cannot_be() {
+    let (dir, disk) = new_disk();
     let path = dir.path().join("log/a");
     fs::write(dir.path().join("another"), b"other").unwrap();
     let mut bytes = [0; 3];

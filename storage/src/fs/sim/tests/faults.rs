@@ -3,7 +3,7 @@
 use super::*;
 
 /// A short workload that makes every kind of mutating call.
-fn history(sim: &SimFs) -> io::Result<()> {
+fn workload(sim: &SimFs) -> io::Result<()> {
     let file = sim.create(Dir::Tmp, "t")?;
     file.allocate(1024)?;
     file.write_at(&sector(b'a'), 0)?;
@@ -14,14 +14,14 @@ fn history(sim: &SimFs) -> io::Result<()> {
 }
 
 #[test]
-fn power_goes_at_the_nth_call_and_stays_off() {
-    let whole = made();
-    history(&whole).unwrap();
+fn the_power_fails_at_the_nth_call_and_stays_off() {
+    let whole = new_disk();
+    workload(&whole).unwrap();
     assert_eq!(whole.ops(), 7);
     for n in 0..whole.ops() {
-        let sim = made();
+        let sim = new_disk();
         sim.cut_at(n);
-        let error = history(&sim).unwrap_err();
+        let error = workload(&sim).unwrap_err();
         assert!(is_power_off(&error), "{error}");
         assert_eq!(sim.ops(), n, "calls without power are not calls");
         assert!(is_power_off(&sim.list(Dir::Root).unwrap_err()));
@@ -35,7 +35,7 @@ fn power_goes_at_the_nth_call_and_stays_off() {
 
 #[test]
 fn the_hook_sees_the_disk_after_each_call() {
-    let sim = made();
+    let sim = new_disk();
     let seen = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&seen);
     sim.on_step(move |sim, step| {
@@ -45,7 +45,7 @@ fn the_hook_sees_the_disk_after_each_call() {
         assert!(sim.unlink(Dir::Quarantine, "missing").is_err());
         log.lock().unwrap().push(format!("{step} -> {} states, {}", images.len(), describe(sim)));
     });
-    history(&sim).unwrap();
+    workload(&sim).unwrap();
     let expected = [
         "0: Create tmp/t -> 2 states, t/t=",
         "2: Allocate tmp/t 1024 -> 3 states, t/t=00",
@@ -57,13 +57,13 @@ fn the_hook_sees_the_disk_after_each_call() {
     ];
     assert_eq!(*seen.lock().unwrap(), expected);
     sim.clear_hook();
-    history(&sim).unwrap();
+    workload(&sim).unwrap();
     assert_eq!(seen.lock().unwrap().len(), expected.len());
 }
 
 #[test]
 fn calls_of_other_threads_wait_for_the_hook() {
-    let sim = made();
+    let sim = new_disk();
     let file = sim.create(Dir::Root, "f").unwrap();
     sim.on_step(|sim, step| {
         thread::yield_now();
@@ -82,7 +82,7 @@ fn calls_of_other_threads_wait_for_the_hook() {
 
 #[test]
 fn a_panic_in_the_hook_leaves_the_disk_usable() {
-    let sim = made();
+    let sim = new_disk();
     let file = sim.create(Dir::Root, "f").unwrap();
     sim.on_step(|_, _| panic!("a check in the hook failed"));
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| file.sync()));
@@ -93,7 +93,7 @@ fn a_panic_in_the_hook_leaves_the_disk_usable() {
 
 #[test]
 fn steps_are_recorded_on_request() {
-    let sim = made();
+    let sim = new_disk();
     sim.create(Dir::Root, "unseen").unwrap();
     sim.record_steps();
     let file = sim.open(Dir::Root, "unseen", Access::ReadWrite).unwrap();
@@ -104,9 +104,9 @@ fn steps_are_recorded_on_request() {
 }
 
 #[test]
-fn a_fault_strikes_its_call_once_or_from_then_on() {
+fn a_fault_triggers_once_or_from_then_on() {
     let strike = |when, lasting| {
-        let sim = made();
+        let sim = new_disk();
         sim.inject(Fault { when, effect: Effect::Fail(EIO), lasting });
         let mut failed = Vec::new();
         let file = sim.open(Dir::Root, "f", Access::Read); // fails, but still counts as a call
@@ -131,7 +131,7 @@ fn a_fault_strikes_its_call_once_or_from_then_on() {
 #[test]
 fn every_kind_of_call_can_fail_and_does_nothing_then() {
     for call in Call::ALL {
-        let sim = made();
+        let sim = new_disk();
         let file = durable(&sim, "f", &sector(b'a'));
         let before = (sim.digest(), states(&sim, Model::Strict));
         sim.inject(Fault::from_then_on(When::Kind(call, sim.count(call)), Effect::Fail(EIO)));
@@ -162,9 +162,9 @@ fn every_kind_of_call_can_fail_and_does_nothing_then() {
 }
 
 #[test]
-fn a_call_may_take_effect_and_fail_all_the_same() {
+fn a_call_may_take_effect_and_still_fail() {
     let strike = |call, run: &dyn Fn(&SimFs) -> io::Result<()>| {
-        let sim = made();
+        let sim = new_disk();
         durable(&sim, "f", &sector(b'a'));
         sim.inject(Fault::once(When::Kind(call, sim.count(call)), Effect::DoneButFail(EIO)));
         assert_eq!(run(&sim).unwrap_err().raw_os_error(), Some(EIO));
@@ -181,7 +181,7 @@ fn a_call_may_take_effect_and_fail_all_the_same() {
 
 #[test]
 fn a_sync_that_reached_the_disk_may_still_report_a_failure() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&sector(b'b'), 0).unwrap();
     sim.inject(Fault::once(When::Kind(Call::Sync, 1), Effect::DoneButFail(EIO)));
@@ -191,7 +191,7 @@ fn a_sync_that_reached_the_disk_may_still_report_a_failure() {
 
 #[test]
 fn writes_can_be_short_or_torn() {
-    let sim = made();
+    let sim = new_disk();
     let file = sim.create(Dir::Root, "f").unwrap();
     sim.inject(Fault::once(When::Kind(Call::Write, 0), Effect::Short(512)));
     sim.inject(Fault::once(When::Kind(Call::Write, 1), Effect::Torn(600, ENOSPC)));
@@ -205,8 +205,8 @@ fn writes_can_be_short_or_torn() {
 }
 
 #[test]
-fn a_disk_may_lie() {
-    let sim = made();
+fn a_disk_may_report_success_without_writing() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     sim.inject(Fault::once(When::Kind(Call::Write, 1), Effect::Lie));
     assert_eq!(file.write_at(&sector(b'b'), 0).unwrap(), 512);
@@ -222,8 +222,8 @@ fn a_disk_may_lie() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits() {
-    let sim = made();
+fn a_nearly_full_disk_accepts_a_short_write() {
+    let sim = new_disk();
     sim.set_capacity(Some(4 * 4096));
     let a = sim.create(Dir::Root, "a").unwrap();
     a.allocate(2 * 4096).unwrap();
@@ -257,7 +257,7 @@ fn a_full_disk_takes_what_fits() {
 
 #[test]
 fn an_image_has_the_capacity_of_its_disk() {
-    let sim = made();
+    let sim = new_disk();
     sim.set_capacity(Some(8192));
     durable(&sim, "a", &sector(b'a'));
     let image = sim.crash_images(Model::Strict, 1, &mut Rng::new(1)).next().unwrap().fs;
@@ -267,8 +267,8 @@ fn an_image_has_the_capacity_of_its_disk() {
 }
 
 #[test]
-fn a_directory_on_another_disk_is_reached_by_no_rename_and_has_space_of_its_own() {
-    let sim = made();
+fn a_mounted_directory_has_its_own_capacity_and_rejects_renames() {
+    let sim = new_disk();
     sim.set_capacity(Some(4096));
     sim.mount(Dir::Snapshots, Some(8192));
     let file = sim.create(Dir::Snapshots, "a").unwrap();
@@ -288,7 +288,7 @@ fn a_directory_on_another_disk_is_reached_by_no_rename_and_has_space_of_its_own(
 #[test]
 fn a_journal_orders_the_names_of_its_own_disk_only() {
     for apart in [false, true] {
-        let sim = made();
+        let sim = new_disk();
         if apart {
             sim.mount(Dir::Snapshots, None);
         }
@@ -305,7 +305,7 @@ fn a_journal_orders_the_names_of_its_own_disk_only() {
 
 #[test]
 fn an_unreadable_sector_fails_reads_that_touch_it_until_written_whole() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &vec![b'a'; 4 * 512]);
     sim.make_unreadable(Dir::Root, "f", 2);
     let mut bytes = [0; 600];
@@ -328,8 +328,8 @@ fn an_unreadable_sector_fails_reads_that_touch_it_until_written_whole() {
 }
 
 #[test]
-fn damage_reaches_what_is_live_what_is_durable_and_what_is_between() {
-    let sim = made();
+fn corruption_affects_the_live_durable_and_pending_contents() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&sector(b'c'), 0).unwrap();
     sim.flip_bit(Dir::Root, "f", 3, 1);
@@ -351,7 +351,7 @@ fn damage_reaches_what_is_live_what_is_durable_and_what_is_between() {
 /// dropped.
 #[test]
 fn files_without_a_handle_can_be_swapped() {
-    let sim = made();
+    let sim = new_disk();
     sim.write_file(Dir::Root, "f", &sector(b'a'));
     sim.write_file(Dir::Root, "g", &sector(b'b'));
     let sim = sim.kill_image();
@@ -360,8 +360,8 @@ fn files_without_a_handle_can_be_swapped() {
 }
 
 #[test]
-fn files_can_be_replaced_cut_swapped_and_removed_by_hand() {
-    let sim = made();
+fn files_can_be_replaced_truncated_swapped_and_removed_directly() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     sim.write_file(Dir::Root, "f", &[sector(b'b'), sector(b'c')].concat());
     assert_eq!(file.len().unwrap(), 1024, "under an open handle too");
@@ -381,8 +381,8 @@ fn files_can_be_replaced_cut_swapped_and_removed_by_hand() {
 }
 
 #[test]
-fn settling_leaves_one_state() {
-    let sim = made();
+fn a_clean_shutdown_leaves_one_crash_state() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&vec![b'b'; 2048], 0).unwrap();
     sim.fail_writeback(Dir::Root, "f");
@@ -394,9 +394,9 @@ fn settling_leaves_one_state() {
 }
 
 #[test]
-fn counters_tell_what_a_history_cost() {
-    let sim = made();
-    history(&sim).unwrap();
+fn counters_record_every_call() {
+    let sim = new_disk();
+    workload(&sim).unwrap();
     let counts = [Call::Create, Call::Allocate, Call::Write, Call::Sync, Call::Rename];
     assert!(counts.into_iter().all(|call| sim.count(call) == 1));
     assert_eq!(
@@ -408,8 +408,8 @@ fn counters_tell_what_a_history_cost() {
 }
 
 #[test]
-fn a_step_of_a_write_that_fell_short_says_so() {
-    let sim = made();
+fn a_short_write_is_recorded_as_failed() {
+    let sim = new_disk();
     let file = sim.create(Dir::Root, "a").unwrap();
     sim.record_steps();
     let third = When::Kind(Call::Write, 2);

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn each_unsynced_sector_is_there_or_not() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &[sector(b'a'), sector(b'a'), sector(b'a')].concat());
     assert_eq!(states(&sim, Model::Strict), set(["f=aaa"]));
     file.write_at(&[sector(b'b'), sector(b'b')].concat(), 512).unwrap();
@@ -17,7 +17,7 @@ fn each_unsynced_sector_is_there_or_not() {
 
 #[test]
 fn a_sector_written_twice_may_hold_either_content() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&sector(b'b'), 0).unwrap();
     file.write_at(&sector(b'c'), 0).unwrap();
@@ -30,15 +30,15 @@ fn a_sector_written_twice_may_hold_either_content() {
 
 #[test]
 fn writing_what_is_there_leaves_nothing_pending() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&sector(b'a'), 0).unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["f=a"]));
 }
 
 #[test]
-fn the_length_is_on_its_own() {
-    let sim = made();
+fn the_length_persists_independently_of_the_contents() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&[sector(b'b'), sector(b'b')].concat(), 0).unwrap();
     // Old length: the second sector cannot be seen. New length: each sector old or new.
@@ -52,7 +52,7 @@ fn the_length_is_on_its_own() {
 
 #[test]
 fn bytes_beyond_the_length_make_no_states() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &[b'a'; 100]);
     file.write_at(&[b'b'; 50], 100).unwrap();
     let expected = set(["f=[100:a]", "f=[150:a0]", "f=[150:ab]"]);
@@ -60,8 +60,8 @@ fn bytes_beyond_the_length_make_no_states() {
 }
 
 #[test]
-fn what_lay_beyond_a_lost_length_does_not_come_back_when_the_file_grows() {
-    let sim = made();
+fn data_past_a_lost_length_does_not_reappear_when_the_file_grows() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &[b'a'; 100]);
     file.write_at(&[b'b'; 5000], 100).unwrap();
     let short = sim
@@ -76,7 +76,7 @@ fn what_lay_beyond_a_lost_length_does_not_come_back_when_the_file_grows() {
 
 #[test]
 fn a_name_is_lost_without_a_sync_of_its_directory() {
-    let sim = made();
+    let sim = new_disk();
     let file = sim.create(Dir::Root, "f").unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["", "f="]));
     file.write_at(&sector(b'a'), 0).unwrap();
@@ -92,7 +92,7 @@ fn a_name_is_lost_without_a_sync_of_its_directory() {
 
 #[test]
 fn a_rename_within_a_directory_is_atomic() {
-    let sim = made();
+    let sim = new_disk();
     durable(&sim, "a", &sector(b'a'));
     durable(&sim, "b", &sector(b'b'));
     sim.rename((Dir::Root, "a"), (Dir::Root, "b")).unwrap();
@@ -105,8 +105,8 @@ fn a_rename_within_a_directory_is_atomic() {
 }
 
 #[test]
-fn a_rename_across_directories_may_come_apart() {
-    let sim = made();
+fn a_rename_across_directories_is_not_atomic() {
+    let sim = new_disk();
     let file = sim.create(Dir::Tmp, "t").unwrap();
     file.write_at(&sector(b'a'), 0).unwrap();
     file.sync().unwrap();
@@ -123,8 +123,8 @@ fn a_rename_across_directories_may_come_apart() {
 }
 
 #[test]
-fn both_names_of_a_rename_that_came_apart_are_one_file() {
-    let sim = made();
+fn both_names_of_a_partial_rename_refer_to_one_file() {
+    let sim = new_disk();
     sim.create(Dir::Tmp, "t").unwrap();
     sim.sync_dir(Dir::Tmp).unwrap();
     sim.rename((Dir::Tmp, "t"), (Dir::Root, "f")).unwrap();
@@ -140,7 +140,7 @@ fn both_names_of_a_rename_that_came_apart_are_one_file() {
 
 #[test]
 fn unlinks_survive_in_any_combination_or_in_order() {
-    let sim = made();
+    let sim = new_disk();
     for name in ["a", "b", "c"] {
         durable(&sim, name, b"");
     }
@@ -153,8 +153,8 @@ fn unlinks_survive_in_any_combination_or_in_order() {
 }
 
 #[test]
-fn names_that_come_to_the_same_are_one_state() {
-    let sim = made();
+fn equal_sets_of_names_are_one_state() {
+    let sim = new_disk();
     sim.create(Dir::Root, "a").unwrap();
     sim.unlink(Dir::Root, "a").unwrap();
     assert_eq!(states(&sim, Model::Strict), set(["", "a="]));
@@ -163,7 +163,7 @@ fn names_that_come_to_the_same_are_one_state() {
 
 #[test]
 fn an_unlinked_name_may_come_back_with_what_was_durable() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "a", &sector(b'a'));
     file.write_at(&sector(b'b'), 0).unwrap();
     drop(file);
@@ -174,8 +174,8 @@ fn an_unlinked_name_may_come_back_with_what_was_durable() {
 }
 
 #[test]
-fn old_changes_in_tmp_settle_by_themselves() {
-    let sim = made();
+fn old_changes_in_tmp_become_durable_without_a_sync() {
+    let sim = new_disk();
     for name in ["a", "b", "c"] {
         sim.create(Dir::Tmp, name).unwrap();
     }
@@ -187,7 +187,7 @@ fn old_changes_in_tmp_settle_by_themselves() {
 
 #[test]
 fn files_are_independent() {
-    let sim = made();
+    let sim = new_disk();
     let (a, b) = (durable(&sim, "a", &sector(b'a')), durable(&sim, "b", &sector(b'b')));
     a.write_at(&sector(b'x'), 0).unwrap();
     b.write_at(&sector(b'y'), 0).unwrap();
@@ -198,8 +198,8 @@ fn files_are_independent() {
 }
 
 #[test]
-fn nothing_is_pending_in_an_image_and_writing_to_one_harms_no_other() {
-    let sim = made();
+fn images_are_fully_durable_and_independent() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&sector(b'b'), 0).unwrap();
     let images: Vec<Image> = sim.crash_images(Model::Strict, 10, &mut Rng::new(1)).collect();
@@ -215,7 +215,7 @@ fn nothing_is_pending_in_an_image_and_writing_to_one_harms_no_other() {
 
 #[test]
 fn a_killed_process_leaves_the_page_cache_and_what_is_pending() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&sector(b'b'), 0).unwrap();
     sim.create(Dir::Root, "g").unwrap();
@@ -233,7 +233,7 @@ fn a_killed_process_leaves_the_page_cache_and_what_is_pending() {
 
 #[test]
 fn a_failed_sync_and_then_a_good_one_make_nothing_durable() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.write_at(&sector(b'b'), 0).unwrap();
     sim.inject(Fault::once(When::Kind(Call::Sync, 1), Effect::Fail(EIO)));
@@ -248,7 +248,7 @@ fn a_failed_sync_and_then_a_good_one_make_nothing_durable() {
 
 #[test]
 fn a_length_whose_sync_failed_stays_unknown() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     file.allocate(1024).unwrap();
     sim.inject(Fault::once(When::Kind(Call::Sync, 1), Effect::Fail(EIO)));
@@ -262,8 +262,8 @@ fn a_length_whose_sync_failed_stays_unknown() {
 }
 
 #[test]
-fn a_failed_sync_may_harm_any_sector_of_its_pages_and_no_other() {
-    let sim = made();
+fn a_failed_sync_may_corrupt_any_sector_of_its_pages_and_no_other() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &vec![b'a'; 2 * 4096 + 512]);
     file.write_at(&sector(b'b'), 4096 + 512).unwrap();
     sim.inject(Fault::once(When::Kind(Call::Sync, 1), Effect::Fail(EIO)));
@@ -289,7 +289,7 @@ fn a_failed_sync_may_harm_any_sector_of_its_pages_and_no_other() {
 
 #[test]
 fn a_failed_writeback_is_reported_to_one_sync_once() {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
     let second = sim.open(Dir::Root, "f", Access::ReadWrite).unwrap();
     file.write_at(&sector(b'b'), 0).unwrap();
@@ -309,8 +309,8 @@ fn a_failed_writeback_is_reported_to_one_sync_once() {
 }
 
 #[test]
-fn the_page_cache_forgets_only_what_is_clean() {
-    let sim = made();
+fn only_clean_pages_are_evicted() {
+    let sim = new_disk();
     let file = durable(&sim, "f", &vec![b'a'; 8192]);
     file.write_at(&sector(b'b'), 0).unwrap();
     sim.fail_writeback(Dir::Root, "f");
@@ -322,7 +322,7 @@ fn the_page_cache_forgets_only_what_is_clean() {
 
 /// Creates a disk with 40 pending sectors and two lengths, which has too many states to enumerate.
 fn too_many() -> SimFs {
-    let sim = made();
+    let sim = new_disk();
     let file = durable(&sim, "f", &vec![b'a'; 39 * 512]);
     file.write_at(&vec![b'b'; 40 * 512], 0).unwrap();
     sim.create(Dir::Root, "g").unwrap();
@@ -366,7 +366,7 @@ fn a_sample_has_all_but_one_and_only_one() {
 
 #[test]
 fn many_changes_of_names_are_sampled_with_their_extremes() {
-    let sim = made();
+    let sim = new_disk();
     (0..30).for_each(|n| drop(durable(&sim, &format!("{n:02}"), b"")));
     (0..30).for_each(|n| sim.unlink(Dir::Root, &format!("{n:02}")).unwrap());
     let images = sim.crash_images(Model::Strict, 200, &mut Rng::new(3));
