@@ -174,7 +174,7 @@ impl Ballast {
         self.standby.iter_mut().find_map(BallastFile::take)
     }
 
-    /// Turns the segment file `name`, which a successor has replaced, into the missing standby file.
+    /// Turns the replaced segment file `name` into the missing standby file.
     /// `segment` is its handle, if it has one. Returns false if the caller should delete the file.
     pub(crate) fn recycle(&mut self, name: &str, len: u64, segment: Option<&Arc<Segment>>) -> bool {
         if len < LEN_MIN.max(self.standby_len / 2) || self.standby_count() > 0 {

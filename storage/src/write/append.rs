@@ -212,7 +212,7 @@ impl Wal {
         }
     }
 
-    /// Does what `room` asks for, or leaves it to the background worker if the caller cannot `wait`.
+    /// Does what `room` asks for, or leaves it to the worker if the caller cannot `wait`.
     #[cold]
     fn make_room(
         &self,

@@ -217,7 +217,7 @@ impl Wal {
         Ok(!self.has_live_entries(source))
     }
 
-    /// Frees segments with the help of the ballast until entries fit again or nothing is left to gain.
+    /// Frees segments using the ballast until entries fit again or nothing is left to gain.
     fn run_full_disk_pass(&self, now: Instant) -> Result<()> {
         if self.is_held() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Rewrites the live entries of an old segment to the active one, so that its file can be deleted.
 //!
 //! Entries are read without a lock and checked again under the writer lock. An entry that stays
-//! unreadable is eventually rewritten without its payload, and its segment is kept in `quarantine/`.
+//! unreadable is eventually rewritten without its payload, and its segment is quarantined.
 //!
 //! INVARIANT: a rewrite changes no group's log. It skips entries that were trimmed, truncated or
 //! refilled after they were read.
@@ -130,7 +130,7 @@ impl Wal {
         self.rewrite_some(from, || self.take(from))
     }
 
-    /// Like [`Self::try_rewrite_batch`], but eventually abandons the payloads of unreadable entries.
+    /// Like [`Self::try_rewrite_batch`], but eventually abandons unreadable payloads.
     pub(super) fn rewrite_batch(&self, from: SegmentId, now: Instant) -> Result<u64> {
         match self.try_rewrite_batch(from)? {
             0 if self.has_live_entries(from) => self.abandon_unreadable(from, now),

@@ -461,8 +461,9 @@ impl SuccessorLogs {
             }
         };
         let id = writer.stream.active().id() + 1;
-        // A repair falls back on the predecessor, so it is kept even without live entries. On a full
-        // disk, a replacement lets it go: the replaced segment cannot be sealed to take that role.
+        // A repair falls back on the predecessor, so it is kept even without live entries. On a
+        // full disk, a replacement releases it: the replaced segment cannot be sealed to take that
+        // role.
         let needs_space = writer.full.is_some() && !next.has_predecessor(writer.stream.active());
         let predecessor =
             next.predecessor.filter(|pred| pred.id >= writer.retention.oldest && !needs_space);

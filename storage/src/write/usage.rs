@@ -10,7 +10,7 @@ use crate::{
     write::{Wal, Writer},
 };
 
-/// Segments may occupy this multiple of the live data, plus two segments, before they are rewritten.
+/// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
 const SPACE_FACTOR: u64 = 4;
 /// A segment is rewritten earlier if at most this fraction of it is live, because that is cheap.
 const CHEAP_DIVISOR: u64 = 16;
@@ -101,8 +101,8 @@ impl Usage {
         (!is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
     }
 
-    /// The segment to empty next on a full disk. It is the oldest one after the dead segments, if it
-    /// starts a run of segments of which at least a quarter is garbage.
+    /// The segment to empty next on a full disk. It is the oldest one after the dead segments, if
+    /// it starts a run of segments of which at least a quarter is garbage.
     pub(super) fn due_on_full_disk(&self) -> Option<SegmentUsage> {
         let needed = &self.segments[self.dead_count()..];
         let (mut freed, mut cost) = (0, 0);

@@ -98,7 +98,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Syncs if the write window is half full. Otherwise proves the last batch of an idle log durable.
+    /// Syncs if the write window is half full, or else writes a marker if the log is idle.
     fn sync_or_mark(&self, is_idle: bool) -> Result<()> {
         let mut writer = self.writer();
         let offsets = writer.stream.offsets();
@@ -126,8 +126,8 @@ impl Wal {
         self.restock(&mut writer)
     }
 
-    /// Moves all groups to the active segment after rotations, and queues the index files. With many
-    /// groups this is too slow to do during the rotation.
+    /// Moves all groups to the active segment after rotations, and queues the index files. With
+    /// many groups this is too slow to do during the rotation.
     pub(super) fn finish_rotations(&self) {
         /// Groups that are moved while the writer lock is held once.
         const STEP: usize = 64;

@@ -289,17 +289,17 @@ fn a_close_on_a_full_disk_still_closes() {
 fn tools_report_that_a_file_was_recycled() {
     let fs = SimFs::new(1);
     drop(reused(&fs));
-    let says_it = || {
+    let is_reported = || {
         let report = verify(&fs, VerifyOptions::new(), &mut |_| {}).expect("looks");
-        report.findings.iter().any(|finding| finding.detail.contains("used before"))
+        report.findings.iter().any(|finding| finding.detail.contains("is recycled"))
     };
-    assert!(!says_it(), "a clean end is not reported");
+    assert!(!is_reported(), "a clean end is not reported");
     // Without its end mark, the end of the data cannot be verified.
     let (_, report) = Log::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
     let (path, end) = report.end.expect("an end");
     let name = path.file_name().and_then(|name| name.to_str()).expect("a name");
     fs.zero(Dir::Root, name, end + 40..end + 64);
-    assert!(says_it());
+    assert!(is_reported());
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl Wal {
         let room = Some(TRIM_BLOCKS * self.fs.block());
         let created =
             self.factory().create(&logs.plan(writer, &next), blank, room).inspect_err(|_| {
-                // The failed file was deleted. Reserve its space again before another process takes it.
+                // The failed file was deleted. Reserve its space before another process takes it.
                 let _ = self.restock(writer);
             })?;
         if is_first {
@@ -59,7 +59,7 @@ impl Wal {
         Ok((next, logs, created))
     }
 
-    /// Chooses between replacing the active segment, copying its tail, and leaving the tail in place.
+    /// Chooses whether to replace the active segment, copy its tail, or leave the tail in place.
     fn cheapest_handover(&self, writer: &Writer, next: Handover, capacity: u64) -> Handover {
         let small = capacity / ENTRIES_DIVISOR;
         let limit = if writer.file_pool.ballast.standby_count() < 2 { capacity } else { small };
