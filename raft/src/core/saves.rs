@@ -32,6 +32,8 @@ pub(super) struct Saves {
     stalled_ticks: u32,
     /// A decaying maximum of recent sync times. Zero after a fast sync.
     sync_ticks: u32,
+    /// Whether a tick passed during the last completed sync.
+    last_spanned_tick: bool,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,7 @@ impl Saves {
             durable_term: hard_state.term,
             stalled_ticks: 0,
             sync_ticks: 0,
+            last_spanned_tick: false,
         }
     }
 
@@ -94,6 +97,11 @@ impl Saves {
 
     pub(super) fn sync_ticks(&self) -> u32 {
         self.sync_ticks
+    }
+
+    /// Whether a tick passed during the running sync or the one before it.
+    pub(super) fn spans_tick(&self) -> bool {
+        self.stalled_ticks > 0 || self.last_spanned_tick
     }
 
     /// The log took the next save.
@@ -136,6 +144,7 @@ impl Saves {
         }
         if number > self.durable_number {
             let ticks = std::mem::take(&mut self.stalled_ticks);
+            self.last_spanned_tick = ticks > 0;
             self.sync_ticks = if ticks < SLOW_TICKS { 0 } else { ticks.max(self.sync_ticks / 2) };
         }
         self.durable_number = self.durable_number.max(number);

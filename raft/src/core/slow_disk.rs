@@ -96,9 +96,10 @@ impl<L: LogView> Core<L> {
         self.saves.sync_ticks().max(self.saves.stalled_ticks())
     }
 
-    /// Whether syncs take long enough to be measured in ticks.
+    /// Whether syncs may take a tick or longer. Occasionally true on a fast disk too, so this must
+    /// not affect timeouts.
     pub(crate) fn disk_lags(&self) -> bool {
-        self.sync_ticks() >= SLOW_TICKS
+        self.saves.spans_tick()
     }
 
     pub(super) fn term_is_durable(&self) -> bool {

@@ -76,11 +76,14 @@ impl Play {
 
     fn slow_leader(&mut self, leader: NodeId) -> Check {
         let healthy = self.pass(2 * SECOND);
-        let delay = between(&mut self.stage.rng, (SECOND / 5, SECOND));
+        // A delay of a few ticks is too short for a transfer, but must not cost throughput either.
+        let is_mild = chance(&mut self.stage.rng, 400);
+        let range = if is_mild { (SECOND / 40, SECOND / 20) } else { (SECOND / 5, SECOND) };
+        let delay = between(&mut self.stage.rng, range);
         self.delay_syncs(&[leader], delay);
         let at_once = self.pass(2 * SECOND);
         self.pass(7 * SECOND);
-        expect(self.stage.leader() != Some(leader), "the slow leader still leads")?;
+        expect(is_mild || self.stage.leader() != Some(leader), "the slow leader still leads")?;
         let later = self.pass(2 * SECOND);
         let recovered = at_once.min(later) * 10 >= healthy * 8;
         expect(recovered, format!("{at_once}, then {later} writes, against {healthy} before"))
