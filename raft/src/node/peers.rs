@@ -254,7 +254,11 @@ impl Runner {
         let unconfirmed = membership.members().iter().filter_map(|(id, stored)| {
             let configured = || self.seed.contacts.member(&self.seed.config, *id);
             let current = self.peers.said.get(id).cloned().unwrap_or_else(configured);
-            (Some(stored.address?) != current.address).then_some((*id, current))
+            // A node with a wildcard address learns its own only from the peers that reach it.
+            let address = stored.address?;
+            let is_reached = *id == self.seed.config.id
+                && self.peers.reached_at.values().any(|at| *at == address);
+            (Some(address) != current.address && !is_reached).then_some((*id, current))
         });
         unconfirmed.collect()
     }

@@ -11,10 +11,13 @@
 //! therefore keeps the node relocated until its log holds no unconfirmed address.
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, Error as LogError, Log, hard_state::slots::RELOCATED_SLOT};
+use hardlog::{
+    Batch, Class, Error as LogError, Log,
+    hard_state::slots::{FIRST_MEMBERS_SLOT, RELOCATED_SLOT},
+};
 
 use super::NodeConfig;
-use crate::{Error, boot};
+use crate::{Error, Member, Membership, NodeId, boot};
 
 /// Whether a node with this configuration and these metadata slots is relocated.
 pub(super) fn is_relocated(
@@ -24,11 +27,20 @@ pub(super) fn is_relocated(
     if slot(RELOCATED_SLOT).is_some_and(|value| !value.is_empty()) {
         return Ok(true);
     }
-    let stored = boot::members(slot)?;
+    let stored = boot::members(&slot)?;
     let configured = config.peers.iter().filter(|(_, address)| !address.ip().is_unspecified());
     let matches: Vec<bool> = configured
         .filter_map(|(id, address)| Some(stored.members().get(id)?.address == Some(*address)))
         .collect();
+    if matches.is_empty() && config.peers.len() == 1 {
+        // The only configured address is a wildcard, which matches nothing. That is unsuspicious
+        // only for a node that founded its cluster with the same configuration.
+        let first = slot(FIRST_MEMBERS_SLOT).and_then(|bytes| Membership::decode(&bytes));
+        let is_wildcard = |(id, member): (&NodeId, &Member)| (*id, member.address.is_none());
+        let founded_so = first
+            .is_some_and(|first| first.members().iter().map(is_wildcard).eq([(config.id, true)]));
+        return Ok(!founded_so && stored.members().keys().any(|id| *id != config.id));
+    }
     Ok(!matches.is_empty() && !matches.contains(&true))
 }
 

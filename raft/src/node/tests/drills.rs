@@ -86,6 +86,36 @@ fn a_single_copy_does_not_dial_the_original() {
 }
 
 #[test]
+fn a_single_copy_with_a_wildcard_address_does_not_dial_the_original() {
+    let mut cluster = Cluster::start(3);
+    let original = Original::replace(&mut cluster);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    cluster.peers.insert(1, ([0, 0, 0, 0], listener.local_addr().unwrap().port()).into());
+    cluster.config.insecure = true;
+    cluster.move_to(1, listener);
+    until("it campaigns", || cluster.status(1).role != crate::RoleName::Follower);
+    original.assert_hidden_from_clients(&cluster, 1);
+    original.assert_not_contacted();
+}
+
+#[test]
+fn a_founder_with_a_wildcard_address_still_dials_the_members_that_it_added() {
+    let mut cluster = Cluster::start(0);
+    let [own, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    cluster.peers.insert(1, ([0, 0, 0, 0], own.local_addr().unwrap().port()).into());
+    cluster.config.insecure = true;
+    cluster.move_to(1, own.try_clone().unwrap());
+    cluster.write("alone");
+    let (id, member) = (2, Member::at(other.local_addr().unwrap()));
+    change(&cluster.handle(1), Change::AddLearner { id, member, promote: false }).unwrap();
+    cluster.shutdown(1);
+    other.set_nonblocking(true).unwrap();
+    while other.accept().is_ok() {}
+    cluster.move_to(1, own);
+    until("it dials the learner", || other.accept().is_ok());
+}
+
+#[test]
 fn a_copy_that_restarts_after_only_some_addresses_were_replaced_stays_isolated() {
     let mut cluster = Cluster::start(3);
     let original = Original::replace(&mut cluster);

@@ -2,8 +2,11 @@
 
 use std::net::TcpListener;
 
-use super::cluster::{Cluster, until};
-use crate::NodeId;
+use super::{
+    cluster::{Cluster, until},
+    membership::change,
+};
+use crate::{Change, ChangeError, Member, NodeId, OrderError, Refused};
 
 /// Gives nodes other addresses, which only they know until they are started.
 fn moves(cluster: &mut Cluster, ids: impl Iterator<Item = NodeId>) -> Vec<(NodeId, TcpListener)> {
@@ -36,6 +39,32 @@ fn a_cluster_that_comes_back_with_other_addresses_finds_itself_and_writes_them_d
         cluster.write("after");
         (1..=3).for_each(|id| all_know(&cluster, id));
     }
+}
+
+#[test]
+fn a_node_with_a_wildcard_address_reports_its_new_address_after_all_nodes_moved() {
+    let mut cluster = Cluster::start(3);
+    cluster.write("before");
+    cluster.agree();
+    (1..=3).for_each(|id| cluster.shutdown(id));
+    cluster.config.insecure = true;
+    for (id, listener) in moves(&mut cluster, 1..=3) {
+        let address = cluster.peers[&id];
+        if id == 1 {
+            cluster.peers.insert(id, ([0, 0, 0, 0], address.port()).into());
+        }
+        cluster.move_to(id, listener);
+        cluster.peers.insert(id, address);
+    }
+    let update = Change::Update { id: 1, member: Member::at(cluster.peers[&1]) };
+    // A leader other than node 1 may have stored the address by itself.
+    let unchanged = Err(OrderError::Refused(Refused::Change(ChangeError::Nothing)));
+    until("the update", || {
+        let result = change(&cluster.handle(cluster.leader()), update.clone());
+        result.is_ok() || result == unchanged
+    });
+    (1..=3).for_each(|id| all_know(&cluster, id));
+    until("node 1 trusts the stored addresses", || cluster.handle(1).cluster().moved.is_empty());
 }
 
 #[test]
