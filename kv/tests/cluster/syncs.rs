@@ -1,7 +1,8 @@
 //! Commands that come together share a sync: counted with the log's own counter of syncs.
 //!
 //! Counted are those of the leader while followers stay as they are; nothing else makes it sync:
-//! heartbeats carry no entries, and the commit index has no sync of its own.
+//! heartbeats carry no entries, and the commit index has no sync of its own. A leader whose
+//! disk lags replies before its own sync has completed, so the tests wait for that sync.
 
 use std::{
     io::{Read, Write},
@@ -10,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    harness::{PATIENCE, TestCluster},
+    harness::{PATIENCE, TestCluster, until},
     monitor::{http_address, metric},
 };
 
@@ -49,7 +50,7 @@ fn what_comes_in_one_read_is_one_batch_and_one_sync() {
     for _ in 0..10 {
         let before = counts();
         write(&mut socket, &hundred, 100);
-        let after = counts();
+        let after = until("the leader's sync", || Some(counts()).filter(|now| now.0 > before.0));
         spent.push((after.0 - before.0, after.1 - before.1));
     }
     println!("(syncs, batches) for 100 writes each: {spent:?}");
@@ -67,7 +68,7 @@ fn a_pipeline_of_a_thousand_writes_costs_few_syncs() {
     let thousand = pipeline(1000, &"v".repeat(256));
     let before = syncs();
     write(&mut connect(cluster.address(leader)), &thousand, 1000);
-    let spent = syncs() - before;
+    let spent = until("the leader's sync", || Some(syncs() - before).filter(|spent| *spent > 0.0));
     println!("{spent} syncs for 1000 writes of one pipeline");
     assert!((1.0..=40.0).contains(&spent), "{spent} syncs");
 }
