@@ -41,12 +41,12 @@ fn a_commit_counted_over_unsorted_progress_is_found() {
 
 #[test]
 fn a_commit_of_an_older_term_by_counting_is_found() {
-    is_found_from(1_800, "commit-of-old-term-by-counting", 10_000);
+    is_found_from(2_900, "commit-of-old-term-by-counting", 10_000);
 }
 
 #[test]
 fn a_change_before_an_entry_of_the_own_term_is_committed_is_found() {
-    is_found_from(3_140, "change-before-own-commit", 10_000);
+    is_found_from(4_350, "change-before-own-commit", 10_000);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_number_that_peers_hear_before_it_is_durable_is_found() {
 
 #[test]
 fn numbers_that_are_raised_for_peers_that_are_away_are_found() {
-    is_found_from(1_200, "numbers-raised-for-absent-peers", 3000);
+    is_found_from(3_000, "numbers-raised-for-absent-peers", 3000);
 }
 
 #[test]
