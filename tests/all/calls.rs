@@ -226,7 +226,8 @@ fn index_files_make_room_for_a_trim_on_a_full_disk() {
     }
     fs.set_capacity(Some(fs.used()));
     let (mut log, report) = Log::open_on(Arc::new(fs), roomy()).unwrap();
-    assert_eq!(report.read_only, None, "{report}");
+    // The space suffices for one standby file, which an open must leave to the trim.
+    assert!(report.removed.iter().any(|name| name.ends_with(".idx")), "{report}");
     log.trim_prefix(next - 1).unwrap();
     log.reclaim().unwrap();
     appended(&mut log, 3000).unwrap();

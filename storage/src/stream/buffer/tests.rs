@@ -182,11 +182,15 @@ fn a_failed_flush_copies_buffered_batches_to_a_successor() {
 
 #[test]
 fn dropping_a_log_during_a_sync_flushes_the_buffer() {
-    let rig = Rig::new(false, |log| {
+    // The drop waits for the sync, so it has to run on another thread.
+    let (started, dropper) = std::sync::mpsc::channel();
+    let rig = Rig::new(false, move |log| {
         three(log);
-        drop(log.take());
+        let log = log.take();
+        started.send(std::thread::spawn(move || drop(log))).expect("the test is waiting");
     });
     rig.syncer.sync().expect("the sync itself is good");
+    dropper.recv().expect("the sync ran the hook").join().expect("drops");
     let (log, _) = Log::open_on(Arc::new(rig.fs.kill_image()), options()).expect("opens");
     assert_eq!(log.last_log_index(), Some(4));
 }

@@ -374,9 +374,8 @@ fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     assert!(report.is_clean() && log.next_log_index() == next, "{report}");
 }
 
-/// The file is recycled while a backup is copying it.
 #[test]
-fn a_backup_restarts_if_a_file_is_recycled_during_the_copy() {
+fn a_segment_is_not_recycled_while_a_backup_needs_it() {
     let fs = SimFs::new(1);
     let mut log = made(&fs, options());
     fill(&mut log);
@@ -386,7 +385,7 @@ fn a_backup_restarts_if_a_file_is_recycled_during_the_copy() {
     let mut seen = Vec::new();
     let copied = backup(&source, &target, &mut |file| {
         seen.push(file.name.clone());
-        // Segment 2 was copied, segment 1 is next.
+        // The newest segment was copied, and the older ones are pinned.
         if let Some(mut log) = log.take() {
             trim(&mut log);
             log.rotate_now().expect("rotates");
@@ -395,7 +394,7 @@ fn a_backup_restarts_if_a_file_is_recycled_during_the_copy() {
         }
     });
     let copied = copied.expect("copies");
-    assert!(!copied.files.is_empty() && seen.len() > copied.files.len(), "{seen:?}");
+    assert_eq!(seen.len(), copied.files.len(), "the backup started over: {seen:?}");
     let (copy, _) = Log::open_on(Arc::new(target), options()).expect("opens");
     all_there(&copy);
 }
