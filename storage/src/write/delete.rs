@@ -41,6 +41,9 @@ impl Wal {
         if count > 0 {
             self.read_shared.recent().release_before(oldest);
         }
+        if writer.tasks.rotations.is_empty() {
+            drop(self.read_shared.recent().take_versions());
+        }
         let mut segments = std::mem::take(&mut writer.tasks.undeleted);
         let retried = segments.len();
         segments.extend(writer.stream.drop_before(count));
@@ -51,9 +54,6 @@ impl Wal {
                 }
                 writer.tasks.undeleted.push(segment);
             }
-        }
-        if writer.tasks.rotations.is_empty() {
-            drop(self.read_shared.recent().take_versions());
         }
     }
 
