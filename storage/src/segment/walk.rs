@@ -378,7 +378,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             self.length.add(self.segment, at, &changes);
             return (self.each)(WalkEvent::Batch(at, bytes, changes));
         }
-        match self.context.changes(&at.header, bytes) {
+        match self.changes(at, bytes) {
             Ok(changes) if !at.state => {
                 self.marker_due = self.track_hard_state(at, &changes);
                 self.length.add(self.segment, at, &changes);
@@ -386,6 +386,17 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             }
             Ok(_) | Err(_) => self.report_invalid(at, GapCause::Malformed),
         }
+    }
+
+    /// Decodes what a batch changes.
+    fn changes(&self, at: &FoundBatch, bytes: &[u8]) -> Result<GroupChanges, DecodeError> {
+        let mut changes = self.context.changes(&at.header, bytes)?;
+        if at.end() <= self.segment.header.initial_synced_len {
+            // A batch copied from the predecessor is older than `maybe_lost` in State. It must not
+            // clear a loss that was detected after it was written.
+            changes.remove_acknowledgements();
+        }
+        Ok(changes)
     }
 
     /// Updates the live groups and hard states from a batch. Returns whether a marker must follow.
@@ -421,11 +432,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
         self.state_read |= !at.state || !self.context.groups;
         // State contains no changes.
-        let changes = if at.state {
-            Ok(GroupChanges::Many(Vec::new()))
-        } else {
-            self.context.changes(&at.header, bytes)
-        };
+        let changes =
+            if at.state { Ok(GroupChanges::Many(Vec::new())) } else { self.changes(at, bytes) };
         let parts = (self.context.bad_bodies(&at.header, bytes), changes);
         let (Ok(BadBodies { payloads, slots }), Ok(changes)) = parts else {
             return self.report_invalid(at, GapCause::Malformed);

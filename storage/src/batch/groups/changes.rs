@@ -72,6 +72,19 @@ impl GroupChanges {
         Self::One(GroupChange { changes, ..GroupChange::default() })
     }
 
+    /// Removes the acknowledgements of a loss.
+    pub(crate) fn remove_acknowledgements(&mut self) {
+        let groups = match self {
+            Self::One(group) => slice::from_mut(group),
+            Self::Many(groups) => groups,
+            Self::Rewritten(_) | Self::Marker(_) => return,
+        };
+        for group in groups.iter_mut().filter(|g| g.changes.contains(&Change::AcknowledgeLoss)) {
+            let others = group.changes.iter().filter(|c| **c != Change::AcknowledgeLoss);
+            group.changes = Changes::Many(others.cloned().collect());
+        }
+    }
+
     /// Returns the changes to each group, in order. Rewrites and multi-group markers have none.
     pub(crate) fn per_group(&self) -> &[GroupChange] {
         match self {
