@@ -168,7 +168,7 @@ impl PublishedLog {
         take: impl Fn(&Region, &RunLocation<'_>) -> Option<T>,
     ) -> Result<T> {
         let (segment, mut offset) = (location.segment, u64::from(location.row.offset));
-        let lost = |offset| Err(self.damage(segment, offset, index, Reason::BatchHead));
+        let mut has_searched = false;
         loop {
             let region = self.region(segment, offset, len)?;
             let (at, need) = match find(region.as_slice(segment), offset, index) {
@@ -177,15 +177,16 @@ impl PublishedLog {
                     None => (run.batch, usize::try_from(run.end - run.batch).unwrap_or(STRIDE)),
                 },
                 Lookup::NeedMore { offset, len } => (offset, len),
-                Lookup::BadHeader { offset: at } => match self.past_damage(location, index)? {
-                    Some(batch) if batch > offset => (batch, least),
-                    _ => return lost(at),
-                },
+                Lookup::BadHeader { offset } => (offset, 0),
             };
-            if at == offset && need <= len {
-                return lost(offset);
+            if need > len || need > 0 && at != offset {
+                (offset, len) = (at, need.max(least));
+                continue;
             }
-            (offset, len) = (at, need.max(least));
+            // A header is invalid, or a corrupt length has led past the end of the data.
+            let found = if has_searched { None } else { self.past_damage(location, index)? };
+            let lost = || self.damage(segment, at, index, Reason::BatchHead);
+            (offset, len, has_searched) = (found.ok_or_else(lost)?, least, true);
         }
     }
 
