@@ -114,9 +114,13 @@ pub(crate) fn follow_chain(
         let successor =
             SuccessorInfo { id, log_id: newest.log_id, corrupt_groups: &corrupt_groups };
         match link(fs, &successor, &predecessor, &mut buf) {
-            Err(Error::Corrupt(damage)) if newest.groups && is_whole_file(damage.reason) => {
+            Err(Error::Corrupt(damage)) if newest.groups && damage.reason != Reason::Meaning => {
                 let segment = predecessor.id;
-                next = indexed_predecessor(&**fs, segments, (newest.log_id, segment));
+                let file = SegmentFile::open_any(&**fs, segment).ok();
+                next = match file.filter(|file| file.header.salt == predecessor.salt) {
+                    Some(file) => file.header.predecessor,
+                    None => indexed_predecessor(&**fs, segments, (newest.log_id, segment)),
+                };
                 let affected = last_write_seqs(&**fs, id).zip(next).map(|(rows, before)| {
                     let wrote_there = |(_, last_write_seq): &(GroupNumber, u64)| {
                         *last_write_seq > before.last_seq
@@ -139,14 +143,6 @@ pub(crate) fn follow_chain(
         }
     }
     Ok((Chain { links, breaks }, builders))
-}
-
-/// Returns whether this kind of corruption makes the entire file unusable.
-const fn is_whole_file(reason: Reason) -> bool {
-    matches!(
-        reason,
-        Reason::Header | Reason::HeaderCopiesDiffer | Reason::ForeignLog | Reason::MissingSegment
-    )
 }
 
 /// Returns the newest segment before `missing` whose sealed length is known from its index file.

@@ -15,7 +15,7 @@ mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use group0::salvage;
+pub(crate) use self::{group0::salvage, read::lacks_state};
 
 use crate::{
     batch::{

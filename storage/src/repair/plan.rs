@@ -110,7 +110,7 @@ pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<
         let (report, found) = (&report, &found);
         let opens = match &ours.groups {
             None => report.findings.iter().all(by_opening),
-            Some(groups) => !groups.needs_repair(&ours, ask.replica.is_some()),
+            Some(groups) => !groups.needs_repair(&ours, report, ask.replica.is_some()),
         };
         if opens && as_is {
             plan.unproven = ours.unproven.filter(|_| ours.groups.is_some());

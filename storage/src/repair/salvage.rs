@@ -128,7 +128,15 @@ impl HiddenHardState {
 
 /// Reads the log in `fs`. Returns `Ok(None)` if no segment has a readable header.
 pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>> {
-    let headers = SegmentHeaders::read(fs, names);
+    let mut headers = SegmentHeaders::read(fs, names);
+    if headers.valid.len() > 1
+        && let Some(newest) = headers.valid.last_entry()
+        && newest.get().0.groups
+        && groups::lacks_state(fs, *newest.key())?
+    {
+        // Only the segment before it still lists the groups, as when both headers are lost.
+        newest.remove();
+    }
     let Some((top, _)) = headers.valid.values().next_back() else { return Ok(None) };
     let chain = ChainScan::walk(fs, &headers, (true, 1), &mut |_, _| {});
     let trouble = headers.troubles.first().or(chain.troubles.first()).cloned();

@@ -72,6 +72,9 @@ impl GroupRegistry {
         let registered: BTreeMap<_, _> = registered.collect();
         let added = registered.iter().filter(|(number, _)| **number != 0);
         let keys = added.map(|(&number, registered)| (registered.key, number)).collect();
+        // A repair by an earlier release may have recorded a number that is in use.
+        let unused = registered.keys().next_back().map_or(1, |last| last.saturating_add(1));
+        let next = next.map(|next| next.max(unused));
         Self { registered, keys, next, oldest, marker: 0, writers: Vec::new(), marked_at: None }
     }
 

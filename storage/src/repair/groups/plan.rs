@@ -7,6 +7,7 @@ use super::SalvagedGroups;
 use crate::{
     batch::state::LogState,
     error::Result,
+    inspect::{Condition, GroupSummary, VerifyReport},
     repair::{
         cursor,
         plan::{RepairPlanner, SegmentSpec},
@@ -18,9 +19,20 @@ use crate::{
 impl SalvagedGroups {
     /// Returns whether opening is not enough: the whole store is refused, group 0 is corrupt, or
     /// group 0 has unusable entries that a replica could supply.
-    pub(crate) fn needs_repair(&self, ours: &Salvage, has_replica: bool) -> bool {
+    pub(crate) fn needs_repair(
+        &self,
+        ours: &Salvage,
+        report: &VerifyReport,
+        has_replica: bool,
+    ) -> bool {
         let has_unusable = ours.ledger.first_unusable() < ours.ledger.state.next;
-        self.is_refused || self.is_group0_corrupt(ours) || (has_replica && has_unusable)
+        // This covers what the salvage does not read, such as the marked snapshot.
+        let is_corrupt =
+            |log: &GroupSummary| log.number == 0 && log.condition == Condition::Corrupt;
+        self.is_refused
+            || self.is_group0_corrupt(ours)
+            || report.groups.iter().any(is_corrupt)
+            || (has_replica && has_unusable)
     }
 
     fn is_group0_corrupt(&self, ours: &Salvage) -> bool {
@@ -34,7 +46,9 @@ impl RepairPlanner<'_> {
     /// a single log, if group 0 is corrupt, or if the caller requests changes to group 0.
     pub(crate) fn copy_groups(&mut self, repairs_group0: bool) -> Option<SegmentSpec> {
         let groups = self.local.groups.as_deref()?;
-        let repairs_group0 = repairs_group0 || groups.is_group0_corrupt(&self.local);
+        // Unless the open refuses all groups, group 0 is the only reason for a repair.
+        let repairs_group0 =
+            repairs_group0 || !groups.is_refused || groups.is_group0_corrupt(&self.local);
         let group0 = groups.groups.get(&0).filter(|_| !repairs_group0)?;
         let (state, predecessor) = (group0.row(), groups.header.predecessor);
         self.plan.maybe_lost = group0.current.maybe_lost;

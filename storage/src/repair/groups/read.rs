@@ -24,6 +24,7 @@ use crate::{
     },
     error::{Reason, Result},
     fs::Fs,
+    layout::SegmentId,
     segment::{
         file::SegmentFile,
         header::SegmentHeader,
@@ -36,6 +37,16 @@ use crate::{
 /// How many group numbers to skip if a segment is lost. Groups may have been added in that segment,
 /// and their numbers must not be reused.
 const NUMBERS_LOST: GroupNumber = 1 << 24;
+
+/// Returns whether a segment has lost both the end of its State and its first marker.
+pub(crate) fn lacks_state(fs: &dyn Fs, id: SegmentId) -> Result<bool> {
+    let (_, found) = SegmentFile::open_any(fs, id)?.walk(None, true, |event| match event {
+        WalkEvent::State(_, state) if state.shared.is_some() => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    })?;
+    // Both record the next group number, which is at least 1.
+    Ok(found.shared.next_group == 0)
+}
 
 /// Reads the segment with this header, up to the length `sealed` if that is known. `is_newest` is
 /// false if a later segment existed and is lost.
@@ -63,6 +74,8 @@ pub(super) fn read(
             prev_seq: before,
         });
         reader.hides = Some(from);
+    }
+    if !is_newest || shared.next_group == 0 {
         shared.next_group = shared.next_group.saturating_add(NUMBERS_LOST);
     }
     reader.finish(&ending, &latest);
