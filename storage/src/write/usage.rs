@@ -79,23 +79,29 @@ impl Usage {
         self.sealed().iter().take_while(|segment| segment.live == 0).count()
     }
 
-    /// The nominal size of the segments from the first live entry on, and their sealed live bytes.
+    /// The part of a segment of `len` bytes that entries can use. Counting the overhead as garbage
+    /// would make the worker rewrite a store with a large State forever.
+    fn capacity_of(&self, len: u64) -> u64 {
+        len.saturating_sub(self.overhead).max(len / 8)
+    }
+
+    /// The capacity of the segments from the first live entry on, and their sealed live bytes.
     fn totals(&self) -> (u64, u64) {
         let needed = &self.segments[self.dead_count()..];
-        let files = needed.iter().map(|segment| segment.len.max(self.segment_size)).sum();
+        let files = needed.iter().map(|s| self.capacity_of(s.len.max(self.segment_size))).sum();
         (files, self.sealed().iter().map(|segment| segment.live).sum())
     }
 
     /// Whether the segments occupy more than `times` their usual limit.
     pub(super) fn exceeds_limit(&self, times: u64) -> bool {
         let (files, live) = self.totals();
-        files > times * (SPACE_FACTOR * live + 2 * self.segment_size)
+        files > times * (SPACE_FACTOR * live + 2 * self.capacity_of(self.segment_size))
     }
 
     /// The segment to rewrite while the disk has room.
     pub(super) fn due(&self) -> Option<SegmentId> {
         let oldest = self.sealed().get(self.dead_count()).filter(|_| self.can_rewrite)?;
-        let ((files, live), size) = (self.totals(), self.segment_size);
+        let ((files, live), size) = (self.totals(), self.capacity_of(self.segment_size));
         let is_cheap = oldest.live <= size / CHEAP_DIVISOR && files > live + 2 * size;
         let is_small = files + self.dead_count() as u64 * size <= 3 * size;
         (!is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
