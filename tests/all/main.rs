@@ -11,10 +11,11 @@
 //! | `fuzz` | does anything that can stand on a disk make a panic, or more than its limits? |
 //! | `damage` | what comes of every flipped bit, every length, every lost block and file? |
 //! | `group_crashes` | what may a power cut or a rotten sector leave of many groups, and is each told of its loss? |
-//! | `groups` | does each log in a directory of many groups behave like a `Vec` of its own? |
+//! | `group_calls` | Do groups keep their durable data if any one call fails? |
 //! | `house` | are the house rules kept that no lint knows? |
 //! | `housekeeping` | does a log survive what other programs remove, add or restore in its directory, or refuse by name? |
-//! | `like_a_vec` | does a log behave like a `Vec`, reopened and killed included? |
+//! | `combined` | Does the engine match a model when all features and faults are combined? |
+//! | `interactions` | Do the faults that randomized tests found stay fixed? |
 //! | `model` | does the executable model of the format hold, and does each of its rules matter? |
 //! | `released` | does a program that was written against the first release still compile and run? |
 //! | `repair` | does a repair drop exactly what its plan names, and can it be cut off anywhere? |
@@ -26,6 +27,8 @@
 mod ack;
 #[cfg(test)]
 mod calls;
+#[cfg(test)]
+mod combined;
 #[cfg(test)]
 mod compat;
 #[cfg(test)]
@@ -39,15 +42,15 @@ mod disks;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]
-mod group_crashes;
+mod group_calls;
 #[cfg(test)]
-mod groups;
+mod group_crashes;
 #[cfg(test)]
 mod house;
 #[cfg(test)]
 mod housekeeping;
 #[cfg(test)]
-mod like_a_vec;
+mod interactions;
 #[cfg(test)]
 mod model;
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! The same for many groups in one directory: what they share must cost as much as for one, and what each of
 //! them costs must stay small.
 
-use std::sync::Arc;
-
 use allocation_counter::measure;
 use hardlog::{Batch, Entry, Groups, Log, Options, fs::sim::SimFs};
 use hardlog_tests::counting::{Calls, CountingFs};
@@ -18,8 +16,8 @@ fn entry(log: &Log) -> Entry {
 
 #[test]
 fn one_fdatasync_serves_all_groups() {
-    let fs = Arc::new(CountingFs::new(SimFs::new(11)));
-    let groups = Groups::create_on(fs.clone(), crate::options()).unwrap();
+    let fs = CountingFs::new(SimFs::new(11));
+    let groups = Groups::create_on(fs.fs.clone(), crate::options()).unwrap();
     let mut logs = groups.add_all(0..64).unwrap();
     // The beginning of a file is prepared meanwhile.
     for _ in 0..4 {
@@ -71,8 +69,8 @@ fn an_idle_group_costs_an_open_little_memory_and_no_call() {
     assert!(of_each <= IDLE_GROUP_MAX, "{of_each}");
     drop(opened);
 
-    let fs = Arc::new(CountingFs::new(hardlog::fs::disk::DiskFs::new(&dir)));
-    let (_groups, calls) = fs.during(|| Groups::open_on(fs.clone(), options).unwrap());
+    let fs = CountingFs::new(hardlog::fs::disk::DiskFs::new(&dir));
+    let (_groups, calls) = fs.during(|| Groups::open_on(fs.fs.clone(), options).unwrap());
     println!("{calls:?}");
     assert!(calls.writes <= OPEN_WRITES_MAX && calls.syncs <= 4, "{calls:?}");
 }

@@ -17,10 +17,10 @@ use hardlog::{
 };
 use hardlog_tests::counting::{Calls, CountingFs};
 
-/// Calls of a rotation, index file and all. One asks which file the old segment is, so that it need not
-/// stay open; one whether it still has its name, since somebody may have removed it. Five write
-/// zeros, which end at each multiple of 64 KiB.
-const ROTATION_MAX: u64 = 23;
+/// The calls of a rotation, including its index file. One identifies the old segment so that it can
+/// be closed, and one checks that it has not been deleted. Five write zeros, in steps of 64 KiB. Ten
+/// check the two standby files, which is the background worker's task if there is one.
+const ROTATION_MAX: u64 = 33;
 /// Reads of an open, for each sealed segment: header, State, and the index in two.
 const OPEN_READS_OF_SEGMENT: u64 = 4;
 /// Reads of an open besides: of the last segment, and whether it has an index.
@@ -31,8 +31,6 @@ const INDEX_READS: u64 = 2;
 const APPEND_ALLOCATIONS: u64 = 6;
 /// Allocations of an iterator over some thousand entries: its reads, and what they are kept in.
 const SCAN_ALLOCATIONS: u64 = 8;
-
-type Counted = Arc<CountingFs<SimFs>>;
 
 fn options() -> Options {
     Options::new()
@@ -58,9 +56,9 @@ fn in_use(fs: Arc<dyn Fs>) -> Log {
     log
 }
 
-fn counted() -> (Counted, Log) {
-    let fs = Arc::new(CountingFs::new(SimFs::new(11)));
-    let log = in_use(fs.clone());
+fn counted() -> (CountingFs, Log) {
+    let fs = CountingFs::new(SimFs::new(11));
+    let log = in_use(fs.fs.clone());
     (fs, log)
 }
 
@@ -110,11 +108,11 @@ fn a_rotation_is_a_few_calls() {
 }
 
 /// A log that was opened again, so that all its entries are sealed and none is in memory.
-fn sealed(batch: u64) -> (Counted, Log) {
+fn sealed(batch: u64) -> (CountingFs, Log) {
     let (fs, mut log) = counted();
     (0..2000 / batch).for_each(|_| append(&mut log, batch));
     log.close().expect("a healthy disk");
-    let (log, _) = Log::open_on(fs.clone(), options()).expect("a log");
+    let (log, _) = Log::open_on(fs.fs.clone(), options()).expect("a log");
     (fs, log)
 }
 
@@ -142,7 +140,7 @@ fn an_open_reads_a_little_of_each_sealed_segment() {
     let (fs, log) = sealed(1);
     let segments = log.incarnation();
     drop(log);
-    let (opened, calls) = fs.during(|| Log::open_on(fs.clone(), options()).unwrap());
+    let (opened, calls) = fs.during(|| Log::open_on(fs.fs.clone(), options()).unwrap());
     println!("{segments} segments, the last idle: {calls:?}");
     assert!(opened.1.scanned.is_empty(), "{:?}", opened.1);
     let limit = segments * OPEN_READS_OF_SEGMENT + OPEN_READS;

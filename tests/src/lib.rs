@@ -1,12 +1,14 @@
 //! What the campaigns in `all/` share. Nothing else depends on it.
 
 pub mod calls;
+pub mod combined;
 pub mod copies;
 pub mod counting;
 pub mod crash;
 pub mod damage;
 pub mod evidence;
 pub mod groups;
+pub mod intercept;
 pub mod lazy;
 pub mod members;
 pub mod repair;

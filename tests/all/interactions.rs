@@ -1,0 +1,187 @@
+//! Minimal reproductions of faults that randomized tests found where features interact.
+
+use std::{io::Write, sync::Arc, time::Duration};
+
+use hardlog::{
+    Batch, EntryId, Error, Groups, Log, Options,
+    fs::{Dir, sim::SimFs},
+    layout::{segment_name, snapshot_name},
+    repair::{Ask, Fate},
+};
+use hardlog_tests::{evidence, repair::repair, view::View};
+
+const STATE_OFFSET: u64 = 8192;
+
+fn options() -> Options {
+    Options::new().segment_size(64 << 10).background(false)
+}
+
+fn create() -> (SimFs, Log) {
+    let fs = SimFs::new(1);
+    (fs.clone(), Log::create_on(Arc::new(fs), options()).unwrap())
+}
+
+fn open(fs: &SimFs) -> Log {
+    Log::open_on(Arc::new(fs.clone()), options()).unwrap().0
+}
+
+fn open_groups(fs: &SimFs) -> Groups {
+    Groups::open_on(Arc::new(fs.clone()), options()).unwrap().0
+}
+
+/// A closed store whose default log has an entry from before group 7 was added.
+fn store_with_one_group() -> SimFs {
+    let (fs, mut log) = create();
+    log.append_commands(1, ["default"]).unwrap();
+    log.save_term(1).unwrap();
+    log.save_commit(1).unwrap();
+    log.rotate_now().unwrap();
+    log.close().unwrap();
+    let groups = open_groups(&fs);
+    groups.add(7).unwrap().append_commands(1, ["seven"]).unwrap();
+    groups.close().unwrap();
+    fs
+}
+
+fn assert_both_logs_are_intact(fs: &SimFs) {
+    let groups = open_groups(fs);
+    assert_eq!(groups.own().unwrap().at(1).unwrap().payload, "default");
+    assert_eq!(groups.get(7).unwrap().at(1).unwrap().payload, "seven");
+}
+
+/// The open copied the acknowledgement to its new segment, and the next open replayed it.
+#[test]
+fn an_earlier_acknowledgement_does_not_clear_a_later_loss() {
+    for has_groups in [false, true] {
+        let fs = if has_groups { store_with_one_group() } else { create().0 };
+        let mut log = open(&fs);
+        log.acknowledge_loss().unwrap();
+        log.append_commands(1, ["torn"]).unwrap();
+        let fs = fs.kill_image();
+        let newest = evidence::segments(&fs).pop().unwrap();
+        fs.flip_bit(Dir::Root, &newest.name, newest.heads.last().unwrap().at as u64, 0);
+        for _ in 0..3 {
+            assert_eq!(open(&fs).maybe_lost(), Some(if has_groups { 2 } else { 1 }));
+        }
+        let mut log = open(&fs);
+        log.acknowledge_loss().unwrap();
+        drop(log);
+        for _ in 0..2 {
+            assert_eq!(open(&fs).maybe_lost(), None);
+        }
+    }
+}
+
+/// A corrupt length made reads skip past the entries that follow the marker.
+#[test]
+fn entries_after_a_marker_are_readable_whichever_bit_of_its_header_flips() {
+    let (fs, mut log) = create();
+    log.append_commands(1, ["before"]).unwrap();
+    log.save_vote(2, 1).unwrap();
+    log.append_commands(2, ["after"]).unwrap();
+    log.rotate_now().unwrap();
+    let expected = View::of(&log).unwrap();
+    log.close().unwrap();
+    let sealed = evidence::segments(&fs).remove(0);
+    let marker = sealed.heads.iter().find(|header| header.marker && header.seq == 2).unwrap();
+    for bit in 0..40 * 8 {
+        let fs = fs.kill_image();
+        fs.flip_bit(Dir::Root, &sealed.name, marker.at as u64 + u64::from(bit / 8), bit % 8);
+        assert_eq!(View::of(&open(&fs)).unwrap(), expected, "bit {bit}");
+    }
+}
+
+/// No group opened, and the repair found nothing to do.
+#[test]
+fn a_corrupt_state_from_before_the_first_group_stops_only_the_default_log() {
+    let fs = store_with_one_group();
+    fs.flip_bit(Dir::Root, &segment_name(1), STATE_OFFSET + 60, 0);
+    let groups = open_groups(&fs.kill_image());
+    assert!(matches!(groups.own(), Err(Error::Corrupt(_))));
+    assert_eq!(groups.get(7).unwrap().at(1).unwrap().payload, "seven");
+    repair(&fs, &Ask::default()).unwrap();
+    assert_both_logs_are_intact(&fs);
+}
+
+#[test]
+fn a_repair_replaces_the_missing_snapshot_of_the_default_log_among_groups() {
+    let fs = store_with_one_group();
+    let mut log = open(&fs);
+    let mut snapshot = log.snapshots().begin(EntryId::new(1, 1), b"").unwrap();
+    snapshot.write_all(b"state").unwrap();
+    log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+    log.close().unwrap();
+    fs.remove_file(Dir::Snapshots, &snapshot_name(1, 1));
+    assert!(matches!(open_groups(&fs).own(), Err(Error::Corrupt(_))));
+    repair(&fs, &Ask::default()).unwrap();
+    assert_both_logs_are_intact(&fs);
+}
+
+/// The repair dropped all groups without naming them, and the next `add` replaced the default log.
+#[test]
+fn a_repair_keeps_the_list_of_groups_if_the_newest_state_is_truncated() {
+    let fs = store_with_one_group();
+    open(&fs).rotate_now().unwrap();
+    let newest = evidence::segments(&fs).pop().unwrap();
+    fs.truncate_file(Dir::Root, &newest.name, STATE_OFFSET + 101);
+    let (plan, _) = repair(&fs, &Ask::default()).unwrap();
+    let fates: Vec<_> = plan.groups.iter().map(|group| (group.key, group.fate)).collect();
+    assert_eq!(fates, [(7, Fate::Corrupt)]);
+    let groups = open_groups(&fs);
+    groups.add(8).unwrap();
+    assert_eq!(groups.list().iter().map(|group| group.key).collect::<Vec<_>>(), [7, 8]);
+    assert_eq!(groups.own().unwrap().at(1).unwrap().payload, "default");
+}
+
+/// Segments that were mostly State looked like garbage, so the worker rewrote them forever.
+#[test]
+fn the_worker_stops_rewriting_segments_that_are_full_of_live_data() {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(32 << 10).manual_worker(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut logs = groups.add_all(0..40).unwrap();
+    for log in &mut logs {
+        log.append_commands(1, [vec![7; 4000]]).unwrap();
+    }
+    let idle = || (0..200).for_each(|_| logs[0].run_worker(Duration::from_secs(1)));
+    idle();
+    let calls = fs.ops();
+    idle();
+    assert_eq!(fs.ops(), calls);
+}
+
+/// The open did not read the segment with the last entry before the copied trim, so it wrote a State
+/// without that entry, which the next open rejected.
+#[test]
+fn a_trim_that_an_open_copies_leaves_a_valid_state() {
+    let (fs, mut log) = create();
+    log.append_commands(0, [""; 4]).unwrap();
+    log.rotate_now().unwrap();
+    log.write(Batch::new().truncate_from(5)).unwrap();
+    log.save_term(1).unwrap();
+    log.append_commands(1, [""; 2]).unwrap();
+    log.sync().unwrap();
+    log.trim_before(7).unwrap();
+    assert_survives_restarts(&fs, &log);
+}
+
+/// The open looked for the segments that were needed before the trim, which had been deleted.
+#[test]
+fn an_open_does_not_need_the_segments_that_a_copied_trim_has_released() {
+    let (fs, mut log) = create();
+    log.append_commands(0, [""]).unwrap();
+    log.rotate_now().unwrap();
+    log.trim_before(2).unwrap();
+    log.sync().unwrap();
+    log.write(Batch::new().truncate_from(2)).unwrap();
+    log.save_term(1).unwrap();
+    log.reclaim().unwrap();
+    assert_survives_restarts(&fs, &log);
+}
+
+fn assert_survives_restarts(fs: &SimFs, log: &Log) {
+    let (fs, expected) = (fs.kill_image(), View::of(log).unwrap());
+    for _ in 0..3 {
+        assert_eq!(View::of(&open(&fs)).unwrap(), expected);
+    }
+}

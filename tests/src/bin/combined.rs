@@ -1,0 +1,84 @@
+//! Runs the combined test (`hardlog_tests::combined`) for a range of seeds or for a given time.
+
+use std::{
+    io::{self, Write},
+    process::ExitCode,
+    time::{Duration, Instant},
+};
+
+use hardlog_tests::combined::{Check, Coverage, add_coverage, run_threads, simulate};
+
+const USAGE: &str = "\
+usage: combined [--from SEED] [--count N] [--seconds N] [--threads-every N] [--verbose]
+  --from SEED        the first seed (default 0)
+  --count N          stop after N seeds (default 1000, or no limit with --seconds)
+  --seconds N        stop after N seconds
+  --threads-every N  also run each Nth seed with real threads in a temporary directory
+  --verbose          print each simulated step";
+
+#[derive(Default)]
+struct Args {
+    from: u64,
+    count: Option<u64>,
+    seconds: Option<u64>,
+    threads_every: Option<u64>,
+    verbose: bool,
+}
+
+fn parse() -> Option<Args> {
+    let (mut args, mut words) = (Args::default(), std::env::args().skip(1));
+    while let Some(word) = words.next() {
+        let mut number = || words.next()?.parse::<u64>().ok();
+        match word.as_str() {
+            "--from" => args.from = number()?,
+            "--count" => args.count = Some(number()?),
+            "--seconds" => args.seconds = Some(number()?),
+            "--threads-every" => args.threads_every = Some(number()?),
+            "--verbose" => args.verbose = true,
+            _ => return None,
+        }
+    }
+    Some(args)
+}
+
+fn run_in_temporary_directory(seed: u64) -> Check<Coverage> {
+    let dir = tempfile::tempdir().map_err(|e| format!("failed to create a directory: {e}"))?;
+    run_threads(seed, dir.path()).map_err(|failure| format!("with threads, {failure}"))
+}
+
+fn main() -> io::Result<ExitCode> {
+    let Some(args) = parse() else {
+        eprintln!("{USAGE}");
+        return Ok(ExitCode::from(2));
+    };
+    let count = args.count.unwrap_or(if args.seconds.is_some() { u64::MAX } else { 1000 });
+    let (started, limit) =
+        (Instant::now(), args.seconds.map_or(Duration::MAX, Duration::from_secs));
+    let (mut out, mut coverage) = (io::stdout(), Coverage::new());
+    let (mut passed, mut failed, mut end) = (0, 0, args.from);
+    for seed in
+        (args.from..args.from.saturating_add(count)).take_while(|_| started.elapsed() < limit)
+    {
+        let uses_threads = args.threads_every.is_some_and(|every| seed.is_multiple_of(every));
+        let threaded = uses_threads.then(|| run_in_temporary_directory(seed));
+        for result in threaded.into_iter().chain([simulate(seed, args.verbose)]) {
+            match result {
+                Ok(more) => {
+                    passed += 1;
+                    add_coverage(&mut coverage, more);
+                }
+                Err(failure) => {
+                    failed += 1;
+                    writeln!(out, "{failure}")?;
+                }
+            }
+        }
+        end = seed + 1;
+    }
+    for (event, count) in coverage {
+        writeln!(out, "{count:>12} {event}")?;
+    }
+    writeln!(out, "seeds {}..{end} in {:.0?}", args.from, started.elapsed())?;
+    writeln!(out, "{passed} passed, {failed} failed")?;
+    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

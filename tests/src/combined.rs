@@ -1,0 +1,91 @@
+//! The combined test: a seeded, model-based test of the whole engine through its public API.
+//!
+//! Each seed enables a random subset of the features in `config` and runs a few hundred random
+//! steps on a simulated disk. After every restart, repair and restore, the store is compared with
+//! the states that the model in `history` allows. The test also checks progress: a store that
+//! opened once opens again, trimmed space is freed, every callback runs, and a successful backup
+//! restores.
+//!
+//! [`simulate`] is deterministic, because the test itself runs the background worker between steps.
+//! [`run_threads`] applies the same model to real threads on a real file system.
+
+/// Returns a failure from the enclosing function unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err(format!($($message)+));
+        }
+    };
+}
+
+mod backup;
+mod config;
+mod corruption;
+mod history;
+mod restart;
+mod space;
+mod store;
+mod threads;
+mod workload;
+mod world;
+mod writes;
+
+use std::{
+    collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
+    sync::mpsc,
+    time::Duration,
+};
+
+use self::world::World;
+
+/// The result of a check. An error describes a violated guarantee.
+pub type Check<T = ()> = Result<T, String>;
+
+/// How often each notable event occurred. Tests use it to show that the seeds reach them.
+pub type Coverage = BTreeMap<&'static str, u64>;
+
+/// A seed that runs for this long is reported as a hang.
+const HANG_AFTER: Duration = Duration::from_secs(300);
+
+/// Runs one seed on a simulated disk. If `verbose`, prints each step to standard error.
+///
+/// # Errors
+/// The first violated guarantee, a panic or a hang.
+pub fn simulate(seed: u64, verbose: bool) -> Check<Coverage> {
+    supervise(seed, move || World::create(seed, verbose)?.run())
+}
+
+/// Runs one seed with real threads. `dir` must be an empty directory.
+///
+/// # Errors
+/// As [`simulate`]. The seed determines the workload but not the interleaving.
+pub fn run_threads(seed: u64, dir: &Path) -> Check<Coverage> {
+    let dir = dir.to_owned();
+    supervise(seed, move || threads::run(seed, &dir))
+}
+
+/// Adds the counts in `more` to `total`.
+pub fn add_coverage(total: &mut Coverage, more: Coverage) {
+    more.into_iter().for_each(|(event, count)| *total.entry(event).or_default() += count);
+}
+
+/// Runs `test` on its own thread, and turns a panic or a hang into an error.
+fn supervise(
+    seed: u64,
+    test: impl FnOnce() -> Check<Coverage> + Send + 'static,
+) -> Check<Coverage> {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || sender.send(catch_unwind(AssertUnwindSafe(test))));
+    let result = match receiver.recv_timeout(HANG_AFTER) {
+        Ok(Ok(result)) => result,
+        Ok(Err(panic)) => {
+            let literal = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+            let text = panic.downcast_ref::<String>().cloned().or(literal);
+            Err(format!("panicked: {}", text.unwrap_or_default()))
+        }
+        Err(_) => Err(format!("did not finish within {HANG_AFTER:?}")),
+    };
+    result.map_err(|failure| format!("seed {seed}: {failure}"))
+}

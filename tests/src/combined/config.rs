@@ -1,0 +1,181 @@
+//! The random choices of a seed: which steps it takes, and the options of each open.
+
+use hardlog::{OnDamage, Options, ReadMode, fs::sim::Rng};
+
+/// A seeded source of random choices.
+pub(super) struct Dice(pub(super) Rng);
+
+impl Dice {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(Rng::new(seed))
+    }
+
+    /// A number in `0..limit`, or 0 if `limit` is 0.
+    pub(super) fn below(&mut self, limit: u64) -> u64 {
+        self.0.next_u64().checked_rem(limit).unwrap_or(0)
+    }
+
+    pub(super) fn one_in(&mut self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+
+    pub(super) fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.0.below(choices.len())].clone()
+    }
+}
+
+/// One action of the test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Append,
+    AppendAtLimit,
+    FillSegment,
+    Vote,
+    Elections,
+    Meta,
+    Commit,
+    Truncate,
+    Trim,
+    Snapshot,
+    InstallSnapshot,
+    AcknowledgeLoss,
+    WriteTogether,
+    Add,
+    Remove,
+    Sync,
+    Notify,
+    Read,
+    Iterate,
+    Refill,
+    Hold,
+    Reclaim,
+    Rewrite,
+    Worker,
+    Idle,
+    Scrub,
+    Fail,
+    FillDisk,
+    ClearFaults,
+    RecoverSpace,
+    Restart,
+    ArmCrash,
+    Backup,
+    Corrupt,
+}
+
+impl Step {
+    /// Whether the step may run while a backup is in progress.
+    pub(super) const fn keeps_store_open(self) -> bool {
+        use Step::{ArmCrash, Backup, ClearFaults, Corrupt, RecoverSpace, Restart};
+        !matches!(self, ClearFaults | RecoverSpace | Restart | ArmCrash | Backup | Corrupt)
+    }
+}
+
+/// Each step with its weight, and the percentage of seeds that enable it.
+const STEPS: [(Step, usize, u64); 34] = [
+    (Step::Append, 24, 100),
+    (Step::AppendAtLimit, 4, 50),
+    (Step::FillSegment, 4, 80),
+    (Step::Vote, 6, 80),
+    (Step::Elections, 2, 40),
+    (Step::Meta, 3, 60),
+    (Step::Commit, 3, 60),
+    (Step::Truncate, 3, 60),
+    (Step::Trim, 6, 80),
+    (Step::Snapshot, 5, 60),
+    (Step::InstallSnapshot, 1, 50),
+    (Step::AcknowledgeLoss, 1, 60),
+    (Step::WriteTogether, 4, 50),
+    (Step::Add, 3, 90),
+    (Step::Remove, 2, 70),
+    (Step::Sync, 8, 90),
+    (Step::Notify, 2, 50),
+    (Step::Read, 2, 100),
+    (Step::Iterate, 1, 40),
+    (Step::Refill, 2, 70),
+    (Step::Hold, 1, 30),
+    (Step::Reclaim, 3, 70),
+    (Step::Rewrite, 2, 40),
+    (Step::Worker, 12, 90),
+    (Step::Idle, 1, 50),
+    (Step::Scrub, 1, 50),
+    (Step::Fail, 3, 40),
+    (Step::FillDisk, 2, 45),
+    (Step::ClearFaults, 1, 100),
+    (Step::RecoverSpace, 1, 70),
+    (Step::Restart, 4, 90),
+    (Step::ArmCrash, 3, 50),
+    (Step::Backup, 1, 35),
+    (Step::Corrupt, 2, 40),
+];
+
+/// The features that a seed enables.
+pub(super) struct Features {
+    /// The enabled steps, each repeated according to its weight.
+    pub(super) steps: Vec<Step>,
+    pub(super) step_count: u64,
+    /// The most groups that the seed adds. With 0 it tests a single log.
+    pub(super) groups_max: u64,
+    pub(super) changes_options: bool,
+    /// Whether corruption is limited to structures that recovery does not need.
+    pub(super) corrupts_only_redundant: bool,
+    segment_sizes: &'static [u64],
+}
+
+impl Features {
+    pub(super) fn draw(dice: &mut Dice) -> Self {
+        let enabled = STEPS.into_iter().filter(|(.., percent)| dice.below(100) < *percent);
+        let steps = enabled.flat_map(|(step, weight, _)| vec![step; weight]).collect();
+        let groups_max = dice.pick(&[0, 0, 0, 1, 3, 3, 8, 8, 40, 200]);
+        // Only batches above 4 MiB can exceed the limit that a segment of groups records.
+        let (segment_sizes, step_count): (&[u64], u64) = match dice.below(60) {
+            0 => (&[256 << 10, 12 << 20], 50),
+            1..=5 => (&[256 << 10, 1 << 20], 120),
+            _ if groups_max > 40 => (&[128 << 10, 256 << 10], 150),
+            _ => (&[32 << 10, (32 << 10) + 1, 60 << 10, 64 << 10, 128 << 10], 300),
+        };
+        Self {
+            steps,
+            step_count,
+            groups_max,
+            changes_options: dice.one_in(2),
+            corrupts_only_redundant: dice.one_in(2),
+            segment_sizes,
+        }
+    }
+
+    pub(super) fn segment_size_max(&self) -> u64 {
+        self.segment_sizes.last().map_or(0, |size| size.next_multiple_of(4096))
+    }
+}
+
+/// The options of one open, with the values that the test needs to know.
+#[derive(Clone, Debug)]
+pub(super) struct Config {
+    pub(super) options: Options,
+    pub(super) segment_size: u64,
+    pub(super) snapshots_kept: usize,
+    pub(super) has_worker: bool,
+}
+
+impl Config {
+    pub(super) fn draw(dice: &mut Dice, features: &Features) -> Self {
+        let segment_size = dice.pick(features.segment_sizes);
+        let (snapshots_kept, has_worker) = (dice.pick(&[1, 2, 3]), !dice.one_in(3));
+        let options = Options::new()
+            .segment_size(segment_size)
+            .batch_max(dice.pick(&[8 << 10, segment_size / 4, u64::MAX, u64::MAX]))
+            .write_window(dice.pick(&[0, 16 << 10, 32 << 20, 32 << 20]))
+            .recent_max(dice.pick(&[0, 8 << 10, 16 << 20]))
+            .reuse_files(dice.pick(&[0, 1, 2, 2, 4]))
+            .read_mode(dice.pick(&[ReadMode::Positioned, ReadMode::Mapped]))
+            .on_damage(dice.pick(&[OnDamage::Refuse, OnDamage::Faulty]))
+            .snapshot_chunk(dice.pick(&[4096, 1 << 20]))
+            .snapshots_kept(snapshots_kept)
+            .gather_always(dice.one_in(4))
+            .scrub_rate(u64::MAX)
+            .background(has_worker)
+            .manual_worker(true);
+        Self { options, segment_size, snapshots_kept, has_worker }
+    }
+}

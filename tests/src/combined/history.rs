@@ -1,0 +1,176 @@
+//! The model: every state that the store has been in, and which of them a recovery may show.
+//!
+//! All groups share one order of batches, so a recovery must show the whole store as of one batch,
+//! no earlier than the last durable one. Terms, votes and the set of groups may be newer than that,
+//! because markers repeat them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::Check;
+use crate::view::{Op, View};
+
+/// The key of a group. `None` is the log that every directory has.
+pub(super) type Key = Option<u64>;
+
+/// The contents of all groups.
+pub(super) type State = BTreeMap<Key, Arc<View>>;
+
+/// What an open shows. A group that is reported as corrupt has no view.
+pub(super) type Recovered = BTreeMap<Key, Option<View>>;
+
+/// The kinds of loss that a check accepts, provided that the store reports them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tolerance {
+    /// Nothing durable may be lost.
+    #[default]
+    Nothing,
+    /// The test has corrupted data: entries may be unreadable or lost, and groups may be corrupt.
+    Entries,
+    /// The store has also reported that it may have lost votes.
+    Votes,
+}
+
+#[derive(Debug)]
+pub(super) struct History {
+    /// Oldest first. It includes the states that failed writes would have produced.
+    states: Vec<State>,
+    /// The position of the state that readers see.
+    current: usize,
+    /// The position of the last state that is known to be durable.
+    durable: usize,
+}
+
+impl History {
+    pub(super) fn new(state: State) -> Self {
+        Self { states: vec![state], current: 0, durable: 0 }
+    }
+
+    pub(super) fn state(&self) -> &State {
+        &self.states[self.current]
+    }
+
+    pub(super) const fn current(&self) -> usize {
+        self.current
+    }
+
+    pub(super) const fn durable(&self) -> usize {
+        self.durable
+    }
+
+    /// The state that a batch would produce.
+    pub(super) fn after(&self, batch: &[(Key, Vec<Op>)]) -> State {
+        let mut state = self.state().clone();
+        for (key, ops) in batch {
+            let view = Arc::make_mut(state.entry(*key).or_default());
+            ops.iter().for_each(|op| view.apply(op));
+        }
+        state
+    }
+
+    /// Records a change that readers see.
+    pub(super) fn push(&mut self, state: State) {
+        self.current = self.states.len();
+        self.states.push(state);
+    }
+
+    /// Records a failed write. Readers do not see it, but it may appear after a crash.
+    pub(super) fn push_unknown(&mut self, state: State) {
+        self.states.push(state);
+    }
+
+    /// Records that the state at `position` is durable.
+    pub(super) fn acknowledge(&mut self, position: usize) {
+        self.durable = self.durable.max(position);
+    }
+
+    /// Checks `found` against the states from position `from` on. Returns the recovered state
+    /// without the corrupt groups, with the model's payloads in place of unreadable ones.
+    pub(super) fn check(&self, from: usize, found: &Recovered, loss: Tolerance) -> Check<State> {
+        let mut mismatch = None;
+        for at in (from..self.states.len()).rev() {
+            match compare(&self.states[at..], found, loss) {
+                Ok(()) => return Ok(restore_payloads(found, &self.states[at])),
+                Err(why) => mismatch = mismatch.or(Some(why)),
+            }
+        }
+        let (count, why) = (self.states.len() - from, mismatch.unwrap_or_default());
+        Err(format!("the store matches none of {count} allowed states; against the newest, {why}"))
+    }
+}
+
+/// Compares `found` with `states[0]`, allowing votes and groups from any of `states`.
+fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
+    for key in states[0].keys().filter(|key| !found.contains_key(key)) {
+        let was_removed = states.iter().any(|state| !state.contains_key(key));
+        ensure!(was_removed || loss == Tolerance::Votes, "group {key:?} is missing");
+    }
+    for (key, view) in found {
+        let mut versions = states.iter().filter_map(|state| state.get(key)).peekable();
+        let Some(&model) = versions.peek() else {
+            ensure!(loss == Tolerance::Votes, "the removed group {key:?} exists");
+            continue;
+        };
+        let Some(view) = view else {
+            ensure!(loss > Tolerance::Nothing, "group {key:?} is corrupt");
+            continue;
+        };
+        let has_votes = versions.clone().any(|model| model.vows.hard == view.vows.hard)
+            && versions.any(|model| model.vows.slot == view.vows.slot);
+        let has_entries = match loss {
+            Tolerance::Nothing => view.shows(model) && view.refused() == 0,
+            Tolerance::Entries | Tolerance::Votes => reports_its_losses(view, model),
+        };
+        ensure!(
+            has_entries && (has_votes || loss == Tolerance::Votes),
+            "group {key:?} has {} instead of {}",
+            summary(view),
+            summary(model)
+        );
+    }
+    Ok(())
+}
+
+/// Whether `found` has all of the model's entries below the index that it reports as lost.
+fn reports_its_losses(found: &View, model: &View) -> bool {
+    let Some(lost) = found.lost else {
+        // A repair may fall back to an older snapshot.
+        return View { mark: model.mark, ..found.clone() }.shows(model);
+    };
+    model.entries.iter().take_while(|(id, _)| id.index < lost).all(|(id, payload)| {
+        entry(found, id.index).is_some_and(|(found_id, found)| {
+            found_id == id && (found.is_none() || payload.is_none() || found == payload)
+        })
+    })
+}
+
+fn entry(view: &View, index: u64) -> Option<&(hardlog::EntryId, Option<bytes::Bytes>)> {
+    view.entries.get(usize::try_from(index.checked_sub(view.first)?).ok()?)
+}
+
+fn restore_payloads(found: &Recovered, model: &State) -> State {
+    let restore = |(key, view): (&Key, &Option<View>)| {
+        let mut view = view.clone()?;
+        for (id, payload) in view.entries.iter_mut().filter(|(_, payload)| payload.is_none()) {
+            let known = model.get(key).and_then(|model| entry(model, id.index));
+            *payload = known.filter(|known| known.0 == *id).and_then(|known| known.1.clone());
+        }
+        Some((*key, Arc::new(view)))
+    };
+    found.iter().filter_map(restore).collect()
+}
+
+/// A one-line description of a log.
+pub(super) fn summary(view: &View) -> String {
+    let len = |slot: &Option<bytes::Bytes>| slot.as_ref().map(bytes::Bytes::len);
+    format!(
+        "[{}..{} ({} unreadable), prev {:?}, {:?}, slots {:?}, mark {:?}, maybe lost {:?}]",
+        view.first,
+        view.next(),
+        view.refused(),
+        view.prev.map(|id| (id.index, id.term)),
+        view.hard_state(),
+        [len(&view.slot), len(&view.vows.slot)],
+        view.mark.map(|mark| mark.id.index),
+        view.lost
+    )
+}

@@ -1,0 +1,136 @@
+//! The steps that fill the disk, and check that trimmed space is freed.
+
+use std::time::Duration;
+
+use hardlog::fs::{Dir, Fs};
+
+use super::{Check, history::Tolerance, world::World};
+use crate::view::Op;
+
+impl World {
+    pub(super) fn set_capacity(&mut self, capacity: Option<u64>) {
+        self.disk.fs.set_capacity(capacity);
+        self.disk.capacity = capacity;
+    }
+
+    /// Shrinks the disk so that little or nothing is free.
+    pub(super) fn fill_disk(&mut self) {
+        // A failing call can cost the store its ballast, and it needs free space to replace that.
+        if self.disk.capacity.is_none() && !self.disk.is_faulty {
+            let free = self.dice.pick(&[0, 0, 4096, 20 << 10, 3 * self.config.segment_size]);
+            self.set_capacity(Some(self.disk.fs.used() + free));
+        }
+    }
+
+    pub(super) fn reclaim(&mut self) -> Check {
+        let result = self.store().log(None).reclaim();
+        if self.accept("reclaim", result)?.is_none() {
+            return Ok(());
+        }
+        self.history.acknowledge(self.history.current());
+        let is_deferred = self.session().hold.is_some() || self.disk.fs.is_pinned();
+        if is_deferred || self.disk.is_faulty { Ok(()) } else { self.check_snapshots_deleted() }
+    }
+
+    fn check_snapshots_deleted(&mut self) -> Check {
+        let mut listed = 0;
+        for key in self.keys() {
+            let files = self.store().log(key).snapshots().list().map_err(|e| e.to_string())?;
+            let marked = self.view(key).mark.map_or(0, |mark| mark.id.index);
+            let older = files.iter().filter(|file| file.id.index < marked).count();
+            ensure!(older < self.config.snapshots_kept, "group {key:?} has {older} old snapshots");
+            listed += files.len();
+        }
+        let names = self.disk.fs.names(Dir::Snapshots);
+        let count = names.iter().filter(|name| name.ends_with(".snap")).count();
+        // A truncated segment can lose a group without a removal that deletes its snapshots.
+        let may_have_orphans = self.disk.loss > Tolerance::Nothing;
+        ensure!(
+            count == listed || may_have_orphans,
+            "snapshots of removed groups remain among {names:?}"
+        );
+        Ok(())
+    }
+
+    /// Trims or removes all groups except for a few small entries. That must work on a full disk,
+    /// the files must be deleted, and appends must resume if the disk is not tiny.
+    pub(super) fn recover_space(&mut self) -> Check {
+        (self.session().hold, self.session().iterator) = (None, None);
+        self.end_faults()?;
+        if self.disk.loss > Tolerance::Nothing {
+            return Ok(());
+        }
+        let size = self.features.segment_size_max();
+        let limit = 5 * size + (128 << 10);
+        if self.release_and_reclaim(size)? > limit && !self.as_groups {
+            // After a truncation, a single log frees its files only at a trim in a later segment.
+            self.fill_segment()?;
+            self.release_and_reclaim(size)?;
+        }
+        let (segments, others) = (self.bytes_in(Dir::Root)?, self.bytes_in(Dir::Snapshots)?);
+        ensure!(segments <= limit, "{segments} bytes remain: {:?}", self.disk.fs.names(Dir::Root));
+        let Some(capacity) = self.disk.capacity else { return Ok(()) };
+        // The ballast, the remaining segments, and the new segment.
+        if capacity >= others + self.bytes_in(Dir::Tmp)? + segments + 5 * size {
+            ensure!(self.fill_segment()?, "appends did not resume after the space was freed");
+            self.count("recoveries from a full disk");
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes that segments and index files still use.
+    fn release_and_reclaim(&mut self, segment_size: u64) -> Check<u64> {
+        self.release_most(segment_size)?;
+        if !self.config.has_worker || self.dice.one_in(2) {
+            // The first call may rewrite entries to a segment that only the second one can free.
+            for _ in 0..2 {
+                let result = self.store().log(None).reclaim();
+                result.map_err(|e| format!("reclaim failed: {e}"))?;
+            }
+        }
+        (0..40).for_each(|_| self.run_worker());
+        self.bytes_in(Dir::Root)
+    }
+
+    /// Runs the worker until it has nothing left to do. An idle store must not write forever.
+    pub(super) fn idle(&mut self) -> Check {
+        // On a full disk the worker keeps probing for free space.
+        if !self.config.has_worker || self.disk.is_faulty || self.disk.capacity.is_some() {
+            return Ok(());
+        }
+        for _ in 0..300 {
+            let calls = self.disk.fs.ops();
+            (0..2).for_each(|_| self.store().own().run_worker(Duration::from_secs(2)));
+            if self.disk.fs.ops() == calls {
+                return Ok(());
+            }
+        }
+        Err("the worker of an idle store keeps writing".to_owned())
+    }
+
+    fn release_most(&mut self, segment_size: u64) -> Check {
+        let mut budget = if self.as_groups { segment_size / 32 } else { 0 };
+        for key in self.keys() {
+            let view = self.view(key);
+            let lens =
+                view.entries.iter().map(|(_, payload)| payload.as_ref().map_or(0, |p| p.len()));
+            let live: u64 = lens.map(|len| len as u64 + 64).sum();
+            // The format of a single log cannot hold rewritten entries.
+            if live == 0 || key.is_some() && live <= budget {
+                budget -= live;
+                continue;
+            }
+            let is_released = match key {
+                Some(key) if self.dice.one_in(3) => self.remove_group(key)?,
+                _ => self.write(key, vec![Op::Trim(view.next())])?,
+            };
+            ensure!(is_released, "group {key:?} could be neither trimmed nor removed");
+        }
+        Ok(())
+    }
+
+    fn bytes_in(&self, dir: Dir) -> Check<u64> {
+        let files = self.disk.fs.list(dir).map_err(|e| e.to_string())?;
+        Ok(files.iter().map(|file| file.len.next_multiple_of(4096)).sum())
+    }
+}

@@ -1,0 +1,98 @@
+//! Generates random batches that are valid for a log and follow Raft's rules.
+
+use bytes::Bytes;
+use hardlog::{Class, Entry, EntryId, HardState, SnapshotMark, batch::META_LEN_MAX};
+
+use super::config::Dice;
+use crate::view::{Op, View};
+
+/// The term of new entries.
+fn term(view: &View) -> u64 {
+    let last = view.id(view.next() - 1).map_or(0, |id| id.term);
+    view.hard_state().term.max(last)
+}
+
+/// A payload that differs from all others, or sometimes one of zeros, like unwritten space.
+fn payload(dice: &mut Dice, len: u64) -> Bytes {
+    let len = usize::try_from(len).expect("payloads are a few MiB at most");
+    let pattern = if dice.one_in(16) { 0 } else { dice.0.next_u64() };
+    let mut bytes = pattern.to_le_bytes().repeat(len.div_ceil(8));
+    bytes.truncate(len);
+    bytes.into()
+}
+
+pub(super) fn entries(dice: &mut Dice, view: &View, count: u64, len: u64) -> Op {
+    let indexes = view.next()..view.next() + count;
+    Op::Entries(indexes.map(|index| Entry::new(index, term(view), payload(dice, len))).collect())
+}
+
+/// A few small entries. Some lengths make the batch end near a sector or page boundary.
+pub(super) fn append(dice: &mut Dice, view: &View) -> Vec<Op> {
+    let (count, len) = match dice.below(6) {
+        0 => (1 + dice.below(40), dice.below(3)),
+        1 => (1, dice.pick(&[512, 4096]) - dice.below(130)),
+        _ => (1 + dice.below(3), dice.below(1500)),
+    };
+    vec![entries(dice, view, count, len)]
+}
+
+pub(super) fn vote(dice: &mut Dice, view: &View) -> Op {
+    let vote = (!dice.one_in(4)).then(|| dice.below(5));
+    Op::Hard(HardState { term: term(view) + 1, vote, commit: view.commit })
+}
+
+pub(super) fn meta(dice: &mut Dice) -> Vec<Op> {
+    let len = dice.pick(&[0, 8, 8, 40, 40, 300, META_LEN_MAX as u64]);
+    vec![Op::Meta(dice.pick(&[Class::Ordered, Class::Promise]), payload(dice, len))]
+}
+
+fn commit_to(view: &View, index: u64) -> Op {
+    Op::Hard(HardState { commit: view.commit.max(index), ..view.hard_state() })
+}
+
+pub(super) fn commit(dice: &mut Dice, view: &View) -> Vec<Op> {
+    vec![commit_to(view, (view.next() - 1).saturating_sub(dice.below(4)))]
+}
+
+/// Replaces uncommitted entries, as a new leader does.
+pub(super) fn truncate(dice: &mut Dice, view: &View) -> Vec<Op> {
+    let lowest = view.first.max(view.commit + 1).min(view.next());
+    let from = view.next() - dice.below(view.next() - lowest + 1);
+    let mut ops = vec![Op::Truncate(from), vote(dice, view)];
+    if dice.one_in(2) {
+        let mut after = view.clone();
+        ops.iter().for_each(|op| after.apply(op));
+        ops.extend(append(dice, &after));
+    }
+    ops
+}
+
+pub(super) fn trim(dice: &mut Dice, view: &View) -> Vec<Op> {
+    let count = view.next() - view.first;
+    let kept = if dice.one_in(2) { dice.below(3).min(count) } else { dice.below(count) };
+    // Entries after the marked snapshot must stay. A log without snapshots may trim anything.
+    let limit = view.mark.map_or(u64::MAX, |mark| view.first.max(mark.id.index + 1));
+    vec![Op::Trim(limit.min(view.next() - kept))]
+}
+
+/// An entry that is newer than the marked snapshot, if there is one.
+pub(super) fn snapshot_point(dice: &mut Dice, view: &View) -> Option<EntryId> {
+    let id = view.id((view.next() - 1).saturating_sub(dice.below(3)))?;
+    view.mark.is_none_or(|mark| mark.id.index < id.index).then_some(id)
+}
+
+/// Marks a local snapshot, and sometimes trims the entries that it covers.
+pub(super) fn mark(dice: &mut Dice, view: &View, mark: SnapshotMark) -> Vec<Op> {
+    let mut ops = vec![commit_to(view, mark.id.index), Op::Mark(mark)];
+    ops.extend(dice.one_in(2).then_some(Op::Trim(mark.id.index + 1)));
+    ops
+}
+
+/// The last entry of a snapshot that a leader sends.
+pub(super) fn remote_snapshot_point(dice: &mut Dice, view: &View) -> EntryId {
+    EntryId::new(view.next().max(view.commit + 1) + dice.below(50), term(view))
+}
+
+pub(super) fn install(mark: SnapshotMark) -> Vec<Op> {
+    vec![Op::Mark(mark), Op::Reset(mark.id.index + 1, Some(mark.id))]
+}
