@@ -4,6 +4,8 @@
 //! Nothing here knows a version of openraft. What a peer or the disk supplied is decoded within the
 //! bytes that are there: a length that claims more is an error before anything is allocated for it.
 
+mod omitted;
+
 use std::{any::type_name, collections::BTreeMap};
 
 use bincode::Options as _;
@@ -95,6 +97,7 @@ pub struct Bincode;
 
 impl<T: Serialize + DeserializeOwned> Codec<T> for Bincode {
     fn encode(value: &T) -> Result<Vec<u8>, BoxError> {
+        omitted::check(value)?;
         Ok(bincode::DefaultOptions::new().serialize(value)?)
     }
 

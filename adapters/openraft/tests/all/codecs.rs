@@ -89,6 +89,26 @@ fn bincode_rejects_them_before_they_are_written() {
     }
 }
 
+/// Without `version`, bincode reads the length of `data` as the version, and the first byte of `data`
+/// as its length. That succeeds for this value, so decoding alone does not reveal the omission.
+#[test]
+fn bincode_rejects_an_omitted_field_even_if_the_bytes_decode() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Blob {
+        #[serde(default, skip_serializing_if = "is_zero")]
+        version: u64,
+        data: Vec<u8>,
+    }
+    fn is_zero(version: &u64) -> bool {
+        *version == 0
+    }
+    let nested = |version| BTreeMap::from([(1, Some(Blob { version, data: vec![2, 7, 7] }))]);
+    let error = Bincode::encode(&nested(0)).unwrap_err();
+    assert!(error.to_string().contains("`version`"), "{error}");
+    let decode = <Bincode as Codec<BTreeMap<u64, Option<Blob>>>>::decode;
+    assert_eq!(decode(&Bincode::encode(&nested(1)).unwrap()).unwrap(), nested(1));
+}
+
 #[test]
 fn the_wrong_codec_is_detected_at_open() {
     fn check<Right: Codecs<C>, Wrong: Codecs<C> + v0_9::Codecs<Older>>(name: &str) {
