@@ -53,8 +53,11 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
         let of_log = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         let dir = from.join(id.to_string());
         backup(&DiskFs::new(&dir), &DiskFs::new(&source), &mut |_| {}).map_err(of_log)?;
-        let (old, _) = Log::open(&source, Options::new()).map_err(|e| of_log(in_dir(&dir, e)))?;
-        if let Some(index) = old.maybe_lost() {
+        let (old, report) = Log::open(&source, Options::new()).map_err(|e| of_log(in_dir(&dir, e)))?;
+        if let Some(count @ 1..) = report.group_count {
+            let why = format!("the directory holds {count} more groups; --logs copies single logs");
+            refused.push(Refusal { group: id, why });
+        } else if let Some(index) = old.maybe_lost() {
             let why = format!("a power cut may have cost it entries from {index} on: see wal-tool");
             refused.push(Refusal { group: id, why });
         } else {

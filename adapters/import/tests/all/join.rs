@@ -104,3 +104,17 @@ fn a_purged_log_without_a_commit_index_is_copied() {
     let copy = Groups::open(&to, Options::new()).unwrap().0.get(3).unwrap();
     assert_eq!((copy.prev_id(), copy.hard_state().commit), (Some(EntryId::new(9, 1)), 0));
 }
+
+#[test]
+fn a_directory_that_holds_further_groups_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
+    written(&from, 3);
+    let groups = Groups::create(from.join("4"), Options::new()).unwrap();
+    groups.add(9).unwrap().append_commands(1, ["a"]).unwrap();
+    groups.close().unwrap();
+    let result = join_logs(&from, &to);
+    let Err(Error::Refused { refused, imported }) = result else { panic!("{result:?}") };
+    assert!(matches!(&refused[..], [one] if one.group == 4), "{refused:?}");
+    assert_eq!(imported.iter().map(|group| group.id).collect::<Vec<_>>(), [3]);
+}
