@@ -1,8 +1,10 @@
 //! Code shared by `hardlog-openraft` and `hardlog-raft-rs`. Applications use it through the
 //! re-exports of those crates.
 //!
+//! - [`open`] opens a log directory and records a possibly lost vote.
 //! - [`recovery`] decides when a node whose log reports `maybe_lost` may vote again.
 //! - [`migration`] builds a new log directory, verifies it and publishes it atomically.
 
 pub mod migration;
+pub mod open;
 pub mod recovery;

@@ -27,6 +27,11 @@ use hardlog::{Batch, Class, Log};
 /// cleared by a trim.
 pub const RECOVERY_SLOT: u64 = u64::MAX;
 
+/// The value of [`RECOVERY_SLOT`] if the end of the log may be lost.
+const TAIL_LOST: &[u8] = &[1];
+/// The value of [`RECOVERY_SLOT`] if a vote may be lost as well.
+pub(crate) const VOTE_LOST: &[u8] = &[2];
+
 /// How long a recovering node waits for an absent voter by default.
 pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
@@ -36,12 +41,19 @@ pub fn is_needed(log: &Log) -> bool {
     log.maybe_lost().is_some() || log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty())
 }
 
-/// The batch that records the start of a recovery.
+/// Whether the log may have lost a vote. Only the sole voter of a group may run on such a log.
 #[must_use]
-pub fn begin_batch() -> Batch {
+pub fn is_vote_lost(log: &Log) -> bool {
+    log.meta(RECOVERY_SLOT).is_some_and(|value| value == VOTE_LOST)
+}
+
+/// The batch that records the start of a recovery. It preserves the record of a lost vote.
+#[must_use]
+pub fn begin_batch(log: &Log) -> Batch {
+    let value = if is_vote_lost(log) { VOTE_LOST } else { TAIL_LOST };
     let mut batch = Batch::new();
     // DURABILITY: needs no sync. A later trim cannot become durable without this batch.
-    batch.save_meta(RECOVERY_SLOT, Class::Ordered, vec![1]);
+    batch.save_meta(RECOVERY_SLOT, Class::Ordered, value);
     batch
 }
 

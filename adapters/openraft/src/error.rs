@@ -26,7 +26,9 @@ pub enum Error {
     },
     /// The codec refuses what openraft wants to be written; nothing was written.
     #[error(
-        "{what} cannot be encoded: {source}; change the type or the codec (MessagePack supports the most types)"
+        "{what} cannot be encoded: {source}; change the type or use the MessagePack codec \
+         (LogStore::migrate converts a log); call Node::check before client_write to reject such \
+         commands without stopping the node"
     )]
     Encode {
         /// What was to be encoded.
@@ -98,6 +100,12 @@ pub enum Error {
     /// openraft failed to start or to shut down.
     #[error("openraft failed: {0}")]
     Raft(String),
+    /// The log was truncated and may have lost a vote, so the node could vote twice in one term.
+    #[error(
+        "cannot start the node: its log was truncated and may have lost a vote; remove this member \
+         from its Raft group, and add a new one with a new id and an empty log"
+    )]
+    VoteLost,
 }
 
 /// What a codec was asked for.

@@ -6,15 +6,15 @@
 //!
 //! # Starting a node
 //!
-//! Create the log once, with `Log::create`, and open it at every start. `Node` recovers from power
-//! cuts by itself. The README has a full example for 0.10; with 0.9 it looks like this:
+//! Create the log once, with `Log::create`, and call [`open_log`] at every start. `Node` recovers
+//! from power cuts by itself. The README has a full example for 0.10; with 0.9 it looks like this:
 //!
 #![cfg_attr(feature = "v0_9", doc = "```")]
 #![cfg_attr(not(feature = "v0_9"), doc = "```ignore")]
 //! # use openraft09 as openraft;
 //! use std::{io::Cursor, sync::Arc};
-//! use hardlog::{Log, Options};
-//! use hardlog_openraft::{App, Error, MessagePack, v0_9::{LogStore, Node, StateMachine}};
+//! use hardlog::Options;
+//! use hardlog_openraft::{App, Error, MessagePack, open_log, v0_9::{LogStore, Node, StateMachine}};
 //! use openraft::{Entry, RaftNetworkFactory};
 //!
 //! openraft::declare_raft_types!(pub Types: D = String, R = u64);
@@ -24,7 +24,7 @@
 //!     network: impl RaftNetworkFactory<Types> + Clone,
 //!     empty_state: impl App<Entry<Types>, u64>,
 //! ) -> Result<Node<Types>, Error> {
-//!     let (log, _report) = Log::open("data/raft-log", Options::new())?;
+//!     let (log, _report) = open_log("data/raft-log", Options::new())?;
 //!     let log = LogStore::<Types, MessagePack>::open(log)?;
 //!     let machine = StateMachine::open(&log, empty_state)?;
 //!     Node::start(id, Arc::default(), network, log, machine).await
@@ -88,6 +88,7 @@ pub use digest::SnapshotDigest;
 pub use error::{Error, What};
 pub use hardlog_adapter_core::{
     migration::{Migration, MigrationError},
+    open::{open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };
 pub use shared::SharedLog;

@@ -28,6 +28,7 @@ const ENTRY_OVERHEAD: u64 = 1024;
 pub(crate) struct NodeState<N, L> {
     pub(crate) id: N,
     pub(crate) reader: LogReader,
+    pub(crate) is_vote_lost: bool,
     recovery: Mutex<Option<Recovery<N, Option<L>>>>,
     /// Taken by `close`. The lock makes a concurrent `close` wait for the first one.
     owner: futures_util::lock::Mutex<Option<Arc<Shelf>>>,
@@ -45,17 +46,19 @@ pub(crate) struct Answer<N, L> {
 
 impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     pub(crate) async fn new(id: N, shelf: Arc<Shelf>) -> Result<Self, Error> {
-        let (is_needed, reader, batch_max) = {
+        let (is_needed, is_vote_lost, reader, batch_max) = {
             let log = shelf.log();
-            (recovery::is_needed(&log), log.reader(), log.batch_max())
+            (recovery::is_needed(&log), recovery::is_vote_lost(&log), log.reader(), log.batch_max())
         };
         if is_needed {
-            shelf.write(recovery::begin_batch()).await?;
+            let batch = recovery::begin_batch(&shelf.log());
+            shelf.write(batch).await?;
         }
         Ok(Self {
             recovery: Mutex::new(is_needed.then(|| Recovery::new(id.clone(), MISSED_PROBES_MAX))),
             id,
             reader,
+            is_vote_lost,
             shelf: Arc::downgrade(&shelf),
             owner: Some(shelf).into(),
             command_len_max: batch_max.saturating_sub(ENTRY_OVERHEAD),

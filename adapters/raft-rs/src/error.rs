@@ -38,6 +38,12 @@ pub enum Error {
     /// The membership beside the log or a snapshot is nothing that this adapter writes.
     #[error("the membership was not written by this adapter: {0}")]
     ForeignConfState(String),
+    /// The log was truncated and may have lost a vote, so the node could vote twice in one term.
+    #[error(
+        "cannot start the node: its log was truncated and may have lost a vote; remove this member \
+         from its Raft group, and add a new one with a new id and an empty log"
+    )]
+    VoteLost,
 }
 
 impl From<Error> for tikv_raft::Error {

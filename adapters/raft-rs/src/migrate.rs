@@ -75,7 +75,7 @@ struct State {
 }
 
 /// Copies entries, hard state and membership into a new log in `dir`. The directory appears
-/// atomically once the copy is durable and verified; open it with `Log::open`.
+/// atomically once the copy is durable and verified; open it with `open_log`.
 ///
 /// # Errors
 /// See [`MigrationError`].

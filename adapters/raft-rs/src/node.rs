@@ -56,16 +56,23 @@ impl Node {
     /// Starts a node, as `RawNode::new` does.
     ///
     /// # Errors
-    /// Those of `RawNode::new`; a storage error if the start of a recovery cannot be recorded.
+    /// Those of `RawNode::new`. A storage error if the start of a recovery cannot be recorded, or with
+    /// [`Error::VoteLost`] if [`open_log`](crate::open_log) found a truncated log and the node is not
+    /// the only voter.
     pub fn new(
         config: &Config,
         storage: LogStorage,
         logger: &slog::Logger,
     ) -> tikv_raft::Result<Self> {
+        let members = storage.conf_state()?.1;
+        let is_only_voter = members.voters == [config.id] && members.voters_outgoing.is_empty();
+        if recovery::is_vote_lost(storage.log()) && !is_only_voter {
+            return Err(Error::VoteLost.into());
+        }
         let mut node = Self { raw: RawNode::new(config, storage, logger)?, recovering: None };
         let log = node.raw.mut_store().log_mut();
         if recovery::is_needed(log) {
-            log.write(&recovery::begin_batch()).map_err(Error::Log)?;
+            log.write(&recovery::begin_batch(log)).map_err(Error::Log)?;
             node.recovering = Some(Recovering {
                 rule: Recovery::new(config.id, 2 * config.max_election_tick() as u64),
                 start_term: log.hard_state().term,

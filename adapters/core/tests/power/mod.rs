@@ -1,6 +1,10 @@
 //! Simulated power cuts for the cluster tests of both adapters.
 
-use std::sync::{Arc, mpsc};
+use std::{
+    fs,
+    path::Path,
+    sync::{Arc, mpsc},
+};
 
 use hardlog::{
     Groups, Log, Options,
@@ -52,4 +56,13 @@ impl PowerCut {
             disk.crash_images(Model::Strict, 64, &mut Rng::new(1)).map(|image| image.fs);
         images.find(|image| open_logs(&image.kill_image(), 1)[0].maybe_lost().is_some()).unwrap()
     }
+}
+
+/// Truncates the newest segment of a closed log in the middle of a page, as an interrupted copy does.
+pub(crate) fn truncate_newest_segment(dir: &Path) {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let newest = paths.filter(|path| path.extension().is_some_and(|e| e == "wal")).max().unwrap();
+    let len = fs::read(&newest).unwrap().iter().rposition(|byte| *byte != 0).unwrap() / 2;
+    let file = fs::OpenOptions::new().write(true).open(newest).unwrap();
+    file.set_len(len as u64 | 1).unwrap();
 }

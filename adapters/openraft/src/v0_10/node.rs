@@ -55,7 +55,8 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// latter is always off for a recovering node.
     ///
     /// # Errors
-    /// `CodecMismatch`; `Raft` if openraft cannot start; `Log` if the log cannot be written.
+    /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log and the node
+    /// is not the only voter; `Raft` if openraft cannot start; `Log` if the log cannot be written.
     pub async fn start<N>(
         id: C::NodeId,
         config: Arc<openraft::Config>,
@@ -82,10 +83,22 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
         };
         let raft = Raft::new(id, Arc::new(adjusted), network.clone(), log, machine).await;
         let inner = Arc::new(Inner { raft: raft.map_err(Error::raft)?, state, start_vote });
-        if is_recovering {
-            drop(C::spawn(recover(Arc::downgrade(&inner), network, config)));
+        let node = Self { inner, _codec: PhantomData };
+        if node.inner.state.is_vote_lost && !node.is_only_voter().await? {
+            node.close().await?;
+            return Err(Error::VoteLost);
         }
-        Ok(Self { inner, _codec: PhantomData })
+        if is_recovering {
+            drop(C::spawn(recover(Arc::downgrade(&node.inner), network, config)));
+        }
+        Ok(node)
+    }
+
+    async fn is_only_voter(&self) -> Result<bool, Error> {
+        let Inner { raft, state, .. } = &*self.inner;
+        let members =
+            raft.with_raft_state(|raft| raft.membership_state.effective().membership().clone());
+        Ok(members.await.map_err(Error::raft)?.voter_ids().eq([state.id.clone()]))
     }
 
     /// As `Raft::vote`. A recovering node rejects candidates that may lack what it has lost.
@@ -161,16 +174,25 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
     config: Arc<openraft::Config>,
 ) {
     let timeout = Duration::from_millis(config.election_timeout_max);
+    // Clients are kept between rounds, because each usually owns a connection.
+    let (mut clients, mut clients_of) = (Vec::new(), None);
     while let Some(node) = node.upgrade() {
         let Inner { raft, state, start_vote } = &*node;
         // The metrics would not do: they show no members until openraft first publishes them.
         let members =
             raft.with_raft_state(|raft| raft.membership_state.effective().membership().clone());
         let Ok(members) = members.await else { return };
+        if clients_of.as_ref() != Some(&members) {
+            clients.clear();
+            for id in members.voter_ids().filter(|id| *id != state.id).collect::<Vec<_>>() {
+                let Some(address) = members.get_node(&id) else { continue };
+                clients.push((id.clone(), network.new_client(id, address).await));
+            }
+            clients_of = Some(members.clone());
+        }
         let mut probes = Vec::new();
-        for from in members.voter_ids().filter(|id| *id != state.id).collect::<Vec<_>>() {
-            let Some(address) = members.get_node(&from) else { continue };
-            let mut client = network.new_client(from.clone(), address).await;
+        for (from, client) in &mut clients {
+            let from = from.clone();
             probes.push(async move {
                 let response = client.vote(probe(&from), RPCOption::new(timeout));
                 let VoteResponse { vote, last_log_id, .. } =

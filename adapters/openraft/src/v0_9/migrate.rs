@@ -14,7 +14,7 @@ use crate::{
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// Copies the entries, vote, committed id and purged id of a stopped node into a new log in `dir`.
     /// The directory appears atomically once the copy is durable and verified; open it with
-    /// `Log::open`. Snapshots belong to the state machine and are not copied. Blocks on the disk.
+    /// `open_log`. Snapshots belong to the state machine and are not copied. Blocks on the disk.
     ///
     /// # Errors
     /// See [`MigrationError`](crate::MigrationError).

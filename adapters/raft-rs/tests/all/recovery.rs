@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use hardlog::fs::sim::SimFs;
+use hardlog::{Groups, Options, fs::sim::SimFs};
 use hardlog_raft_rs::{
-    LogStorage, Node,
+    LogStorage, Node, open_groups,
     raft::{Config, RawNode, StateRole, eraftpb::Message},
 };
 
 use crate::{
-    power::{LARGE_LEN, PowerCut, new_disk, open_logs},
+    power::{LARGE_LEN, PowerCut, new_disk, open_logs, truncate_newest_segment},
     rig::{all_entries, logger, voters},
 };
 
@@ -224,4 +224,31 @@ fn a_trim_and_a_restart_do_not_end_a_recovery() {
     storage.compact(storage.log().next_log_index()).unwrap();
     cluster.restart(2);
     assert!(cluster.node(2).recovery().is_some());
+}
+
+#[test]
+fn only_a_sole_voter_starts_on_a_log_that_may_have_lost_a_vote() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = || Options::new().segment_size(1 << 20);
+    let groups = Groups::create(&dir, options()).unwrap();
+    for (key, ids) in [(7, &[1][..]), (8, &[1, 2, 3])] {
+        LogStorage::new(groups.add(key).unwrap()).unwrap().bootstrap(voters(ids)).unwrap();
+    }
+    let mut log = groups.get(8).unwrap();
+    for term in 2..30 {
+        log.save_vote(term, 2).unwrap();
+        log.sync().unwrap();
+    }
+    drop(log);
+    groups.close().unwrap();
+    truncate_newest_segment(dir.path());
+    for is_first_open in [true, false] {
+        let (groups, report) = open_groups(&dir, options()).unwrap();
+        assert_eq!(report.vote_maybe_lost(), is_first_open);
+        assert!(groups.get(8).unwrap().hard_state().term < 29);
+        let storage = |key| LogStorage::new(groups.get(key).unwrap()).unwrap();
+        let start = |key| Node::new(&Config::new(1), storage(key), &logger());
+        assert!(start(8).unwrap_err().to_string().contains("may have lost a vote"));
+        assert_eq!(start(7).unwrap().recovery(), None);
+    }
 }

@@ -4,18 +4,21 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, RwLock},
+    sync::{
+        Arc, Mutex, RwLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use hardlog::{Groups, LogReader, Options, fs::sim::SimFs};
-use hardlog_openraft::Error;
+use hardlog::{Groups, Log, LogReader, Options, fs::sim::SimFs};
+use hardlog_openraft::{Error, open_log};
 use tokio::time::sleep;
 
 use super::{BasicNode, C, Config, LogStore, Node, RaftNetworkFactory, StateMachine};
 use crate::{
     notes::Notes,
-    power::{LARGE_LEN, PowerCut, new_disk, open_logs},
+    power::{LARGE_LEN, PowerCut, new_disk, open_logs, truncate_newest_segment},
 };
 
 #[derive(Clone)]
@@ -23,6 +26,7 @@ struct Replica {
     node: Node,
     notes: Arc<RwLock<Notes>>,
     log: LogReader,
+    client_count: Arc<AtomicU64>,
 }
 
 /// The groups of each running node.
@@ -33,6 +37,8 @@ pub(super) struct Link {
     running: Running,
     group: usize,
     to: u64,
+    /// The number of calls to `new_client`.
+    client_count: Arc<AtomicU64>,
 }
 
 impl Link {
@@ -47,6 +53,7 @@ impl RaftNetworkFactory<C> for Link {
     type Network = Self;
 
     async fn new_client(&mut self, to: u64, _: &BasicNode) -> Self {
+        self.client_count.fetch_add(1, Ordering::Relaxed);
         Self { to, ..self.clone() }
     }
 }
@@ -86,11 +93,11 @@ impl Cluster {
         for (group, log) in open_logs(&disk, self.group_count).into_iter().enumerate() {
             let (log, store) = (log.reader(), LogStore::inline(log));
             let machine = StateMachine::open(&store, Notes::default()).unwrap();
-            let (notes, link) =
-                (machine.app(), Link { running: self.running.clone(), group, to: 0 });
+            let link = Link { running: self.running.clone(), group, ..Link::default() };
+            let (notes, client_count) = (machine.app(), link.client_count.clone());
             let node = Node::start(id, config.clone(), link, store, machine).await.unwrap();
             node.set_grace_period(None);
-            replicas.push(Replica { node, notes, log });
+            replicas.push(Replica { node, notes, log, client_count });
         }
         self.running.lock().unwrap().insert(id, replicas);
         self.disks.insert(id, disk);
@@ -132,7 +139,7 @@ impl Cluster {
 
     /// Waits until all replicas have applied the line and finished their recovery.
     async fn expect_everywhere(&self, line: &str) {
-        let is_done = |Replica { node, notes, log }: &Replica| {
+        let is_done = |Replica { node, notes, log, .. }: &Replica| {
             let is_applied = notes.read().unwrap().0.iter().any(|note| note == line);
             is_applied && node.recovery().is_none() && log.maybe_lost().is_none()
         };
@@ -228,6 +235,13 @@ async fn a_plain_majority_elects_after_the_grace_period() {
     cluster.write_everywhere("second").await;
 }
 
+/// A client usually owns a connection, and many groups may probe for the whole grace period.
+#[tokio::test(start_paused = true)]
+async fn a_recovering_node_creates_one_client_per_peer() {
+    let cluster = only_copy_is_absent(2, 1).await;
+    assert_eq!(cluster.running.lock().unwrap()[&2][0].client_count.load(Ordering::Relaxed), 2);
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_idle_leader_resends_acknowledged_entries() {
     let mut cluster = Cluster::new(1, &[1, 2, 3]).await;
@@ -275,4 +289,38 @@ async fn a_group_can_be_removed_after_close_while_the_node_is_still_held() {
     tokio::spawn(async move { clone.close().await }).await.unwrap().unwrap();
     groups.remove(7).unwrap();
     node.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn only_a_sole_voter_starts_on_a_log_that_may_have_lost_a_vote() {
+    let options = || Options::new().segment_size(1 << 20);
+    let start = async |log| {
+        let store = LogStore::open(log).unwrap();
+        let machine = StateMachine::open(&store, Notes::default()).unwrap();
+        Node::start(1, Arc::default(), Link::default(), store, machine).await
+    };
+    for ids in [&[1][..], &[1, 2, 3]] {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start(Log::create(&dir, options()).unwrap()).await.unwrap();
+        node.initialize(members(ids)).await.unwrap();
+        node.wait(None).log_index_at_least(Some(0), "initialized").await.unwrap();
+        node.close().await.unwrap();
+        // Moves the cut past the membership.
+        let (mut log, _) = open_log(&dir, options()).unwrap();
+        for filler in 0..30 {
+            log.save_meta(3, hardlog::Class::Promise, &[filler; 1000]).unwrap();
+            log.sync().unwrap();
+        }
+        log.close().unwrap();
+        truncate_newest_segment(dir.path());
+        for is_first_open in [true, false] {
+            let (log, report) = open_log(&dir, options()).unwrap();
+            assert_eq!(report.vote_maybe_lost(), is_first_open);
+            match (start(log).await, ids.len()) {
+                (Ok(node), 1) => node.close().await.unwrap(),
+                (Err(Error::VoteLost), 3) => {}
+                other => panic!("{other:?}"),
+            }
+        }
+    }
 }

@@ -1,0 +1,53 @@
+//! Opens a log directory, and records a possibly lost vote so that `Node` refuses to start.
+//!
+//! A truncated segment, for example from an interrupted copy, may have contained a synced vote. Only
+//! the first open detects the truncation. Later opens report just `maybe_lost`, from which a node
+//! would recover automatically and could then vote twice in one term.
+
+use std::path::Path;
+
+use hardlog::{Class, Error, Groups, Log, Options, RecoveryReport, Result};
+
+use crate::recovery::{RECOVERY_SLOT, VOTE_LOST};
+
+/// Opens an existing log for a `Node`.
+///
+/// This is `Log::open`, except that it records `RecoveryReport::vote_maybe_lost` in the log. `Node`
+/// then refuses to start on that log, unless the node is the only voter.
+///
+/// # Errors
+/// Those of `Log::open`, and write errors if the record cannot be stored.
+pub fn open_log(dir: impl AsRef<Path>, options: Options) -> Result<(Log, RecoveryReport)> {
+    let (mut log, report) = Log::open(dir, options)?;
+    if report.vote_maybe_lost() {
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, VOTE_LOST)?;
+        // DURABILITY: the next open cannot detect the truncation.
+        log.sync()?;
+    }
+    Ok((log, report))
+}
+
+/// As [`open_log`], for a directory of many groups. A truncation affects every group.
+///
+/// # Errors
+/// Those of `Groups::open`, and write errors if the record cannot be stored.
+pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, RecoveryReport)> {
+    let (groups, report) = Groups::open(dir, options)?;
+    if !report.vote_maybe_lost() {
+        return Ok((groups, report));
+    }
+    let added = groups.list().into_iter().map(|group| groups.get(group.key));
+    let mut last = None;
+    for log in added.chain([groups.own()]) {
+        let mut log = match log {
+            // No node can start on a corrupt group.
+            Err(Error::Corrupt(_)) => continue,
+            other => other?,
+        };
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, VOTE_LOST)?;
+        last = Some(log);
+    }
+    // DURABILITY: the next open cannot detect the truncation. One sync covers all groups.
+    last.map_or(Ok(()), |log| log.sync())?;
+    Ok((groups, report))
+}
