@@ -14,7 +14,7 @@ use std::{
 
 use hardlog::{Entry, EntryId, Lack, Log, LogReader, OnDamage, Options};
 use hardlog_raft_rs::raft::Config;
-use hardlog_raft_rs::{LogStorage, Node};
+use hardlog_raft_rs::{LogStorage, Node, open_log};
 
 pub(crate) type Result<T = (), E = Box<dyn Error>> = std::result::Result<T, E>;
 
@@ -26,6 +26,7 @@ fn serve(listener: &TcpListener, log: &LogReader) -> io::Result<()> {
         while stream.read_exact(&mut index).is_ok() {
             let entry = log.at(u64::from_le_bytes(index)).unwrap_or_default();
             stream.write_all(&entry.id.term.to_le_bytes())?;
+            stream.write_all(&entry.id.tag.to_le_bytes())?;
             stream.write_all(&(entry.payload.len() as u64).to_le_bytes())?;
             stream.write_all(&entry.payload)?;
         }
@@ -41,16 +42,16 @@ fn fetch(from: SocketAddr, lack: &Lack) -> Result<Entry> {
         let mut bytes = [0; 8];
         stream.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
     };
-    let (term, len) = (number()?, number()?);
+    let (term, tag, len) = (number()?, number()?, number()?);
     let mut payload = Vec::new();
     stream.take(len).read_to_end(&mut payload)?;
-    Ok(Entry::with_id(EntryId::new(lack.id.index, term), payload))
+    Ok(Entry::with_id(EntryId { index: lack.id.index, term, tag }, payload))
 }
 
 /// Opens the log of a node, and fetches what it lacks.
 fn open(dir: &Path, peer: Option<SocketAddr>) -> Result<LogStorage> {
     let options = Options::new().on_damage(OnDamage::Faulty);
-    let mut storage = LogStorage::new(Log::open(dir, options)?.0)?;
+    let mut storage = LogStorage::new(open_log(dir, options)?.0)?;
     for lack in storage.lacks() {
         let entry = fetch(peer.ok_or("nobody to ask")?, &lack)?;
         storage.refill(&[entry])?;
@@ -95,7 +96,7 @@ fn write(nodes: &mut [Node; 2], commands: &[&str]) -> Result<u64> {
     nodes[0].campaign()?;
     settle(nodes)?;
     for command in commands {
-        nodes[0].propose(Vec::new(), command.as_bytes().to_vec())?;
+        nodes[0].propose(b"request id".to_vec(), command.as_bytes().to_vec())?;
     }
     settle(nodes)?;
     Ok(nodes[1].raft.raft_log.committed)

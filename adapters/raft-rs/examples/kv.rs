@@ -15,7 +15,7 @@ use std::{env, fs, iter, path::Path, thread};
 use hardlog::{Log, Options};
 use hardlog_raft_rs::raft::eraftpb::{Entry, Message, MessageType};
 use hardlog_raft_rs::raft::{Config, SnapshotStatus, StateRole};
-use hardlog_raft_rs::{LogStorage, Node as RaftNode};
+use hardlog_raft_rs::{LogStorage, Node as RaftNode, open_log};
 use protobuf::Message as _;
 use slog::Logger;
 
@@ -23,6 +23,7 @@ pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Erro
 
 const TICK: Duration = Duration::from_millis(20);
 const FRAME_MAX: u32 = 128 << 20;
+const LINE_MAX: u64 = 1 << 20; // a command that does not fit a batch would stop the node
 const ENTRIES_KEPT: u64 = 100;
 enum Event {
     Raft(Message),
@@ -65,9 +66,10 @@ pub(crate) fn node(dir: &Path, id: u64, nodes: u64) -> Result {
         if let Ok(event) = events.recv_timeout(wait) {
             // All that came meanwhile shares one sync.
             iter::once(event).chain(events.try_iter().take(1000)).for_each(|e| node.handle(e));
-        } else {
+        }
+        if Instant::now() >= next_tick {
             node.raft.tick();
-            next_tick += TICK;
+            next_tick = Instant::now() + TICK;
         }
         node.ready(&peers)?;
     }
@@ -75,7 +77,7 @@ pub(crate) fn node(dir: &Path, id: u64, nodes: u64) -> Result {
 
 impl Node {
     fn open(dir: &Path, id: u64) -> Result<Self> {
-        let storage = LogStorage::new(Log::open(dir, Options::new())?.0)?;
+        let storage = LogStorage::new(open_log(dir, Options::new())?.0)?;
         let (map, applied) = restore(&storage)?;
         let config = Config { applied, pre_vote: true, ..Config::new(id) };
         let config = Config { check_quorum: true, max_size_per_msg: 1 << 20, ..config };
@@ -202,13 +204,12 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
         }
         inbox.send(Event::Raft(Message::parse_from_bytes(&frame)?))?;
     }
-    for line in reader.lines() {
-        let (reply, answer) = mpsc::channel();
-        inbox.send(Event::Client(line?, reply))?;
-        let answer = answer.recv_timeout(Duration::from_secs(5)).unwrap_or("unknown".into());
-        writeln!(stream, "{answer}")?;
-    }
-    Ok(())
+    let (mut line, (reply, answer)) = (String::new(), mpsc::channel());
+    reader.take(LINE_MAX).read_line(&mut line)?;
+    let line = line.strip_suffix('\n').ok_or("truncated or oversized request")?;
+    inbox.send(Event::Client(line.to_owned(), reply))?;
+    let answer = answer.recv_timeout(Duration::from_secs(5)).unwrap_or("unknown".into());
+    Ok(writeln!(stream, "{answer}")?)
 }
 
 fn send_all(addr_file: &Path, messages: &Receiver<Message>, inbox: &Sender<Event>) {

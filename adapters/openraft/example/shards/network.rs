@@ -22,12 +22,15 @@ use openraft::{
 use openraft_multi::{GroupNetworkAdapter, GroupNetworkFactory, GroupRouter};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufStream},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream},
     net::TcpStream,
     time::{sleep, timeout},
 };
 
 use crate::store::{C, Command};
+
+/// The size limit of a message, in bytes.
+const LINE_MAX: u64 = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -139,9 +142,15 @@ async fn connect(addr: &SocketAddr) -> io::Result<Connection> {
 
 async fn ask<T: DeserializeOwned>(connection: &mut Connection, what: &Request) -> io::Result<T> {
     send(connection, what).await?;
+    receive::<Result<T, String>>(connection).await?.map_err(io::Error::other)
+}
+
+/// Receives one line of at most `LINE_MAX` bytes.
+pub(crate) async fn receive<T: DeserializeOwned>(from: &mut Connection) -> io::Result<T> {
     let mut line = String::new();
-    connection.read_line(&mut line).await?;
-    serde_json::from_str::<Result<T, String>>(&line)?.map_err(io::Error::other)
+    from.take(LINE_MAX).read_line(&mut line).await?;
+    let line = line.strip_suffix('\n').ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(serde_json::from_str(line)?)
 }
 
 /// Sends a message as a line.

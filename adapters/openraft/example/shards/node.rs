@@ -16,7 +16,7 @@ use std::{
 
 use hardlog::{Batch, Class, Groups, Log, Options, error::GroupError};
 use hardlog_openraft::{
-    MessagePack, SharedLog,
+    MessagePack, SharedLog, open_groups,
     v0_10::{self, LogStore, StateMachine},
 };
 use openraft::{
@@ -28,13 +28,13 @@ use openraft::{
 use openraft_multi::GroupNetworkFactory;
 use serde_json::{Value, to_value as json, to_vec};
 use tokio::{
-    io::{AsyncBufReadExt, BufStream},
+    io::BufStream,
     net::{TcpSocket, TcpStream},
     time::sleep,
 };
 
 use crate::{
-    network::{Network, Request, Router, send},
+    network::{Network, Request, Router, receive, send},
     store::{C, Command, Split, Store},
 };
 
@@ -78,7 +78,7 @@ pub(crate) fn init(dir: &Path) -> Result {
 }
 
 pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result {
-    let (groups, _) = Groups::open(dir, Options::new())?;
+    let (groups, _) = open_groups(dir, Options::new())?;
     let node = Node { id, groups, router: Router::new(addrs), shards: RwLock::default() };
     let node = Arc::new(node);
     for group in node.groups.list() {
@@ -161,10 +161,7 @@ impl Node {
 
     /// Answers one connection until it ends or says what is no request.
     async fn serve(self: Arc<Self>, mut connection: BufStream<TcpStream>) {
-        let mut line = String::new();
-        while connection.read_line(&mut line).await.is_ok_and(|len| len > 0) {
-            let Ok(request) = serde_json::from_str(&line) else { return };
-            line.clear();
+        while let Ok(request) = receive(&mut connection).await {
             let answer = self.answer(request).await.map_err(|e| e.to_string());
             if send(&mut connection, &answer).await.is_err() {
                 return;

@@ -15,12 +15,15 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufStream},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream},
     net::TcpStream,
     time::{sleep, timeout},
 };
 
 use crate::store::{C, Set};
+
+/// The size limit of a message, in bytes.
+const LINE_MAX: u64 = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -63,11 +66,18 @@ impl Peer {
             None => BufStream::new(TcpStream::connect(&self.addr).await?),
         };
         send(&mut connection, request).await?;
-        let mut line = String::new();
-        connection.read_line(&mut line).await?;
+        let answer: Result<T, String> = receive(&mut connection).await?;
         self.connection = Some(connection);
-        serde_json::from_str::<Result<T, String>>(&line)?.map_err(io::Error::other)
+        answer.map_err(io::Error::other)
     }
+}
+
+/// Receives one line of at most `LINE_MAX` bytes.
+pub(crate) async fn receive<T: DeserializeOwned>(from: &mut BufStream<TcpStream>) -> io::Result<T> {
+    let mut line = String::new();
+    from.take(LINE_MAX).read_line(&mut line).await?;
+    let line = line.strip_suffix('\n').ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(serde_json::from_str(line)?)
 }
 
 /// Sends a message as a line.

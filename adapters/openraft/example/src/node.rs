@@ -10,19 +10,19 @@ use std::{
 
 use hardlog::{Entry, Lack, Log, LogReader, OnDamage, Options, SnapshotStore};
 use hardlog_openraft::{
-    MessagePack,
+    MessagePack, open_log,
     v0_10::{self, LogStore, StateMachine, receive_verified},
 };
 use openraft::{BasicNode, Config, ReadPolicy, Snapshot, SnapshotPolicy};
 use serde_json::{Value, to_value as json};
 use tokio::{
-    io::{AsyncBufReadExt, BufStream},
+    io::BufStream,
     net::{TcpSocket, TcpStream},
     task::spawn_blocking,
 };
 
 use crate::{
-    network::{Network, Request, ask, send},
+    network::{Network, Request, ask, receive, send},
     store::{C, Store},
 };
 
@@ -44,7 +44,7 @@ pub(crate) fn init(dir: &Path) -> hardlog::Result<()> {
 #[expect(clippy::print_stderr, reason = "a program")]
 pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
     let options = Options::new().on_damage(OnDamage::Faulty);
-    let (log, report) = Log::open(dir, options)?;
+    let (log, report) = open_log(dir, options)?;
     eprintln!("node {id}: {report}");
     let reader = log.reader();
     let log = LogStore::open(log)?;
@@ -93,10 +93,7 @@ async fn heal(
 impl Node {
     /// Answers one connection until it ends or says what is no request.
     async fn serve(self, mut connection: BufStream<TcpStream>) {
-        let mut line = String::new();
-        while connection.read_line(&mut line).await.is_ok_and(|len| len > 0) {
-            let Ok(request) = serde_json::from_str(&line) else { return };
-            line.clear();
+        while let Ok(request) = receive(&mut connection).await {
             let answer = self.answer(request).await.map_err(|e| e.to_string());
             if send(&mut connection, &answer).await.is_err() {
                 return;
@@ -119,7 +116,12 @@ impl Node {
             }
             Request::Entries(lacks) => {
                 let sound = |lack: &Lack| self.log.at(lack.id.index).ok().filter(|e| lack.fits(e));
-                json(lacks.iter().filter_map(sound).collect::<Vec<_>>())?
+                let entries: Vec<_> = lacks.iter().filter_map(sound).collect();
+                if entries.is_empty() {
+                    // An error makes the caller try the next peer.
+                    return Err("this node has none of the requested entries".into());
+                }
+                json(entries)?
             }
             Request::Set(set) => {
                 self.raft.check(&set)?;

@@ -9,9 +9,9 @@ mod old_store;
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
-use hardlog::{Log, Options};
+use hardlog::Options;
 use hardlog_openraft::{
-    BoxError, MessagePack, Migration,
+    BoxError, MessagePack, Migration, open_log,
     v0_9::{LogStore, Node},
 };
 use old_store::{Data, Members, Meta, OldStore, Result, Types};
@@ -46,7 +46,7 @@ pub(crate) async fn run(dir: &Path) -> Result<u64, BoxError> {
     migration.finish()?;
 
     // At every start from now on.
-    let (log, _report) = Log::open(dir.join("raft-log"), Options::new())?;
+    let (log, _report) = open_log(dir.join("raft-log"), Options::new())?;
     let node = Node::start(1, Arc::default(), NoPeers, Store::open(log)?, Machine(old)).await?;
     node.wait(None).current_leader(1, "elected").await?;
     node.check(&1)?;

@@ -19,6 +19,8 @@ use protobuf::Message as _;
 use super::{Result, node::NODES};
 
 const FRAME_MAX: u32 = 64 << 20;
+/// A command that does not fit a batch would stop the node.
+const LINE_MAX: u64 = 1 << 20;
 
 pub(crate) enum Event {
     /// A message to the member of this shard.
@@ -59,13 +61,12 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
         message.merge_from_bytes(&frame)?;
         inbox.send(Event::Raft(u64::from_le_bytes(shard), message))?;
     }
-    for line in reader.lines() {
-        let (reply, answer) = mpsc::channel();
-        inbox.send(Event::Client(line?, reply))?;
-        let answer = answer.recv_timeout(Duration::from_secs(5)).unwrap_or("unknown".into());
-        writeln!(stream, "{answer}")?;
-    }
-    Ok(())
+    let (mut line, (reply, answer)) = (String::new(), mpsc::channel());
+    reader.take(LINE_MAX).read_line(&mut line)?;
+    let line = line.strip_suffix('\n').ok_or("truncated or oversized request")?;
+    inbox.send(Event::Client(line.to_owned(), reply))?;
+    let answer = answer.recv_timeout(Duration::from_secs(5)).unwrap_or("unknown".into());
+    Ok(writeln!(stream, "{answer}")?)
 }
 
 /// Where to put the messages for a peer, with the shard of each. What it cannot take is lost, and raft-rs

@@ -17,7 +17,7 @@ use std::{
 use hardlog::{Batch, Class, Groups, Log, Options, error::GroupError};
 use hardlog_raft_rs::raft::eraftpb::{Entry, Message};
 use hardlog_raft_rs::raft::{Config, StateRole};
-use hardlog_raft_rs::{LogStorage, Node as RaftNode, save_all};
+use hardlog_raft_rs::{LogStorage, Node as RaftNode, open_groups, save_all};
 use slog::Logger;
 
 use super::{
@@ -91,7 +91,7 @@ pub(crate) fn run(dir: &Path, id: u64) -> Result {
 
 impl Node {
     fn open(dir: &Path, id: u64) -> Result<Self> {
-        let (groups, _) = Groups::open(dir.join(id.to_string()), Options::new())?;
+        let (groups, _) = open_groups(dir.join(id.to_string()), Options::new())?;
         let others = NODES.into_iter().filter(|peer| *peer != id);
         let peers = others.map(|id| (id, peer(dir, id))).collect();
         let mut node = Self { id, groups, shards: BTreeMap::new(), peers };
@@ -235,7 +235,8 @@ impl Shard {
                 ["get", key] => format!("value {}", self.map.get(key).map_or("", String::as_str)),
                 // A client that asks again finds it done.
                 ["split", key, _] if key == self.range.start => "ok".to_owned(),
-                ["split", key, child] if let Ok(child) = child.parse() => {
+                ["split", key, child] if child.parse::<u64>().is_ok() => {
+                    let child = child.parse().expect("checked by the guard");
                     let given = key.to_owned()..self.range.end.clone();
                     self.range.end = key.to_owned();
                     let (kept, map) = (self.range.clone(), self.map.split_off(key));

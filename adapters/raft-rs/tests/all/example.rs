@@ -3,6 +3,9 @@
 
 use std::{
     collections::BTreeMap,
+    fs,
+    io::{Read, Write},
+    net::{Shutdown, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
     sync::Mutex,
@@ -98,6 +101,27 @@ fn processes_that_are_killed_lose_nothing_that_was_answered() {
     }
     let kept = std::fs::read_dir(dir.join("1/snapshots")).unwrap().count();
     assert!(kept > 0, "node 1 neither made nor got a snapshot");
+}
+
+#[test]
+fn a_truncated_or_oversized_request_is_not_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    kv::init(dir, 3).unwrap();
+    let _nodes = [1, 2, 3].map(|id| Process::start(dir, id));
+    while kv::request(dir, 3, "set key complete").unwrap() != "ok" {}
+    for request in ["cset key trunc".to_owned(), format!("cset key {}\n", "x".repeat(2 << 20))] {
+        let addrs =
+            (1..=3).filter_map(|id| fs::read_to_string(dir.join(format!("{id}.addr"))).ok());
+        for mut stream in addrs.map(|addr| TcpStream::connect(addr).unwrap()) {
+            // The node may reset the connection before it has read everything.
+            let _ = stream.write_all(request.as_bytes());
+            let _ = stream.shutdown(Shutdown::Write);
+            let _ = stream.read_to_end(&mut Vec::new());
+        }
+    }
+    let mut answers = std::iter::repeat_with(|| kv::request(dir, 3, "get key").unwrap());
+    assert!(answers.find(|answer| answer != "unknown").unwrap() == "value complete");
 }
 
 #[test]
