@@ -4,8 +4,8 @@
 //! source ── adapter ──▶ DIR.migrating ── close, reopen, compare ── rename ──▶ DIR
 //! ```
 //!
-//! INVARIANT: `DIR` holds a log only if every copy was finished, synced and read back. A node started
-//! on a partial copy could vote twice or forget acknowledged entries.
+//! INVARIANT: `DIR` holds a log only if every copy was finished, synced and read back. A node
+//! started on a partial copy could vote twice or forget acknowledged entries.
 
 use std::{
     fs,
@@ -30,7 +30,10 @@ type Result<T> = std::result::Result<T, MigrationError>;
 #[non_exhaustive]
 pub enum MigrationError {
     /// The target directory is not empty.
-    #[error("cannot migrate into {}: it is not empty; if an earlier migration created it, open it instead", .0.display())]
+    #[error(
+        "cannot migrate into {}: it is not empty; if an earlier migration created it, open it \
+         instead", .0.display()
+    )]
     TargetExists(PathBuf),
     /// The source failed, is inconsistent, changed during the copy, or cannot be encoded.
     #[error("cannot copy the source log: {0}")]
@@ -96,8 +99,8 @@ impl Drop for Staging {
 }
 
 impl Migration {
-    /// Starts a migration into `dir`, which must be missing or empty and not a mount point. The copy
-    /// is built in the sibling `<dir>.migrating`, replacing that of an interrupted migration.
+    /// Starts a migration into `dir`, which must be missing or empty and not a mount point. The
+    /// copy is built in the sibling `<dir>.migrating`, replacing that of an interrupted migration.
     ///
     /// # Errors
     /// `TargetExists`; `Io` if another migration into `dir` is running; `Target`.
@@ -136,8 +139,8 @@ impl Migration {
     /// Syncs the copy, reopens and verifies it, and renames it to the target directory.
     ///
     /// # Errors
-    /// `Incomplete`, `Mismatch`, `Target`, `Io`. The target then holds no log, unless only the final
-    /// directory sync failed, in which case it is complete.
+    /// `Incomplete`, `Mismatch`, `Target`, `Io`. The target then holds no log, unless only the
+    /// final directory sync failed, in which case it is complete.
     pub fn finish(self) -> Result<()> {
         if self.finished.is_empty() || self.finished.len() != self.started_count {
             return Err(MigrationError::Incomplete);

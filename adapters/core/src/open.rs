@@ -1,8 +1,8 @@
 //! Opens a log directory, and records a possibly lost vote so that `Node` refuses to start.
 //!
-//! A truncated segment, for example from an interrupted copy, may have contained a synced vote. Only
-//! the first open detects the truncation. Later opens report just `maybe_lost`, from which a node
-//! would recover automatically and could then vote twice in one term.
+//! A truncated segment, for example from an interrupted copy, may have contained a synced vote.
+//! Only the first open detects the truncation. Later opens report just `maybe_lost`, from which a
+//! node would recover automatically and could then vote twice in one term.
 
 use std::path::Path;
 

@@ -1,12 +1,12 @@
 //! The voting rule for a node that may have lost the end of its log.
 //!
 //! The node probes the other voters for their last log id and derives a *target*: a log position
-//! that covers every surviving entry it may have acknowledged. Until its own log reaches the target,
-//! it does not campaign, and it votes only for candidates that have reached the target.
+//! that covers every surviving entry it may have acknowledged. Until its own log reaches the
+//! target, it does not campaign, and it votes only for candidates that have reached the target.
 //!
 //! | source of the target | why it is sufficient |
 //! |---|---|
-//! | the leader's last id | the leader has all committed entries, and all that it sent to this node |
+//! | the leader's last id | it has all committed entries, and all that it sent to this node |
 //! | the newest log of all voters | any intact member of a committing quorum is among them |
 //! | the newest reachable log, after the grace period | it is not: an absent voter may have more |
 //!
@@ -61,8 +61,8 @@ pub fn begin_batch(log: &Log) -> Batch {
 #[must_use]
 pub fn finish_batch() -> Batch {
     let mut batch = Batch::new();
-    // DURABILITY: needs no sync. It cannot outlive the earlier entries that justify it, and the sync
-    // of the node's next vote makes those entries durable before the vote counts.
+    // DURABILITY: needs no sync. It cannot outlive the earlier entries that justify it, and the
+    // sync of the node's next vote makes those entries durable before the vote counts.
     batch.save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new()).acknowledge_loss();
     batch
 }
@@ -100,9 +100,13 @@ struct Report<P> {
 }
 
 impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
-    /// Starts the recovery of node `id`. A peer is absent after `silence_max` polls without a report.
+    /// Starts the recovery of node `id`. A peer is absent after `silence_max` polls without a
+    /// report.
     pub fn new(id: N, silence_max: u64) -> Self {
-        tracing::warn!(node = ?id, "the end of the log may be lost; voting is restricted until it has caught up");
+        tracing::warn!(
+            node = ?id,
+            "the end of the log may be lost; voting is restricted until it has caught up"
+        );
         Self {
             id,
             target: None,
@@ -139,7 +143,8 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
         }
     }
 
-    /// Records a leader's answer to a probe. Its term must be at least this node's term at start-up.
+    /// Records a leader's answer to a probe. Its term must be at least this node's term at
+    /// start-up.
     pub fn report_leader(&mut self, last: P) {
         self.leader_seen();
         self.lower_target(last);
@@ -181,14 +186,15 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
         }
         tracing::warn!(
             node = ?self.id, absent = ?self.absent, at_risk_after = ?newest,
-            "grace period ended; electing by plain majority, which discards entries that only absent voters hold"
+            "grace period ended; electing by plain majority, which discards entries that only \
+             absent voters hold"
         );
         self.lower_target(newest);
         true
     }
 
-    /// Whether a log that ends at `last` has reached the target. Such a candidate may get this node's
-    /// vote; if the log is the node's own, the recovery is complete.
+    /// Whether a log that ends at `last` has reached the target. Such a candidate may get this
+    /// node's vote; if the log is the node's own, the recovery is complete.
     pub fn accepts(&self, last: &P) -> bool {
         self.target.as_ref().is_some_and(|target| last >= target)
     }

@@ -1,13 +1,14 @@
-//! Single logs, as a directory with one for each group, into one directory for all.
+//! Merges single logs, one directory per group, into one directory for all groups.
 //!
 //! ```text
 //!  FROM/7/ ── backup ──▶ TO.partial/source/ ── opened, copied ──▶ TO.partial/groups/, key 7
 //! ```
 //!
-//! Above: the import. Below: `hardlog` alone: whatever wrote a log, all of it is copied.
+//! The copy uses only `hardlog`, so it works regardless of which Raft library wrote the logs. Only
+//! the marked snapshot of each log is copied.
 //!
-//! INVARIANT: FROM is never written. An open begins a new file, so a copy is opened, one at a time.
-//! Of the snapshots only the one that counts is copied.
+//! INVARIANT: FROM is never written. Opening a log creates a segment, so each log is backed up
+//! first and the backup is opened, one log at a time.
 
 use std::{
     collections::{BTreeMap, BTreeSet, hash_map::DefaultHasher},
@@ -19,20 +20,20 @@ use std::{
 
 use hardlog::{Batch, Entry, Groups, Log, Options, backup::backup, fs::disk::DiskFs};
 
-use crate::{Error, Group, Refusal, Result, appear, entries, io_error, unfinished, view};
+use crate::{Error, Group, Refusal, Result, entries, io_error, publish, view, with_partial_dir};
 
-/// Bytes of entries that are held at once.
+/// Bytes of entries read at a time.
 const CHUNK: u64 = 4 << 20;
 
-/// Copies the logs in `from`, each in a directory that is named by its group's number, into the new
-/// directory `to` of [`hardlog::Groups`], and verifies them. The key of a group is its number.
+/// Copies the logs in `from` into the new [`hardlog::Groups`] directory `to`, and verifies them.
+/// Each log is in a subdirectory named by its group's number, which becomes the group's key.
 ///
 /// # Errors
 /// `InUse` if a process has one of the logs open, or opens one during the import.
-/// `Refused` where some were left out, since a power cut may have cost them entries: `to` holds the others.
-/// After any other error there is no `to`.
+/// `Refused` if logs were skipped because they report `maybe_lost` or hold several groups; `to`
+/// then contains the others. After any other error, `to` is not created.
 pub fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>> {
-    unfinished(to, &[from], |partial| join_into(partial, from, to))
+    with_partial_dir(to, &[from], |partial| join_into(partial, from, to))
 }
 
 fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
@@ -45,20 +46,23 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
     let dirs: Vec<_> = ids.iter().map(|id| from.join(id.to_string())).collect();
     let before = dirs.iter().map(|dir| idle_files(dir)).collect::<Result<Vec<_>>>()?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
-    let (made, source) = (partial.join("groups"), partial.join("source"));
-    let of_dir = |source| Error::Groups { path: made.clone(), source };
-    let groups = Groups::create(&made, Options::new()).map_err(of_dir)?;
+    let (built, source) = (partial.join("groups"), partial.join("source"));
+    let of_dir = |source| Error::Groups { path: built.clone(), source };
+    let groups = Groups::create(&built, Options::new()).map_err(of_dir)?;
     let (mut expected, mut imported, mut refused) = (BTreeMap::new(), Vec::new(), Vec::new());
     for id in ids {
         let of_log = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         let dir = from.join(id.to_string());
         backup(&DiskFs::new(&dir), &DiskFs::new(&source), &mut |_| {}).map_err(of_log)?;
-        let (old, report) = Log::open(&source, Options::new()).map_err(|e| of_log(in_dir(&dir, e)))?;
+        let (old, report) =
+            Log::open(&source, Options::new()).map_err(|e| of_log(in_dir(&dir, e)))?;
         if let Some(count @ 1..) = report.group_count {
             let why = format!("the directory holds {count} more groups; --logs copies single logs");
             refused.push(Refusal { group: id, why });
         } else if let Some(index) = old.maybe_lost() {
-            let why = format!("a power cut may have cost it entries from {index} on: see wal-tool");
+            let why = format!(
+                "entries from index {index} on may be lost; run the node until it has recovered"
+            );
             refused.push(Refusal { group: id, why });
         } else {
             let mut new = groups.add(id).map_err(of_log)?;
@@ -69,9 +73,9 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
         drop(old);
         fs::remove_dir_all(&source).map_err(|e| io_error(&source, e))?;
     }
-    // DURABILITY: of all groups at once, with a last marker.
+    // DURABILITY: syncs all groups and writes a final marker.
     groups.close().map_err(of_dir)?;
-    let (groups, _) = Groups::open(&made, Options::new()).map_err(of_dir)?;
+    let (groups, _) = Groups::open(&built, Options::new()).map_err(of_dir)?;
     for (id, expected) in expected {
         let of_log = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         let log = groups.get(id).map_err(of_log)?;
@@ -83,7 +87,7 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
     for (dir, before) in dirs.iter().zip(&before) {
         check_still_idle(dir, before)?;
     }
-    appear(&made, to)?;
+    publish(&built, to)?;
     fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     if refused.is_empty() { Ok(imported) } else { Err(Error::Refused { refused, imported }) }
 }
@@ -104,7 +108,7 @@ fn check_still_idle(dir: &Path, before: &BTreeSet<String>) -> Result<()> {
     if idle_files(dir)? == *before { Ok(()) } else { Err(Error::InUse(dir.to_owned())) }
 }
 
-/// The same error of the log in `dir`, whose copy it tells of.
+/// Makes an error about the temporary copy name the file in the source directory `dir`.
 fn in_dir(dir: &Path, mut e: hardlog::Error) -> hardlog::Error {
     if let hardlog::Error::Corrupt(damage) = &mut e
         && let Some(name) = damage.file.file_name()
@@ -148,7 +152,7 @@ fn copy(old: &Log, new: &mut Log) -> hardlog::Result<()> {
     new.write(&batch).map(drop)
 }
 
-/// Of all that a log holds: the same for two that hold the same.
+/// Hashes the contents of a log, for comparison within this process.
 fn digest(log: &Log) -> hardlog::Result<u64> {
     let mut hasher = DefaultHasher::new();
     let window = (log.prev_id(), log.first_log_index(), log.next_log_index());
@@ -174,7 +178,7 @@ fn digest(log: &Log) -> hardlog::Result<u64> {
     Ok(hasher.finish())
 }
 
-/// Calls `with` with all entries of a log, a few at a time.
+/// Calls `with` for all entries of a log, in chunks of bounded size.
 fn for_each_chunk(
     log: &Log,
     mut with: impl FnMut(&[Entry]) -> hardlog::Result<()>,

@@ -1,22 +1,22 @@
-//! Copies each group of a raft-engine directory into a log of its own, and verifies it.
+//! Copies each group of a raft-engine directory into hardlog, and verifies the copy.
 //!
 //! ```text
 //!  FROM (raft-engine) ──▶ TO.partial/GROUP/  ── all verified, synced ──▶ rename ──▶ TO/GROUP/
 //!                   or ─▶ TO.partial/groups/ ── the same ──▶ TO, one directory for all groups
 //! ```
 //!
-//! Above: the program. Below: `raft-engine` (reads), `hardlog-raft-rs` (writes as a node would).
+//! The import reads through `raft-engine` and writes through `hardlog-raft-rs`, as a node would. It
+//! copies no snapshots and no state machine, because raft-engine stores neither. [`join_logs`]
+//! imports single hardlog logs in the same way.
 //!
-//! INVARIANT: FROM is never written, whatever happens: see `view`.
-//! INVARIANT: TO appears only once every entry of every group in it was read back from its closed and
-//! reopened log and compared. A run that fails removes `TO.partial`; only one that is killed leaves it.
-//! INVARIANT: a group is copied whole or not at all: a node that forgot its vote or an entry it
-//! acknowledged would be worse than none. One that contradicts itself ends the run; one that
-//! raft-engine does not hold everything of is refused by name, and the others are copied.
+//! INVARIANT: FROM is never written; see the `view` module.
 //!
-//! It reads no snapshots and no state machine: raft-engine holds neither.
+//! INVARIANT: TO appears only after every new log has been closed, reopened and compared with the
+//! source. A failed run removes `TO.partial`; only a killed run leaves it.
 //!
-//! [`join_logs`] does the same with single logs: see `join`.
+//! INVARIANT: a group is copied completely or not at all, because a node must not lose its vote or
+//! an acknowledged entry. An inconsistent group fails the import. A group for which raft-engine
+//! lacks required data is skipped and reported, and the others are copied.
 
 mod join;
 mod source;
@@ -31,143 +31,145 @@ use std::{
 pub use join::join_logs;
 pub use source::{Group, StateKey};
 use source::{Source, members_of};
-use target::Wanted;
+use target::GroupCopy;
 use view::View;
 
-/// What the name of an unfinished copy ends with.
+/// The suffix of the directory that holds an unfinished copy.
 const PARTIAL: &str = ".partial";
 
-/// What is copied where.
+/// The source and target of an import.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The raft-engine directory; its node must not run.
+    /// The raft-engine directory. Its node must be stopped.
     pub from: PathBuf,
     /// A directory that is missing or empty.
     pub to: PathBuf,
-    /// Where each group keeps its hard state.
+    /// The key and format of each group's hard state.
     pub state: StateKey,
     /// Key of each group's encoded `ConfState`, if it is kept in raft-engine.
     pub members_key: Option<Vec<u8>>,
-    /// The voters of every group that has no membership under its key.
+    /// The voters of every group that has no membership stored under `members_key`.
     pub voters: Vec<u64>,
 }
 
-/// What a [`Plan`] says nothing about. [`Default`] is what most need.
+/// Optional settings in addition to a [`Plan`].
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ImportOptions {
-    /// raft-engine's second directory, where the node has one: `spill-dir` in its configuration.
+    /// raft-engine's second directory (`spill-dir` in its configuration), if the node has one.
     pub spill_dir: Option<PathBuf>,
-    /// The last committed entries of groups that have compacted all that is committed.
+    /// The last committed entries of groups that have compacted all committed entries.
     pub committed: Vec<Committed>,
-    /// One directory with the logs of all groups, for [`hardlog::Groups`], instead of one for each. The key
-    /// of a group is its number.
+    /// Writes one [`hardlog::Groups`] directory instead of one directory per group. A group's
+    /// number becomes its key.
     pub together: bool,
 }
 
-/// The id of an entry that a group has committed and compacted, and that raft-engine therefore does
-/// not hold. Raft needs it where it is the last committed one.
+/// The id of a group's last committed entry. Raft needs it, but raft-engine no longer stores the
+/// term once the entry is compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The group; None for each whose last committed entry has this index.
+    /// The group, or `None` for every group whose last committed entry has this index.
     pub group: Option<u64>,
-    /// Its index.
+    /// The entry's index.
     pub index: u64,
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
 }
 
-/// A group that was left out, and why.
+/// A group that was skipped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Its number.
+    /// The group's number.
     pub group: u64,
-    /// What is missing.
+    /// The reason.
     pub why: String,
 }
 
-/// Why nothing was imported, or not everything.
+/// An error that prevented all or part of an import.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Of the raft-engine directory.
+    /// raft-engine failed to read the source.
     #[error("raft-engine: {0}")]
     Source(#[from] raft_engine::Error),
-    /// Of a log that is being written or read back.
+    /// A group's log could not be written or read.
     #[error("group {group}: {source}")]
     Log {
-        /// Which group.
+        /// The group's number.
         group: u64,
-        /// What the log or the adapter said.
+        /// The error from the log or the adapter.
         source: hardlog_raft_rs::Error,
     },
-    /// Of the directory that is to hold all groups.
+    /// The directory for all groups could not be created, opened or closed.
     #[error("{}: {source}", path.display())]
     Groups {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// What the log said.
+        /// The error from the log.
         source: hardlog::Error,
     },
-    /// What raft-engine holds is not the state of a Raft node.
+    /// A group's data in raft-engine is not a valid Raft state.
     #[error("group {group}: {why}")]
     Group {
-        /// Which group.
+        /// The group's number.
         group: u64,
-        /// What is wrong with it.
+        /// The inconsistency.
         why: String,
     },
-    /// The new log does not hold what was copied.
-    #[error("group {group}: {what} differs after it was written and read back")]
+    /// The new log differs from the source.
+    #[error(
+        "group {group}: verification failed: {what} differs from the source; check the target disk"
+    )]
     Differs {
-        /// Which group.
+        /// The group's number.
         group: u64,
-        /// What was compared.
+        /// The part that differs.
         what: String,
     },
-    /// Directories.
+    /// A file system operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
-    /// The directory to copy from is none of raft-engine's.
-    #[error("{} holds no files of raft-engine", .0.display())]
+    /// The source is not a raft-engine directory.
+    #[error("{} contains no raft-engine files", .0.display())]
     NoSource(PathBuf),
-    /// The directory to copy from has no logs.
-    #[error("{} has no log directory that is named by a number", .0.display())]
+    /// The source contains no logs.
+    #[error("{} contains no log directory named by a group number", .0.display())]
     NoLogs(PathBuf),
-    /// The directory to copy to holds something.
+    /// The target directory is not empty.
     #[error("{}", not_empty(.0))]
     NotEmpty(PathBuf),
-    /// The directory to copy to lies in one to copy from, which is never written.
-    #[error("{} lies in the directory that is copied", .0.display())]
+    /// The target is inside a source directory, which must not be written.
+    #[error("{} is inside the source directory; choose a target outside it", .0.display())]
     InSource(PathBuf),
-    /// The node that owns a directory to copy from runs.
+    /// A running node has the source open.
     #[error("{} is in use: stop its node first", .0.display())]
     InUse(PathBuf),
-    /// Two files that should follow each other do not. raft-engine would leave out the first.
+    /// There is a gap in the file numbers. raft-engine would silently ignore the files before it.
     #[error(
-        "{} does not follow {}: what belongs between them is missing, or in raft-engine's second \
-         directory (spill-dir)", next.display(), file.display()
+        "{} does not follow {}: the files between them are missing; if raft-engine has a \
+         second directory, pass it with --spill-dir", next.display(), file.display()
     )]
     NotInOrder {
-        /// A file of raft-engine.
+        /// The file before the gap.
         file: PathBuf,
-        /// The next one that is there.
+        /// The file after the gap.
         next: PathBuf,
     },
-    /// A file that does not begin as raft-engine's do, as where it is encrypted at rest.
-    #[error("{} cannot be read: it is encrypted, damaged, or of a later version", .0.display())]
+    /// A file has no valid raft-engine header, for example because it is encrypted.
+    #[error("{} cannot be read: it is encrypted, corrupt, or in a newer format", .0.display())]
     Unreadable(PathBuf),
-    /// These groups were refused. All others, if there are any, were imported.
+    /// Some groups were skipped. All others, if any, were imported.
     #[error("{}", lines(refused))]
     Refused {
-        /// Those that were not imported.
+        /// The skipped groups.
         refused: Vec<Refusal>,
-        /// Those that were.
+        /// The imported groups.
         imported: Vec<Group>,
     },
 }
@@ -176,7 +178,7 @@ fn not_empty(dir: &Path) -> String {
     let dir = dir.display().to_string();
     let is_partial = dir.ends_with(PARTIAL);
     let why =
-        if is_partial { ": an import was cut off there. Remove it, and try again" } else { "" };
+        if is_partial { ": an earlier import was interrupted; remove it and retry" } else { "" };
     format!("{dir} is not empty{why}")
 }
 
@@ -196,20 +198,20 @@ pub fn import(plan: &Plan) -> Result<Vec<Group>> {
     import_with(plan, &ImportOptions::default())
 }
 
-/// Copies all groups and verifies them. Groups that hold neither entries nor a hard state (a store's
-/// own records) are left out. What is copied from is only read. Use [`import_reporting`] to learn
+/// Copies all groups and verifies them, without writing to the source. Groups with neither entries
+/// nor a hard state, such as a store's own records, are skipped. Use [`import_reporting`] to learn
 /// which key-value records are not copied.
 ///
 /// # Errors
-/// `Refused` where some groups were left out: `plan.to` holds the others. After any other error it is
-/// as it was.
+/// `Refused` if some groups were skipped; `plan.to` then contains the others. After any other
+/// error, `plan.to` is unchanged.
 pub fn import_with(plan: &Plan, options: &ImportOptions) -> Result<Vec<Group>> {
     import_reporting(plan, options, &mut |_, _| {})
 }
 
-/// As [`import_with`], and calls `skipped` with the group and the key of every key-value record that
-/// is not copied. A log stores only the hard state and the membership, so the application must move
-/// these records itself before it deletes the source.
+/// As [`import_with`], and calls `skipped` with the group and the key of every key-value record
+/// that is not copied. A log stores only the hard state and the membership, so the application must
+/// move these records itself before it deletes the source.
 ///
 /// # Errors
 /// As [`import_with`].
@@ -220,11 +222,15 @@ pub fn import_reporting(
 ) -> Result<Vec<Group>> {
     let from: Vec<&Path> =
         [&plan.from].into_iter().chain(&options.spill_dir).map(|d| &**d).collect();
-    unfinished(&plan.to, &from, |partial| import_into(partial, &from, plan, options, skipped))
+    with_partial_dir(&plan.to, &from, |partial| import_into(partial, &from, plan, options, skipped))
 }
 
-/// Does the work of an import to `to` in a directory beside it, which goes if that fails.
-fn unfinished<T>(to: &Path, from: &[&Path], work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+/// Runs `work` in a temporary sibling of `to`, and removes that directory if `work` fails.
+fn with_partial_dir<T>(
+    to: &Path,
+    from: &[&Path],
+    work: impl FnOnce(&Path) -> Result<T>,
+) -> Result<T> {
     let mut name = to.file_name().unwrap_or_default().to_os_string();
     name.push(PARTIAL);
     let partial = to.with_file_name(name);
@@ -233,10 +239,10 @@ fn unfinished<T>(to: &Path, from: &[&Path], work: impl FnOnce(&Path) -> Result<T
             return Err(Error::NotEmpty(dir.to_owned()));
         }
     }
-    outside(to, from)?;
+    check_outside(to, from)?;
     let done = work(&partial);
     if done.is_err() {
-        // Half a copy is of no use, and may be what fills the disk.
+        // A partial copy is useless, and may be the reason why the disk is full.
         let _ = fs::remove_dir_all(&partial);
     }
     done
@@ -250,7 +256,7 @@ fn import_into(
     skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
     let source = Source::open(View::new(from, &partial.join("source"))?)?;
-    let (mut wanted, mut refused) = (Vec::new(), Vec::new());
+    let (mut copies, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {
         let found = source.group(id, &plan.state, &options.committed)?;
         source.each_key(id, |key| {
@@ -268,28 +274,28 @@ fn import_into(
             }
             Some(Ok(found)) => found,
         };
-        wanted.push(Wanted { members: members_of(&source, id, plan)?, found });
+        copies.push(GroupCopy { members: members_of(&source, id, plan)?, found });
     }
-    let is_any = !wanted.is_empty() || refused.is_empty();
-    let made = if is_any && options.together {
-        target::together(&source, &wanted, partial)?
+    let is_any = !copies.is_empty() || refused.is_empty();
+    let built = if is_any && options.together {
+        target::copy_together(&source, &copies, partial)?
     } else {
-        target::apart(&source, &wanted, partial)?;
+        target::copy_separately(&source, &copies, partial)?;
         partial.to_owned()
     };
     source.close()?;
     if is_any {
-        appear(&made, &plan.to)?;
+        publish(&built, &plan.to)?;
     }
-    if made != partial || !is_any {
+    if built != partial || !is_any {
         fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     }
-    let imported = wanted.into_iter().map(|wanted| wanted.found.group).collect();
+    let imported = copies.into_iter().map(|copy| copy.found.group).collect();
     if refused.is_empty() { Ok(imported) } else { Err(Error::Refused { refused, imported }) }
 }
 
-/// Whether `to` lies outside of all of `from`.
-fn outside(to: &Path, from: &[&Path]) -> Result<()> {
+/// Fails if `to` is inside one of the source directories.
+fn check_outside(to: &Path, from: &[&Path]) -> Result<()> {
     let real = |dir: &Path| fs::canonicalize(dir).map_err(|e| io_error(dir, e));
     let parent = to.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(Path::new("."));
     let parent = real(parent)?;
@@ -301,8 +307,8 @@ fn outside(to: &Path, from: &[&Path]) -> Result<()> {
     Ok(())
 }
 
-/// Gives the finished directory its name, durably.
-fn appear(partial: &Path, to: &Path) -> Result<()> {
+/// Renames the finished directory to `to`, durably.
+fn publish(partial: &Path, to: &Path) -> Result<()> {
     let parent = match to.parent() {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
@@ -311,8 +317,8 @@ fn appear(partial: &Path, to: &Path) -> Result<()> {
         let opened = fs::File::open(dir);
         opened.and_then(|dir| dir.sync_all()).map_err(|e| io_error(dir, e))
     };
-    // DURABILITY: the names of the logs, then the one under which they all appear. The logs
-    // themselves were synced when they were closed.
+    // DURABILITY: syncs the directory's entries before the rename, and its parent afterwards. The
+    // logs were synced when they were closed.
     sync(partial)?;
     fs::rename(partial, to).map_err(|e| io_error(to, e))?;
     sync(parent)

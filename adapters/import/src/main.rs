@@ -1,4 +1,4 @@
-//! `hardlog-import FROM TO`: see the README beside it.
+//! The `hardlog-import` program. See `docs/migration.md`.
 
 use std::{
     io::{self, Write},
@@ -14,23 +14,24 @@ const USAGE: &str = "\
 usage: hardlog-import FROM TO [options]
        hardlog-import --logs FROM TO
 
-Copies each group of the raft-engine directory FROM into a log of its own, TO/GROUP, and verifies
-it. TO must be missing or empty. The node that owns FROM must not run; FROM is only read.
+Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
+it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
 
-With --logs, FROM has a hardlog directory for each group, named by its number, and TO becomes one directory
-for all of them, as with --together.
+With --logs, FROM contains one hardlog directory per group, named by the group's number, and TO
+becomes one directory for all groups, as with --together.
 
-  --together          one directory TO for all groups, each under its number as key
+  --together          write one directory TO for all groups, with the group numbers as keys
   --spill-dir DIR     raft-engine's second directory, if the node has one
   --local-state KEY   key of TiKV's RaftLocalState of each group (default: R)
-  --hard-state KEY    key of raft-rs's HardState of each group, instead
+  --hard-state KEY    key of raft-rs's HardState of each group; replaces --local-state
   --members KEY       key of the encoded ConfState of each group, if it is in raft-engine
-  --voters 1,2,3      the voters of every group without one
+  --voters 1,2,3      the voters of every group without a stored ConfState
   --committed [GROUP:]INDEX:TERM,...
-                      last committed entry of a group that has compacted it, or of all such groups;
-                      5:5 for the regions of TiKV that have committed nothing since a split
+                      the last committed entry of one or all groups that have compacted it;
+                      use 5:5 for TiKV regions that have committed nothing since a split
 
-Exit status: 0 all groups were imported, 1 none, 2 usage, 3 some: the others are named.
+Exit status: 0 all groups were imported, 1 nothing was imported, 2 invalid arguments,
+3 some groups were skipped and are listed.
 ";
 
 fn main() -> ExitCode {
@@ -45,7 +46,7 @@ fn main() -> ExitCode {
             }
         },
     };
-    // Output that nobody can read changes nothing about what was done.
+    // A failure to print does not change the outcome of the import.
     match result {
         Ok(groups) => {
             let _ = table(&groups);
@@ -53,7 +54,7 @@ fn main() -> ExitCode {
         }
         Err(Error::Refused { refused, imported }) if !imported.is_empty() => {
             let _ = table(&imported);
-            let _ = left_out(&refused);
+            let _ = print_skipped(&refused);
             ExitCode::from(3)
         }
         Err(error) => {
@@ -85,10 +86,10 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<(Plan, ImportOptions)
             "--together" => options.together = true,
             "--spill-dir" => options.spill_dir = Some(args.next()?.into()),
             "--committed" => {
-                let told = args.next()?;
+                let value = args.next()?;
                 options
                     .committed
-                    .extend(told.split(',').map(committed).collect::<Option<Vec<_>>>()?);
+                    .extend(value.split(',').map(committed).collect::<Option<Vec<_>>>()?);
             }
             _ if arg.starts_with("--") => return None,
             _ => dirs.push(arg),
@@ -99,9 +100,9 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<(Plan, ImportOptions)
     Some((plan, options))
 }
 
-/// `INDEX:TERM` or `GROUP:INDEX:TERM`.
-fn committed(told: &str) -> Option<Committed> {
-    let numbers: Vec<u64> = told.split(':').map(|n| n.parse().ok()).collect::<Option<_>>()?;
+/// Parses `INDEX:TERM` or `GROUP:INDEX:TERM`.
+fn committed(value: &str) -> Option<Committed> {
+    let numbers: Vec<u64> = value.split(':').map(|n| n.parse().ok()).collect::<Option<_>>()?;
     match numbers[..] {
         [index, term] => Some(Committed { group: None, index, term }),
         [group, index, term] => Some(Committed { group: Some(group), index, term }),
@@ -117,7 +118,7 @@ fn warn_skipped(group: u64, key: &[u8]) {
     );
 }
 
-fn left_out(refused: &[Refusal]) -> io::Result<()> {
+fn print_skipped(refused: &[Refusal]) -> io::Result<()> {
     let mut out = io::stderr().lock();
     for Refusal { group, why } in refused {
         writeln!(out, "group {group}: {why}")?;
@@ -127,9 +128,9 @@ fn left_out(refused: &[Refusal]) -> io::Result<()> {
 
 fn table(groups: &[Group]) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    let heads = ["group", "first", "last", "entries", "term", "vote", "commit"];
-    for head in heads {
-        write!(out, "{head:>12}")?;
+    let headings = ["group", "first", "last", "entries", "term", "vote", "commit"];
+    for heading in headings {
+        write!(out, "{heading:>12}")?;
     }
     writeln!(out)?;
     for Group { id, first, last, hard_state: hs } in groups {

@@ -1,7 +1,5 @@
-//! What a raft-engine directory holds of each group: entries, hard state, membership.
-//!
-//! Above: the import. Below: `raft-engine`, on a `view` of the directory. Nothing is believed: indexes
-//! and commit must fit.
+//! Reads each group's entries, hard state and membership from raft-engine, through a `view` of the
+//! directory. Checks that the indexes and the commit index are consistent.
 
 use hardlog::EntryId;
 use hardlog_raft_rs::raft::eraftpb::{ConfState, Entry, HardState};
@@ -10,10 +8,10 @@ use raft_engine::{Config, Engine, MessageExt};
 
 use crate::{Committed, Error, Plan, Result, view::View};
 
-/// Bytes of entries that are held at once.
+/// Bytes of entries read at a time.
 const CHUNK: usize = 4 << 20;
 
-/// Under which key a group keeps its hard state, and in which form.
+/// The key and format of a group's hard state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateKey {
     /// TiKV's `RaftLocalState`: a hard state and the last index.
@@ -23,33 +21,33 @@ pub enum StateKey {
 }
 
 impl Default for StateKey {
-    /// As TiKV keeps it.
+    /// TiKV's key and format.
     fn default() -> Self {
         Self::Local(b"R".to_vec())
     }
 }
 
-/// What was found of a group, and copied.
+/// A summary of an imported group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
-    /// Its number: the region's.
+    /// The group's number, which is the region id in TiKV.
     pub id: u64,
     /// First index.
     pub first: u64,
-    /// Last index; one less than the first where there are no entries.
+    /// Last index; one less than the first if there are no entries.
     pub last: u64,
-    /// Term, vote and commit.
+    /// Term, vote and commit index.
     pub hard_state: HardState,
 }
 
 /// A group that can be copied.
-pub(crate) struct Found {
+pub(crate) struct SourceGroup {
     pub(crate) group: Group,
-    /// Id of the last committed entry, where that is the one before the first.
+    /// The id of the last committed entry, if that entry immediately precedes the first one.
     pub(crate) before: Option<EntryId>,
 }
 
-/// Tells raft-engine what an entry is.
+/// Describes raft-rs's entry type to raft-engine.
 struct Entries;
 
 impl MessageExt for Entries {
@@ -63,7 +61,7 @@ impl MessageExt for Entries {
 /// An open raft-engine directory.
 pub(crate) struct Source {
     engine: Engine,
-    /// Behind the engine, which ends first.
+    /// Declared after `engine`, so that the engine is dropped before its files are removed.
     view: View,
 }
 
@@ -73,10 +71,10 @@ impl Source {
         Ok(Self { engine: Engine::open(Config { dir, ..Config::default() })?, view })
     }
 
-    /// Ends it.
+    /// Closes the engine and removes the view.
     ///
     /// # Errors
-    /// `Io` where something of the view is left.
+    /// `Io` if the view cannot be removed.
     pub(crate) fn close(self) -> Result<()> {
         drop(self.engine);
         self.view.remove()
@@ -89,43 +87,50 @@ impl Source {
         groups
     }
 
-    /// A group, if there is anything of Raft in it; or why it is refused: what it needs is not here.
+    /// Reads a group's Raft state. Returns `None` if it has none, and an inner `Err` with the
+    /// reason if the group must be skipped because required data is missing.
     ///
     /// # Errors
-    /// `Group` where what is here contradicts itself.
+    /// `Group` if the stored state is inconsistent.
     pub(crate) fn group(
         &self,
         id: u64,
         key: &StateKey,
         known: &[Committed],
-    ) -> Result<Option<Result<Found, String>>> {
+    ) -> Result<Option<Result<SourceGroup, String>>> {
         let bad = |why: &str| Error::Group { group: id, why: why.to_owned() };
-        let window = self.engine.first_index(id).zip(self.engine.last_index(id));
-        let state = match (window, self.engine.get(id, key.bytes())) {
+        let range = self.engine.first_index(id).zip(self.engine.last_index(id));
+        let state = match (range, self.engine.get(id, key.bytes())) {
             (None, None) => return Ok(None),
-            (Some(_), None) => return Err(bad("entries and no hard state under the given key")),
+            (Some(_), None) => {
+                return Err(bad("it has entries but no hard state under the given key"));
+            }
             (_, Some(state)) => state,
         };
-        let (hard_state, told) =
-            key.decode(&state).map_err(|e| bad(&format!("its hard state: {e}")))?;
+        let (hard_state, recorded_last) =
+            key.decode(&state).map_err(|e| bad(&format!("cannot decode its hard state: {e}")))?;
         let commit = hard_state.commit;
-        // Without entries all were compacted, and only committed ones are.
-        let (first, last) = window.unwrap_or((commit.saturating_add(1), commit));
+        // If there are no entries, all were compacted, and only committed entries are compacted.
+        let (first, last) = range.unwrap_or((commit.saturating_add(1), commit));
         let committed = commit.checked_add(1).is_some_and(|next| next >= first);
-        if first == 0 || (last < first && window.is_some()) || !committed || commit > last {
-            return Err(bad(&format!("entries {first} to {last} with commit {commit}")));
+        if first == 0 || (last < first && range.is_some()) || !committed || commit > last {
+            return Err(bad(&format!(
+                "inconsistent log: entries {first} to {last} with commit {commit}"
+            )));
         }
-        if told > last {
-            return Err(bad(&format!("entries up to {last}, and its state tells of {told}")));
+        if recorded_last > last {
+            return Err(bad(&format!(
+                "the entries end at {last}, but its state records {recorded_last}"
+            )));
         }
         if last == 0 {
-            // With the members of others it could be elected, and bring an empty log.
-            let why = "a hard state and no entries, nor were there any: remove the replica and add \
-                       it again";
+            // Given a membership, this replica could be elected with an empty log.
+            let why = "it has a hard state but never had entries; remove the replica and add it \
+                       again";
             return Ok(Some(Err(why.to_owned())));
         }
         let group = Group { id, first, last, hard_state };
-        let found = before(&group, known).map(|before| Found { group, before });
+        let found = before(&group, known).map(|before| SourceGroup { group, before });
         Ok(Some(found))
     }
 
@@ -137,10 +142,10 @@ impl Source {
         })?)
     }
 
-    /// Calls `with` with all entries of a group, a few at a time, in order and without a hole.
+    /// Calls `with` for all entries of a group, in order and in chunks of bounded size.
     ///
     /// # Errors
-    /// Of raft-engine, of `with`; `Group` where one is missing.
+    /// Errors from raft-engine or from `with`; `Group` if an entry is missing.
     pub(crate) fn each_chunk(
         &self,
         group: &Group,
@@ -171,10 +176,11 @@ impl Source {
     }
 }
 
-/// Id of the last committed entry of a group where that is the one before the first, and 0 is none.
+/// Returns the id of the last committed entry if that entry immediately precedes the first one and
+/// its index is not 0.
 ///
 /// # Errors
-/// What to do where nobody has told its term.
+/// Instructions for the operator, if `known` does not contain the entry's term.
 fn before(group: &Group, known: &[Committed]) -> Result<Option<EntryId>, String> {
     let Group { id, first, hard_state: HardState { commit: index, .. }, .. } = *group;
     if index >= first || index == 0 {
@@ -185,8 +191,8 @@ fn before(group: &Group, known: &[Committed]) -> Result<Option<EntryId>, String>
     match fits(Some(id)).or_else(|| fits(None)) {
         Some(known) => Ok(Some(EntryId::new(index, known.term))),
         None => Err(format!(
-            "its last committed entry, {index}, was compacted, and raft-engine does not hold the \
-             term of that: give it with --committed {id}:{index}:TERM"
+            "its last committed entry, {index}, was compacted, and raft-engine does not store its \
+             term; pass it with --committed {id}:{index}:TERM"
         )),
     }
 }
@@ -198,7 +204,7 @@ impl StateKey {
         }
     }
 
-    /// The hard state, and the last index where that stands beside it, else 0.
+    /// Decodes the hard state and the last index, which is 0 if the format does not include it.
     fn decode(&self, bytes: &[u8]) -> Result<(HardState, u64), protobuf::ProtobufError> {
         let (mut hard_state, mut last) = (HardState::default(), 0);
         match self {
@@ -219,14 +225,15 @@ impl StateKey {
     }
 }
 
-/// The membership of a group, if there is one: under the plan's key, else the plan's voters.
+/// Returns the membership stored under the plan's key, or else the plan's voters, if any.
 pub(crate) fn members_of(source: &Source, id: u64, plan: &Plan) -> Result<Option<ConfState>> {
-    let kept = plan.members_key.as_ref().and_then(|key| source.engine.get(id, key));
-    if let Some(bytes) = kept {
+    let stored = plan.members_key.as_ref().and_then(|key| source.engine.get(id, key));
+    if let Some(bytes) = stored {
         let mut members = ConfState::default();
-        members
-            .merge_from_bytes(&bytes)
-            .map_err(|e| Error::Group { group: id, why: format!("its membership: {e}") })?;
+        members.merge_from_bytes(&bytes).map_err(|e| Error::Group {
+            group: id,
+            why: format!("cannot decode its membership: {e}"),
+        })?;
         return Ok(Some(members));
     }
     let voters = Some(&plan.voters).filter(|voters| !voters.is_empty());

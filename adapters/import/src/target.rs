@@ -1,11 +1,10 @@
-//! A group as a log: written as a node writes it, then read back and compared.
+//! Writes each group to a new log as a node would, then reopens the log and compares it with the
+//! source.
 //!
 //! ```text
-//!  Apart      TO.partial/GROUP/     a directory for each group
-//!  Together   TO.partial/groups/    one for all of them, each under its number as key
+//!  by default   TO.partial/GROUP/     one directory per group
+//!  --together   TO.partial/groups/    one directory for all groups, keyed by group number
 //! ```
-//!
-//! Above: the import. Below: `hardlog-raft-rs`.
 
 use std::path::{Path, PathBuf};
 
@@ -20,23 +19,23 @@ use hardlog_raft_rs::{
 
 use crate::{
     Error, Result,
-    source::{Found, Source},
+    source::{Source, SourceGroup},
 };
 
-/// What one group needs to be copied and compared.
-pub(crate) struct Wanted {
-    pub(crate) found: Found,
+/// The data needed to copy and verify one group.
+pub(crate) struct GroupCopy {
+    pub(crate) found: SourceGroup,
     pub(crate) members: Option<ConfState>,
 }
 
-/// Copies each group into a log of its own directory below `to`, and verifies it.
-pub(crate) fn apart(source: &Source, wanted: &[Wanted], to: &Path) -> Result<()> {
-    for group in wanted {
+/// Copies each group into a separate log directory under `to`, and verifies it.
+pub(crate) fn copy_separately(source: &Source, copies: &[GroupCopy], to: &Path) -> Result<()> {
+    for group in copies {
         let id = group.found.group.id;
         let of_log = |source: AdapterError| Error::Log { group: id, source };
         let dir = to.join(id.to_string());
         let log = Log::create(&dir, Options::new()).map_err(|e| of_log(e.into()))?;
-        // DURABILITY: all of it, and a marker that makes the last batch provable.
+        // DURABILITY: closing syncs the log and writes a marker that proves the last batch durable.
         copy(source, group, log)?.close().map_err(of_log)?;
         let (log, _) = Log::open(&dir, Options::new()).map_err(|e| of_log(e.into()))?;
         verify(source, group, log)?;
@@ -45,20 +44,20 @@ pub(crate) fn apart(source: &Source, wanted: &[Wanted], to: &Path) -> Result<()>
 }
 
 /// Copies all groups into one directory below `to`, and verifies them. Returns that directory.
-pub(crate) fn together(source: &Source, wanted: &[Wanted], to: &Path) -> Result<PathBuf> {
+pub(crate) fn copy_together(source: &Source, copies: &[GroupCopy], to: &Path) -> Result<PathBuf> {
     let dir = to.join("groups");
     let of_dir = |source| Error::Groups { path: dir.clone(), source };
     let groups = Groups::create(&dir, Options::new()).map_err(of_dir)?;
-    for some in wanted.chunks(1000) {
-        let keys = some.iter().map(|group| group.found.group.id);
-        for (group, log) in some.iter().zip(groups.add_all(keys).map_err(of_dir)?) {
+    for chunk in copies.chunks(1000) {
+        let keys = chunk.iter().map(|group| group.found.group.id);
+        for (group, log) in chunk.iter().zip(groups.add_all(keys).map_err(of_dir)?) {
             drop(copy(source, group, log)?);
         }
     }
-    // DURABILITY: of all groups at once, with a last marker.
+    // DURABILITY: syncs all groups and writes a final marker.
     groups.close().map_err(of_dir)?;
     let (groups, _) = Groups::open(&dir, Options::new()).map_err(of_dir)?;
-    for group in wanted {
+    for group in copies {
         let id = group.found.group.id;
         let of_log = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         verify(source, group, groups.get(id).map_err(of_log)?)?;
@@ -67,13 +66,13 @@ pub(crate) fn together(source: &Source, wanted: &[Wanted], to: &Path) -> Result<
     Ok(dir)
 }
 
-/// Copies a group into a new log. Durable once that is closed.
-fn copy(source: &Source, wanted: &Wanted, log: Log) -> Result<LogStorage> {
-    let Wanted { found: Found { group, before }, members } = wanted;
+/// Copies a group into a new log. The copy is durable once the log is closed.
+fn copy(source: &Source, copy: &GroupCopy, log: Log) -> Result<LogStorage> {
+    let GroupCopy { found: SourceGroup { group, before }, members } = copy;
     let of_log = |source: AdapterError| Error::Log { group: group.id, source };
     let mut storage = LogStorage::new(log).map_err(of_log)?;
-    // Unless it is the last committed one, the entry before the first is not needed here: a follower
-    // that asks for it gets a snapshot.
+    // The id before the first entry is needed only if that is the last committed entry. Otherwise,
+    // a follower that needs it receives a snapshot.
     storage.log_mut().reset(group.first, *before).map_err(|e| of_log(e.into()))?;
     source.each_chunk(group, |entries| {
         storage.write(Update { entries, ..Update::default() }).map(drop).map_err(of_log)
@@ -81,25 +80,26 @@ fn copy(source: &Source, wanted: &Wanted, log: Log) -> Result<LogStorage> {
     let hard_state = Some(&group.hard_state);
     storage.write(Update { hard_state, ..Update::default() }).map_err(of_log)?;
     if let Some(members) = members {
-        // As of before the first entry: no change among the entries is taken for applied.
+        // Recorded before the first entry, so that no membership change in the log counts as
+        // applied.
         storage.save_conf_state(group.first - 1, members).map_err(of_log)?;
     }
     Ok(storage)
 }
 
-/// Compares everything in a log that was opened again with the source.
-fn verify(source: &Source, wanted: &Wanted, log: Log) -> Result<()> {
-    let Wanted { found: Found { group, before }, members } = wanted;
+/// Compares the contents of a reopened log with the source.
+fn verify(source: &Source, copy: &GroupCopy, log: Log) -> Result<()> {
+    let GroupCopy { found: SourceGroup { group, before }, members } = copy;
     let of_log = |source: AdapterError| Error::Log { group: group.id, source };
     let differs = |what: String| Error::Differs { group: group.id, what };
     if log.maybe_lost().is_some() {
-        return Err(differs("what is known to be durable".to_owned()));
+        return Err(differs("the synced end of the log".to_owned()));
     }
     let storage = LogStorage::new(log).map_err(of_log)?;
     let log = storage.log();
     let window = (log.prev_id(), log.first_log_index(), log.next_log_index());
     if window != (*before, group.first, group.last + 1) {
-        return Err(differs("the window".to_owned()));
+        return Err(differs("the index range".to_owned()));
     }
     let hs = storage.log().hard_state();
     let found = (hs.term, hs.vote.unwrap_or(0), hs.commit);

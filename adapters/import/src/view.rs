@@ -1,7 +1,7 @@
-//! A raft-engine directory that may be written, made of one that may not.
+//! Builds a writable view of a raft-engine directory, so that the original is never modified.
 //!
-//! raft-engine cannot be opened for reading only. It makes a lock file, and of the last file of each
-//! queue it cuts off what it cannot read. So it gets a directory of its own:
+//! raft-engine has no read-only mode. It creates a lock file, and truncates any unreadable tail of
+//! the last file of each queue. The import therefore opens it on a separate directory:
 //!
 //! ```text
 //!  FROM/…01.raftlog   ◀── symbolic link ── TO.partial/source/…01.raftlog
@@ -9,13 +9,14 @@
 //!  FROM/…03.raftlog   ─── copy ──────────▶ TO.partial/source/…03.raftlog    the last of its queue
 //! ```
 //!
-//! Above: `source`. Below: the file system. Two copies at most, of a file of 128 MB each unless
-//! raft-engine was told otherwise; where the file system can share their blocks, they take no space.
+//! At most two files are copied, each of 128 MB by default. The copies take no space if the file
+//! system can share their blocks.
 //!
-//! INVARIANT: nothing is opened for writing but the copies. No hard links: a write through one would
-//! reach the source, and each changes the times of its file.
-//! INVARIANT: what raft-engine would skip or cut without a word is refused before: a file that is
-//! missing between two others, and one whose header it cannot read.
+//! INVARIANT: only the copies are opened for writing. Hard links are not used, because a write
+//! through one would reach the source, and creating one changes the source file's ctime.
+//!
+//! INVARIANT: files that raft-engine would silently skip or truncate are rejected first: those
+//! before a gap in the numbering, and those with an unreadable header.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -26,27 +27,27 @@ use std::{
 
 use crate::{Error, Result, entries, io_error};
 
-/// What each file begins with; the version follows, 1 or 2 in eight bytes, big-endian.
+/// The start of every file. The format version, 1 or 2, follows as a big-endian `u64`.
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const HEADER_LEN: usize = MAGIC.len() + 8;
-/// Endings of the two queues.
+/// The file extensions of the two queues.
 const QUEUES: [&str; 2] = ["raftlog", "rewrite"];
 
-/// The view; its directory goes with it.
+/// The view's directory, which is removed on drop.
 pub(crate) struct View {
     dir: PathBuf,
-    /// Keeps the node that owns the source from starting.
+    /// Prevents the node that owns the source from starting.
     _locks: Vec<File>,
 }
 
-/// A file of a queue: its number and where it is.
+/// The number and path of a file in a queue.
 type Numbered = (u64, PathBuf);
 
 impl View {
-    /// Makes the view of `from` in the new directory `dir`.
+    /// Creates a view of `from` in the new directory `dir`.
     ///
     /// # Errors
-    /// `NoSource`, `InUse`, `NotInOrder`, `Unreadable`: nothing was made then; `Io`.
+    /// `NoSource`, `InUse`, `NotInOrder` or `Unreadable`, before anything is created; `Io`.
     pub(crate) fn new(from: &[&Path], dir: &Path) -> Result<Self> {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose());
         let view = Self { _locks: locks.collect::<Result<_>>()?, dir: dir.to_owned() };
@@ -57,12 +58,12 @@ impl View {
             let last = files.last().map(|(number, _)| *number);
             for (number, path) in &files {
                 let here = dir.join(path.file_name().unwrap_or_default());
-                let made = if Some(*number) == last {
+                let created = if Some(*number) == last {
                     copy(path, &here)
                 } else {
                     fs::canonicalize(path).and_then(|path| symlink(path, &here))
                 };
-                made.map_err(|e| io_error(path, e))?;
+                created.map_err(|e| io_error(path, e))?;
             }
         }
         Ok(view)
@@ -72,7 +73,7 @@ impl View {
         &self.dir
     }
 
-    /// Ends it, and sees that nothing is left.
+    /// Removes the view's directory. Unlike a drop, this reports errors.
     ///
     /// # Errors
     /// `Io`.
@@ -83,7 +84,7 @@ impl View {
 
 impl Drop for View {
     fn drop(&mut self) {
-        // After another error, which is the one to be told of.
+        // Either `remove` has run, or an earlier error is being reported.
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
@@ -122,8 +123,7 @@ pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
     }
 }
 
-/// # Errors
-/// `NotInOrder`, `Unreadable`; `Io`.
+/// Checks that a queue's files are numbered consecutively and have valid headers.
 fn check(files: &[Numbered]) -> Result<()> {
     for pair in files.windows(2) {
         let [(before, file), (after, next)] = pair else { continue };
@@ -140,7 +140,8 @@ fn check(files: &[Numbered]) -> Result<()> {
     Ok(())
 }
 
-/// Whether a file begins as raft-engine's do. The last one may have been made and never begun.
+/// Whether a file has a raft-engine header. The last file may instead be preallocated and all
+/// zeros.
 fn has_header(path: &Path, is_last: bool) -> io::Result<bool> {
     let mut file = File::open(path)?;
     let mut header = Vec::new();
@@ -161,7 +162,7 @@ fn has_header(path: &Path, is_last: bool) -> io::Result<bool> {
     Ok(false)
 }
 
-/// A file of our own with the bytes of `from`, whatever the permissions of that.
+/// Copies a file's contents without its permissions, so that the copy is writable.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     io::copy(&mut File::open(from)?, &mut File::create_new(to)?).map(drop)
 }

@@ -1,32 +1,31 @@
-//! App: what a replicated state must be able to do for the state machines of this crate.
+//! The interface between an application's state and the state machines of this crate.
 //!
-//! Above: the service. Below: `v0_10::StateMachine` and `v0_9::StateMachine`, which keep the rest: what
-//! was applied last, the membership, and snapshot files beside the log.
-//! The state lives in memory; after a restart it is the newest snapshot plus the committed entries
-//! behind it, which openraft applies again.
+//! `v0_10::StateMachine` and `v0_9::StateMachine` track the last applied id and the membership, and
+//! manage the snapshot files. The state itself lives in memory. After a restart it is restored from
+//! the newest snapshot, and openraft reapplies the committed entries that follow.
 
 use std::io::{Read, Result, Write};
 
-/// A state that entries are applied to. `Entry` and `Response` are those of the type configuration.
+/// A replicated state. `Entry` and `Response` are the types of the openraft type configuration.
 ///
-/// `clone` is called for each snapshot, under the lock that [`App::apply`] needs: keep large parts
-/// behind an `Arc`, so that it is cheap. The clone is then written out on another thread.
+/// Each snapshot clones the state under the lock that [`App::apply`] needs, and then writes the
+/// clone on another thread. Keep large parts in an `Arc` to make the clone cheap.
 pub trait App<Entry, Response>: Clone + Send + Sync + 'static {
-    /// Applies one entry, blank and membership ones too (which mean nothing to the application), and
-    /// says what the client is told. Entries come in order, each once after the state that was
-    /// restored.
+    /// Applies one entry and returns the response for the client. Blank and membership entries are
+    /// passed too, and can be ignored. Each entry after the restored snapshot arrives once, in
+    /// order.
     fn apply(&mut self, entry: &Entry) -> Response;
 
-    /// Writes the whole state.
+    /// Serializes the whole state.
     ///
     /// # Errors
-    /// What `out` says. Others end the node: openraft takes the disk for broken.
+    /// Errors from `out` or from serialization. openraft treats any error as fatal.
     fn write_to(&self, out: &mut dyn Write) -> Result<()>;
 
-    /// Restores what [`App::write_to`] has written. The bytes were verified against the checksums of
-    /// the file they come from.
+    /// Deserializes the output of [`App::write_to`]. The input has been verified against the
+    /// checksums of the snapshot file.
     ///
     /// # Errors
-    /// Where the bytes are not a state.
+    /// If the input is not a valid state.
     fn read_from(input: &mut dyn Read) -> Result<Self>;
 }

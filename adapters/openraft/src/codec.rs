@@ -1,8 +1,8 @@
-//! Codec: a value of openraft ↔ bytes, and a leader id ↔ the two numbers in an entry's header.
+//! Converts openraft values to bytes, and leader ids to the term and tag of an entry header.
 //!
-//! Above: `v0_10` and `v0_9`, which hand over whole entries, votes and snapshot metadata. Below: serde.
-//! Nothing here knows a version of openraft. What a peer or the disk supplied is decoded within the
-//! bytes that are there: a length that claims more is an error before anything is allocated for it.
+//! `v0_10` and `v0_9` pass whole entries, votes and snapshot metadata; this module does not depend
+//! on the openraft version. Decoding is bounded by the input, so a length prefix that exceeds the
+//! input cannot cause a large allocation.
 
 mod omitted;
 
@@ -17,16 +17,16 @@ use serde::{
 
 use crate::error::{Error, What};
 
-/// How values of type `T` become bytes on disk.
+/// The on-disk encoding of values of type `T`.
 ///
-/// The log takes a codec as a type, so it has no state. Bytes that were written once must be readable
-/// for as long as the log lives: a change of the encoding, or of a type under [`Bincode`], needs a
-/// new log or a codec that reads both.
+/// A codec is a type parameter of the log store, so it has no state. Stored bytes must remain
+/// readable for the lifetime of the log. Changing the encoding, or changing a type under
+/// [`Bincode`], requires a new log or a codec that reads both formats.
 ///
 /// ```
 /// use hardlog_openraft::{BoxError, Codec};
 ///
-/// /// Text as it is.
+/// Stores text as UTF-8.
 /// struct Plain;
 /// impl Codec<String> for Plain {
 ///     fn encode(value: &String) -> Result<Vec<u8>, BoxError> {
@@ -41,33 +41,34 @@ use crate::error::{Error, What};
 /// # Ok::<(), BoxError>(())
 /// ```
 pub trait Codec<T>: Send + Sync + 'static {
-    /// The value as bytes.
+    /// Encodes a value.
     ///
     /// # Errors
-    /// Whatever makes the value impossible to write; nothing is written then.
+    /// If the value cannot be encoded. The log store then writes nothing.
     fn encode(value: &T) -> Result<Vec<u8>, BoxError>;
 
-    /// The value of bytes that [`Codec::encode`] has made; of any other bytes an error, never a panic.
+    /// Decodes the output of [`Codec::encode`]. Must not panic on any input.
     ///
     /// # Errors
-    /// Whatever is wrong with the bytes.
+    /// If the bytes are not a valid encoding.
     fn decode(bytes: &[u8]) -> Result<T, BoxError>;
 }
 
-/// What a codec says is wrong.
+/// The error type of a codec.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The recommended codec: MessagePack with field and variant names.
 ///
 /// It is self-describing, so `skip_serializing_if`, `flatten`, tagged and untagged enums and
-/// `serde_json::Value` work, and structs may gain fields that have defaults. As in JSON, `Some(None)`
-/// and `Some(())` decode as `None`. Store binary data as `bytes::Bytes` or with `serde_bytes`, because
-/// serde encodes a plain `Vec<u8>` as a list of numbers.
+/// `serde_json::Value` work, and structs may gain fields that have defaults. As in JSON,
+/// `Some(None)` and `Some(())` decode as `None`. Store binary data as `bytes::Bytes` or with
+/// `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessagePack;
 
-// serde decodes tagged and flattened values through a buffer that always claims to be human-readable.
-// Types such as `IpAddr` only survive that buffer if they were encoded in the same mode.
+// serde decodes tagged and flattened values through a buffer that always claims to be
+// human-readable. Types such as `IpAddr` only survive that buffer if they were encoded in the same
+// mode.
 impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
     fn encode(value: &T) -> Result<Vec<u8>, BoxError> {
         let mut bytes = Vec::new();
@@ -89,9 +90,9 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
 
 /// The default codec of `LogStore`: bincode 1.3 with variable-length integers.
 ///
-/// It is compact but not self-describing. Structs may not gain, lose or reorder fields, and enums may
-/// only gain variants at the end. `skip_serializing_if`, `flatten`, tagged and untagged enums and
-/// `serde_json::Value` do not work; use [`MessagePack`] for them. Trailing bytes are rejected.
+/// It is compact but not self-describing. Structs may not gain, lose or reorder fields, and enums
+/// may only gain variants at the end. `skip_serializing_if`, `flatten`, tagged and untagged enums
+/// and `serde_json::Value` do not work; use [`MessagePack`] for them. Trailing bytes are rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bincode;
 
@@ -127,31 +128,32 @@ pub(crate) fn check_stored<T, K: Codec<T>>(bytes: &[u8], what: What) -> Result<(
     })
 }
 
-/// A leader id that fits the header of an entry: a term and a tag, 64 bits each.
+/// A leader id that fits an entry header: a term and a tag of 64 bits each.
 ///
-/// The engine compares the term and never looks into the tag. openraft's standard leader id has a
-/// term only; its advanced one has a node besides, which must be a number then. For leader ids of
-/// your own, implement this; no two of them may have the same two numbers.
+/// The engine compares terms and treats the tag as opaque. openraft's standard leader id contains
+/// only a term. Its advanced one also contains a node id, which must be numeric. Implement this
+/// trait for a custom leader id; distinct ids must map to distinct pairs.
 pub trait LeaderTag: Sized {
-    /// Term and tag; None where they do not fit. The term may never go back where the id goes on.
+    /// Returns the term and the tag, or `None` if the id does not fit. A greater id must not have a
+    /// smaller term.
     fn to_header(&self) -> Option<(u64, u64)>;
 
-    /// The id of a term and a tag; None where no id has them.
+    /// Returns the id with this term and tag, or `None` if there is no such id.
     fn from_header(term: u64, tag: u64) -> Option<Self>;
 }
 
-/// The engine's id of an entry of `leader`.
+/// Builds the engine's id for an entry created by `leader`.
 pub(crate) fn entry_id<L: LeaderTag>(leader: &L, index: Index) -> Result<EntryId, Error> {
     let (term, tag) = leader.to_header().ok_or(Error::Leader { index })?;
     Ok(EntryId { index, term, tag })
 }
 
-/// The leader of an entry of the engine.
+/// Extracts the leader id from the engine's entry id.
 pub(crate) fn leader<L: LeaderTag>(id: &EntryId) -> Result<L, Error> {
     L::from_header(id.term, id.tag).ok_or(Error::Leader { index: id.index })
 }
 
-/// An id as the value of a metadata slot: index, term and tag, little-endian; None is no bytes.
+/// Encodes an id for a metadata slot: index, term and tag, little-endian. `None` is empty.
 pub(crate) fn encode_id(id: Option<EntryId>) -> Vec<u8> {
     let words = id.map(|id| [id.index, id.term, id.tag]);
     words.iter().flatten().flat_map(|word| word.to_le_bytes()).collect()
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_in_a_slot_is_read_back_and_any_other_length_refused() {
+    fn an_id_round_trips_and_other_lengths_are_rejected() {
         let id = EntryId { index: 1, term: u64::MAX, tag: 3 };
         for id in [None, Some(id)] {
             assert_eq!(decode_id(&encode_id(id)).unwrap(), id);
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_beyond_the_bytes_and_bytes_beyond_the_value_are_refused() {
+    fn oversized_length_prefixes_and_trailing_bytes_are_rejected() {
         let good = <Bincode as Codec<Vec<u64>>>::encode(&vec![7, 8, 1 << 40]).unwrap();
         assert_eq!(<Bincode as Codec<Vec<u64>>>::decode(&good).unwrap(), [7, 8, 1 << 40]);
         let longer = [good.as_slice(), &[0]].concat();

@@ -1,7 +1,7 @@
-//! What can go wrong between openraft and the log.
+//! The errors of this adapter.
 //!
-//! openraft 0.10 takes `io::Error`, in which this error is the source; 0.9 takes its own
-//! `StorageError`, which says what was read or written and keeps this error's text.
+//! openraft 0.10 receives an `io::Error` that wraps an [`Error`]. openraft 0.9 receives its own
+//! `StorageError`, which names the failed operation and keeps only the message.
 
 use std::io;
 
@@ -9,59 +9,66 @@ use hardlog::Index;
 
 use crate::{codec::BoxError, digest::SnapshotDigest};
 
-/// Why a call of openraft could not be served.
+/// An error from a log store, a state machine or a `Node`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The engine refused or failed; see [`hardlog::Error`].
+    /// The engine returned an error; see [`hardlog::Error`].
     #[error(transparent)]
     Log(#[from] hardlog::Error),
-    /// The codec refuses what the log holds.
+    /// The codec cannot decode a stored value.
     #[error("{what} cannot be decoded: {source}; use the codec and types that wrote the log")]
     Decode {
-        /// What was to be decoded.
+        /// The value that failed to decode.
         what: What,
-        /// What the codec says.
+        /// The codec's error.
         source: BoxError,
     },
-    /// The codec refuses what openraft wants to be written; nothing was written.
+    /// The codec cannot encode a value. Nothing was written.
     #[error(
         "{what} cannot be encoded: {source}; change the type or use the MessagePack codec \
          (LogStore::migrate converts a log); call Node::check before client_write to reject such \
          commands without stopping the node"
     )]
     Encode {
-        /// What was to be encoded.
+        /// The value that failed to encode.
         what: What,
-        /// What the codec says.
+        /// The codec's error.
         source: BoxError,
     },
-    /// The bytes of an entry decode to an entry of another index or leader.
-    #[error("entry {index} holds the bytes of another entry")]
+    /// An entry's payload decodes to a different index or leader than its header records.
+    #[error(
+        "cannot read entry {index}: its payload has a different log id than its header; \
+         check that the log was written with the same codec and types"
+    )]
     OtherEntry {
         /// Index of the entry that was read.
         index: Index,
     },
-    /// The leader id does not fit the two numbers of an entry's header, or they are none.
-    #[error("the leader id at index {index} is not a term and a tag of 64 bits each")]
+    /// A leader id cannot be converted to or from the term and tag of an entry header.
+    #[error(
+        "cannot convert the leader id at index {index} to or from a 64-bit term and tag; \
+         use numeric node ids and the leader id type that wrote the log"
+    )]
     Leader {
         /// Index of the entry.
         index: Index,
     },
     /// Writing, reading or restoring the application's state failed.
-    #[error("the application's state: {0}")]
+    #[error("cannot write or read a snapshot of the application's state: {0}")]
     App(io::Error),
-    /// The system gave no thread.
-    #[error("no thread for what would have to wait: {0}")]
+    /// A worker thread could not be started.
+    #[error("cannot start a worker thread: {0}")]
     Thread(io::Error),
-    /// The log was closed while the call waited.
+    /// The log was closed while the call was waiting.
     #[error("the log was closed")]
     Closed,
     /// The codec cannot decode its own encoding of a value. Nothing was written.
     #[error(
-        "cannot store {what}: {codec} cannot decode its own output ({source}); serde attributes such \
-         as skip_serializing_if and tag need the MessagePack codec (LogStore::migrate converts a \
-         log); call Node::check before client_write to reject such commands without stopping the node"
+        "cannot store {what}: {codec} cannot decode its own output ({source}); serde attributes \
+         such as skip_serializing_if and tag need the MessagePack codec (LogStore::migrate \
+         converts a log); call Node::check before client_write to reject such commands without \
+         stopping the node"
     )]
     Undecodable {
         /// What was to be stored.
@@ -88,8 +95,8 @@ pub enum Error {
     },
     /// A received snapshot is truncated or corrupt. It was not installed.
     #[error(
-        "cannot install the snapshot: received {} bytes with checksum {:08x}, expected {} bytes with \
-         checksum {:08x}; send it again", found.len, found.crc, expected.len, expected.crc
+        "cannot install the snapshot: received {} bytes with checksum {:08x}, expected {} bytes \
+         with checksum {:08x}; send it again", found.len, found.crc, expected.len, expected.crc
     )]
     SnapshotMismatch {
         /// The sender's digest.
@@ -108,17 +115,17 @@ pub enum Error {
     VoteLost,
 }
 
-/// What a codec was asked for.
+/// The kind of value that a codec failed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum What {
-    /// The entry of this index.
+    /// The entry at this index.
     Entry(Index),
     /// The vote.
     Vote,
     /// The id of the last committed entry.
     Committed,
-    /// What stands beside a snapshot.
+    /// The metadata of a snapshot.
     SnapshotMeta,
     /// A command that has not been proposed yet.
     Command,

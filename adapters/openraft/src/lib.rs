@@ -1,6 +1,6 @@
 //! hardlog as the log, vote and snapshot store of [openraft](https://docs.rs/openraft).
 //!
-//! Use [`v0_10`] for openraft `=0.10.0-alpha.37` (the default feature), or [`v0_9`] for openraft 0.9
+//! Use [`v0_10`] for openraft 0.10.0-alpha.37 (the default feature), or [`v0_9`] for openraft 0.9
 //! (feature `v0_9`). Each has a `LogStore`, a `Node` that starts openraft on it, and an optional
 //! `StateMachine` that keeps an [`App`] in memory and its snapshots in files beside the log.
 //!
@@ -31,44 +31,47 @@
 //! }
 //! ```
 //!
-//! # What is promised to openraft
+//! # Guarantees
 //!
-//! - `append` returns when the entries can be read, and calls back when they are durable. One sync
-//!   serves all that wait for one, the vote too, and callbacks come in the order of the calls.
-//! - `save_vote` returns when the vote is durable. The log never forgets it for an older one.
-//! - Truncations, purges and the committed id are in order with the appends and are not synced for
-//!   themselves: what is appended next cannot be durable without them.
-//! - Bytes that do not decode, or decode to another entry than the header says, are a typed
-//!   [`Error`], never a panic.
-//! - A snapshot is durable and marked in the log before the log is purged of what it covers. openraft
-//!   0.9 orders the purge before the snapshot is installed: with a `StateMachine` of this crate the log
-//!   waits with it, and with a state machine of your own it purges at once.
-//! - The current snapshot never goes back: a builder that ends after a newer one was installed returns
-//!   that one.
+//! - `append` returns once the entries are readable, and invokes the callback once they are
+//!   durable. Concurrent appends and votes share one sync, and callbacks run in call order.
+//! - `save_vote` returns once the vote is durable. After a crash, the log never reverts to an older
+//!   vote.
+//! - Truncations, purges and the committed id are ordered with the appends but are not synced
+//!   separately. A later append cannot become durable without them.
+//! - A payload that does not decode, or that does not match its entry header, causes an [`Error`],
+//!   never a panic.
+//! - A snapshot is durable and marked in the log before the entries it covers are purged. openraft
+//!   0.9 requests the purge before the snapshot is installed. With this crate's `StateMachine` the
+//!   purge is deferred until then; with your own state machine it happens immediately.
+//! - The current snapshot never reverts to an older one. A builder that finishes after a newer
+//!   snapshot was installed returns the newer one.
 //!
-//! # Where things are
+//! # Storage layout
 //!
 //! | openraft | hardlog |
 //! |---|---|
-//! | index and leader id of an entry | the entry's header: index, term, tag ([`LeaderTag`]) |
-//! | the whole entry | its payload, through a [`Codec`] ([`Bincode`] unless another is named) |
-//! | vote | metadata slot 1, a promise; at most 4096 bytes |
-//! | committed id | metadata slot 2, ordered |
-//! | recovery in progress | metadata slot [`RECOVERY_SLOT`], ordered |
-//! | last purged id | the id before the window |
-//! | snapshot | a file of the snapshot store; its metadata beside it, at most 64 KiB |
+//! | index and leader id of an entry | the entry header: index, term, tag ([`LeaderTag`]) |
+//! | the whole entry | the payload, encoded with a [`Codec`] ([`Bincode`] by default) |
+//! | vote | metadata slot 1, `Class::Promise`; at most 4096 bytes |
+//! | committed id | metadata slot 2, `Class::Ordered` |
+//! | recovery in progress | metadata slot [`RECOVERY_SLOT`], `Class::Ordered` |
+//! | last purged id | the id before the first entry |
+//! | snapshot | a file in the snapshot store, with at most 64 KiB of metadata |
 //!
-//! The engine's own term, vote and commit stay unused.
+//! The engine's own term, vote and commit index are not used.
 //!
 //! # Limits
 //!
-//! An entry is at most as large as a batch (32 MiB by default, half a segment). Leader ids must fit two
-//! numbers of 64 bits: node ids are numbers, or the leader id is openraft's standard one, which holds
-//! none. Reads of entries that are no longer in memory read the disk in the calling task. With
-//! openraft 0.9 a snapshot that travels is held in memory as a whole; with 0.10 it is a file on both
-//! sides.
+//! - An entry must fit one batch: 32 MiB by default, and at most half a segment.
+//! - A leader id must fit two 64-bit numbers. Use numeric node ids, or openraft's standard leader
+//!   id, which contains no node id.
+//! - Reading an entry that is no longer cached blocks the calling task on the disk.
+//! - With openraft 0.9, a snapshot is held in memory during a transfer. With 0.10 it is a file on
+//!   both sides.
 
 pub mod app;
+mod backend;
 pub mod codec;
 mod digest;
 pub mod error;
@@ -76,7 +79,6 @@ mod migrate;
 mod node;
 mod pool;
 mod shared;
-mod shelf;
 #[cfg(feature = "v0_10")]
 pub mod v0_10;
 #[cfg(feature = "v0_9")]
@@ -93,7 +95,7 @@ pub use hardlog_adapter_core::{
 };
 pub use shared::SharedLog;
 
-/// The README's example, compiled.
+/// Compiles the README's examples as doc tests.
 #[cfg(all(doctest, feature = "v0_10"))]
 #[doc = include_str!("../README.md")]
 mod readme {}

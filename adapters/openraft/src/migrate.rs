@@ -1,4 +1,5 @@
-//! The version-independent part of a migration: writes another store's contents in this crate's layout.
+//! The version-independent part of a migration: writes another store's contents in this crate's
+//! layout.
 //!
 //! `v0_9` and `v0_10` read and encode the source. `hardlog_adapter_core::migration` verifies and
 //! publishes the copy.
@@ -9,9 +10,9 @@ use hardlog::{Batch, Class, Entry, EntryId, Index};
 use hardlog_adapter_core::migration::{LogCopy, MigrationError};
 
 use crate::{
+    backend::{COMMITTED, VOTE},
     codec,
     error::Error,
-    shelf::{COMMITTED, VOTE},
 };
 
 /// Entries read from the source at a time.

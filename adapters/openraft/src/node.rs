@@ -1,4 +1,5 @@
-//! The version-independent state of a `Node`: its recovery from `maybe_lost`, and its hold on the log.
+//! The version-independent state of a `Node`: its recovery from `maybe_lost`, and its hold on the
+//! log.
 //!
 //! `v0_9::Node` and `v0_10::Node` send the probes and filter vote requests. The rule itself is in
 //! `hardlog_adapter_core::recovery`.
@@ -14,9 +15,9 @@ use hardlog::{EntryId, LogReader};
 use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 
 use crate::{
+    backend::Backend,
     codec::{self, Codec},
     error::{Error, What},
-    shelf::Shelf,
 };
 
 /// Consecutive probes that a peer may miss before it counts as absent.
@@ -31,8 +32,8 @@ pub(crate) struct NodeState<N, L> {
     pub(crate) is_vote_lost: bool,
     recovery: Mutex<Option<Recovery<N, Option<L>>>>,
     /// Taken by `close`. The lock makes a concurrent `close` wait for the first one.
-    owner: futures_util::lock::Mutex<Option<Arc<Shelf>>>,
-    shelf: Weak<Shelf>,
+    owner: futures_util::lock::Mutex<Option<Arc<Backend>>>,
+    backend: Weak<Backend>,
     command_len_max: u64,
 }
 
@@ -45,22 +46,22 @@ pub(crate) struct Answer<N, L> {
 }
 
 impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
-    pub(crate) async fn new(id: N, shelf: Arc<Shelf>) -> Result<Self, Error> {
+    pub(crate) async fn new(id: N, backend: Arc<Backend>) -> Result<Self, Error> {
         let (is_needed, is_vote_lost, reader, batch_max) = {
-            let log = shelf.log();
+            let log = backend.log();
             (recovery::is_needed(&log), recovery::is_vote_lost(&log), log.reader(), log.batch_max())
         };
         if is_needed {
-            let batch = recovery::begin_batch(&shelf.log());
-            shelf.write(batch).await?;
+            let batch = recovery::begin_batch(&backend.log());
+            backend.write(batch).await?;
         }
         Ok(Self {
             recovery: Mutex::new(is_needed.then(|| Recovery::new(id.clone(), MISSED_PROBES_MAX))),
             id,
             reader,
             is_vote_lost,
-            shelf: Arc::downgrade(&shelf),
-            owner: Some(shelf).into(),
+            backend: Arc::downgrade(&backend),
+            owner: Some(backend).into(),
             command_len_max: batch_max.saturating_sub(ENTRY_OVERHEAD),
         })
     }
@@ -96,10 +97,10 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     /// Ends the recovery and returns true if the log has caught up.
     pub(crate) async fn try_finish(&self, log_id: fn(EntryId) -> Result<L, Error>) -> bool {
         let last = self.reader.last_id().and_then(|id| log_id(id).ok());
-        let Some(shelf) = self.shelf.upgrade().filter(|_| self.accepts(&last)) else {
+        let Some(backend) = self.backend.upgrade().filter(|_| self.accepts(&last)) else {
             return false;
         };
-        if let Err(error) = shelf.write(recovery::finish_batch()).await {
+        if let Err(error) = backend.write(recovery::finish_batch()).await {
             tracing::warn!(node = ?self.id, %error, "cannot clear maybe_lost; retrying");
             return false;
         }
@@ -117,8 +118,8 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     pub(crate) async fn close(&self) -> Result<(), Error> {
         let mut owner = self.owner.lock().await;
         // The fallback resumes a close that was cancelled.
-        match owner.take().or_else(|| self.shelf.upgrade()) {
-            Some(shelf) => shelf.close().await,
+        match owner.take().or_else(|| self.backend.upgrade()) {
+            Some(backend) => backend.close().await,
             None => Ok(()),
         }
     }

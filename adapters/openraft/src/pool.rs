@@ -1,8 +1,8 @@
 //! Bounded worker pools for calls that would block an async runtime.
 //!
 //! All groups of a directory share two pools, so the thread count does not depend on the number of
-//! groups, a long snapshot does not delay log writes, and a stalled disk does not affect other disks.
-//! Threads start on demand and exit when their queue is empty.
+//! groups, a long snapshot does not delay log writes, and a stalled disk does not affect other
+//! disks. Threads start on demand and exit when their queue is empty.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,41 +1,40 @@
-//! SharedLog: the log under a store that `openraft::Raft` owns, for the application's own part of it.
-//!
-//! Above: the service, which writes batches that concern several groups. Below: `shelf`.
+//! Gives the application access to the log while `openraft::Raft` owns the log store, for example
+//! to write one batch across several groups.
 
 use std::sync::{Arc, MutexGuard};
 
 use hardlog::Log;
 
-use crate::{error::Error, shelf::Shelf};
+use crate::{backend::Backend, error::Error};
 
-/// The log under a `LogStore`, also while `Raft` has the store.
+/// A handle to the log of a `LogStore` that remains usable while `Raft` owns the store.
 ///
-/// Metadata slots from 3 on are yours: in a batch of their own, or in one with the logs of other groups
-/// ([`hardlog::Groups::write`]). Entries, snapshot marks and the slots 1, 2 and `u64::MAX` belong to
-/// the adapter.
+/// The application may write metadata slots from 3 on, either directly or atomically with other
+/// groups through [`hardlog::Groups::write`]. Entries, snapshot marks and the slots 1, 2 and
+/// `u64::MAX` belong to the adapter.
 #[derive(Clone, Debug)]
 pub struct SharedLog {
-    shelf: Arc<Shelf>,
+    backend: Arc<Backend>,
 }
 
 impl SharedLog {
-    pub(crate) fn new(shelf: &Arc<Shelf>) -> Self {
-        Self { shelf: Arc::clone(shelf) }
+    pub(crate) fn new(backend: &Arc<Backend>) -> Self {
+        Self { backend: Arc::clone(backend) }
     }
 
-    /// Takes the log. openraft's own writes wait until the guard is gone, so keep it for one write, and
-    /// never across an `await`.
+    /// Locks the log. openraft's writes block until the guard is dropped, so hold it for one write
+    /// only, and never across an `await`.
     pub fn lock(&self) -> MutexGuard<'_, Log> {
-        self.shelf.log()
+        self.backend.log()
     }
 
-    /// Waits until the store, the state machine, all snapshot builders and all other `SharedLog`s are
-    /// dropped, then syncs and releases the log. Call it after `Raft::shutdown`; with a `Node`, use
-    /// `Node::close` instead. The group can then be removed, or the directory reopened.
+    /// Waits until the store, the state machine, all snapshot builders and all other `SharedLog`s
+    /// are dropped, then syncs and releases the log. Call it after `Raft::shutdown`; with a `Node`,
+    /// use `Node::close` instead. The group can then be removed, or the directory reopened.
     ///
     /// # Errors
     /// `Log` if the final sync failed. The log is released regardless.
     pub async fn close(self) -> Result<(), Error> {
-        self.shelf.close().await
+        self.backend.close().await
     }
 }

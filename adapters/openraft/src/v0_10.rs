@@ -1,6 +1,6 @@
 //! openraft 0.10.0-alpha.37: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
 //!
-//! Above: openraft. Below: the crate's shelf, where versions of openraft are not known.
+//! This module implements openraft's traits on top of the crate's version-independent backend.
 
 mod log;
 mod machine;
@@ -21,8 +21,8 @@ use openraft::{
 
 use crate::codec::{Codec, LeaderTag};
 
-/// A codec for all that a node with this type configuration keeps. Whatever implements [`Codec`] for
-/// its entry, vote and snapshot metadata is one.
+/// A codec for everything that a node with this type configuration stores. It is implemented for
+/// any type that is a [`Codec`] for the entry, the vote and the snapshot metadata.
 pub trait Codecs<C: RaftTypeConfig>:
     Codec<C::Entry> + Codec<VoteOf<C>> + Codec<SnapshotMetaOf<C>>
 {

@@ -1,8 +1,9 @@
 //! openraft 0.9 with `storage-v2`: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
 //!
-//! Above: openraft. Below: the crate's shelf, where versions of openraft are not known.
-//! Where an application turns on openraft's `single-term-leader`, it turns on this crate's feature of
-//! the same name too: it changes what a leader id is.
+//! This module implements openraft's traits on top of the crate's version-independent backend.
+//!
+//! An application that enables openraft's `single-term-leader` feature must also enable this
+//! crate's feature of the same name, because it changes the leader id type.
 
 mod log;
 mod machine;
@@ -19,8 +20,8 @@ use openraft09::{CommittedLeaderId, NodeId, RaftTypeConfig, SnapshotMeta, Vote};
 
 use crate::codec::{Codec, LeaderTag};
 
-/// A codec for all that a node with this type configuration keeps. Whatever implements [`Codec`] for
-/// its entry, vote and snapshot metadata is one.
+/// A codec for everything that a node with this type configuration stores. It is implemented for
+/// any type that is a [`Codec`] for the entry, the vote and the snapshot metadata.
 pub trait Codecs<C: RaftTypeConfig>:
     Codec<C::Entry> + Codec<Vote<C::NodeId>> + Codec<SnapshotMeta<C::NodeId, C::Node>>
 {
@@ -31,7 +32,8 @@ impl<C: RaftTypeConfig, K> Codecs<C> for K where
 {
 }
 
-/// A type configuration whose node ids are numbers, so that a leader id fits the header of an entry.
+/// A type configuration whose node ids are numbers, so that a leader id fits the header of an
+/// entry.
 pub trait Config: RaftTypeConfig<NodeId: TryFrom<u64> + TryInto<u64>> {}
 
 impl<C: RaftTypeConfig<NodeId: TryFrom<u64> + TryInto<u64>>> Config for C {}

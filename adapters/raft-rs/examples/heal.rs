@@ -1,7 +1,7 @@
-//! A node whose log has a damaged entry fetches it from another node before it starts.
+//! A node repairs a corrupt entry from a peer before it starts.
 //!
-//! Two nodes write some entries and stop. A byte of one entry rots in the log of node 2. It asks node
-//! 1 for exactly this entry, over a connection of its own, and goes on.
+//! Two nodes write some entries and stop. The example then flips a bit in the log of node 2, which
+//! fetches that entry from node 1 over TCP and resumes.
 
 use std::{
     error::Error,
@@ -18,8 +18,8 @@ use hardlog_raft_rs::{LogStorage, Node, open_log};
 
 pub(crate) type Result<T = (), E = Box<dyn Error>> = std::result::Result<T, E>;
 
-/// Answers questions for entries: an index of 8 bytes. The answer is the term, the length and the bytes;
-/// a term of 0 says that there is no such entry.
+/// Serves repair requests, each an 8-byte index. The response is the term, the tag, the payload
+/// length and the payload. Term 0 means that the entry is unavailable.
 fn serve(listener: &TcpListener, log: &LogReader) -> io::Result<()> {
     for stream in listener.incoming() {
         let (mut stream, mut index) = (stream?, [0; 8]);
@@ -34,7 +34,7 @@ fn serve(listener: &TcpListener, log: &LogReader) -> io::Result<()> {
     Ok(())
 }
 
-/// Fetches one entry from a node that holds it.
+/// Fetches one entry from a peer.
 fn fetch(from: SocketAddr, lack: &Lack) -> Result<Entry> {
     let mut stream = TcpStream::connect(from)?;
     stream.write_all(&lack.id.index.to_le_bytes())?;
@@ -48,19 +48,19 @@ fn fetch(from: SocketAddr, lack: &Lack) -> Result<Entry> {
     Ok(Entry::with_id(EntryId { index: lack.id.index, term, tag }, payload))
 }
 
-/// Opens the log of a node, and fetches what it lacks.
+/// Opens a node's log and repairs its faulty entries.
 fn open(dir: &Path, peer: Option<SocketAddr>) -> Result<LogStorage> {
     let options = Options::new().on_damage(OnDamage::Faulty);
     let mut storage = LogStorage::new(open_log(dir, options)?.0)?;
     for lack in storage.lacks() {
-        let entry = fetch(peer.ok_or("nobody to ask")?, &lack)?;
+        let entry = fetch(peer.ok_or("no peer to repair from")?, &lack)?;
         storage.refill(&[entry])?;
-        say(&format!("entry {} was damaged and is whole again", lack.id.index))?;
+        print_line(&format!("entry {} was corrupt and has been repaired", lack.id.index))?;
     }
     Ok(storage)
 }
 
-fn say(line: &str) -> io::Result<()> {
+fn print_line(line: &str) -> io::Result<()> {
     writeln!(io::stdout(), "{line}")
 }
 
@@ -69,7 +69,7 @@ fn node(id: u64, storage: LogStorage) -> Result<Node> {
     Ok(Node::new(&Config::new(id), storage, &logger)?)
 }
 
-/// Lets both nodes talk until nothing is left to do.
+/// Exchanges messages between the nodes until neither has a Ready.
 fn settle(nodes: &mut [Node; 2]) -> Result {
     while nodes.iter().any(|node| node.has_ready()) {
         let mut messages = Vec::new();
@@ -91,7 +91,7 @@ fn settle(nodes: &mut [Node; 2]) -> Result {
     Ok(())
 }
 
-/// Node 1 leads, and writes `commands`. Returns the commit index of node 2.
+/// Elects node 1 and replicates `commands`. Returns the commit index of node 2.
 fn write(nodes: &mut [Node; 2], commands: &[&str]) -> Result<u64> {
     nodes[0].campaign()?;
     settle(nodes)?;
@@ -102,8 +102,8 @@ fn write(nodes: &mut [Node; 2], commands: &[&str]) -> Result<u64> {
     Ok(nodes[1].raft.raft_log.committed)
 }
 
-/// Flips a bit of the place where `text` stands in a log.
-fn rot(dir: &Path, text: &str) -> Result {
+/// Flips a bit in the first occurrence of `text` in the log's segments.
+fn corrupt(dir: &Path, text: &str) -> Result {
     for file in fs::read_dir(dir)? {
         let path = file?.path();
         let is_segment = path.extension().is_some_and(|extension| extension == "wal");
@@ -113,10 +113,10 @@ fn rot(dir: &Path, text: &str) -> Result {
             return Ok(fs::write(path, bytes)?);
         }
     }
-    Err("it stands nowhere".into())
+    Err("the text is not in the log".into())
 }
 
-/// The whole story, with the logs in `dir`.
+/// Runs the example with the logs in `dir`.
 pub(crate) fn run(dir: &Path) -> Result {
     let [one, two] = ["n1", "n2"].map(|name| dir.join(name));
     for dir in [&one, &two] {
@@ -125,7 +125,7 @@ pub(crate) fn run(dir: &Path) -> Result {
     let mut nodes = [node(1, open(&one, None)?)?, node(2, open(&two, None)?)?];
     let before = write(&mut nodes, &["set x 1", "set y 2", "set z 3"])?;
     drop(nodes);
-    rot(&two, "set y 2")?;
+    corrupt(&two, "set y 2")?;
 
     let first = open(&one, None)?;
     let (log, listener) = (first.log().reader(), TcpListener::bind("127.0.0.1:0")?);
@@ -133,8 +133,8 @@ pub(crate) fn run(dir: &Path) -> Result {
     thread::spawn(move || serve(&listener, &log));
     let mut nodes = [node(1, first)?, node(2, open(&two, Some(peer))?)?];
     let after = write(&mut nodes, &["set x 4"])?;
-    say(&format!("node 2 has committed entry {before}, and then entry {after}"))?;
-    if after > before { Ok(()) } else { Err("it did not go on".into()) }
+    print_line(&format!("node 2 has committed entry {before}, and then entry {after}"))?;
+    if after > before { Ok(()) } else { Err("node 2 made no progress".into()) }
 }
 
 fn main() -> Result {

@@ -1,8 +1,8 @@
-//! A replicated key-value store on raft-rs and hardlog, to copy from.
+//! A replicated key-value store on raft-rs and hardlog.
 //!
-//! `kv DIR N init` creates N logs under DIR. `kv DIR N` starts a process for each and reads commands:
-//! `set KEY VALUE`, `get KEY`, `restart N` (kills it with SIGKILL first). A node listens on a port
-//! of the system's choice and writes it to `DIR/N.addr`; peers send it frames, clients lines.
+//! `kv DIR N init` creates N logs under DIR. `kv DIR N` starts N processes and reads commands:
+//! `set KEY VALUE`, `get KEY`, `restart N` (with SIGKILL). Each node writes its address to
+//! `DIR/N.addr`. Peers send it frames; a client sends one line per connection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -33,7 +33,7 @@ enum Event {
 
 struct Node {
     raft: RaftNode,
-    /// The state machine: in memory, rebuilt from the snapshot and the entries behind it.
+    /// The in-memory state machine, rebuilt from the snapshot and the entries after it.
     map: BTreeMap<String, String>,
     applied: u64,
     waiting: HashMap<Vec<u8>, Sender<String>>,
@@ -64,7 +64,7 @@ pub(crate) fn node(dir: &Path, id: u64, nodes: u64) -> Result {
     loop {
         let wait = next_tick.saturating_duration_since(Instant::now());
         if let Ok(event) = events.recv_timeout(wait) {
-            // All that came meanwhile shares one sync.
+            // All queued events share one sync.
             iter::once(event).chain(events.try_iter().take(1000)).for_each(|e| node.handle(e));
         }
         if Instant::now() >= next_tick {
@@ -87,12 +87,12 @@ impl Node {
 
     fn handle(&mut self, event: Event) {
         match event {
-            // An error is a message of somebody unknown: raft-rs ignores it.
+            // An error means that the sender is not a member; the message is ignored.
             Event::Raft(message) => drop(self.raft.step(message)),
             Event::SnapshotSent(to, status) => self.raft.report_snapshot(to, status),
             Event::Client(line, reply) if self.raft.raft.state == StateRole::Leader => {
                 self.count += 1;
-                // Names the request for ever: a log's incarnation grows with each start.
+                // Unique across restarts, because the log's incarnation increases at each start.
                 let incarnation = self.raft.store().log().incarnation();
                 let context = format!("{} {incarnation} {}", self.raft.raft.id, self.count);
                 match self.raft.propose(context.clone().into(), line.into()) {
@@ -107,7 +107,7 @@ impl Node {
     fn ready(&mut self, peers: &HashMap<u64, SyncSender<Message>>) -> Result {
         let send = |messages: Vec<Message>| {
             for message in messages {
-                // What a slow peer cannot take is lost; raft-rs sends it again.
+                // Messages to a slow peer are dropped; raft-rs resends them.
                 let _ = peers.get(&message.to).is_some_and(|to| to.try_send(message).is_ok());
             }
         };
@@ -127,12 +127,12 @@ impl Node {
             self.raft.advance_apply();
         }
         if self.raft.raft.state != StateRole::Leader {
-            self.waiting.clear(); // who waits hears "unknown"
+            self.waiting.clear(); // waiting clients receive "unknown"
         }
         self.snapshot()
     }
 
-    /// Who changes the membership of a group also calls `apply_conf_change` and `save_conf_state`.
+    /// Membership is static here. The README shows how to apply membership changes.
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             self.applied = entry.index;
@@ -142,7 +142,7 @@ impl Node {
                     self.map.insert(key.to_owned(), value.to_owned());
                     "ok".to_owned()
                 }
-                // Reads go through the log too: the simplest way to never read what is old.
+                // Reads also go through the log, which is the simplest way to avoid stale reads.
                 ["get", key] => format!("value {}", self.map.get(key).map_or("", String::as_str)),
                 _ => "refused: set KEY VALUE, or get KEY".to_owned(),
             };
@@ -150,7 +150,7 @@ impl Node {
         }
     }
 
-    /// Makes a snapshot when one is due or a follower needs one, and drops entries that it covers.
+    /// Takes a snapshot if one is due or a follower needs one, and compacts the log.
     fn snapshot(&mut self) -> Result {
         let storage = self.raft.mut_store();
         let first = storage.log().first_log_index();
@@ -168,7 +168,7 @@ impl Node {
     }
 }
 
-/// The state machine as of the snapshot that counts, and its index.
+/// Loads the state machine from the marked snapshot, and returns it with its index.
 fn restore(storage: &LogStorage) -> Result<(BTreeMap<String, String>, u64)> {
     let Some((meta, file)) = storage.restore()? else { return Ok((BTreeMap::new(), 0)) };
     let pair = |line: String| line.split_once(' ').map(|(k, v)| (k.to_owned(), v.to_owned()));
@@ -189,7 +189,7 @@ fn listen(addr_file: &Path, inbox: Sender<Event>) -> Result {
     Ok(())
 }
 
-/// Serves a peer (first byte `r`) or a client (`c`) until it or the node is gone.
+/// Serves a peer (first byte `r`) or a client (`c`).
 fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut kind = [0];
@@ -198,7 +198,7 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
         let mut len = [0; 4];
         reader.read_exact(&mut len)?;
         let len = u32::from_le_bytes(len);
-        let mut frame = Vec::new(); // grows with what comes, not with what a length claims
+        let mut frame = Vec::new(); // not preallocated, because the length is untrusted
         if reader.by_ref().take(len.min(FRAME_MAX).into()).read_to_end(&mut frame)? < len as usize {
             return Err("truncated or oversized frame".into());
         }
@@ -218,7 +218,7 @@ fn send_all(addr_file: &Path, messages: &Receiver<Message>, inbox: &Sender<Event
         let sent = send_one(&mut stream, addr_file, &message);
         let status = if sent.is_ok() { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         stream = stream.filter(|_| sent.is_ok());
-        // Until this is reported, raft-rs sends that peer nothing more.
+        // raft-rs sends that peer no entries until the outcome is reported.
         if message.get_msg_type() == MessageType::MsgSnapshot {
             let _ = inbox.send(Event::SnapshotSent(message.to, status));
         }
@@ -242,14 +242,14 @@ fn connect(addr_file: &Path, kind: &[u8]) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Sends a client's line to one node after the other until a leader answers it.
+/// Sends a client's request to each node in turn until a leader answers.
 pub(crate) fn request(dir: &Path, nodes: u64, line: &str) -> Result<String> {
     let deadline = Instant::now() + Duration::from_secs(60);
     for id in (1..=nodes).cycle().take_while(|_| Instant::now() < deadline) {
         let mut answer = String::new();
         if let Ok(mut stream) = connect(&dir.join(format!("{id}.addr")), b"c") {
             let sent = writeln!(stream, "{line}");
-            // No answer: it may have been done before the node died.
+            // Without an answer, the command may or may not have been applied.
             let read = sent.and_then(|()| BufReader::new(stream).read_line(&mut answer));
             let answer = if read.is_ok_and(|len| len > 0) { answer.trim_end() } else { "unknown" };
             if answer != "not the leader" {
@@ -258,10 +258,10 @@ pub(crate) fn request(dir: &Path, nodes: u64, line: &str) -> Result<String> {
         }
         thread::sleep(if id == nodes { TICK } else { Duration::ZERO });
     }
-    Err("nobody leads".into())
+    Err("no leader answered within 60 s".into())
 }
 
-/// The other end of a child's standard input ends with its parent, however that ends.
+/// Exits when standard input closes, which happens however the parent process ends.
 pub(crate) fn end_with_parent() {
     thread::spawn(|| process::exit(io::copy(&mut io::stdin(), &mut io::sink()).map_or(1, |_| 0)));
 }

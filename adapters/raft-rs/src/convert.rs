@@ -1,14 +1,13 @@
-//! raft-rs's types ↔ what the log holds. Pure.
+//! Converts between raft-rs's types and their stored form. Performs no I/O.
 //!
 //! ```text
-//!  entry   tag = type (0, 1, 2) | 0x100 has a context | 0x200 sync_log
-//!          payload = data                                    without a context: not copied
-//!                  = len of context (u32) · context · data   with one
-//!  members index (u64) · ConfState (protobuf)                in a slot, and beside each snapshot
+//!  entry       tag     = type (0, 1, 2) | 0x100 has a context | 0x200 sync_log
+//!              payload = data                                    without a context (no copy)
+//!                      = context length (u32) · context · data   with a context
+//!  membership  index (u64) · ConfState (protobuf)                in a slot and in each snapshot
 //! ```
 //!
-//! Index and term stand in the entry's id. Integers are little-endian.
-//! Above: `storage`, `write`, `snapshot`. Below: nothing.
+//! The index and term are stored in the entry id. Integers are little-endian.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -21,7 +20,7 @@ use crate::error::{Error, Result};
 const HAS_CONTEXT: u64 = 0x100;
 const SYNC_LOG: u64 = 0x200;
 
-/// The id under which the log keeps an entry of raft-rs.
+/// Returns the id under which the log stores a raft-rs entry.
 pub(crate) fn id(entry: &eraftpb::Entry) -> EntryId {
     let kind = match entry.get_entry_type() {
         EntryType::EntryNormal => 0,
@@ -33,13 +32,13 @@ pub(crate) fn id(entry: &eraftpb::Entry) -> EntryId {
     EntryId { index: entry.index, term: entry.term, tag: kind | context | sync_log }
 }
 
-/// An entry of raft-rs as the log keeps it.
+/// Converts a raft-rs entry to a log entry.
 pub(crate) fn to_log(entry: &eraftpb::Entry) -> Entry {
     let payload = if entry.context.is_empty() {
         shared(entry.data.clone())
     } else {
         let mut payload = BytesMut::with_capacity(4 + entry.context.len() + entry.data.len());
-        // A context beyond 4 GiB fits no batch, and the log refuses it by its true length.
+        // A context over 4 GiB exceeds every batch, so the log rejects the entry anyway.
         payload.put_u32_le(u32::try_from(entry.context.len()).unwrap_or(u32::MAX));
         payload.put_slice(&entry.context);
         payload.put_slice(&entry.data);
@@ -48,10 +47,10 @@ pub(crate) fn to_log(entry: &eraftpb::Entry) -> Entry {
     Entry { id: id(entry), payload }
 }
 
-/// An entry of the log as raft-rs knows it.
+/// Converts a log entry to a raft-rs entry.
 ///
 /// # Errors
-/// `ForeignEntry` for a tag or payload that [`to_log`] never makes.
+/// `ForeignEntry` for a tag or payload that [`to_log`] never produces.
 pub(crate) fn to_raft(entry: Entry) -> Result<eraftpb::Entry> {
     let Entry { id, payload } = entry;
     let foreign = || Error::ForeignEntry(id.index);
@@ -61,38 +60,38 @@ pub(crate) fn to_raft(entry: Entry) -> Result<eraftpb::Entry> {
         2 => EntryType::EntryConfChangeV2,
         _ => return Err(foreign()),
     };
-    let mut made = eraftpb::Entry::default();
-    made.set_entry_type(kind);
-    (made.index, made.term) = (id.index, id.term);
-    made.sync_log = id.tag & SYNC_LOG != 0;
+    let mut converted = eraftpb::Entry::default();
+    converted.set_entry_type(kind);
+    (converted.index, converted.term) = (id.index, id.term);
+    converted.sync_log = id.tag & SYNC_LOG != 0;
     if id.tag & HAS_CONTEXT == 0 {
-        made.data = field(payload);
-        return Ok(made);
+        converted.data = field(payload);
+        return Ok(converted);
     }
     let len = payload.get(..4).map(LE::read_u32).ok_or_else(foreign)?;
     let end = usize::try_from(len).ok().and_then(|len| len.checked_add(4)).ok_or_else(foreign)?;
     if payload.len() < end {
         return Err(foreign());
     }
-    made.context = field(payload.slice(4..end));
-    made.data = field(payload.slice(end..));
-    Ok(made)
+    converted.context = field(payload.slice(4..end));
+    converted.data = field(payload.slice(end..));
+    Ok(converted)
 }
 
-/// Term, vote and commit as the log keeps them; raft-rs says 0 for "nobody".
+/// Converts raft-rs's hard state, in which a vote of 0 means no vote, to the log's.
 pub(crate) fn hard_state(hs: &eraftpb::HardState) -> HardState {
     HardState { term: hs.term, vote: (hs.vote != 0).then_some(hs.vote), commit: hs.commit }
 }
 
-/// Term, vote and commit as raft-rs knows them.
+/// Converts the log's hard state to raft-rs's.
 pub(crate) fn raft_hard_state(hs: HardState) -> eraftpb::HardState {
-    let mut made = eraftpb::HardState::default();
-    (made.term, made.vote, made.commit) = (hs.term, hs.vote.unwrap_or(0), hs.commit);
-    made
+    let mut converted = eraftpb::HardState::default();
+    (converted.term, converted.vote, converted.commit) = (hs.term, hs.vote.unwrap_or(0), hs.commit);
+    converted
 }
 
-/// A membership and the index of the entry that made it so, for a slot or beside a snapshot.
-pub(crate) fn members(index: Index, conf_state: &ConfState) -> Result<Bytes> {
+/// Encodes a membership and the index as of which it is valid.
+pub(crate) fn encode_membership(index: Index, conf_state: &ConfState) -> Result<Bytes> {
     let encoded =
         conf_state.write_to_bytes().map_err(|e| Error::ForeignConfState(e.to_string()))?;
     let mut out = BytesMut::with_capacity(8 + encoded.len());
@@ -101,11 +100,11 @@ pub(crate) fn members(index: Index, conf_state: &ConfState) -> Result<Bytes> {
     Ok(out.freeze())
 }
 
-/// What [`members`] made.
+/// Decodes the output of [`encode_membership`].
 ///
 /// # Errors
-/// `ForeignConfState` for anything else.
-pub(crate) fn read_members(bytes: &[u8]) -> Result<(Index, ConfState)> {
+/// `ForeignConfState` for any other input.
+pub(crate) fn decode_membership(bytes: &[u8]) -> Result<(Index, ConfState)> {
     let foreign = |why: &str| Error::ForeignConfState(why.to_owned());
     let (index, encoded) = bytes.split_at_checked(8).ok_or_else(|| foreign("too short"))?;
     let mut conf_state = ConfState::default();
@@ -113,12 +112,12 @@ pub(crate) fn read_members(bytes: &[u8]) -> Result<(Index, ConfState)> {
     Ok((LE::read_u64(index), conf_state))
 }
 
-/// A bytes field, which is `Bytes` in one codec of the raft crate and `Vec<u8>` in the other.
+/// Converts a protobuf bytes field, which is `Bytes` or `Vec<u8>` depending on raft-rs's codec.
 fn shared(field: impl Into<Bytes>) -> Bytes {
     field.into()
 }
 
-/// The other way.
+/// The reverse of [`shared`].
 pub(crate) fn field<T: From<Bytes>>(bytes: Bytes) -> T {
     bytes.into()
 }
@@ -128,25 +127,25 @@ mod tests {
     use super::*;
 
     fn entry(kind: EntryType, data: &'static str, context: &'static str) -> eraftpb::Entry {
-        let mut made = eraftpb::Entry::default();
-        made.set_entry_type(kind);
-        (made.index, made.term) = (7, 3);
-        (made.data, made.context) = (data.into(), context.into());
-        made
+        let mut original = eraftpb::Entry::default();
+        original.set_entry_type(kind);
+        (original.index, original.term) = (7, 3);
+        (original.data, original.context) = (data.into(), context.into());
+        original
     }
 
     #[test]
-    fn an_entry_comes_back_as_it_went() {
+    fn an_entry_round_trips() {
         for kind in
             [EntryType::EntryNormal, EntryType::EntryConfChange, EntryType::EntryConfChangeV2]
         {
             for (data, context) in [("", ""), ("set x 1", ""), ("", "c"), ("set x 1", "context")] {
                 for sync_log in [false, true] {
-                    let mut made = entry(kind, data, context);
-                    made.sync_log = sync_log;
-                    let kept = to_log(&made);
-                    assert_eq!((kept.index(), kept.term()), (7, 3));
-                    assert_eq!(to_raft(kept).unwrap(), made);
+                    let mut original = entry(kind, data, context);
+                    original.sync_log = sync_log;
+                    let stored = to_log(&original);
+                    assert_eq!((stored.index(), stored.term()), (7, 3));
+                    assert_eq!(to_raft(stored).unwrap(), original);
                 }
             }
         }
@@ -154,12 +153,12 @@ mod tests {
 
     #[test]
     fn data_without_a_context_is_the_payload() {
-        let kept = to_log(&entry(EntryType::EntryNormal, "set x 1", ""));
-        assert_eq!((kept.id.tag, &kept.payload[..]), (0, &b"set x 1"[..]));
+        let stored = to_log(&entry(EntryType::EntryNormal, "set x 1", ""));
+        assert_eq!((stored.id.tag, &stored.payload[..]), (0, &b"set x 1"[..]));
     }
 
     #[test]
-    fn what_the_adapter_never_wrote_is_refused() {
+    fn foreign_entries_and_memberships_are_rejected() {
         let with = |tag, payload: &'static [u8]| {
             let id = EntryId { index: 7, term: 3, tag };
             to_raft(Entry { id, payload: Bytes::from_static(payload) })
@@ -170,16 +169,16 @@ mod tests {
             assert!(matches!(with(tag, payload), Err(Error::ForeignEntry(7))), "{tag:#x}");
         }
         assert!(with(0x100, b"\x01\0\0\0c").is_ok());
-        assert!(matches!(read_members(b"1234567"), Err(Error::ForeignConfState(_))));
-        assert!(matches!(read_members(b"12345678\xFF"), Err(Error::ForeignConfState(_))));
+        assert!(matches!(decode_membership(b"1234567"), Err(Error::ForeignConfState(_))));
+        assert!(matches!(decode_membership(b"12345678\xFF"), Err(Error::ForeignConfState(_))));
     }
 
     #[test]
-    fn a_membership_comes_back_as_it_went() {
+    fn a_membership_round_trips() {
         let mut conf_state = ConfState::from((vec![1, 2, 3], vec![4]));
         conf_state.voters_outgoing = vec![1, 5];
         conf_state.auto_leave = true;
-        let bytes = members(9, &conf_state).unwrap();
-        assert_eq!(read_members(&bytes).unwrap(), (9, conf_state));
+        let bytes = encode_membership(9, &conf_state).unwrap();
+        assert_eq!(decode_membership(&bytes).unwrap(), (9, conf_state));
     }
 }

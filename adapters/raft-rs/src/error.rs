@@ -1,42 +1,42 @@
-//! What can go wrong beside the log itself, and how raft-rs is told.
+//! The errors of this adapter, and their conversion to raft-rs errors.
 
 use hardlog::Index;
 use tikv_raft::StorageError;
 
-/// Result of the write side.
+/// The result type of this adapter.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a write, or what was read, cannot be.
+/// An error from reading or writing a [`LogStorage`](crate::LogStorage).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The engine said no. After `Full`, `TooLarge`, `Invalid`, `HardState` or `Trimmed` from
-    /// [`write`](crate::LogStorage::write) nothing was written and the same Ready can be written
-    /// again; after anything else the node must stop and open its log anew.
+    /// The engine returned an error. If [`write`](crate::LogStorage::write) fails with `Full`,
+    /// `TooLarge`, `Invalid`, `HardState` or `Trimmed`, nothing was written and the same Ready can
+    /// be retried. After any other error, stop the node and reopen the log.
     #[error(transparent)]
     Log(#[from] hardlog::Error),
-    /// Bytes of a snapshot could not be written or read.
-    #[error("snapshot: {0}")]
+    /// Snapshot data could not be written or read.
+    #[error("cannot write or read snapshot data: {0}")]
     Snapshot(#[from] std::io::Error),
-    /// The snapshot lies before what the log has given up already.
-    #[error("snapshot at {index} is out of date: the log begins at {first}")]
+    /// The snapshot is older than the compacted part of the log.
+    #[error("cannot install the snapshot at index {index}: the log already starts at {first}")]
     SnapshotOutOfDate {
         /// Last entry that the snapshot covers.
         index: Index,
         /// First index of the log.
         first: Index,
     },
-    /// [`bootstrap`](crate::LogStorage::bootstrap) of a log that holds something.
-    #[error("the log is not new")]
+    /// [`bootstrap`](crate::LogStorage::bootstrap) was called on a log that is not empty.
+    #[error("cannot bootstrap: the log is not empty; start the node without bootstrapping")]
     NotNew,
-    /// The log begins at index 0, which raft-rs keeps for "nothing".
-    #[error("the log begins at index 0; raft-rs counts from 1")]
+    /// The log starts at index 0, which raft-rs reserves.
+    #[error("cannot use the log: it starts at index 0, but raft-rs requires at least 1")]
     IndexZero,
-    /// An entry's tag or payload is nothing that this adapter writes.
-    #[error("entry {0} was not written by this adapter")]
+    /// An entry's tag or payload is not in this adapter's format.
+    #[error("cannot read entry {0}: it was not written by this adapter")]
     ForeignEntry(Index),
-    /// The membership beside the log or a snapshot is nothing that this adapter writes.
-    #[error("the membership was not written by this adapter: {0}")]
+    /// The membership in the log or in a snapshot is not in this adapter's format.
+    #[error("cannot read the membership: it was not written by this adapter ({0})")]
     ForeignConfState(String),
     /// The log was truncated and may have lost a vote, so the node could vote twice in one term.
     #[error(
@@ -47,7 +47,8 @@ pub enum Error {
 }
 
 impl From<Error> for tikv_raft::Error {
-    /// `Compacted`, `Unavailable` and `SnapshotOutOfDate` where they fit; all else is `Other`.
+    /// Maps to `Compacted`, `Unavailable` or `SnapshotOutOfDate` if possible, and otherwise to
+    /// `Other`.
     fn from(error: Error) -> Self {
         Self::Store(match error {
             Error::Log(hardlog::Error::Trimmed { .. }) => StorageError::Compacted,

@@ -1,9 +1,8 @@
-//! Readies of many groups as one batch: one marker, one sync.
+//! Saves the Readies of several groups as one batch with one sync.
 //!
-//! Above: the loop that drives the `RawNode`s of a node. Below: `write`, which knows what a Ready wants
-//! written; `Groups::write`, which writes for all groups or for none.
+//! `write` computes the changes of each Ready, and `Groups::write` applies them atomically.
 //!
-//! INVARIANT: each group is left as [`LogStorage::write`] would leave it.
+//! INVARIANT: each group ends in the same state as after [`LogStorage::write`].
 
 use hardlog::{Groups, Ticket};
 use tikv_raft::Ready;
@@ -11,41 +10,43 @@ use tikv_raft::Ready;
 use crate::{
     error::Result,
     storage::LogStorage,
-    write::{Installed, Part, Update},
+    write::{Changes, Installed, Update},
 };
 
-/// What one group wants written.
-struct Share<'a> {
+/// One group's part of a combined write.
+struct GroupUpdate<'a> {
     storage: &'a mut LogStorage,
     update: Update<'a>,
     installed: Option<Installed>,
 }
 
-/// Saves Readies of several groups of one directory, each as [`LogStorage::save`] does: as one batch, all
-/// of them or none, with one sync for those that must be durable.
+/// Saves the Readies of several groups in one directory, each as [`LogStorage::save`] does, but as
+/// one atomic batch with at most one sync.
 ///
-/// Then send the persisted messages of all. Groups that have no Ready need not be there.
+/// Send their persisted messages afterwards. Groups without a Ready can be omitted.
 ///
-/// Only where the Readies are larger than `Options::batch_max` together do they become several batches.
-/// Then each group's Ready is still there as a whole or not at all after a crash, unless it is too large
-/// alone.
+/// If the Readies together exceed `Options::batch_max`, they are split into several batches. Each
+/// group's Ready is then still atomic, unless it exceeds the limit by itself.
 ///
 /// # Errors
-/// As [`LogStorage::save`], for all groups: after one that says that nothing was written, the same Readies
-/// can be saved again. `Invalid` for a log of another directory.
+/// As [`LogStorage::save`]. If the error means that nothing was written, the same Readies can be
+/// retried. `Invalid` if a log belongs to another directory.
 pub fn save_all<'a>(
     groups: &Groups,
     readies: impl IntoIterator<Item = (&'a mut LogStorage, &'a Ready)>,
 ) -> Result<()> {
     let updates = readies.into_iter().map(|(storage, ready)| (storage, ready.into()));
-    let shares = write_shares(groups, updates)?;
-    let last = shares.iter().map(|share| &*share.storage).max_by_key(|storage| storage.must);
+    let group_updates = write_updates(groups, updates)?;
+    let last =
+        group_updates.iter().map(|group| &*group.storage).max_by_key(|storage| storage.sync_ticket);
     let Some(last) = last else { return Ok(()) };
-    // DURABILITY: as in `LogStorage::save`, for all of them at once: tickets rise over all groups.
-    Ok(last.log.syncer().wait(last.must)?)
+    // DURABILITY: as in `LogStorage::save`. Tickets are ordered across groups, so waiting for the
+    // latest one covers all of them.
+    Ok(last.log.syncer().wait(last.sync_ticket)?)
 }
 
-/// As [`save_all`], and does not wait. Visible at once, durable when the ticket is.
+/// As [`save_all`], but does not wait. The writes are visible immediately, and durable once the
+/// returned ticket is.
 ///
 /// # Errors
 /// As [`LogStorage::write`]; `Invalid` for a log of another directory.
@@ -53,53 +54,53 @@ pub fn write_all<'a>(
     groups: &Groups,
     updates: impl IntoIterator<Item = (&'a mut LogStorage, Update<'a>)>,
 ) -> Result<Ticket> {
-    let shares = write_shares(groups, updates)?;
-    let written = shares.iter().map(|share| share.storage.log.written()).max();
-    // Nothing to write, and nothing to wait for.
+    let group_updates = write_updates(groups, updates)?;
+    let written = group_updates.iter().map(|group| group.storage.log.written()).max();
+    // There were no updates; an empty write still yields a ticket.
     written.map_or_else(|| Ok(groups.write([])?), Ok)
 }
 
-fn write_shares<'a>(
+fn write_updates<'a>(
     groups: &Groups,
     updates: impl IntoIterator<Item = (&'a mut LogStorage, Update<'a>)>,
-) -> Result<Vec<Share<'a>>> {
-    let share = |(storage, update): (&'a mut LogStorage, Update<'a>)| {
-        // DURABILITY: the files of all snapshots, before the batch that marks them.
-        let installed = storage.install_of(&update)?;
-        Ok(Share { storage, update, installed })
+) -> Result<Vec<GroupUpdate<'a>>> {
+    let prepare = |(storage, update): (&'a mut LogStorage, Update<'a>)| {
+        // DURABILITY: each snapshot file is synced before the batch that marks it is written.
+        let installed = storage.install_snapshot_of(&update)?;
+        Ok(GroupUpdate { storage, update, installed })
     };
-    let mut shares = updates.into_iter().map(share).collect::<Result<Vec<_>>>()?;
-    put(groups, &mut shares)?;
-    Ok(shares)
+    let mut group_updates = updates.into_iter().map(prepare).collect::<Result<Vec<_>>>()?;
+    write_changes(groups, &mut group_updates)?;
+    Ok(group_updates)
 }
 
-/// Writes the shares as one batch, or as several where they are too large for one.
-fn put(groups: &Groups, shares: &mut [Share<'_>]) -> Result<()> {
-    let mut logs = Vec::with_capacity(shares.len());
-    let mut parts = Vec::with_capacity(shares.len());
-    for Share { storage, update, installed } in shares.iter_mut() {
-        parts.push(storage.part(update, installed.as_ref())?);
+/// Writes the updates as one batch, or splits them if they exceed the batch limit.
+fn write_changes(groups: &Groups, group_updates: &mut [GroupUpdate<'_>]) -> Result<()> {
+    let mut logs = Vec::with_capacity(group_updates.len());
+    let mut all_changes = Vec::with_capacity(group_updates.len());
+    for GroupUpdate { storage, update, installed } in group_updates.iter_mut() {
+        all_changes.push(storage.changes(update, installed.as_ref())?);
         logs.push(storage);
     }
-    let batches: Vec<_> = parts.iter().map(Part::batch).collect();
+    let batches: Vec<_> = all_changes.iter().map(Changes::batch).collect();
     let count = batches.len();
     let written = groups.write(logs.iter_mut().map(|storage| &mut storage.log).zip(&batches));
     match written {
         Ok(ticket) => {
-            for (storage, part) in logs.iter_mut().zip(&parts) {
-                storage.wrote(part, ticket);
+            for (storage, changes) in logs.iter_mut().zip(&all_changes) {
+                storage.record_write(changes, ticket);
             }
             Ok(())
         }
         Err(hardlog::Error::TooLarge { .. }) if count > 1 => {
-            let (head, tail) = shares.split_at_mut(count / 2);
-            put(groups, head)?;
-            put(groups, tail)
+            let (head, tail) = group_updates.split_at_mut(count / 2);
+            write_changes(groups, head)?;
+            write_changes(groups, tail)
         }
         Err(hardlog::Error::TooLarge { .. }) => {
-            for (storage, part) in logs.iter_mut().zip(&parts) {
-                let ticket = storage.put(part)?;
-                storage.wrote(part, ticket);
+            for (storage, changes) in logs.iter_mut().zip(&all_changes) {
+                let ticket = storage.write_changes(changes)?;
+                storage.record_write(changes, ticket);
             }
             Ok(())
         }

@@ -1,8 +1,8 @@
-//! The durable log for raft-rs: its `Storage`, and a Ready as one batch.
+//! hardlog as the log and snapshot store of raft-rs.
 //!
 #![doc = include_str!("../README.md")]
 //!
-//! # Layers
+//! # Modules
 //!
 //! ```text
 //! RawNode ── Storage ──▶ storage ─┐
@@ -31,6 +31,6 @@ pub use migrate::{Source, copy_log, migrate};
 pub use node::Node;
 pub use snapshot::SnapshotData;
 pub use storage::{CONF_STATE_SLOT, LogStorage};
-/// The raft-rs that this adapter is for.
+/// The version of raft-rs that this adapter supports.
 pub use tikv_raft as raft;
 pub use write::Update;

@@ -29,8 +29,8 @@ pub struct Source<'a, S> {
 }
 
 impl<'a, S: Storage> Source<'a, S> {
-    /// `applied` is the index as of which the storage's `ConfState` is valid: the value that the node
-    /// passes as `Config::applied`.
+    /// `applied` is the index as of which the storage's `ConfState` is valid: the value that the
+    /// node passes as `Config::applied`.
     pub fn new(storage: &'a S, applied: Index) -> Self {
         Self { storage, applied, snapshot: None }
     }
@@ -108,7 +108,8 @@ pub fn copy_log<S: Storage>(
     }
     if prev.is_none() && (1..first).contains(&commit) {
         return invalid(format!(
-            "the term of compacted entry {commit} is unknown; pass its snapshot to Source::with_snapshot"
+            "the term of compacted entry {commit} is unknown; pass its snapshot to \
+             Source::with_snapshot"
         ));
     }
     copy.log().reset(first, prev)?;
@@ -122,7 +123,7 @@ pub fn copy_log<S: Storage>(
     let mut batch = Batch::new();
     batch.save_hard_state(state.hard_state);
     if state.members != ConfState::default() {
-        let members = convert::members(source.applied, &state.members);
+        let members = convert::encode_membership(source.applied, &state.members);
         let members = members.map_err(MigrationError::from_source)?;
         batch.save_meta(CONF_STATE_SLOT, Class::Ordered, members);
     }
@@ -143,7 +144,7 @@ fn write_snapshot(log: &Log, snapshot: &Snapshot) -> Result<SnapshotMark> {
     if log.term_at(index).ok() != Some(term) {
         return invalid(format!("it does not continue the snapshot at index {index}, term {term}"));
     }
-    let members = convert::members(index, meta.get_conf_state());
+    let members = convert::encode_membership(index, meta.get_conf_state());
     let members = members.map_err(MigrationError::from_source)?;
     let mut file = log.snapshots().begin(EntryId::new(index, term), &members)?;
     file.write_all(snapshot.get_data()).map_err(hardlog::Error::from)?;

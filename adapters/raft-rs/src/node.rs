@@ -1,7 +1,7 @@
 //! Node: a `RawNode` that recovers from a power cut without an operator.
 //!
-//! It applies the rule of `hardlog_adapter_core::recovery` by filtering `step` and `tick`. Probes and
-//! their answers are pre-vote messages with a reserved context, so they travel through the
+//! It applies the rule of `hardlog_adapter_core::recovery` by filtering `step` and `tick`. Probes
+//! and their answers are pre-vote messages with a reserved context, so they travel through the
 //! application's transport unchanged. A peer that runs a bare `RawNode` sees a harmless pre-vote.
 //!
 //! ```text
@@ -30,8 +30,9 @@ const PROBE: &[u8] = b"hardlog-probe";
 /// The supported way to run raft-rs on hardlog: a drop-in replacement for `RawNode<LogStorage>`.
 ///
 /// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
-/// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick) and
-/// [`campaign`](Self::campaign) must be called on the `Node`: those of `RawNode` bypass the rule.
+/// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick)
+/// and [`campaign`](Self::campaign) must be called on the `Node`: those of `RawNode` bypass the
+/// rule.
 pub struct Node {
     raw: RawNode<LogStorage>,
     recovering: Option<Recovering>,
@@ -56,9 +57,9 @@ impl Node {
     /// Starts a node, as `RawNode::new` does.
     ///
     /// # Errors
-    /// Those of `RawNode::new`. A storage error if the start of a recovery cannot be recorded, or with
-    /// [`Error::VoteLost`] if [`open_log`](crate::open_log) found a truncated log and the node is not
-    /// the only voter.
+    /// Those of `RawNode::new`. A storage error if the start of a recovery cannot be recorded, or
+    /// with [`Error::VoteLost`] if [`open_log`](crate::open_log) found a truncated log and the node
+    /// is not the only voter.
     pub fn new(
         config: &Config,
         storage: LogStorage,
@@ -91,8 +92,8 @@ impl Node {
         self.recovering.as_ref().map(|recovering| recovering.rule.status())
     }
 
-    /// Sets how long a recovering node waits for an absent voter before it accepts a plain majority:
-    /// 30 s by default, forever for `None`. Zero ends a wait in progress.
+    /// Sets how long a recovering node waits for an absent voter before it accepts a plain
+    /// majority: 30 s by default, forever for `None`. Zero ends a wait in progress.
     pub fn set_grace_period(&mut self, period: Option<Duration>) {
         if let Some(recovering) = &mut self.recovering {
             recovering.rule.set_grace_period(period);

@@ -1,15 +1,13 @@
-//! Snapshots: raft-rs's message ↔ a file of the SnapshotStore, and the mark in the log.
+//! Converts between raft-rs's snapshot messages and snapshot files, and marks snapshots in the log.
 //!
 //! ```text
-//!  begin_snapshot ─▶ SnapshotWriter ─ write, commit ─▶ mark_snapshot ─▶ compact
-//!  Storage::snapshot ◀─ newest marked file, or SnapshotTemporarilyUnavailable and snapshot_wanted
-//!  restore ◀─ at a restart: what the state machine begins with
+//!  create    begin_snapshot ─▶ SnapshotWriter (write, commit) ─▶ mark_snapshot ─▶ compact
+//!  send      Storage::snapshot: the marked file, or an error that sets snapshot_wanted
+//!  restart   restore: the initial state of the state machine
 //! ```
 //!
-//! Above: `storage` (reads), `write` (installs), the embedder. Below: `hardlog::SnapshotStore`.
-//!
-//! INVARIANT: the membership stands in the snapshot's own file, and goes from there into the log in
-//! the batch of the mark.
+//! INVARIANT: the snapshot file's metadata contains the membership. The batch that marks the
+//! snapshot copies it to the log, unless the log has a newer one.
 
 use std::{
     io::{Read, Write},
@@ -26,20 +24,22 @@ use crate::{
     convert,
     error::{Error, Result},
     storage::{CONF_STATE_SLOT, LogStorage},
-    write::{Installed, commit_to},
+    write::{Installed, raise_commit},
 };
 
-/// How the bytes of a snapshot get from the leader to a follower.
+/// How snapshot data is transferred from the leader to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotData {
-    /// In raft-rs's own message, whole and in memory, up to so many bytes; 64 MiB by default.
+    /// Inside raft-rs's message, which holds the whole snapshot in memory. The default, with a
+    /// limit of 64 MiB.
     InMessage {
-        /// Largest snapshot, in bytes.
+        /// The maximum snapshot size in bytes.
         max: u64,
     },
-    /// The message carries only the metadata. The embedder moves the file from
-    /// `SnapshotStore::open` (its `offer`) to `SnapshotStore::receive` and its `commit`, and only
-    /// then steps the message at the follower.
+    /// Outside the message, which carries only the metadata. The application reads the file and its
+    /// `offer` from `SnapshotStore::open` on the leader, and writes it with
+    /// `SnapshotStore::receive` on the follower. It steps the message only after the receiver's
+    /// `commit`.
     Aside,
 }
 
@@ -50,52 +50,55 @@ impl Default for SnapshotData {
 }
 
 impl LogStorage {
-    /// Begins a snapshot of the state machine as of `index`, whose membership then was `members`.
-    /// The writer may go to another thread; its `commit` returns the mark.
+    /// Starts a snapshot of the state machine as of `index`, with the membership `members` at that
+    /// index. The writer can be moved to another thread; its `commit` returns the mark.
     ///
     /// # Errors
-    /// `Trimmed`, `BeyondEnd` where the log does not know the term of `index`; `Io`, `Full`.
+    /// `Trimmed` or `BeyondEnd` if the log does not know the term of `index`; `Io`, `Full`.
     pub fn begin_snapshot(&self, index: Index, members: &ConfState) -> Result<SnapshotWriter> {
         let id = EntryId::new(index, self.log.term_at(index)?);
-        Ok(self.log.snapshots().begin(id, &convert::members(index, members)?)?)
+        Ok(self.log.snapshots().begin(id, &convert::encode_membership(index, members)?)?)
     }
 
-    /// Makes a finished snapshot the one that counts: for [`restore`](Self::restore) and for
-    /// followers. Membership and commit follow in the same batch where they are older. One that is
-    /// older than the marked one is left alone. What it covers may be [compacted](Self::compact).
+    /// Makes a finished snapshot the current one, which [`restore`](Self::restore) returns and
+    /// followers receive. The same batch advances the membership and the commit index if they are
+    /// older. Does nothing if a newer snapshot is marked. The covered entries can then be
+    /// [compacted](Self::compact).
     ///
     /// # Errors
-    /// `TooLarge` where it fits no message; `ForeignConfState`; `Full`, `Io`, `Poisoned`.
+    /// `TooLarge` if the snapshot exceeds the [`SnapshotData`] limit; `ForeignConfState`; `Full`,
+    /// `Io`, `Poisoned`.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> Result<Ticket> {
         if self.log.snapshot_mark().is_some_and(|newest| mark.id.index < newest.id.index) {
             return Ok(self.log.written());
         }
         let file = self.log.snapshots().open(mark.id)?;
-        self.fits_message(file.len())?;
-        let (index, _) = convert::read_members(file.meta())?;
+        self.check_message_len(file.len())?;
+        let (index, _) = convert::decode_membership(file.meta())?;
         let mut batch = Batch::new();
-        commit_to(&mut batch, &self.log, index);
+        raise_commit(&mut batch, &self.log, index);
         batch.snapshot_mark(mark);
         if index >= self.conf_state()?.0 {
             batch.meta(CONF_STATE_SLOT, Class::Ordered, file.meta().clone());
         }
         let ticket = self.log.write(&batch)?;
-        self.no_longer_wanted(index);
+        self.clear_snapshot_request(index);
         Ok(ticket)
     }
 
-    /// The index that a snapshot must reach, if raft-rs has asked for one that is not there: make
-    /// one and [mark](Self::mark_snapshot) it. Until then a follower waits.
+    /// The minimum index of a snapshot that raft-rs has requested and that does not exist yet. A
+    /// follower waits until you create and [mark](Self::mark_snapshot) such a snapshot.
     #[must_use]
     pub fn snapshot_wanted(&self) -> Option<Index> {
         self.wanted.load(Ordering::Relaxed).checked_sub(1)
     }
 
-    /// What the state machine begins with after a restart: the marked snapshot, or an older one
-    /// that the log reaches back to where that is damaged. Set `Config::applied` to its index.
+    /// Opens the snapshot from which the state machine starts; set `Config::applied` to its index.
+    /// This is the marked snapshot or, if that is corrupt, an older one that the log's entries
+    /// continue.
     ///
     /// # Errors
-    /// `Corrupt`, `Io` where no snapshot serves.
+    /// `Corrupt` or `Io` if a snapshot is marked but none is usable.
     pub fn restore(&self) -> Result<Option<(SnapshotMetadata, SnapshotReader)>> {
         let Some(mark) = self.log.snapshot_mark() else { return Ok(None) };
         let store = self.log.snapshots();
@@ -104,7 +107,7 @@ impl LogStorage {
         Ok(Some((metadata(&file)?, file)))
     }
 
-    /// What [`Storage::snapshot`](tikv_raft::Storage::snapshot) answers.
+    /// Implements [`Storage::snapshot`](tikv_raft::Storage::snapshot).
     pub(crate) fn snapshot_for(
         &self,
         request_index: Index,
@@ -113,7 +116,7 @@ impl LogStorage {
         let mut wanted = request_index;
         let found = self.newest(request_index).and_then(|file| {
             let Some(file) = file else { return Ok(None) };
-            let Some(index) = self.index_that_lists(to, &file)? else {
+            let Some(index) = self.index_required_for(to, &file)? else {
                 return self.message(file).map(Some);
             };
             wanted = index;
@@ -122,19 +125,19 @@ impl LogStorage {
         match found {
             Ok(Some(snapshot)) => return Ok(snapshot),
             Ok(None) => {}
-            // raft-rs would panic. The node can still lead: a new snapshot heals this.
+            // raft-rs would panic on this error, although a new snapshot resolves it.
             Err(error) => {
-                tracing::warn!(%error, "the snapshot cannot be sent: a new one is wanted")
+                tracing::warn!(%error, "cannot send the snapshot; requesting a new one")
             }
         }
         self.wanted.fetch_max(wanted.saturating_add(1), Ordering::Relaxed);
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
 
-    /// The index that a new snapshot must reach if `to` joined after `file` was taken. raft-rs discards
-    /// a snapshot that does not list its receiver.
-    fn index_that_lists(&self, to: u64, file: &SnapshotReader) -> Result<Option<Index>> {
-        let (taken_at, listed) = convert::read_members(file.meta())?;
+    /// The index that a new snapshot must reach if `to` joined after `file` was taken. raft-rs
+    /// discards a snapshot that does not list its receiver.
+    fn index_required_for(&self, to: u64, file: &SnapshotReader) -> Result<Option<Index>> {
+        let (taken_at, listed) = convert::decode_membership(file.meta())?;
         if to == INVALID_ID || is_member(&listed, to) {
             return Ok(None);
         }
@@ -146,7 +149,7 @@ impl LogStorage {
         Ok(Some(self.log.hard_state().commit).filter(|commit| *commit > taken_at))
     }
 
-    /// The marked snapshot, if it reaches `request_index` and the log goes on from it.
+    /// Opens the marked snapshot if it covers `request_index` and all compacted entries.
     fn newest(&self, request_index: Index) -> Result<Option<SnapshotReader>> {
         let floor = request_index.max(self.log.first_log_index().saturating_sub(1));
         let Some(mark) = self.log.snapshot_mark().filter(|mark| mark.id.index >= floor) else {
@@ -158,7 +161,7 @@ impl LogStorage {
     fn message(&self, mut file: SnapshotReader) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
         if let SnapshotData::InMessage { .. } = self.snapshot_data {
-            self.fits_message(file.len())?;
+            self.check_message_len(file.len())?;
             let mut data = Vec::new();
             file.read_to_end(&mut data)?;
             snapshot.data = data.into();
@@ -167,16 +170,18 @@ impl LogStorage {
         Ok(snapshot)
     }
 
-    /// Makes the leader's snapshot a durable file of this log, and tells what goes into the batch.
+    /// Stores the leader's snapshot as a durable file, and returns the values for the batch that
+    /// marks it.
     pub(crate) fn install(&self, snapshot: &Snapshot) -> Result<Installed> {
         let meta = snapshot.get_metadata();
         let id = EntryId::new(meta.index, meta.term);
         let first = self.log.first_log_index();
-        let again = self.log.prev_id().is_some_and(|p| (p.index, p.term) == (id.index, id.term));
-        if id.index < first && !again {
+        let is_repeat =
+            self.log.prev_id().is_some_and(|p| (p.index, p.term) == (id.index, id.term));
+        if id.index < first && !is_repeat {
             return Err(Error::SnapshotOutOfDate { index: id.index, first });
         }
-        let members = convert::members(id.index, meta.get_conf_state())?;
+        let members = convert::encode_membership(id.index, meta.get_conf_state())?;
         let store = self.log.snapshots();
         let mark = match self.snapshot_data {
             SnapshotData::Aside => store.open(id)?.mark(),
@@ -187,7 +192,7 @@ impl LogStorage {
                 store.open(id)?.mark()
             }
             SnapshotData::InMessage { .. } => {
-                // DURABILITY: file and name, by `commit`, before a batch marks them.
+                // DURABILITY: `commit` syncs the file and its name before a batch marks it.
                 let mut file = store.begin(id, &members)?;
                 file.write_all(snapshot.get_data())?;
                 file.commit()?
@@ -196,14 +201,14 @@ impl LogStorage {
         Ok(Installed { id, mark, members })
     }
 
-    pub(crate) fn no_longer_wanted(&self, index: Index) {
-        // The thread of the node is the only one that writes it.
+    pub(crate) fn clear_snapshot_request(&self, index: Index) {
+        // No race: only the node's thread writes this value.
         if self.snapshot_wanted().is_some_and(|wanted| wanted <= index) {
             self.wanted.store(0, Ordering::Relaxed);
         }
     }
 
-    fn fits_message(&self, len: u64) -> Result<()> {
+    fn check_message_len(&self, len: u64) -> Result<()> {
         match self.snapshot_data {
             SnapshotData::InMessage { max } if len > max => {
                 Err(hardlog::Error::TooLarge { len, max }.into())
@@ -213,13 +218,13 @@ impl LogStorage {
     }
 }
 
-/// raft-rs's description of a snapshot file.
+/// Builds raft-rs's metadata for a snapshot file.
 fn metadata(file: &SnapshotReader) -> Result<SnapshotMetadata> {
-    let (_, members) = convert::read_members(file.meta())?;
-    let mut made = SnapshotMetadata::default();
-    (made.index, made.term) = (file.id().index, file.id().term);
-    made.set_conf_state(members);
-    Ok(made)
+    let (_, members) = convert::decode_membership(file.meta())?;
+    let mut converted = SnapshotMetadata::default();
+    (converted.index, converted.term) = (file.id().index, file.id().term);
+    converted.set_conf_state(members);
+    Ok(converted)
 }
 
 fn is_member(members: &ConfState, id: u64) -> bool {

@@ -1,14 +1,15 @@
-//! LogStorage: raft-rs's `Storage` over a log, and what a node needs around it.
+//! Implements raft-rs's `Storage` on a log.
 //!
-//! Above: `RawNode`, which owns it and reads through the trait; the embedder, who writes through
-//! `node.mut_store()`. Below: `hardlog`. The write side is in `write`, snapshots in `snapshot`.
+//! `RawNode` owns the [`LogStorage`] and reads through the trait. The application writes through
+//! `node.mut_store()`; see the modules `write` and `snapshot`. Reads fail in the same cases as
+//! those of `MemStorage`. Writes on which `MemStorage` panics (an index gap, compacted entries)
+//! return errors.
 //!
-//! INVARIANT: what was written is read at once, durable or not: that is what raft-rs asks for
-//! before `advance_append_async`.
-//! INVARIANT: commit is never below the index before the first, nor below the newest marked
-//! snapshot: raft-rs does not start from such a state.
-//! Errors come where the crate's own memory storage has them; what it panics about when *writing*
-//! (a gap, entries below the window) is an error here.
+//! INVARIANT: a write is readable immediately, even before it is durable, as `advance_append_async`
+//! requires.
+//!
+//! INVARIANT: the commit index is at least the last compacted index and the index of the marked
+//! snapshot. raft-rs cannot start otherwise.
 
 use std::sync::atomic::AtomicU64;
 
@@ -29,100 +30,104 @@ use crate::{
 /// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT) are free.
 pub const CONF_STATE_SLOT: u64 = 1;
 
-/// A log as raft-rs's storage.
+/// A log that implements raft-rs's `Storage`.
 ///
-/// See the [crate's page](crate) for how a node is driven with it.
+/// See the [crate documentation](crate) for how to drive a node with it.
 #[derive(Debug)]
 pub struct LogStorage {
     pub(crate) log: Log,
     pub(crate) snapshot_data: SnapshotData,
-    /// The last write that must be durable before its Ready counts as persisted.
-    pub(crate) must: Ticket,
-    /// One more than the lowest index a snapshot was asked for; 0 while none is.
+    /// The latest write that must be durable before a Ready counts as persisted.
+    pub(crate) sync_ticket: Ticket,
+    /// One more than the highest requested snapshot index, or 0 if no request is pending.
     pub(crate) wanted: AtomicU64,
 }
 
 impl LogStorage {
-    /// Takes a log over, new or old. A new one must be [bootstrapped](Self::bootstrap), unless the
-    /// node joins a group that exists: then it gets everything from its leader.
+    /// Wraps a new or existing log. A new log must be [bootstrapped](Self::bootstrap), unless the
+    /// node joins an existing group and receives its state from the leader.
     ///
     /// Pass the storage to [`Node::new`](crate::Node::new), which handles `maybe_lost`.
     ///
     /// # Errors
-    /// `IndexZero`; `ForeignConfState` where slot [`CONF_STATE_SLOT`] holds something else.
+    /// `IndexZero`; `ForeignConfState` if slot [`CONF_STATE_SLOT`] holds other data.
     pub fn new(log: Log) -> Result<Self> {
         if log.first_log_index() == 0 {
             return Err(Error::IndexZero);
         }
-        let must = log.written();
+        let sync_ticket = log.written();
         let snapshot_data = SnapshotData::default();
-        let storage = Self { log, snapshot_data, must, wanted: AtomicU64::new(0) };
+        let storage = Self { log, snapshot_data, sync_ticket, wanted: AtomicU64::new(0) };
         storage.conf_state()?;
         Ok(storage)
     }
 
-    /// Chooses how the bytes of snapshots travel.
+    /// Sets how snapshot data is transferred.
     #[must_use]
     pub fn with_snapshot_data(self, snapshot_data: SnapshotData) -> Self {
         Self { snapshot_data, ..self }
     }
 
-    /// Whether the node knows a membership: from a bootstrap, a snapshot or a change.
+    /// Whether a membership is stored, from a bootstrap, a snapshot or a membership change.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         self.log.meta(CONF_STATE_SLOT).is_some()
     }
 
-    /// The membership, and the index of the entry or snapshot that made it so; 0 and nobody in a
-    /// new log.
+    /// Returns the membership and the index of the entry or snapshot that set it. A new log returns
+    /// 0 and an empty membership.
     ///
-    /// While entries are applied again after a restart, the membership is ahead of them: leave out
-    /// `apply_conf_change` for a change at or below this index.
+    /// While entries are replayed after a restart, the stored membership is newer than they are.
+    /// Skip `apply_conf_change` for changes at or below the returned index.
     ///
     /// # Errors
-    /// `ForeignConfState`, which [`LogStorage::new`] has excluded.
+    /// `ForeignConfState`, only if the slot was overwritten after [`LogStorage::new`] checked it.
     pub fn conf_state(&self) -> Result<(Index, ConfState)> {
         let slot = self.log.meta(CONF_STATE_SLOT);
-        slot.map_or_else(|| Ok((0, ConfState::default())), |bytes| convert::read_members(&bytes))
+        slot.map_or_else(
+            || Ok((0, ConfState::default())),
+            |bytes| convert::decode_membership(&bytes),
+        )
     }
 
-    /// The entries whose bytes are damaged; see [`Log::lacks`]. A log has some only if it was opened with
-    /// [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
+    /// Lists the faulty entries, whose payloads are corrupt; see [`Log::lacks`]. There are none
+    /// unless the log was opened with [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
     ///
-    /// raft-rs cannot ask a peer for single entries, and panics when it reads one of these. So fetch them
-    /// before `RawNode::new`, from any member that holds them ([`Log::at`]), and pass them to
+    /// raft-rs cannot request single entries from a peer, and panics when it reads a faulty one.
+    /// Before starting the node, fetch these entries from any member ([`Log::at`]) and pass them to
     /// [`refill`](Self::refill).
     #[must_use]
     pub fn lacks(&self) -> Vec<Lack> {
         self.log.lacks()
     }
 
-    /// Takes entries that other members have sent, each compared by id and checksum with what this log
-    /// states of it. They are durable when this returns.
+    /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id
+    /// and checksum. Blocks until the entries are durable.
     ///
     /// # Errors
-    /// `Invalid` for an entry that is not lacking, or has other bytes: those before it were taken; `Full`,
-    /// `Io`, `Poisoned`.
+    /// `Invalid` if an entry is not faulty or does not match; the preceding entries have been
+    /// written. `Full`, `Io`, `Poisoned`.
     pub fn refill(&mut self, entries: &[hardlog::Entry]) -> Result<()> {
         entries.iter().try_for_each(|entry| self.log.refill(entry).map(drop))?;
-        // DURABILITY: a member that counts on an entry must not lose it again.
+        // DURABILITY: the node relies on these entries from now on, so they must survive a crash.
         Ok(self.log.sync()?)
     }
 
-    /// The log: for its reader, syncer, window and metadata.
+    /// The underlying log, for access to its reader, syncer, index range and metadata.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// The log, to write what is the embedder's own: metadata slots other than
-    /// [`CONF_STATE_SLOT`], or [`Log::reclaim`]. Entries and hard state belong to raft-rs.
+    /// The underlying log, for [`Log::reclaim`] and for writing the application's own metadata
+    /// slots. Entries, the hard state, [`CONF_STATE_SLOT`] and
+    /// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT) belong to the adapter.
     #[must_use]
     pub fn log_mut(&mut self) -> &mut Log {
         &mut self.log
     }
 
-    /// Ends in order: see [`Log::close`].
+    /// Syncs and closes the log; see [`Log::close`].
     ///
     /// # Errors
     /// As [`Log::close`].
@@ -130,10 +135,10 @@ impl LogStorage {
         Ok(self.log.close()?)
     }
 
-    /// # Errors
-    /// `Trimmed` and `BeyondEnd`, which become `Compacted` and `Unavailable`.
+    /// Returns the term of an entry. `Trimmed` and `BeyondEnd` reach raft-rs as `Compacted` and
+    /// `Unavailable`.
     fn term_at(&self, index: Index) -> Result<u64> {
-        // Before the first entry of all there is nothing, and nothing has term 0.
+        // raft-rs expects term 0 at index 0 if nothing has been compacted.
         if index == 0 && self.log.first_log_index() == 1 {
             return Ok(0);
         }
@@ -145,28 +150,29 @@ impl LogStorage {
         if low < first {
             return Err(hardlog::Error::Trimmed { index: low, first }.into());
         }
-        assert!(high <= next, "entries up to {high} were asked for, and the log ends at {next}");
-        // The limit is meant for encoded entries, which are larger than payloads: cut again below.
-        let kept = self.log.entries(low..high, max.unwrap_or(u64::MAX));
-        let read = kept.map(|entry| convert::to_raft(entry?));
+        assert!(high <= next, "requested entries up to {high}, but the log ends before {next}");
+        // The limit applies to encoded entries, which are larger than their payloads, so
+        // `limit_size` applies it again.
+        let stored = self.log.entries(low..high, max.unwrap_or(u64::MAX));
+        let read = stored.map(|entry| convert::to_raft(entry?));
         let mut entries = read.collect::<Result<Vec<_>>>()?;
         limit_size(&mut entries, max);
         Ok(entries)
     }
 }
 
-/// Reads. Errors but `Compacted`, `Unavailable` and `SnapshotTemporarilyUnavailable` (of damage, of
-/// the disk) end in a panic of raft-rs: it has no way to go on without its log.
+/// raft-rs handles only `Compacted`, `Unavailable` and `SnapshotTemporarilyUnavailable`. It panics
+/// on other errors, such as corruption or an I/O error.
 impl Storage for LogStorage {
     fn initial_state(&self) -> tikv_raft::Result<RaftState> {
         let hard_state = convert::raft_hard_state(self.log.hard_state());
         Ok(RaftState::new(hard_state, self.conf_state()?.1))
     }
 
-    /// Never asynchronous: the context is not looked at.
+    /// Always reads synchronously and ignores the context.
     ///
     /// # Panics
-    /// If `high` lies beyond the end, as the trait says.
+    /// If `high` is past the end of the log, as the trait specifies.
     fn entries(
         &self,
         low: u64,

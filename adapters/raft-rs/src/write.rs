@@ -1,4 +1,4 @@
-//! The write side: a Ready of raft-rs becomes one batch of the log.
+//! Writes a raft-rs Ready to the log as one batch.
 //!
 //! ```text
 //!  Ready ── snapshot ──▶ file, durable ─┐
@@ -6,14 +6,13 @@
 //!           hard state ─────────────────┘           hard state }  ── one write ──▶ Ticket
 //! ```
 //!
-//! Above: the loop that drives a `RawNode`. Below: `Log::write`, `Syncer`.
+//! INVARIANT: after a crash, the hard state, entries, membership and snapshot mark reflect the same
+//! batch. Only the term and vote may be newer.
 //!
-//! INVARIANT: after a crash hard state, entries, membership and snapshot mark are as of the same
-//! batch (term and vote may be newer, never older).
-//! INVARIANT: raft-rs is told that a Ready is persisted only once everything before it is, whichever of
-//! the ways to write was taken: it takes all earlier ones for persisted then.
-//! INVARIANT: writing the same Ready twice leaves what writing it once does, so that a write which
-//! was refused for want of room can be repeated.
+//! INVARIANT: a Ready is reported as persisted only once all earlier Readies are durable, however
+//! they were written, because raft-rs then treats all of them as persisted.
+//!
+//! INVARIANT: writing a Ready is idempotent, so a write that failed on a full disk can be retried.
 
 use hardlog::{Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket};
 use tikv_raft::{
@@ -27,14 +26,15 @@ use crate::{
     storage::{CONF_STATE_SLOT, LogStorage},
 };
 
-/// What a Ready wants saved. `(&ready).into()` makes it; tools put their own together.
+/// The parts of a Ready that must be saved. Create it with `(&ready).into()`, or field by field in
+/// a tool.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Update<'a> {
-    /// Replaces the log: everything up to its index is in it.
+    /// A snapshot that replaces the whole log.
     pub snapshot: Option<&'a Snapshot>,
-    /// Follow the log, or replace its end.
+    /// Entries that extend the log or replace its tail.
     pub entries: &'a [Entry],
-    /// Replaces term, vote and commit.
+    /// The new term, vote and commit index.
     pub hard_state: Option<&'a eraftpb::HardState>,
 }
 
@@ -52,26 +52,27 @@ pub(crate) struct Installed {
     pub(crate) members: bytes::Bytes,
 }
 
-/// What one batch does.
+/// The changes that one batch makes to the log.
 #[derive(Default)]
-pub(crate) struct Part<'a> {
+pub(crate) struct Changes<'a> {
     installed: Option<&'a Installed>,
     truncate_from: Option<Index>,
     entries: &'a [Entry],
     hard_state: Option<HardState>,
-    /// Its Ready counts as persisted only once this is durable.
-    must: bool,
+    /// Whether the batch must be durable before its Ready counts as persisted.
+    must_sync: bool,
 }
 
 impl LogStorage {
-    /// Makes a new log the beginning of a group with these members, durably. Each founding member
-    /// does the same; who joins later does nothing and gets a snapshot.
+    /// Initializes a new log with the founding members of a group, and syncs it. Every founding
+    /// member makes the same call. A member that joins later does not, and receives a snapshot
+    /// instead.
     ///
-    /// The log then begins behind an entry 1 of term 1 that nobody ever had, so that a log without
-    /// a beginning is never taken for an empty one.
+    /// The log starts after a placeholder entry with index 1 and term 1. The leader therefore
+    /// cannot catch up an empty log with entries alone, which would omit the initial membership.
     ///
     /// # Errors
-    /// `NotNew` where the log holds anything; of the log.
+    /// `NotNew` if the log is not empty; errors from the log.
     pub fn bootstrap(&mut self, members: impl Into<ConfState>) -> Result<()> {
         let log = &self.log;
         let untouched = log.last_id().is_none() && log.hard_state() == HardState::default();
@@ -79,104 +80,111 @@ impl LogStorage {
             return Err(Error::NotNew);
         }
         let ticket = self.log.write(&Self::founding(members)?)?;
-        // DURABILITY: a member that forgets that it was one could be bootstrapped differently.
+        // DURABILITY: a member that lost this write could be bootstrapped with other members.
         Ok(self.log.syncer().wait(ticket)?)
     }
 
-    /// The batch that [`bootstrap`](Self::bootstrap) writes, to be written together with something else: a
-    /// group that a split makes begins in the same batch in which its parent shrinks. Only for a log that
-    /// holds nothing.
+    /// Returns the batch that [`bootstrap`](Self::bootstrap) writes, for combining it with other
+    /// writes. For example, a split initializes the child and shrinks the parent atomically. Write
+    /// it only to an empty log.
     ///
-    /// What the group begins with may follow as entries from index 2 on, of term 1, which must be the same
-    /// at each founding member. [`hardlog::Entry::new`] makes a normal one with the payload as its data.
+    /// The group's initial contents may follow as entries of term 1, starting at index 2. They must
+    /// be identical on all founding members. [`hardlog::Entry::new`] creates a normal raft-rs entry
+    /// whose data is the payload.
     ///
     /// # Errors
-    /// `ForeignConfState` for what cannot be encoded.
+    /// `ForeignConfState` if the membership cannot be encoded.
     pub fn founding(members: impl Into<ConfState>) -> Result<Batch> {
         let start = EntryId::new(1, 1);
         let mut batch = Batch::new();
         batch
             .reset(start.index + 1, Some(start))
             .hard_state(HardState { term: start.term, vote: None, commit: start.index })
-            .meta(CONF_STATE_SLOT, Class::Ordered, convert::members(start.index, &members.into())?);
+            .meta(
+                CONF_STATE_SLOT,
+                Class::Ordered,
+                convert::encode_membership(start.index, &members.into())?,
+            );
         Ok(batch)
     }
 
-    /// Writes snapshot, entries and hard state of a Ready as one batch: all of it or nothing.
-    /// Visible at once, durable when the ticket is. A snapshot's file is durable before.
+    /// Writes the snapshot, entries and hard state of a Ready as one atomic batch. The write is
+    /// visible immediately, and durable once the returned ticket is. A snapshot's file is synced
+    /// first.
     ///
-    /// Only where it is larger than `Options::batch_max` it becomes several batches, each of which
-    /// leaves a state that the node could have been in; commit comes with the last.
+    /// A Ready that exceeds `Options::batch_max` is split into several batches. Each leaves a valid
+    /// Raft state, and the last one advances the commit index.
     ///
     /// # Errors
     /// See [`Error::Log`]; `Snapshot`, `SnapshotOutOfDate`.
     pub fn write<'a>(&mut self, update: impl Into<Update<'a>>) -> Result<Ticket> {
         let update = update.into();
-        let installed = self.install_of(&update)?;
-        let part = self.part(&update, installed.as_ref())?;
-        let ticket = self.put(&part)?;
-        self.wrote(&part, ticket);
+        let installed = self.install_snapshot_of(&update)?;
+        let changes = self.changes(&update, installed.as_ref())?;
+        let ticket = self.write_changes(&changes)?;
+        self.record_write(&changes, ticket);
         Ok(ticket)
     }
 
-    /// Makes the snapshot of an update, if it has one, a durable file.
-    pub(crate) fn install_of(&self, update: &Update<'_>) -> Result<Option<Installed>> {
+    /// Stores the update's snapshot, if any, as a durable file.
+    pub(crate) fn install_snapshot_of(&self, update: &Update<'_>) -> Result<Option<Installed>> {
         update.snapshot.map(|snapshot| self.install(snapshot)).transpose()
     }
 
-    /// What of an update the log does not have yet.
-    pub(crate) fn part<'a>(
+    /// Computes the part of an update that the log does not contain yet.
+    pub(crate) fn changes<'a>(
         &self,
         update: &Update<'a>,
         installed: Option<&'a Installed>,
-    ) -> Result<Part<'a>> {
-        let now = self.log.hard_state();
+    ) -> Result<Changes<'a>> {
+        let current = self.log.hard_state();
         let hard_state = match (update.hard_state, installed) {
             (Some(hs), _) => Some(convert::hard_state(hs)),
-            (None, Some(installed)) => Some(after_install(now, installed.id)),
+            (None, Some(installed)) => Some(after_install(current, installed.id)),
             (None, None) => None,
         };
         let (truncate_from, entries) = match installed {
             Some(_) => (None, update.entries),
-            None => new_part(&self.log, update.entries)?,
+            None => new_entries(&self.log, update.entries)?,
         };
-        let votes = hard_state.is_some_and(|hs| (hs.term, hs.vote) != (now.term, now.vote));
-        let must = votes || installed.is_some() || !update.entries.is_empty();
-        Ok(Part { installed, truncate_from, entries, hard_state, must })
+        let changes_vote =
+            hard_state.is_some_and(|hs| (hs.term, hs.vote) != (current.term, current.vote));
+        let must_sync = changes_vote || installed.is_some() || !update.entries.is_empty();
+        Ok(Changes { installed, truncate_from, entries, hard_state, must_sync })
     }
 
-    /// Takes note of a part that was written.
-    pub(crate) fn wrote(&mut self, part: &Part<'_>, ticket: Ticket) {
-        if part.must {
-            self.must = ticket;
+    /// Updates the sync ticket and the snapshot request after a successful write.
+    pub(crate) fn record_write(&mut self, changes: &Changes<'_>, ticket: Ticket) {
+        if changes.must_sync {
+            self.sync_ticket = ticket;
         }
-        if let Some(installed) = part.installed {
-            self.no_longer_wanted(installed.id.index);
+        if let Some(installed) = changes.installed {
+            self.clear_snapshot_request(installed.id.index);
         }
     }
 
-    /// [`write`](Self::write), and waits until it is durable if the Ready must be, and all that was
-    /// written before it, also by [`save_async`](Self::save_async): then call `advance` or
-    /// `advance_append`, and send the persisted messages.
+    /// Calls [`write`](Self::write), then waits until this Ready and all earlier ones are durable
+    /// as far as Raft requires, including those from [`save_async`](Self::save_async). Afterwards,
+    /// send the persisted messages and call `advance` or `advance_append`.
     ///
     /// # Errors
-    /// As [`write`](Self::write); where the sync fails, whether it is durable is unknown.
+    /// As [`write`](Self::write). If the sync fails, it is unknown whether the Ready is durable.
     pub fn save(&mut self, ready: &Ready) -> Result<()> {
         self.write(ready)?;
-        // DURABILITY: votes, entries and snapshots are answered for once this returns, those of earlier
-        // Readies too. No sync where all are durable and only commit changed, which any later entry
-        // proves again.
-        Ok(self.log.syncer().wait(self.must)?)
+        // DURABILITY: the node acknowledges the votes, entries and snapshots of this and earlier
+        // Readies once this returns. A new commit index alone needs no sync, because the node
+        // learns it again after a crash.
+        Ok(self.log.syncer().wait(self.sync_ticket)?)
     }
 
-    /// [`write`](Self::write), and calls `done` with the number of the Ready once that is durable:
-    /// pass it to the thread of the node for `on_persist_ready`. Meanwhile call
-    /// `advance_append_async`. Calls come in the order of the Readies, from a thread of the log
-    /// (see [`hardlog::Syncer::notify`]); one sync serves all Readies written by then.
+    /// Calls [`write`](Self::write) without waiting; continue with `advance_append_async`. Once the
+    /// Ready is durable, `done` receives its number, which the node's thread must pass to
+    /// `on_persist_ready`. Callbacks run in Ready order on a thread of the log (see
+    /// [`hardlog::Syncer::notify`]). One sync covers all Readies written by then.
     ///
     /// # Errors
-    /// As [`write`](Self::write): `done` is not called then. An error that `done` gets means that
-    /// nobody knows what is durable: the node must stop.
+    /// As [`write`](Self::write); `done` is then not called. If `done` receives an error, it is
+    /// unknown which writes are durable, and the node must stop.
     pub fn save_async(
         &mut self,
         ready: &Ready,
@@ -184,12 +192,13 @@ impl LogStorage {
     ) -> Result<()> {
         self.write(ready)?;
         let number = ready.number();
-        // DURABILITY: a Ready that need not be synced counts once those before it are durable.
-        self.log.syncer().notify(self.must, move |result| done(result.map(|()| number)));
+        // DURABILITY: a Ready that needs no sync is persisted once the earlier ones are durable.
+        self.log.syncer().notify(self.sync_ticket, move |result| done(result.map(|()| number)));
         Ok(())
     }
 
-    /// Writes the commit index of a LightReady, if there is one. Need not be waited for.
+    /// Writes the commit index of a `LightReady`, if it has one. There is no need to wait for the
+    /// ticket.
     ///
     /// # Errors
     /// As [`save_commit`](Self::save_commit).
@@ -197,40 +206,40 @@ impl LogStorage {
         self.save_commit(light.commit_index().unwrap_or(0))
     }
 
-    /// Raises the commit index to `commit`; does nothing where it is there already. Of use also at
-    /// a restart, with the applied index of a state machine that is durable on its own: raft-rs
-    /// does not start with more applied than committed.
+    /// Raises the commit index to `commit`, if it is lower. At start-up, call this with the applied
+    /// index of a state machine that is durable by itself, because raft-rs requires applied <=
+    /// committed.
     ///
     /// # Errors
-    /// `HardState` beyond the last entry; `Full`, `Io`, `Poisoned`.
+    /// `HardState` if `commit` is past the last entry; `Full`, `Io`, `Poisoned`.
     pub fn save_commit(&mut self, commit: Index) -> Result<Ticket> {
         let mut batch = Batch::new();
-        commit_to(&mut batch, &self.log, commit);
+        raise_commit(&mut batch, &self.log, commit);
         Ok(self.log.write(&batch)?)
     }
 
-    /// Writes the membership that applying the change at `index` resulted in. Wait for the ticket
-    /// before the state machine makes the application durable, where it does. A membership older
-    /// than the one that is there is not written.
+    /// Writes the membership that results from applying the change at `index`. Does nothing if the
+    /// stored membership is newer. If the state machine is durable by itself, wait for the ticket
+    /// before it makes this entry durable.
     ///
     /// # Errors
-    /// `Invalid` beyond 4 KiB (about a thousand members); `HardState` beyond the last entry; `Full`,
-    /// `Io`, `Poisoned`.
+    /// `Invalid` if the encoding exceeds 4 KiB (about a thousand members); `HardState` if `index`
+    /// is past the last entry; `Full`, `Io`, `Poisoned`.
     pub fn save_conf_state(&mut self, index: Index, members: &ConfState) -> Result<Ticket> {
         if index < self.conf_state()?.0 {
             return Ok(self.log.written());
         }
         let mut batch = Batch::new();
-        commit_to(&mut batch, &self.log, index);
-        batch.meta(CONF_STATE_SLOT, Class::Ordered, convert::members(index, members)?);
+        raise_commit(&mut batch, &self.log, index);
+        batch.meta(CONF_STATE_SLOT, Class::Ordered, convert::encode_membership(index, members)?);
         Ok(self.log.write(&batch)?)
     }
 
-    /// Drops the entries before `index`, which must be applied, and covered by a marked snapshot
-    /// unless the state machine is durable on its own. Below the window it does nothing.
+    /// Removes the entries before `index`. They must be applied, and covered by a marked snapshot
+    /// unless the state machine is durable by itself. Does nothing if they are already compacted.
     ///
     /// # Errors
-    /// `BeyondEnd` more than one past the last entry; `Full`, `Io`, `Poisoned`.
+    /// `BeyondEnd` if `index` is more than one past the last entry; `Full`, `Io`, `Poisoned`.
     pub fn compact(&mut self, index: Index) -> Result<Ticket> {
         let next = self.log.next_log_index();
         if index <= self.log.first_log_index() {
@@ -240,30 +249,38 @@ impl LogStorage {
             return Err(hardlog::Error::BeyondEnd { index, next }.into());
         }
         let mut batch = Batch::new();
-        // What was applied was committed, also where that was never written.
-        commit_to(&mut batch, &self.log, index - 1);
+        // Applied entries are committed, even if that commit index was never written.
+        raise_commit(&mut batch, &self.log, index - 1);
         batch.trim_before(index);
         Ok(self.log.write(&batch)?)
     }
 
-    /// Writes a part as one batch, or as several where it is too large for one.
-    pub(crate) fn put(&mut self, part: &Part<'_>) -> Result<Ticket> {
-        match self.log.write(&part.batch()) {
-            Err(hardlog::Error::TooLarge { .. }) if part.entries.len() > 1 => {
-                let (head, tail) = part.entries.split_at(part.entries.len() / 2);
-                let floor = part.installed.map_or(0, |installed| installed.id.index);
+    /// Writes the changes as one batch, or splits them if they exceed the batch limit.
+    pub(crate) fn write_changes(&mut self, changes: &Changes<'_>) -> Result<Ticket> {
+        match self.log.write(&changes.batch()) {
+            Err(hardlog::Error::TooLarge { .. }) if changes.entries.len() > 1 => {
+                let (head, tail) = changes.entries.split_at(changes.entries.len() / 2);
+                let floor = changes.installed.map_or(0, |installed| installed.id.index);
                 let commit = self.log.hard_state().commit.max(floor);
-                // Term and vote first: entries of a term that the node has not seen are no state.
-                let promise = part.hard_state.map(|hs| HardState { commit, ..hs });
-                self.put(&Part { entries: head, hard_state: promise, ..*part })?;
-                self.put(&Part { entries: tail, hard_state: part.hard_state, ..Part::default() })
+                // Term and vote go first, because no entry may have a later term than the node.
+                let term_and_vote = changes.hard_state.map(|hs| HardState { commit, ..hs });
+                self.write_changes(&Changes {
+                    entries: head,
+                    hard_state: term_and_vote,
+                    ..*changes
+                })?;
+                self.write_changes(&Changes {
+                    entries: tail,
+                    hard_state: changes.hard_state,
+                    ..Changes::default()
+                })
             }
             other => Ok(other?),
         }
     }
 }
 
-impl Part<'_> {
+impl Changes<'_> {
     pub(crate) fn batch(&self) -> Batch {
         let mut batch = Batch::new();
         if let Some(Installed { id, mark, members }) = self.installed {
@@ -277,7 +294,7 @@ impl Part<'_> {
             batch.truncate_from(from);
         }
         batch.append(self.entries.iter().map(convert::to_log));
-        // Behind the entries: its commit may be one of them.
+        // After the entries, because the commit index may refer to one of them.
         if let Some(hard_state) = self.hard_state {
             batch.hard_state(hard_state);
         }
@@ -285,11 +302,12 @@ impl Part<'_> {
     }
 }
 
-/// What of `entries` the log does not have yet, and from where on it must be cut off before.
+/// Returns the index from which the log must be truncated, if any, and the entries that it does not
+/// contain yet.
 ///
 /// # Errors
-/// `Trimmed` where they begin below the window. A gap is found by the log.
-fn new_part<'a>(log: &Log, entries: &'a [Entry]) -> Result<(Option<Index>, &'a [Entry])> {
+/// `Trimmed` if the entries start in the compacted part. The log itself detects index gaps.
+fn new_entries<'a>(log: &Log, entries: &'a [Entry]) -> Result<(Option<Index>, &'a [Entry])> {
     let (Some(from), Some(last)) = (entries.first(), entries.last()) else {
         return Ok((None, entries));
     };
@@ -297,25 +315,25 @@ fn new_part<'a>(log: &Log, entries: &'a [Entry]) -> Result<(Option<Index>, &'a [
     if from.index < first {
         return Err(hardlog::Error::Trimmed { index: from.index, first }.into());
     }
-    let there = |entry: &&Entry| {
+    let is_stored = |entry: &&Entry| {
         entry.index < next && log.id_at(entry.index).is_ok_and(|id| id == convert::id(entry))
     };
-    let new = &entries[entries.iter().take_while(there).count()..];
-    // All were there: the log ends with the last of them.
+    let new = &entries[entries.iter().take_while(is_stored).count()..];
+    // If the log contains all of the entries, it must end with the last of them.
     let cut = new.first().map_or_else(|| last.index.saturating_add(1), |entry| entry.index);
     Ok(((cut < next).then_some(cut), new))
 }
 
-/// Raises commit to `index` in this batch, if it is lower.
-pub(crate) fn commit_to(batch: &mut Batch, log: &Log, index: Index) {
-    let now = log.hard_state();
-    if now.commit < index {
-        batch.hard_state(HardState { commit: index, ..now });
+/// Adds a hard state that raises the commit index to `index`, if it is lower.
+pub(crate) fn raise_commit(batch: &mut Batch, log: &Log, index: Index) {
+    let current = log.hard_state();
+    if current.commit < index {
+        batch.hard_state(HardState { commit: index, ..current });
     }
 }
 
-/// The hard state behind a snapshot that came without one.
-fn after_install(now: HardState, id: EntryId) -> HardState {
-    let vote = now.vote.filter(|_| now.term >= id.term);
-    HardState { term: now.term.max(id.term), vote, commit: now.commit.max(id.index) }
+/// Derives the hard state after installing a snapshot that came without one.
+fn after_install(current: HardState, id: EntryId) -> HardState {
+    let vote = current.vote.filter(|_| current.term >= id.term);
+    HardState { term: current.term.max(id.term), vote, commit: current.commit.max(id.index) }
 }

@@ -58,7 +58,8 @@ impl PowerCut {
     }
 }
 
-/// Truncates the newest segment of a closed log in the middle of a page, as an interrupted copy does.
+/// Truncates the newest segment of a closed log in the middle of a page, as an interrupted copy
+/// does.
 pub(crate) fn truncate_newest_segment(dir: &Path) {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let newest = paths.filter(|path| path.extension().is_some_and(|e| e == "wal")).max().unwrap();

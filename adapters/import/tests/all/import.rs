@@ -1,4 +1,4 @@
-//! A raft-engine directory is written, imported, and compared with what was written.
+//! Writes a raft-engine directory, imports it, and compares the result with the written data.
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
@@ -16,8 +16,8 @@ use raft_engine::Engine;
 
 use crate::rig::{append, entry, hard_state, local_state, logger, open, plan, put};
 
-/// Three groups: one of 3000 entries whose front was compacted away, one whose end was replaced,
-/// one small; and a record of the store itself. Returns what a group's entries are.
+/// Writes a compacted group of 3000 entries, a group with a replaced tail, a small group, and a
+/// store-level record. Returns the expected entries of each group.
 fn written(dir: &Path) -> BTreeMap<u64, Vec<Entry>> {
     let engine = open(dir);
     let long: Vec<_> = (1..=3000).map(|i| entry(i, 1 + i / 700, 5000)).collect();
@@ -35,7 +35,7 @@ fn written(dir: &Path) -> BTreeMap<u64, Vec<Entry>> {
     }
     let members = ConfState::from((vec![1, 2, 3], vec![4]));
     put(&engine, 7, b"members", members.write_to_bytes().unwrap());
-    put(&engine, 0, b"ident", b"the store's own".to_vec());
+    put(&engine, 0, b"ident", b"store record".to_vec());
     engine.sync().unwrap();
     let replaced = (1..=30).map(|i| entry(i, 3, 10)).chain((31..=35).map(|i| entry(i, 4, 20)));
     [(7, long[1200..].to_vec()), (2, replaced.collect()), (11, vec![entry(6, 5, 0)])].into()
@@ -79,7 +79,7 @@ fn all_groups_go_into_one_directory() {
     options.together = true;
     let imported = import_with(&plan(&from, &to), &options).unwrap();
     assert_eq!(imported.len(), 3);
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "something is left");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "a temporary directory remains");
     let (groups, report) = Groups::open(&to, Options::new()).unwrap();
     assert_eq!(report.maybe_lost, None);
     let keys: Vec<_> = groups.list().iter().map(|group| group.key).collect();
@@ -95,13 +95,13 @@ fn all_groups_go_into_one_directory() {
 }
 
 #[test]
-fn a_target_that_holds_anything_and_a_source_that_is_none_are_refused() {
+fn a_non_empty_target_and_an_invalid_source_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
     assert!(matches!(import(&plan(&from, &to)), Err(Error::Io { .. })));
     fs::create_dir(&from).unwrap();
     assert!(matches!(import(&plan(&from, &to)), Err(Error::NoSource(_))));
-    assert_eq!(fs::read_dir(&from).unwrap().count(), 0, "it made an engine");
+    assert_eq!(fs::read_dir(&from).unwrap().count(), 0, "the import wrote to the source");
     append(&open(&from), 1, &[entry(1, 1, 1)]);
     for dir in [to.clone(), dir.path().join("logs.partial")] {
         fs::create_dir(&dir).unwrap();
@@ -113,7 +113,7 @@ fn a_target_that_holds_anything_and_a_source_that_is_none_are_refused() {
 }
 
 #[test]
-fn a_group_that_is_not_whole_ends_the_import() {
+fn an_inconsistent_group_fails_the_import() {
     let refused = |write: &dyn Fn(&Engine)| {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
@@ -132,15 +132,15 @@ fn a_group_that_is_not_whole_ends_the_import() {
     let garbage = refused(&|engine| put(engine, 1, b"R", vec![0x0A, 0xFF]));
     assert!(garbage.contains("its hard state"), "{garbage}");
     let alone = refused(&|engine| append(engine, 2, &[entry(1, 1, 1)]));
-    assert!(alone.contains("group 2: entries and no hard state"), "{alone}");
+    assert!(alone.contains("group 2: it has entries but no hard state"), "{alone}");
     let lost = refused(&|engine| put(engine, 2, b"R", local_state(&hard_state(2, 1, 4), 7)));
-    assert!(lost.contains("group 2: entries up to 4, and its state tells of 7"), "{lost}");
+    assert!(lost.contains("group 2: the entries end at 4, but its state records 7"), "{lost}");
     let back = refused(&|engine| append(engine, 1, &[entry(6, 1, 10)]));
     assert!(back.contains("term goes back from 2 to 1"), "{back}");
 }
 
-/// Groups as TiKV has them: a region that was just split, before and after its first entry, one that has
-/// committed that, and a replica that has voted and got nothing yet.
+/// Writes TiKV regions after a split: one without entries, one with an uncommitted first entry, one
+/// that has committed it, and a replica that has voted but has never had entries.
 fn after_a_split(dir: &Path) {
     let engine = open(dir);
     for group in [1012, 1013] {
@@ -165,7 +165,7 @@ fn a_group_whose_last_committed_entry_was_compacted_needs_its_term() {
         other => panic!("{other:?}"),
     };
     assert_eq!(refused(import(&plan(&from, &to))), (vec![1011, 1012, 1014], vec![1013]));
-    assert_eq!(fs::read_dir(&to).unwrap().count(), 1, "and nothing else");
+    assert_eq!(fs::read_dir(&to).unwrap().count(), 1, "only one group is imported");
 
     fs::remove_dir_all(&to).unwrap();
     let mut options = ImportOptions::default();
@@ -181,7 +181,7 @@ fn a_group_whose_last_committed_entry_was_compacted_needs_its_term() {
         let storage = LogStorage::new(log).unwrap();
         assert_eq!((storage.first_index(), storage.term(5)), (Ok(6), Ok(term)));
         let mut node = RawNode::new(&RaftConfig::new(1), storage, &logger()).unwrap();
-        // The leader appends right behind the committed entry.
+        // The leader appends directly after the committed entry.
         let mut message = RaftMessage::default();
         message.set_msg_type(MessageType::MsgAppend);
         (message.from, message.to, message.term) = (2, 1, 6);
@@ -194,30 +194,33 @@ fn a_group_whose_last_committed_entry_was_compacted_needs_its_term() {
 }
 
 #[test]
-fn the_program_names_the_groups_that_it_leaves_out() {
+fn the_program_lists_the_skipped_groups() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("engine");
     after_a_split(&from);
     let run = |to: &str, args: &[&str]| {
         let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
         let output = program.args([&from, &dir.path().join(to)]).args(args).output().unwrap();
-        let says = String::from_utf8_lossy(&output.stderr).into_owned();
-        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned(), says)
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned(), stderr)
     };
-    let (code, table, says) = run("some", &[]);
-    assert_eq!(code, Some(3), "{says}");
+    let (code, table, stderr) = run("some", &[]);
+    assert_eq!(code, Some(3), "{stderr}");
     assert!(table.contains("1 groups, 1 entries"), "{table}");
-    assert!(says.contains("group 1012: ") && says.contains("--committed 1012:5:TERM"), "{says}");
-    let (code, table, says) = run("more", &["--committed", "1011:5:5,5:5"]);
-    assert_eq!(code, Some(3), "{says}");
-    assert!(table.contains("3 groups, 2 entries") && !says.contains("1012"), "{table}{says}");
+    assert!(
+        stderr.contains("group 1012: ") && stderr.contains("--committed 1012:5:TERM"),
+        "{stderr}"
+    );
+    let (code, table, stderr) = run("more", &["--committed", "1011:5:5,5:5"]);
+    assert_eq!(code, Some(3), "{stderr}");
+    assert!(table.contains("3 groups, 2 entries") && !stderr.contains("1012"), "{table}{stderr}");
     for wrong in ["5", "1:2:3:4", "5:x", ""] {
         assert_eq!(run("none", &["--committed", wrong]).0, Some(2));
     }
 }
 
 #[test]
-fn the_program_prints_a_table_and_says_what_it_refuses() {
+fn the_program_prints_a_table_and_reports_errors() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
     let engine = open(&from);
@@ -230,15 +233,15 @@ fn the_program_prints_a_table_and_says_what_it_refuses() {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     };
-    let (code, _, says) = run(&[]);
-    assert!(code == Some(1) && says.contains("no hard state under the given key"), "{says}");
-    assert!(!dir.path().join("logs.partial").exists(), "it can be tried again at once");
+    let (code, _, stderr) = run(&[]);
+    assert!(code == Some(1) && stderr.contains("no hard state under the given key"), "{stderr}");
+    assert!(!dir.path().join("logs.partial").exists(), "a temporary directory remains");
     let (code, table, _) = run(&["--hard-state", "hs", "--voters", "1,2,3"]);
     assert_eq!(code, Some(0));
     let row: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
     assert_eq!(row, ["3", "1", "2", "2", "1", "2", "2", "verified"]);
     assert!(table.contains("1 groups, 2 entries"), "{table}");
-    let (code, _, says) = run(&["--hard-state", "hs"]);
-    assert!(code == Some(1) && says.contains("is not empty"), "{says}");
+    let (code, _, stderr) = run(&["--hard-state", "hs"]);
+    assert!(code == Some(1) && stderr.contains("is not empty"), "{stderr}");
     assert_eq!(run(&["--voters", "1,x"]).0, Some(2));
 }

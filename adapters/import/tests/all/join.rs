@@ -1,4 +1,4 @@
-//! Single logs are brought into one directory, with all that they hold.
+//! `join_logs` merges single logs into one directory.
 
 use std::{fs, io::Write, path::Path, process::Command};
 
@@ -23,7 +23,7 @@ fn written(dir: &Path, id: u64) {
 }
 
 #[test]
-fn everything_in_single_logs_comes_into_one_directory() {
+fn single_logs_are_copied_completely_into_one_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
     fs::create_dir(&from).unwrap();
@@ -36,7 +36,7 @@ fn everything_in_single_logs_comes_into_one_directory() {
         [(3, 101, 300), (12, 101, 300)]
     );
     assert_eq!(names(), before, "the source was written to");
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "something is left");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "a temporary directory remains");
 
     let (groups, _) = Groups::open(&to, Options::new()).unwrap();
     for id in [3, 12] {
@@ -54,7 +54,7 @@ fn everything_in_single_logs_comes_into_one_directory() {
 }
 
 #[test]
-fn a_source_without_logs_and_a_directory_that_is_none_are_refused() {
+fn an_empty_source_and_invalid_logs_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
     fs::create_dir(&from).unwrap();
@@ -65,17 +65,20 @@ fn a_source_without_logs_and_a_directory_that_is_none_are_refused() {
         let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
         let run = program.arg("--logs").args([&from, &to]).output().unwrap();
         assert_eq!(run.status.code(), Some(1));
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "something is left");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "a temporary directory remains");
         String::from_utf8_lossy(&run.stderr).into_owned()
     };
     assert!(refused().contains("group 4: "), "{}", refused());
     fs::remove_dir(from.join("4")).unwrap();
-    // The damaged log is named, and not the copy of it, which is gone.
+    // The error names the corrupt source log, not its deleted temporary copy.
     let files = fs::read_dir(from.join("3")).unwrap().map(|entry| entry.unwrap().path());
     let segments = files.filter(|path| path.extension().is_some_and(|e| e == "wal"));
     segments.for_each(|path| fs::write(path, [0; 16384]).unwrap());
-    let says = refused();
-    assert!(says.contains(from.join("3").to_str().unwrap()) && !says.contains("partial"), "{says}");
+    let stderr = refused();
+    assert!(
+        stderr.contains(from.join("3").to_str().unwrap()) && !stderr.contains("partial"),
+        "{stderr}"
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! Directories of raft-engine that are written, imported and looked at again: one test binary.
+//! Integration tests that write source directories, import them and check the result.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the message")]
+#![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod import;
 mod join;

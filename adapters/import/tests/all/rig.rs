@@ -1,4 +1,4 @@
-//! What the tests share: a raft-engine directory to write, and a plan to import it.
+//! Test fixtures for writing a raft-engine directory and importing it.
 
 use std::path::Path;
 
@@ -49,7 +49,7 @@ pub(crate) fn open(dir: &Path) -> Engine {
     Engine::open(config(dir)).unwrap()
 }
 
-/// Small files, so that there are some of them.
+/// Uses small files, so that a test spans several of them.
 pub(crate) fn config(dir: &Path) -> Config {
     let dir = dir.to_string_lossy().into_owned();
     Config { dir, target_file_size: ReadableSize::kb(64), ..Config::default() }

@@ -1,4 +1,4 @@
-//! A raft-engine directory is only read, and what raft-engine would leave out without a word is refused.
+//! The import never writes to the source, and rejects files that raft-engine would silently skip.
 
 use std::{
     fs::{self, OpenOptions},
@@ -34,7 +34,7 @@ fn logs(dir: &Path) -> Vec<PathBuf> {
     logs
 }
 
-/// Everything that a write of any kind would change.
+/// The contents, timestamps and link counts of a directory and its files.
 fn state(dir: &Path) -> Vec<(PathBuf, Vec<u8>, [i64; 5])> {
     let files = fs::read_dir(dir).unwrap().map(|found| found.unwrap().path());
     let mut all: Vec<_> = files.chain([dir.to_owned()]).collect();
@@ -49,7 +49,7 @@ fn state(dir: &Path) -> Vec<(PathBuf, Vec<u8>, [i64; 5])> {
     all.into_iter().map(one).collect()
 }
 
-/// Imports `from`, which must be as before afterwards, into a directory beside it.
+/// Imports `from` into a sibling directory, and asserts that the source is unchanged.
 fn imported(from: &Path, spill: Option<&Path>) -> Result<Vec<Group>, Error> {
     let to = from.with_file_name("logs");
     let all: Vec<_> = [from].into_iter().chain(spill).collect();
@@ -58,7 +58,7 @@ fn imported(from: &Path, spill: Option<&Path>) -> Result<Vec<Group>, Error> {
     options.spill_dir = spill.map(Path::to_owned);
     let result = import_with(&plan(from, &to), &options);
     let after: Vec<_> = all.iter().map(|dir| state(dir)).collect();
-    assert!(before == after, "the source was written to, and the import said {result:?}");
+    assert!(before == after, "the source was modified; the import returned {result:?}");
     assert!(result.is_ok() || !to.exists());
     result
 }
@@ -69,7 +69,7 @@ fn last_imported(from: &Path) -> Option<u64> {
 }
 
 #[test]
-fn a_source_is_as_it_was_also_where_its_end_is_torn() {
+fn a_source_with_a_torn_tail_is_not_modified() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("engine");
     written(&from);
@@ -82,7 +82,7 @@ fn a_source_is_as_it_was_also_where_its_end_is_torn() {
 }
 
 #[test]
-fn a_file_that_was_made_and_never_begun_is_no_damage() {
+fn a_preallocated_empty_last_file_is_accepted() {
     for len in [0, 100 << 10] {
         let dir = tempfile::tempdir().unwrap();
         let from = dir.path().join("engine");
@@ -104,20 +104,20 @@ fn an_engine_that_is_encrypted_is_refused_by_name() {
         let bytes: Vec<u8> = fs::read(path).unwrap().iter().map(|byte| byte ^ 0x5A).collect();
         fs::write(path, bytes).unwrap();
     };
-    // The last file only, which raft-engine would make empty; then all.
+    // First only the last file, which raft-engine would truncate to zero; then all files.
     secret(logs.last().unwrap());
     for first in [logs.last().unwrap(), &logs[0]] {
         let refused = imported(&from, None).unwrap_err();
         assert!(matches!(&refused, Error::Unreadable(path) if path == first), "{refused}");
         logs[..logs.len() - 1].iter().for_each(secret);
     }
-    // One file alone, as in a small store.
+    // A single file, as in a small store.
     logs[..logs.len() - 1].iter().for_each(|path| fs::remove_file(path).unwrap());
     assert!(matches!(imported(&from, None), Err(Error::Unreadable(_))));
 }
 
 #[test]
-fn files_in_a_second_directory_are_found_there_or_missed() {
+fn files_in_a_spill_directory_are_imported_or_reported_missing() {
     for newest in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let (from, spill) = (dir.path().join("engine"), dir.path().join("spill"));
@@ -139,7 +139,7 @@ fn files_in_a_second_directory_are_found_there_or_missed() {
 }
 
 #[test]
-fn an_engine_that_runs_is_refused() {
+fn a_running_engine_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (from, spill) = (dir.path().join("engine"), dir.path().join("spill"));
     written(&from);
@@ -152,7 +152,7 @@ fn an_engine_that_runs_is_refused() {
 }
 
 #[test]
-fn nothing_is_made_in_the_directory_that_is_copied() {
+fn a_target_inside_the_source_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("engine");
     written(&from);

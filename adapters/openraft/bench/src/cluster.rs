@@ -1,4 +1,4 @@
-//! Cluster: nodes in one process that call each other directly, and clients that write.
+//! An in-process cluster whose nodes call each other directly, and the clients that write to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ pub use openraft_memstore::TypeConfig as C;
 type Node = Raft<C, Arc<MemStateMachine>>;
 type Nodes = Arc<Mutex<BTreeMap<u64, Node>>>;
 
-/// Bytes of a value.
+/// The size of a value in bytes.
 const VALUE: usize = 256;
 
 pub struct Cluster {
@@ -63,7 +63,7 @@ impl Cluster {
         Self { nodes, leader }
     }
 
-    /// Clients that write one value after the other for as long.
+    /// Runs clients that each write one value at a time for the given duration.
     pub async fn write(&self, clients: usize, time: Duration) -> Outcome {
         let start = Instant::now();
         let mut tasks = Vec::new();
@@ -78,7 +78,8 @@ impl Cluster {
                         status: "x".repeat(VALUE),
                     };
                     let began = Instant::now();
-                    // Refused while the leader's lease is out: on a busy machine that happens.
+                    // A write is rejected while the leader's lease is expired, as on a busy
+                    // machine.
                     while leader.client_write(request.clone()).await.is_err() {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                     }
@@ -89,7 +90,7 @@ impl Cluster {
         }
         let mut took = Vec::new();
         for task in tasks {
-            took.extend(task.await.expect("a client that ends"));
+            took.extend(task.await.expect("the client does not panic"));
         }
         let elapsed = start.elapsed();
         took.sort_unstable();
@@ -100,7 +101,7 @@ impl Cluster {
     pub async fn stop(self) {
         let nodes: Vec<_> = self.nodes.lock().expect("unpoisoned").values().cloned().collect();
         for node in nodes {
-            node.shutdown().await.expect("an orderly end");
+            node.shutdown().await.expect("a clean shutdown");
         }
         self.nodes.lock().expect("unpoisoned").clear();
     }
@@ -124,7 +125,7 @@ impl RaftNetworkFactory<C> for Network {
 impl Peer {
     fn node(&self) -> Result<Node, Unreachable<C>> {
         let node = self.nodes.lock().expect("unpoisoned").get(&self.target).cloned();
-        node.ok_or_else(|| Unreachable::from_string("not there"))
+        node.ok_or_else(|| Unreachable::from_string("unknown node"))
     }
 }
 

@@ -1,10 +1,9 @@
-//! openraft's write throughput with hardlog, with its in-memory example store and with its RocksDB
-//! example store: one node and three, one client and many, in one run.
+//! Measures openraft's write throughput with hardlog, an in-memory store and a RocksDB store, for
+//! one and three nodes and for one or many clients. See `docs/benchmarking.md`.
 //!
-//! `cluster` is a cluster in one process, `rocks` the RocksDB store. All three logs run under the state
-//! machine of openraft's in-memory example, so that nothing but the log differs.
-//! Rounds go over all stores in turn, and the median of the rounds counts: what else the machine does
-//! hits all of them.
+//! All three log stores run under the state machine of openraft's in-memory example, so only the
+//! log differs. Each round measures every store in turn, so that other load on the machine affects
+//! all of them. The median round is reported.
 
 mod cluster;
 mod rocks;
@@ -20,7 +19,7 @@ const ROUNDS: usize = 3;
 const ROUND: Duration = Duration::from_secs(3);
 const STORES: [&str; 3] = ["memory", "hardlog", "rocksdb"];
 
-/// One store, one shape, one round.
+/// Runs one round for one store, node count and client count.
 async fn measure(store: &str, dir: &Path, nodes: u64, clients: usize) -> Outcome {
     let dir = tempfile::tempdir_in(dir).expect("a directory");
     let path = |id: u64| dir.path().join(format!("n{id}"));

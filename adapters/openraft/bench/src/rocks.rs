@@ -1,8 +1,8 @@
-//! RocksLog: a log in RocksDB the way openraft's example store keeps one.
+//! A RocksDB log store, modelled on openraft's `examples/rocksstore`.
 //!
-//! Written anew after openraft's `examples/rocksstore`, with what decides its speed kept: a column
-//! family for entries under big-endian indexes and one for the rest, JSON for all values, a put for
-//! each entry, and the write-ahead log of RocksDB synced in the call before openraft is told.
+//! It is written independently, but keeps the choices that determine performance: one column family
+//! for entries under big-endian indexes and one for metadata, JSON values, one put per entry, and a
+//! sync of RocksDB's write-ahead log before the append callback.
 
 use std::{
     fmt::Debug,
@@ -35,7 +35,7 @@ impl RocksLog {
     }
 
     fn family(&self, name: &str) -> &ColumnFamily {
-        self.0.cf_handle(name).expect("made by open")
+        self.0.cf_handle(name).expect("created by open")
     }
 
     fn put(&self, key: &str, value: &impl Serialize) -> io::Result<()> {

@@ -1,11 +1,11 @@
-//! A sharded key-value store of three processes on openraft and hardlog, small enough to copy.
+//! A sharded key-value store of three processes on openraft and hardlog.
 //!
-//! Each shard is a Raft group that owns a range of keys, with a member in each process. All shards of a
-//! process have one log directory, one sync, and one set of connections. `store` is the state of a shard,
-//! `node` one process with all of its shards, `network` what they say to each other.
+//! Each shard is a Raft group that owns a key range and has a member in every process. The shards
+//! of a process share one log directory, its syncs, and the connections. `store` defines a shard's
+//! state, `node` one process, and `network` the messages.
 //!
-//! This file is the demonstration: it starts the three, writes, splits a shard, kills nodes with SIGKILL, and
-//! looks for each write that was acknowledged.
+//! This file contains the demonstration. It starts three nodes, writes, splits a shard, kills nodes
+//! with SIGKILL, and checks every acknowledged write.
 
 mod network;
 mod node;
@@ -35,7 +35,7 @@ const USAGE: &str = "usage:
   node ID DIR ADDR,ADDR,ADDR       run node ID (1 to 3) of the store at these addresses
   set ADDR,ADDR,ADDR KEY VALUE     write
   get ADDR,ADDR,ADDR KEY           read
-  split ADDR,ADDR,ADDR KEY SHARD   from KEY on, give the keys of a shard to a new one: a number of your choice";
+  split ADDR,ADDR,ADDR KEY SHARD   move a shard's keys from KEY on to the new shard SHARD";
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -67,11 +67,11 @@ async fn main() -> Result {
     Ok(ask_leader(&addrs(&args[1])?, Request::Do(command)).await?)
 }
 
-/// A node's process; killed with the value.
+/// A node's process, which is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
-    /// SIGKILL: the node gets no chance to tidy up.
+    /// Sends SIGKILL, so the node cannot clean up.
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
@@ -86,7 +86,7 @@ fn start(id: usize, dir: &Path, addrs: &[SocketAddr]) -> io::Result<Running> {
 
 #[expect(clippy::print_stdout, reason = "a program")]
 async fn demonstrate(dir: &Path) -> Result {
-    // Bound and never listening: while a node is down nobody else gets its port.
+    // These sockets are bound but never listen. They reserve each node's port while it is down.
     let reserve = |_| {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
@@ -140,7 +140,7 @@ async fn demonstrate(dir: &Path) -> Result {
         done = disturb => done?,
     }
 
-    // Without one of them: the others must have everything.
+    // Any two nodes must be able to serve every write.
     drop(nodes.remove(1));
     let written = written.into_inner();
     for n in 0..written {
@@ -149,11 +149,11 @@ async fn demonstrate(dir: &Path) -> Result {
             return Err(format!("{} was acknowledged and is lost: {found:?}", key(n)).into());
         }
     }
-    println!("all {written} acknowledged writes are there, in four shards");
+    println!("all {written} acknowledged writes survived, in four shards");
     Ok(())
 }
 
-/// The keys lie in all shards.
+/// Returns keys that are spread over all shards.
 fn key(n: u64) -> String {
     let letter = ["a", "d", "g", "j", "m", "p", "s", "v", "y"][usize::try_from(n % 9).unwrap_or(0)];
     format!("{letter}-{n}")

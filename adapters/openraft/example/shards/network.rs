@@ -1,5 +1,5 @@
-//! Network: a request and its response are a line of JSON each. All shards share the connections to a node:
-//! openraft-multi tells which shard a message is for.
+//! The transport: one line of JSON per request and response. All shards share the connections to a
+//! node, and openraft-multi supplies the shard id of each message.
 
 use std::{
     collections::HashMap,
@@ -34,11 +34,11 @@ const LINE_MAX: u64 = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// To the member of a shard.
+    /// A Raft request for this node's member of a shard.
     Append(u64, AppendEntriesRequest<C>),
     Vote(u64, VoteRequest<C>),
     PreVote(u64, VoteRequest<C>),
-    /// To the leader of whichever shard has the key.
+    /// A client request for the leader of the shard that owns the key.
     Do(Command),
     Get(String),
 }
@@ -52,7 +52,7 @@ pub(crate) struct Router {
     idle: Arc<Mutex<HashMap<u64, Vec<Connection>>>>,
 }
 
-/// What openraft asks for the connections of one shard.
+/// The network factory of one shard.
 #[derive(Clone)]
 pub(crate) struct Network(pub(crate) GroupNetworkFactory<Router, u64>);
 
@@ -79,7 +79,7 @@ impl Router {
                 None => connect(addr.ok_or(io::ErrorKind::NotFound)?).await?,
             };
             let answer = ask(&mut connection, &what).await?;
-            // One on which something failed is not used again.
+            // Only a connection whose request succeeded is reused.
             idle().entry(id).or_default().push(connection);
             Ok::<_, io::Error>(answer)
         };
@@ -120,7 +120,7 @@ impl GroupRouter<C, u64> for Router {
         Ok(self.call(target, Request::PreVote(shard, request)).await?)
     }
 
-    /// Nobody needs one: see `node`.
+    /// Never called, because this example takes no snapshots and purges nothing.
     async fn full_snapshot(
         &self,
         _: u64,
@@ -161,7 +161,8 @@ pub(crate) async fn send(to: &mut Connection, what: &impl Serialize) -> io::Resu
     to.flush().await
 }
 
-/// Asks one node after the other until the leader of the shard answers, for some ten seconds.
+/// Sends a request to each node in turn until the shard's leader answers. Gives up after 200
+/// rounds.
 pub(crate) async fn ask_leader<T: DeserializeOwned>(
     addrs: &[SocketAddr],
     what: Request,

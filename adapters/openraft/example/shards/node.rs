@@ -1,7 +1,7 @@
-//! One node: its shards, each with a Raft of its own, and the log directory that they share.
+//! One node: a Raft instance per shard, and the log directory that they share.
 //!
-//! To stay short, it takes no snapshots: its logs only grow, and the maps are built from them at each start.
-//! The example beside this one takes some.
+//! For brevity, this example takes no snapshots. Its logs grow without limit, and each start
+//! rebuilds the maps from them. The single-group example in `../src` shows snapshots.
 
 use std::{
     collections::BTreeMap,
@@ -41,9 +41,9 @@ use crate::{
 type Raft = v0_10::Node<C, StateMachine<C, Store, MessagePack>>;
 type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// The shards of a new store, and the keys from which to which they own.
+/// The initial shards and their key ranges.
 const SHARDS: [(u64, Range<&str>); 3] = [(1, "".."i"), (2, "i".."r"), (3, "r".."~")];
-/// The metadata slot in which each shard's log keeps its range; openraft has 1 and 2.
+/// The metadata slot that stores a shard's key range. The adapter uses slots 1 and 2.
 const RANGE: u64 = 3;
 
 struct Node {
@@ -66,13 +66,13 @@ impl Shard {
     }
 }
 
-/// Creates the log directory and the first shards of a new node. Run it once: a node that recreated a
-/// missing log could vote twice.
+/// Creates the log directory and the first shards of a new node. Run it once: a node that recreated
+/// a missing log could vote twice.
 pub(crate) fn init(dir: &Path) -> Result {
     let groups = Groups::create(dir, Options::new())?;
     for (shard, Range { start, end }) in SHARDS {
         let range = start.to_owned()..end.to_owned();
-        groups.add(shard)?.write(&beginning(&range, &BTreeMap::new())?)?;
+        groups.add(shard)?.write(&initial_batch(&range, &BTreeMap::new())?)?;
     }
     Ok(groups.close()?)
 }
@@ -83,7 +83,7 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result {
     let node = Arc::new(node);
     for group in node.groups.list() {
         let log = node.groups.get(group.key)?;
-        // Else the node was killed in the middle of a split, and will apply it again.
+        // A log without a range is left from an interrupted split, which the parent will replay.
         if let Some(range) = log.meta(RANGE) {
             node.start(group.key, log, serde_json::from_slice(&range)?).await?;
         }
@@ -105,8 +105,8 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result {
 }
 
 impl Node {
-    /// The log for the child of a split. The parent still owns the range, so the child has never run or
-    /// voted here; a crash may only have left its empty log behind.
+    /// The log for the child of a split. The parent still owns the range, so the child has never
+    /// run or voted here; a crash may only have left its empty log behind.
     fn child_log(&self, shard: u64) -> hardlog::Result<Log> {
         match self.groups.add(shard) {
             Err(hardlog::Error::Group { why: GroupError::Exists, .. }) => self.groups.get(shard),
@@ -139,7 +139,7 @@ impl Node {
         shards.values().cloned().collect()
     }
 
-    /// Makes shards of what was split off.
+    /// Creates and starts a shard for each applied split.
     async fn make_shards(&self) -> Result {
         for parent in self.shards() {
             let splits = {
@@ -150,8 +150,9 @@ impl Node {
                 let mut log = self.child_log(child)?;
                 let mut shrink = Batch::new();
                 shrink.meta(RANGE, Class::Ordered, to_vec(&kept)?);
-                let fill = beginning(&given, &map)?;
-                // Both or neither, also after a crash: no key is ever in two shards, or in none.
+                let fill = initial_batch(&given, &map)?;
+                // The write is atomic, so every key belongs to exactly one shard even after a
+                // crash.
                 self.groups.write([(&mut *parent.log.lock(), &shrink), (&mut log, &fill)])?;
                 self.start(child, log, given).await?;
             }
@@ -159,7 +160,7 @@ impl Node {
         Ok(())
     }
 
-    /// Answers one connection until it ends or says what is no request.
+    /// Serves one connection until it closes or sends an invalid request.
     async fn serve(self: Arc<Self>, mut connection: BufStream<TcpStream>) {
         while let Ok(request) = receive(&mut connection).await {
             let answer = self.answer(request).await.map_err(|e| e.to_string());
@@ -179,12 +180,13 @@ impl Node {
             Request::Do(command) => {
                 let (Command::Set { key, .. } | Command::Split { at: key, .. }) = &command;
                 let shard = self.owner(key)?;
-                // A larger store has one place that gives out numbers: no two shards may get the same.
+                // Shard numbers must be unique. This check does not cover concurrent splits, so a
+                // production system needs a central allocator.
                 if let Command::Split { at, child } = &command
                     && self.raft(*child).is_ok()
                     && !shard.begins_at(at)
                 {
-                    return Err("there is a shard with this number".into());
+                    return Err("a shard with this number exists".into());
                 }
                 shard.raft.check(&command)?;
                 let done = shard.raft.client_write(command).await?;
@@ -205,13 +207,14 @@ impl Node {
         })
     }
 
-    /// The member of a shard. One that is not here yet comes with the split of its parent.
+    /// This node's member of a shard. It does not exist until this node has applied the split that
+    /// creates it.
     fn raft(&self, shard: u64) -> Result<Raft> {
         let shards = self.shards.read().unwrap_or_else(PoisonError::into_inner);
         Ok(shards.get(&shard).ok_or("no such shard")?.raft.clone())
     }
 
-    /// The shard that has the key.
+    /// The shard that owns the key.
     fn owner(&self, key: &String) -> Result<Shard> {
         let has = |shard: &Shard| {
             shard.store.read().unwrap_or_else(PoisonError::into_inner).range.contains(key)
@@ -220,8 +223,8 @@ impl Node {
     }
 }
 
-/// What the log of a new shard begins with: members, range, and what is in it. The same in each node.
-fn beginning(range: &Range<String>, map: &BTreeMap<String, String>) -> Result<Batch> {
+/// The initial membership, range and contents of a new shard. They are identical on every node.
+fn initial_batch(range: &Range<String>, map: &BTreeMap<String, String>) -> Result<Batch> {
     let id = |index| LogIdOf::<C>::new(<C as RaftTypeConfig>::LeaderId::new_committed(0, 0), index);
     let members: BTreeMap<u64, BasicNode> = (1..=3).map(|id| (id, BasicNode::default())).collect();
     let mut entries = vec![EntryOf::<C>::new_membership(id(0), Membership::from(members))];

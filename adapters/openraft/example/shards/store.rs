@@ -1,4 +1,4 @@
-//! Store: the state of one shard, a map, and the types that openraft is told.
+//! The state of one shard, which is a map, and the openraft type configuration.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use hardlog_openraft::App;
 use openraft::{EntryPayload, type_config::alias::EntryOf};
 use serde::{Deserialize, Serialize};
 
-/// What a client wants done.
+/// A client's command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     Set {
@@ -34,7 +34,7 @@ impl fmt::Display for Command {
     }
 }
 
-// A command is answered with whether the shard has that key, and has done it.
+// The response is true if the shard owns the key and has executed the command.
 openraft::declare_raft_types!(pub(crate) C: D = Command, R = bool);
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -42,11 +42,11 @@ pub(crate) struct Store {
     /// The keys that belong to this shard.
     pub(crate) range: Range<String>,
     pub(crate) map: BTreeMap<String, String>,
-    /// What was split off, until the node has made a shard of it.
+    /// The applied splits for which the node has not yet created a shard.
     pub(crate) splits: Vec<Split>,
 }
 
-/// A shard gives the end of its range to a new one.
+/// Moves the upper part of a shard's range to a new shard.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Split {
     pub(crate) child: u64,
@@ -59,14 +59,15 @@ impl App<EntryOf<C>, bool> for Store {
     fn apply(&mut self, entry: &EntryOf<C>) -> bool {
         let EntryPayload::Normal(command) = &entry.payload else { return true };
         match command {
-            // Split off meanwhile. So is all that a restart applies again and another shard has now.
+            // The key moved to another shard after this entry was proposed, or before a restart
+            // replayed it.
             Command::Set { key, .. } | Command::Split { at: key, .. }
                 if !self.range.contains(key) =>
             {
                 return false;
             }
             Command::Set { key, value } => drop(self.map.insert(key.clone(), value.clone())),
-            // A client that asks again finds it done.
+            // A retry of a completed split succeeds without effect.
             Command::Split { at, .. } if *at == self.range.start => {}
             Command::Split { at, child } => {
                 let given = at.clone()..self.range.end.clone();

@@ -1,5 +1,5 @@
-//! The demonstration: three processes, killed one by one and then all at once, while a client writes.
-//! Then a byte rots in the log of one.
+//! The demonstration. It kills three processes one by one and then all at once, while a client
+//! writes. It then corrupts an entry in one node's log.
 
 use std::{
     cmp::Reverse,
@@ -23,11 +23,11 @@ use crate::{
     store::Set,
 };
 
-/// A node's process; killed with the value.
+/// A node's process, which is killed on drop.
 struct Running(Child);
 
 impl Running {
-    /// SIGKILL: the node gets no chance to tidy up. Its lock goes with it.
+    /// Sends SIGKILL, so the node cannot clean up. The system releases its directory lock.
     fn kill(&mut self) -> io::Result<()> {
         self.0.kill()?;
         self.0.wait().map(drop)
@@ -36,7 +36,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may be dead already.
+        // The process may already have exited.
         let _ = self.kill();
     }
 }
@@ -51,7 +51,7 @@ fn start(index: usize, dir: &Path, addrs: &[SocketAddr]) -> io::Result<Running> 
 
 #[expect(clippy::print_stdout, reason = "a program")]
 pub(crate) async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
-    // Bound and never listening: while a node is down nobody else gets its port.
+    // These sockets are bound but never listen. They reserve each node's port while it is down.
     let reserve = |_| {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
@@ -77,7 +77,7 @@ pub(crate) async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
         }
     };
     let kill = async {
-        // Six times one node, at last all of them, always in the middle of a write.
+        // Kills one node six times and then all nodes, each time while a write is in progress.
         for victims in [&[0][..], &[1], &[2], &[0], &[1], &[2], &[0, 1, 2]] {
             let before = written.load(Ordering::Relaxed);
             while written.load(Ordering::Relaxed) < before + 40 {
@@ -102,27 +102,27 @@ pub(crate) async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
             return Err(format!("write {n} was acknowledged and is lost: {found:?}").into());
         }
     }
-    println!("all {written} acknowledged writes are there");
+    println!("all {written} acknowledged writes survived");
 
     let dir = dir.join("n1");
     nodes[0].kill()?;
-    rot(&dir, &format!("{run}-{}", written - 20))?;
+    corrupt(&dir, &format!("{run}-{}", written - 20))?;
     if !is_damaged(&dir)? {
-        return Err("the log does not notice a flipped bit".into());
+        return Err("verification did not detect the flipped bit".into());
     }
     nodes[0] = start(0, &dir.with_file_name(""), &addrs)?;
     for _ in 0..200 {
         if !is_damaged(&dir)? {
-            println!("a byte rotted in the log of node 1, and it fetched the entry from another");
+            println!("node 1 repaired a corrupt entry from a peer");
             return Ok(());
         }
         sleep(Duration::from_millis(50)).await;
     }
-    Err("node 1 did not heal its log".into())
+    Err("node 1 did not repair its log".into())
 }
 
-/// Flips a bit of the entry in which `key` stands, in the newest file that has it.
-fn rot(dir: &Path, key: &str) -> Result<(), Box<dyn Error>> {
+/// Flips a bit in the entry that contains `key`, in the newest segment that has it.
+fn corrupt(dir: &Path, key: &str) -> Result<(), Box<dyn Error>> {
     let mut files = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| file.path().extension().is_some_and(|extension| extension == "wal"));
     files.sort_by_key(|file| Reverse(file.file_name()));
@@ -136,7 +136,7 @@ fn rot(dir: &Path, key: &str) -> Result<(), Box<dyn Error>> {
     Err(format!("{key} is not in the log").into())
 }
 
-/// Whether something that counts is damaged; the log may be open.
+/// Whether verification finds corruption in live data. The log may be open.
 fn is_damaged(dir: &Path) -> hardlog::Result<bool> {
     let report = inspect::verify(&DiskFs::new(dir), VerifyOptions::new(), &mut |_| {})?;
     Ok(report.count(Severity::Error) > 0)

@@ -1,7 +1,7 @@
-//! A replicated key-value store of three processes on openraft and hardlog, small enough to copy.
+//! A replicated key-value store of three processes on openraft and hardlog.
 //!
-//! `store` is the state, `network` what nodes and clients say to each other, `node` one node; `demo`
-//! runs three of them and kills them.
+//! `store` defines the state, `network` the messages, and `node` one server. `demo` runs three
+//! nodes and kills them.
 
 mod demo;
 mod network;
@@ -16,7 +16,7 @@ use crate::{
 };
 
 const USAGE: &str = "usage:
-  demo [DIR]                    run three nodes, kill them, look for what was lost
+  demo [DIR]                    run three nodes, kill them, and check for lost writes
   init DIR                      create the log of a new node
   node ID DIR ADDR,ADDR,ADDR    run node ID (1 to 3) of the cluster at these addresses
   set ADDR,ADDR,ADDR KEY VALUE  write

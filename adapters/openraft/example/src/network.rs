@@ -1,4 +1,4 @@
-//! Network: a request and its response are a line of JSON each; one connection to each peer.
+//! The transport: one TCP connection per peer, and one line of JSON per request and response.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -29,9 +29,9 @@ const LINE_MAX: u64 = 256 << 20;
 pub(crate) enum Request {
     Append(AppendEntriesRequest<C>),
     Vote(VoteRequest<C>),
-    /// The whole snapshot: fine while it is small.
+    /// A whole snapshot in one message, which is suitable only for a small state.
     Snapshot(VoteOf<C>, SnapshotMetaOf<C>, SnapshotDigest, Vec<u8>),
-    /// Entries that a node lacks, before it takes part again.
+    /// Requests copies of faulty entries, before the sender starts Raft.
     Entries(Vec<Lack>),
     Set(Set),
     Get(String),
@@ -40,7 +40,7 @@ pub(crate) enum Request {
 #[derive(Clone)]
 pub(crate) struct Network;
 
-/// A connection to a node, made when it is needed.
+/// A connection to a node, established on first use.
 pub(crate) struct Peer {
     addr: String,
     connection: Option<BufStream<TcpStream>>,
@@ -60,7 +60,7 @@ impl Peer {
     }
 
     async fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> io::Result<T> {
-        // Taken out, so that a connection on which something failed is not used again.
+        // The connection is put back only on success, so a failed or cancelled one is not reused.
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => BufStream::new(TcpStream::connect(&self.addr).await?),
@@ -88,7 +88,7 @@ pub(crate) async fn send(to: &mut BufStream<TcpStream>, what: &impl Serialize) -
     to.flush().await
 }
 
-/// Asks one node after the other until the leader answers, for some ten seconds.
+/// Sends a request to each node in turn until one succeeds. Gives up after 200 rounds.
 pub(crate) async fn ask<T: DeserializeOwned>(
     addrs: &[SocketAddr],
     request: Request,

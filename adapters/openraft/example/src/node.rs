@@ -1,4 +1,4 @@
-//! One node: its log, its Raft, and a task for each connection.
+//! One node: opens the log, starts Raft, and serves each connection in a task.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +36,8 @@ struct Node {
     log: LogReader,
 }
 
-/// Creates the log of a new node. Run it once: a node that recreated a missing log could vote twice.
+/// Creates the log of a new node. Run it once: a node that recreated a missing log could vote
+/// twice.
 pub(crate) fn init(dir: &Path) -> hardlog::Result<()> {
     Log::create(dir, Options::new())?.close()
 }
@@ -48,7 +49,7 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result<(), 
     eprintln!("node {id}: {report}");
     let reader = log.reader();
     let log = LogStore::open(log)?;
-    heal(&log, id, addrs).await?;
+    repair(&log, id, addrs).await?;
     let machine = StateMachine::open(&log, Store::default())?;
     let (store, snapshots) = (machine.app(), machine.snapshots());
     let config = Config {
@@ -65,7 +66,8 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result<(), 
     socket.set_reuseaddr(true)?;
     socket.bind(*addrs.get(usize::try_from(id)?.wrapping_sub(1)).ok_or("no such node")?)?;
     let listener = socket.listen(64)?;
-    // Refused where the cluster exists already: then this node knows its members.
+    // Fails harmlessly if this node is already initialized. Calling it on every node is safe only
+    // because all pass the same members; a node that joins an existing cluster must not call it.
     let members = (1..).zip(addrs.iter().map(BasicNode::new));
     let _ = raft.initialize(members.collect::<BTreeMap<_, _>>()).await;
     let node = Node { raft, store, snapshots, log: reader };
@@ -75,8 +77,8 @@ pub(crate) async fn run(id: u64, dir: &str, addrs: &[SocketAddr]) -> Result<(), 
     }
 }
 
-/// Fetches the entries whose bytes are damaged from the other nodes: openraft would stop at them.
-async fn heal(
+/// Repairs faulty entries with copies from peers, because openraft would stop on reading them.
+async fn repair(
     log: &LogStore<C, MessagePack>,
     id: u64,
     addrs: &[SocketAddr],
@@ -91,7 +93,7 @@ async fn heal(
 }
 
 impl Node {
-    /// Answers one connection until it ends or says what is no request.
+    /// Serves one connection until it closes or sends an invalid request.
     async fn serve(self, mut connection: BufStream<TcpStream>) {
         while let Ok(request) = receive(&mut connection).await {
             let answer = self.answer(request).await.map_err(|e| e.to_string());
@@ -115,8 +117,8 @@ impl Node {
                 json(&self.raft.install_full_snapshot(vote, snapshot).await?)?
             }
             Request::Entries(lacks) => {
-                let sound = |lack: &Lack| self.log.at(lack.id.index).ok().filter(|e| lack.fits(e));
-                let entries: Vec<_> = lacks.iter().filter_map(sound).collect();
+                let intact = |lack: &Lack| self.log.at(lack.id.index).ok().filter(|e| lack.fits(e));
+                let entries: Vec<_> = lacks.iter().filter_map(intact).collect();
                 if entries.is_empty() {
                     // An error makes the caller try the next peer.
                     return Err("this node has none of the requested entries".into());

@@ -1,4 +1,4 @@
-//! Store: the replicated state, a map, and the types that openraft is told.
+//! The replicated state, which is a map, and the openraft type configuration.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use hardlog_openraft::App;
 use openraft::{EntryPayload, type_config::alias::EntryOf};
 use serde::{Deserialize, Serialize};
 
-/// What a client wants done.
+/// A client's command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Set {
     pub(crate) key: String,

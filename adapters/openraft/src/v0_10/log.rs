@@ -1,8 +1,8 @@
-//! LogStore and LogReader: openraft's log storage over the shelf.
+//! Implements openraft's log storage traits on the backend. openraft calls one `LogStore` method at
+//! a time.
 //!
-//! Above: `openraft::Raft`, which calls one method at a time. Below: `shelf`.
-//! INVARIANT: an entry's header says its index and leader; bytes that decode to another entry are an
-//! error, whoever wrote them.
+//! INVARIANT: the entry header records the index and the leader. A payload that decodes to a
+//! different log id is an error.
 
 use std::{fmt::Debug, io, marker::PhantomData, ops::RangeBounds, sync::Arc};
 
@@ -16,22 +16,22 @@ use openraft::{
 
 use super::{Codecs, Config};
 use crate::{
+    backend::{Backend, READ_MAX, Reader},
     codec::{self, Bincode, Codec, LeaderTag},
     error::{Error, What},
     shared::SharedLog,
-    shelf::{READ_MAX, Reader, Shelf},
 };
 
 /// The log of one node as openraft's [`RaftLogStorage`]: entries, vote and committed id.
 ///
-/// `K` is the codec. Entries of up to [`Log::batch_max`] bytes fit (32 MiB by default), a vote of up
-/// to 4096.
+/// `K` is the codec. An encoded entry must fit [`Log::batch_max`] (32 MiB by default), and an
+/// encoded vote 4096 bytes.
 pub struct LogStore<C, K = Bincode> {
-    pub(super) shelf: Arc<Shelf>,
+    pub(super) backend: Arc<Backend>,
     _of: PhantomData<fn() -> (C, K)>,
 }
 
-/// Reads the log while its store writes.
+/// Reads the log concurrently with the writes of its [`LogStore`].
 pub struct LogReader<C, K = Bincode> {
     reader: Reader,
     _of: PhantomData<fn() -> (C, K)>,
@@ -50,12 +50,12 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     }
 
     pub(super) fn check_codec(&self) -> Result<(), Error> {
-        self.shelf.reader().check_codec::<VoteOf<C>, C::Entry, K>()
+        self.backend.reader().check_codec::<VoteOf<C>, C::Entry, K>()
     }
 
-    /// Checks that codec `K` can encode `command` and decode it again. Call it before `client_write`,
-    /// because openraft stops the node if an append fails. [`Node::check`](super::Node::check) also
-    /// checks the size.
+    /// Checks that codec `K` can encode `command` and decode it again. Call it before
+    /// `client_write`, because openraft stops the node if an append fails.
+    /// [`Node::check`](super::Node::check) also checks the size.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`.
@@ -66,58 +66,58 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         codec::encode_checked::<_, K>(command, What::Command).map(drop)
     }
 
-    /// As [`open`](Self::open), without the codec check. An empty log starts at the index of openraft's
-    /// first entry, regardless of `Options::first_index`.
+    /// As [`open`](Self::open), without the codec check. An empty log starts at the index of
+    /// openraft's first entry, regardless of `Options::first_index`.
     #[must_use]
     pub fn new(log: Log) -> Self {
-        Self { shelf: Shelf::new(log, false), _of: PhantomData }
+        Self { backend: Backend::new(log, false), _of: PhantomData }
     }
 
-    /// For a log without threads (`Options::background(false)`): each call that promises durability
-    /// syncs before it returns. Deterministic, and slower.
+    /// For a log without background threads (`Options::background(false)`). Each call that
+    /// guarantees durability syncs before it returns, which is deterministic but slower.
     #[must_use]
     pub fn inline(log: Log) -> Self {
-        Self { shelf: Shelf::new(log, true), _of: PhantomData }
+        Self { backend: Backend::new(log, true), _of: PhantomData }
     }
 
-    /// The entries whose bytes are damaged; see [`Log::lacks`]. A log has some only if it was opened with
-    /// [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
+    /// Lists the faulty entries, whose payloads are corrupt; see [`Log::lacks`]. There are none
+    /// unless the log was opened with [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
     ///
-    /// openraft stops when it reads one of these. So fetch them before `Raft::new`, from any node that
-    /// holds them ([`hardlog::LogReader::at`]), and pass them to [`refill`](Self::refill).
+    /// openraft stops when it reads a faulty entry. Before starting the node, fetch these entries
+    /// from any peer ([`hardlog::LogReader::at`]) and pass them to [`refill`](Self::refill).
     #[must_use]
     pub fn lacks(&self) -> Vec<Lack> {
-        self.shelf.lacks()
+        self.backend.lacks()
     }
 
-    /// Takes entries that other nodes have sent, each compared by id and checksum with what this log
-    /// states of it. They are durable when this returns. It waits for the disk.
+    /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id
+    /// and checksum. Blocks until the entries are durable.
     ///
     /// # Errors
-    /// `Invalid` for an entry that is not lacking, or has other bytes: those before it were taken; `Full`,
-    /// `Io`, `Poisoned`.
+    /// `Invalid` if an entry is not faulty or does not match; the preceding entries have been
+    /// written. `Full`, `Io`, `Poisoned`.
     pub fn refill(&self, entries: &[hardlog::Entry]) -> Result<(), Error> {
-        self.shelf.refill(entries)
+        self.backend.refill(entries)
     }
 
-    /// The log under this store, to write what is the application's own. Ask before `Raft::new` takes the
-    /// store.
+    /// Returns a handle through which the application can write its own metadata. Call this before
+    /// the store is moved into the node.
     #[must_use]
     pub fn log(&self) -> SharedLog {
-        SharedLog::new(&self.shelf)
+        SharedLog::new(&self.backend)
     }
 
-    /// An entry as this store keeps it, for a batch of your own: the log of a group that a split makes begins
-    /// with the same entries at each member.
+    /// Encodes an entry as this store would, for a batch that you write yourself. For example, a
+    /// group created by a split starts with the same entries on every member.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable` and `Leader`, if the store could not append it either.
+    /// `Encode`, `Undecodable` or `Leader`, in the same cases as an append.
     pub fn encode(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
         encode::<C, K>(entry)
     }
 
     fn reader(&self) -> LogReader<C, K> {
-        LogReader { reader: self.shelf.reader(), _of: PhantomData }
+        LogReader { reader: self.backend.reader(), _of: PhantomData }
     }
 }
 
@@ -143,7 +143,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     type LogReader = LogReader<C, K>;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
-        let (purged, last) = self.shelf.ids();
+        let (purged, last) = self.backend.ids();
         Ok(LogState {
             last_purged_log_id: purged.map(log_id::<C>).transpose()?,
             last_log_id: last.map(log_id::<C>).transpose()?,
@@ -156,16 +156,16 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         let bytes = codec::encode_checked::<_, K>(vote, What::Vote)?;
-        Ok(self.shelf.save_vote(bytes).await?)
+        Ok(self.backend.save_vote(bytes).await?)
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
         let id = committed.map(|id| entry_id::<C>(&id)).transpose()?;
-        Ok(self.shelf.save_committed(id).await?)
+        Ok(self.backend.save_committed(id).await?)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
-        let Some(bytes) = self.shelf.committed() else { return Ok(None) };
+        let Some(bytes) = self.backend.committed() else { return Ok(None) };
         Ok(codec::decode_id(&bytes)?.map(log_id::<C>).transpose()?)
     }
 
@@ -176,24 +176,24 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     {
         let encoded = entries.into_iter().map(|entry| encode::<C, K>(&entry));
         let encoded = encoded.collect::<Result<Vec<_>, _>>()?;
-        Ok(self.shelf.append(encoded, move |result| callback.io_completed(result)).await?)
+        Ok(self.backend.append(encoded, move |result| callback.io_completed(result)).await?)
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
-        Ok(self.shelf.truncate_after(last.map(|id| id.index)).await?)
+        Ok(self.backend.truncate_after(last.map(|id| id.index)).await?)
     }
 
     async fn purge(&mut self, id: LogIdOf<C>) -> io::Result<()> {
-        Ok(self.shelf.purge(entry_id::<C>(&id)?).await?)
+        Ok(self.backend.purge(entry_id::<C>(&id)?).await?)
     }
 }
 
-/// openraft's id as the engine's.
+/// Converts openraft's log id to the engine's entry id.
 pub(super) fn entry_id<C: Config>(id: &LogIdOf<C>) -> Result<EntryId, Error> {
     codec::entry_id(&id.leader_id, id.index)
 }
 
-/// The engine's id as openraft's.
+/// Converts the engine's entry id to openraft's log id.
 pub(super) fn log_id<C: Config>(id: EntryId) -> Result<LogIdOf<C>, Error> {
     Ok(LogId::new(codec::leader::<CommittedLeaderIdOf<C>>(&id)?, id.index))
 }
@@ -210,8 +210,8 @@ fn decode_all<C: Config, K: Codecs<C>>(entries: &[hardlog::Entry]) -> Result<Vec
         let index = stored.id.index;
         let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
         let entry = entry.map_err(|e| Error::decode(What::Entry(index), e))?;
-        let (leader, said) = entry.log_id_parts();
-        if (said, leader.to_header()) != (index, Some((stored.id.term, stored.id.tag))) {
+        let (leader, decoded) = entry.log_id_parts();
+        if (decoded, leader.to_header()) != (index, Some((stored.id.term, stored.id.tag))) {
             return Err(Error::OtherEntry { index });
         }
         Ok(entry)
@@ -233,6 +233,6 @@ impl<C, K> Debug for LogReader<C, K> {
 
 impl<C, K> Debug for LogStore<C, K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LogStore").field("shelf", &self.shelf).finish()
+        f.debug_struct("LogStore").field("backend", &self.backend).finish()
     }
 }

@@ -1,10 +1,11 @@
-//! StateMachine: an application's state in memory, with snapshots in files beside the log.
+//! A state machine that keeps an [`App`](crate::App) in memory and its snapshots in files beside
+//! the log.
 //!
-//! Above: `openraft::Raft`. Below: [`App`](crate::App), which only applies, writes and reads itself;
-//! `shelf`, for the snapshot files and the mark that makes one count.
-//! INVARIANT: a snapshot is durable, and marked in the log, before openraft hears of it: the purge
-//! that follows goes through the same log and cannot be durable without the mark.
-//! INVARIANT: the current snapshot never goes back, whichever of a builder and an install ends last.
+//! INVARIANT: a snapshot is durable and marked in the log before it is reported to openraft. The
+//! purge that follows is written to the same log, so it cannot become durable without the mark.
+//!
+//! INVARIANT: the current snapshot never reverts to an older one, even if a builder finishes after
+//! an installation.
 
 use std::{
     fmt::Debug,
@@ -25,20 +26,19 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     app::App,
+    backend::{Backend, STAGED_SNAPSHOT},
     codec::{self, Bincode, Codec},
     error::{Error, What},
     pool::Pool,
-    shelf::{STAGED_SNAPSHOT, Shelf},
 };
 
 /// openraft's [`RaftStateMachine`] over an [`App`].
 ///
-/// The snapshot that openraft passes around is a [`SnapshotReader`]: the file of the node that took
-/// it. The sender transmits its data and its [`SnapshotDigest`](crate::SnapshotDigest). The receiver
-/// passes both to [`receive_verified`](super::receive_verified), and the result to
-/// `Raft::install_full_snapshot`.
+/// The snapshot data is a [`SnapshotReader`] on the snapshot file. The sender transmits the data
+/// and its [`SnapshotDigest`](crate::SnapshotDigest). The receiver passes both to
+/// [`receive_verified`](super::receive_verified), and the result to `Raft::install_full_snapshot`.
 pub struct StateMachine<C: Config, A, K = Bincode> {
-    shelf: Arc<Shelf>,
+    backend: Arc<Backend>,
     app: Arc<RwLock<A>>,
     applied: Applied<C>,
     _of: PhantomData<fn() -> K>,
@@ -49,9 +49,9 @@ struct Applied<C: Config> {
     membership: StoredMembershipOf<C>,
 }
 
-/// Takes a snapshot of the state as it was when openraft asked for it.
+/// Writes a snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
-    shelf: Arc<Shelf>,
+    backend: Arc<Backend>,
     app: A,
     meta: SnapshotMetaOf<C>,
     _of: PhantomData<fn() -> K>,
@@ -63,27 +63,28 @@ where
     A: App<C::Entry, C::R>,
     K: Codecs<C>,
 {
-    /// The state as of the newest snapshot of this log, or `app` where there is none. Verifies the
-    /// snapshot's file; where that is damaged, an older one serves if the log reaches back to it.
+    /// Restores the state from the log's newest snapshot, or starts with `app` if there is none. If
+    /// the snapshot file is corrupt, falls back to an older snapshot that the log's entries
+    /// continue.
     ///
     /// # Errors
-    /// `InvalidData` where no snapshot serves though the log counts on one, or where it does not
-    /// decode; what the disk and [`App::read_from`] say.
+    /// `InvalidData` if the log marks a snapshot but none is usable, or if its metadata does not
+    /// decode. Errors from the disk and from [`App::read_from`].
     pub fn open(log: &LogStore<C, K>, app: A) -> io::Result<Self> {
         let mut machine = Self {
-            shelf: Arc::clone(&log.shelf),
+            backend: Arc::clone(&log.backend),
             app: Arc::new(RwLock::new(app)),
             applied: Applied { last: None, membership: StoredMembership::default() },
             _of: PhantomData,
         };
-        if let Some(mut snapshot) = machine.shelf.restore_snapshot()? {
+        if let Some(mut snapshot) = machine.backend.restore_snapshot()? {
             let meta = decode_meta::<C, K>(&snapshot)?;
-            machine.take(A::read_from(&mut snapshot).map_err(Error::App)?, &meta);
+            machine.replace_state(A::read_from(&mut snapshot).map_err(Error::App)?, &meta);
         }
         Ok(machine)
     }
 
-    /// The application's state, for reads. Whoever holds the lock keeps entries from being applied.
+    /// The application's state, for reads. No entries are applied while the lock is held.
     #[must_use]
     pub fn app(&self) -> Arc<RwLock<A>> {
         Arc::clone(&self.app)
@@ -92,10 +93,10 @@ where
     /// The snapshot files of this node, for [`receive_verified`](super::receive_verified).
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStore {
-        self.shelf.snapshots().clone()
+        self.backend.snapshots().clone()
     }
 
-    fn take(&mut self, app: A, meta: &SnapshotMetaOf<C>) {
+    fn replace_state(&mut self, app: A, meta: &SnapshotMetaOf<C>) {
         *self.app.write().unwrap_or_else(PoisonError::into_inner) = app;
         self.applied.last.clone_from(&meta.last_log_id);
         self.applied.membership = meta.last_membership.clone();
@@ -135,7 +136,7 @@ where
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C, A, K> {
         SnapshotBuilder {
-            shelf: Arc::clone(&self.shelf),
+            backend: Arc::clone(&self.backend),
             app: self.app.read().unwrap_or_else(PoisonError::into_inner).clone(),
             meta: SnapshotMeta {
                 last_log_id: self.applied.last.clone(),
@@ -145,44 +146,45 @@ where
         }
     }
 
-    /// One that is older than the current snapshot changes nothing.
+    /// Ignores a snapshot that is older than the current one.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<C>,
         mut snapshot: SnapshotReader,
     ) -> io::Result<()> {
         let id = id_of::<C>(meta)?;
-        if self.shelf.is_outdated(id) {
+        if self.backend.is_outdated(id) {
             return Ok(());
         }
         if snapshot.id() == STAGED_SNAPSHOT {
             // An unverified repeat must not replace the installed snapshot.
-            let installed = self.shelf.current_snapshot()?.filter(|file| file.id() == id);
+            let installed = self.backend.current_snapshot()?.filter(|file| file.id() == id);
             snapshot = installed.unwrap_or(snapshot);
         }
         let encoded = encode_meta::<C, K>(meta)?;
-        // Read before it is kept: a snapshot that this application cannot read is never marked.
-        let work = move |_: &Shelf| {
+        // Deserialize first, so that a snapshot which the application cannot read is never marked.
+        let work = move |_: &Backend| {
             let app = A::read_from(&mut snapshot).map_err(Error::App)?;
             snapshot.rewind().map_err(Error::App)?;
             Ok::<_, Error>((app, snapshot))
         };
-        let (app, mut snapshot) = self.shelf.offload(Pool::Snapshot, work).await??;
-        let own = self.shelf.snapshots().open(id).ok();
-        match own.filter(|own| own.mark() == snapshot.mark() && *own.meta() == encoded) {
-            // It is the very file: `receive` has written it.
-            Some(own) => self.shelf.mark_snapshot(own.mark()).await?,
+        let (app, mut snapshot) = self.backend.offload(Pool::Snapshot, work).await??;
+        let stored = self.backend.snapshots().open(id).ok();
+        match stored.filter(|stored| stored.mark() == snapshot.mark() && *stored.meta() == encoded)
+        {
+            // The transfer already wrote this file into the store, so it needs no copy.
+            Some(stored) => self.backend.mark_snapshot(stored.mark()).await?,
             None => {
                 let copy = move |out: &mut SnapshotWriter| io::copy(&mut snapshot, out).map(drop);
-                self.shelf.keep_snapshot(id, encoded, copy).await?;
+                self.backend.store_snapshot(id, encoded, copy).await?;
             }
         }
-        self.take(app, meta);
+        self.replace_state(app, meta);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, SnapshotReader>>> {
-        let Some(snapshot) = self.shelf.current_snapshot()? else { return Ok(None) };
+        let Some(snapshot) = self.backend.current_snapshot()? else { return Ok(None) };
         Ok(Some(Snapshot { meta: decode_meta::<C, K>(&snapshot)?, snapshot }))
     }
 }
@@ -195,17 +197,17 @@ where
 {
     type SnapshotData = SnapshotReader;
 
-    /// Where a newer snapshot was installed meanwhile, that is the one that returns.
+    /// Returns the newer snapshot instead if one was installed in the meantime.
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, SnapshotReader>> {
         let id = id_of::<C>(&self.meta)?;
         let (meta, app) = (encode_meta::<C, K>(&self.meta)?, self.app.clone());
-        self.shelf.keep_snapshot(id, meta, move |out| app.write_to(out)).await?;
-        let snapshot = self.shelf.current_snapshot()?.expect("this one, or a newer one");
+        self.backend.store_snapshot(id, meta, move |out| app.write_to(out)).await?;
+        let snapshot = self.backend.current_snapshot()?.expect("a snapshot was just stored");
         Ok(Snapshot { meta: decode_meta::<C, K>(&snapshot)?, snapshot })
     }
 }
 
-/// The name of a snapshot's file; that of a state to which nothing was applied is zero.
+/// The id of the snapshot's file. It is zero if no entry has been applied.
 pub(super) fn id_of<C: Config>(meta: &SnapshotMetaOf<C>) -> Result<EntryId, Error> {
     meta.last_log_id.as_ref().map_or(Ok(EntryId::default()), entry_id::<C>)
 }

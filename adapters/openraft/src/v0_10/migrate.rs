@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl<C: Config, K: Codecs<C>> LogStore<C, K> {
-    /// Copies the entries, vote, committed id and purged id of a stopped node into a new log in `dir`.
-    /// The directory appears atomically once the copy is durable and verified; open it with
+    /// Copies the entries, vote, committed id and purged id of a stopped node into a new log in
+    /// `dir`. The directory appears atomically once the copy is durable and verified; open it with
     /// `open_log`. Snapshots belong to the state machine and are not copied. Blocks on the disk.
     ///
     /// # Errors
@@ -31,7 +31,8 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// Adds one log to a migration: as the group with this key, or as the single log for `None`.
     ///
     /// # Errors
-    /// See [`MigrationError`](crate::MigrationError). The migration cannot be finished after an error.
+    /// See [`MigrationError`](crate::MigrationError). The migration cannot be finished after an
+    /// error.
     pub async fn copy_log(
         source: &mut impl RaftLogStorage<C>,
         migration: &mut Migration,

@@ -14,15 +14,16 @@ use super::{
     Codecs, Config,
     machine::{encode_meta, id_of},
 };
-use crate::{Error, SnapshotDigest, shelf::STAGED_SNAPSHOT};
+use crate::{Error, SnapshotDigest, backend::STAGED_SNAPSHOT};
 
 const BUFFER_LEN: usize = 64 << 10;
 
 /// Makes the existence check and the rename in [`receive`] atomic among concurrent transfers.
 static UNVERIFIED_COMMIT: Mutex<()> = Mutex::new(());
 
-/// Reads `digest.len` bytes from `input` into a durable snapshot file, verifies them against `digest`,
-/// and opens the file for `Raft::install_full_snapshot`. Blocks on `input` and on the disk.
+/// Reads `digest.len` bytes from `input` into a durable snapshot file, verifies them against
+/// `digest`, and opens the file for `Raft::install_full_snapshot`. Blocks on `input` and on the
+/// disk.
 ///
 /// # Errors
 /// `UnexpectedEof` if `input` ends early, `InvalidData` if the checksum differs, `StorageFull`, and
@@ -52,11 +53,12 @@ pub fn receive_verified<C: Config, K: Codecs<C>>(
     Ok(files.open(id).map_err(Error::Log)?)
 }
 
-/// As [`receive_verified`], but **it cannot detect a truncated transfer**, because it treats the end of
-/// `input` as the end of the snapshot. Use it only if the transport verifies the data.
+/// As [`receive_verified`], but **it cannot detect a truncated transfer**, because it treats the
+/// end of `input` as the end of the snapshot. Use it only if the transport verifies the data.
 ///
-/// It never replaces an existing file. If a repeated transfer is longer than the first, it is staged
-/// under another id, and [`StateMachine`](super::StateMachine) copies it if openraft installs it.
+/// It never replaces an existing file. If a repeated transfer is longer than the first, it is
+/// staged under another id, and [`StateMachine`](super::StateMachine) copies it if openraft
+/// installs it.
 ///
 /// # Errors
 /// `UnexpectedEof` if the data is shorter than an earlier transfer of the same snapshot;
@@ -95,7 +97,8 @@ fn find(files: &SnapshotStore, id: EntryId) -> Result<Option<SnapshotInfo>, Erro
 
 fn truncated(id: EntryId, len: u64, expected: u64) -> io::Error {
     let message = format!(
-        "cannot store snapshot {}: the transfer ended after {len} of {expected} bytes; send it again",
+        "cannot store snapshot {}: the transfer ended after {len} of {expected} bytes; \
+         send it again",
         id.index
     );
     io::Error::new(io::ErrorKind::UnexpectedEof, message)

@@ -1,8 +1,8 @@
-//! LogStore and LogReader: openraft 0.9's log storage over the shelf.
+//! Implements openraft 0.9's log storage traits on the backend. openraft calls one `LogStore`
+//! method at a time.
 //!
-//! Above: `openraft::Raft`, which calls one method at a time. Below: `shelf`.
-//! INVARIANT: an entry's header says its index and leader; bytes that decode to another entry are an
-//! error, whoever wrote them.
+//! INVARIANT: the entry header records the index and the leader. A payload that decodes to a
+//! different log id is an error.
 
 use std::{fmt::Debug, marker::PhantomData, ops::RangeBounds, sync::Arc};
 
@@ -15,22 +15,22 @@ use openraft09::{
 
 use super::{Codecs, Config};
 use crate::{
+    backend::{Backend, READ_MAX, Reader},
     codec::{self, Bincode, Codec, LeaderTag},
     error::{Error, What},
     shared::SharedLog,
-    shelf::{READ_MAX, Reader, Shelf},
 };
 
 /// The log of one node as openraft's [`RaftLogStorage`]: entries, vote and committed id.
 ///
-/// `K` is the codec. Entries of up to [`Log::batch_max`] bytes fit (32 MiB by default), a vote of up
-/// to 4096.
+/// `K` is the codec. An encoded entry must fit [`Log::batch_max`] (32 MiB by default), and an
+/// encoded vote 4096 bytes.
 pub struct LogStore<C, K = Bincode> {
-    pub(super) shelf: Arc<Shelf>,
+    pub(super) backend: Arc<Backend>,
     _of: PhantomData<fn() -> (C, K)>,
 }
 
-/// Reads the log while its store writes.
+/// Reads the log concurrently with the writes of its [`LogStore`].
 pub struct LogReader<C, K = Bincode> {
     reader: Reader,
     _of: PhantomData<fn() -> (C, K)>,
@@ -49,12 +49,12 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     }
 
     pub(super) fn check_codec(&self) -> Result<(), Error> {
-        self.shelf.reader().check_codec::<Vote<C::NodeId>, C::Entry, K>()
+        self.backend.reader().check_codec::<Vote<C::NodeId>, C::Entry, K>()
     }
 
-    /// Checks that codec `K` can encode `command` and decode it again. Call it before `client_write`,
-    /// because openraft stops the node if an append fails. [`Node::check`](super::Node::check) also
-    /// checks the size.
+    /// Checks that codec `K` can encode `command` and decode it again. Call it before
+    /// `client_write`, because openraft stops the node if an append fails.
+    /// [`Node::check`](super::Node::check) also checks the size.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`.
@@ -65,52 +65,52 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         codec::encode_checked::<_, K>(command, What::Command).map(drop)
     }
 
-    /// As [`open`](Self::open), without the codec check. An empty log starts at the index of openraft's
-    /// first entry, regardless of `Options::first_index`.
+    /// As [`open`](Self::open), without the codec check. An empty log starts at the index of
+    /// openraft's first entry, regardless of `Options::first_index`.
     #[must_use]
     pub fn new(log: Log) -> Self {
-        Self { shelf: Shelf::new(log, false), _of: PhantomData }
+        Self { backend: Backend::new(log, false), _of: PhantomData }
     }
 
-    /// For a log without threads (`Options::background(false)`): each call that promises durability
-    /// syncs before it returns. Deterministic, and slower.
+    /// For a log without background threads (`Options::background(false)`). Each call that
+    /// guarantees durability syncs before it returns, which is deterministic but slower.
     #[must_use]
     pub fn inline(log: Log) -> Self {
-        Self { shelf: Shelf::new(log, true), _of: PhantomData }
+        Self { backend: Backend::new(log, true), _of: PhantomData }
     }
 
-    /// The entries whose bytes are damaged; see [`Log::lacks`]. A log has some only if it was opened with
-    /// [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
+    /// Lists the faulty entries, whose payloads are corrupt; see [`Log::lacks`]. There are none
+    /// unless the log was opened with [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
     ///
-    /// openraft stops when it reads one of these. So fetch them before `Raft::new`, from any node that
-    /// holds them ([`hardlog::LogReader::at`]), and pass them to [`refill`](Self::refill).
+    /// openraft stops when it reads a faulty entry. Before starting the node, fetch these entries
+    /// from any peer ([`hardlog::LogReader::at`]) and pass them to [`refill`](Self::refill).
     #[must_use]
     pub fn lacks(&self) -> Vec<Lack> {
-        self.shelf.lacks()
+        self.backend.lacks()
     }
 
-    /// Takes entries that other nodes have sent, each compared by id and checksum with what this log
-    /// states of it. They are durable when this returns. It waits for the disk.
+    /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id
+    /// and checksum. Blocks until the entries are durable.
     ///
     /// # Errors
-    /// `Invalid` for an entry that is not lacking, or has other bytes: those before it were taken; `Full`,
-    /// `Io`, `Poisoned`.
+    /// `Invalid` if an entry is not faulty or does not match; the preceding entries have been
+    /// written. `Full`, `Io`, `Poisoned`.
     pub fn refill(&self, entries: &[hardlog::Entry]) -> Result<(), Error> {
-        self.shelf.refill(entries)
+        self.backend.refill(entries)
     }
 
-    /// The log under this store, to write what is the application's own. Ask before `Raft::new` takes the
-    /// store.
+    /// Returns a handle through which the application can write its own metadata. Call this before
+    /// the store is moved into the node.
     #[must_use]
     pub fn log(&self) -> SharedLog {
-        SharedLog::new(&self.shelf)
+        SharedLog::new(&self.backend)
     }
 
-    /// An entry as this store keeps it, for a batch of your own: the log of a group that a split makes begins
-    /// with the same entries at each member.
+    /// Encodes an entry as this store would, for a batch that you write yourself. For example, a
+    /// group created by a split starts with the same entries on every member.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable` and `Leader`, if the store could not append it either.
+    /// `Encode`, `Undecodable` or `Leader`, in the same cases as an append.
     pub fn encode(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
         encode::<C, K>(entry)
     }
@@ -148,7 +148,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     type LogReader = LogReader<C, K>;
 
     async fn get_log_state(&mut self) -> Fallible<LogState<C>, C> {
-        let (purged, last) = self.shelf.ids();
+        let (purged, last) = self.backend.ids();
         let id = |id: Option<EntryId>| id.map(log_id::<C>).transpose();
         Ok(LogState {
             last_purged_log_id: id(purged).map_err(read_logs)?,
@@ -157,17 +157,17 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     }
 
     async fn get_log_reader(&mut self) -> LogReader<C, K> {
-        LogReader { reader: self.shelf.reader(), _of: PhantomData }
+        LogReader { reader: self.backend.reader(), _of: PhantomData }
     }
 
     async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Fallible<(), C> {
         let failed = |e: Error| StorageIOError::write_vote(AnyError::new(&e));
         let bytes = codec::encode_checked::<_, K>(vote, What::Vote).map_err(failed)?;
-        Ok(self.shelf.save_vote(bytes).await.map_err(failed)?)
+        Ok(self.backend.save_vote(bytes).await.map_err(failed)?)
     }
 
     async fn read_vote(&mut self) -> Fallible<Option<Vote<C::NodeId>>, C> {
-        let vote = self.shelf.reader().vote();
+        let vote = self.backend.reader().vote();
         let vote = vote.map(|bytes| <K as Codec<Vote<C::NodeId>>>::decode(&bytes)).transpose();
         let failed = |e| StorageIOError::read_vote(AnyError::new(&Error::decode(What::Vote, e)));
         Ok(vote.map_err(failed)?)
@@ -175,11 +175,11 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Fallible<(), C> {
         let id = committed.map(|id| entry_id::<C>(&id)).transpose().map_err(write_logs)?;
-        self.shelf.save_committed(id).await.map_err(write_logs)
+        self.backend.save_committed(id).await.map_err(write_logs)
     }
 
     async fn read_committed(&mut self) -> Fallible<Option<LogId<C::NodeId>>, C> {
-        let Some(bytes) = self.shelf.committed() else { return Ok(None) };
+        let Some(bytes) = self.backend.committed() else { return Ok(None) };
         let id = codec::decode_id(&bytes).map_err(read_logs)?;
         id.map(log_id::<C>).transpose().map_err(read_logs)
     }
@@ -191,18 +191,19 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     {
         let encoded = entries.into_iter().map(|entry| encode::<C, K>(&entry));
         let encoded = encoded.collect::<Result<Vec<_>, _>>().map_err(write_logs)?;
-        let told = self.shelf.append(encoded, move |result| callback.log_io_completed(result));
-        told.await.map_err(write_logs)
+        let appended =
+            self.backend.append(encoded, move |result| callback.log_io_completed(result));
+        appended.await.map_err(write_logs)
     }
 
     async fn truncate(&mut self, id: LogId<C::NodeId>) -> Fallible<(), C> {
-        // This version names the first entry to go, the shelf the last one to stay.
-        self.shelf.truncate_after(id.index.checked_sub(1)).await.map_err(write_logs)
+        // openraft 0.9 passes the first entry to remove; the backend takes the last one to keep.
+        self.backend.truncate_after(id.index.checked_sub(1)).await.map_err(write_logs)
     }
 
     async fn purge(&mut self, id: LogId<C::NodeId>) -> Fallible<(), C> {
         let id = entry_id::<C>(&id).map_err(write_logs)?;
-        self.shelf.purge(id).await.map_err(write_logs)
+        self.backend.purge(id).await.map_err(write_logs)
     }
 }
 
@@ -218,12 +219,12 @@ fn write_logs<N: openraft09::NodeId>(error: Error) -> StorageError<N> {
     StorageIOError::write_logs(AnyError::new(&error)).into()
 }
 
-/// openraft's id as the engine's.
+/// Converts openraft's log id to the engine's entry id.
 pub(super) fn entry_id<C: Config>(id: &LogId<C::NodeId>) -> Result<EntryId, Error> {
     codec::entry_id(&id.leader_id, id.index)
 }
 
-/// The engine's id as openraft's.
+/// Converts the engine's entry id to openraft's log id.
 pub(super) fn log_id<C: Config>(id: EntryId) -> Result<LogId<C::NodeId>, Error> {
     Ok(LogId::new(codec::leader(&id)?, id.index))
 }
@@ -241,9 +242,9 @@ fn decode_all<C: Config, K: Codecs<C>>(
         let index = stored.id.index;
         let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
         let entry = entry.map_err(|e| Error::decode(What::Entry(index), e))?;
-        let said = entry.get_log_id();
+        let decoded = entry.get_log_id();
         let header = (stored.id.index, Some((stored.id.term, stored.id.tag)));
-        if (said.index, said.leader_id.to_header()) != header {
+        if (decoded.index, decoded.leader_id.to_header()) != header {
             return Err(Error::OtherEntry { index });
         }
         Ok(entry)
@@ -265,6 +266,6 @@ impl<C, K> Debug for LogReader<C, K> {
 
 impl<C, K> Debug for LogStore<C, K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LogStore").field("shelf", &self.shelf).finish()
+        f.debug_struct("LogStore").field("backend", &self.backend).finish()
     }
 }

@@ -1,12 +1,14 @@
-//! StateMachine: an application's state in memory, with snapshots in files beside the log.
+//! A state machine that keeps an [`App`](crate::App) in memory and its snapshots in files beside
+//! the log.
 //!
-//! Above: `openraft::Raft` 0.9. Below: [`App`](crate::App), which only applies, writes and reads
-//! itself; `shelf`, for the snapshot files and the mark that makes one count.
-//! INVARIANT: a snapshot is durable, and marked in the log, before openraft hears of it. The purge
-//! that goes with an install may be ordered before: `shelf` holds it until the mark.
-//! INVARIANT: the current snapshot never goes back, whichever of a builder and an install ends last.
-//! What travels is held in memory as a whole: this version of openraft receives a snapshot piece by
-//! piece without saying whose it is, and a file of the store needs a name from the start.
+//! A snapshot is held in memory during a transfer. openraft 0.9 starts to receive a snapshot
+//! without passing its id, and the snapshot store needs the id to create a file.
+//!
+//! INVARIANT: a snapshot is durable and marked in the log before it is reported to openraft. If
+//! openraft requests the matching purge earlier, the backend defers it until the mark.
+//!
+//! INVARIANT: the current snapshot never reverts to an older one, even if a builder finishes after
+//! an installation.
 
 use std::{
     fmt::Debug,
@@ -27,32 +29,32 @@ use openraft09::{
 use super::{Codecs, Config, LogStore, log::entry_id, transfer};
 use crate::{
     app::App,
+    backend::{Backend, MachineHandle},
     codec::{self, Bincode, Codec},
     digest::SnapshotDigest,
     error::{Error, What},
     pool::Pool,
-    shelf::{Marking, Shelf},
 };
 
 type Meta<C> = SnapshotMeta<NodeId<C>, <C as openraft09::RaftTypeConfig>::Node>;
 type NodeId<C> = <C as openraft09::RaftTypeConfig>::NodeId;
 type Fallible<T, C> = Result<T, StorageError<NodeId<C>>>;
 
-/// Numbers the snapshots of this process.
-static TAKEN: AtomicU64 = AtomicU64::new(0);
+/// The number of snapshot builders that this process has created.
+static BUILDER_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// openraft's [`RaftStateMachine`] over an [`App`].
 pub struct StateMachine<C: Config, A, K = Bincode> {
-    shelf: Marking,
+    backend: MachineHandle,
     app: Arc<RwLock<A>>,
     last: Option<LogId<C::NodeId>>,
     membership: StoredMembership<C::NodeId, C::Node>,
     _of: PhantomData<fn() -> K>,
 }
 
-/// Takes a snapshot of the state as it was when openraft asked for it.
+/// Writes a snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
-    shelf: Arc<Shelf>,
+    backend: Arc<Backend>,
     app: A,
     meta: Meta<C>,
     _of: PhantomData<fn() -> K>,
@@ -64,34 +66,35 @@ where
     A: App<C::Entry, C::R>,
     K: Codecs<C>,
 {
-    /// The state as of the newest snapshot of this log, or `app` where there is none. Verifies the
-    /// snapshot's file; where that is damaged, an older one serves if the log reaches back to it.
+    /// Restores the state from the log's newest snapshot, or starts with `app` if there is none. If
+    /// the snapshot file is corrupt, falls back to an older snapshot that the log's entries
+    /// continue.
     ///
     /// # Errors
-    /// What is wrong with the snapshot where none serves though the log counts on one; what the
-    /// codec, the disk and [`App::read_from`] say.
+    /// `Log` if the log marks a snapshot but none is usable. Errors from the codec, from the disk
+    /// and from [`App::read_from`].
     pub fn open(log: &LogStore<C, K>, app: A) -> Result<Self, Error> {
         let mut machine = Self {
-            shelf: Marking::new(&log.shelf),
+            backend: MachineHandle::new(&log.backend),
             app: Arc::new(RwLock::new(app)),
             last: None,
             membership: StoredMembership::default(),
             _of: PhantomData,
         };
-        if let Some(mut snapshot) = machine.shelf.restore_snapshot()? {
+        if let Some(mut snapshot) = machine.backend.restore_snapshot()? {
             let meta = decode_meta::<C, K>(&snapshot)?;
-            machine.take(A::read_from(&mut snapshot).map_err(Error::App)?, &meta);
+            machine.replace_state(A::read_from(&mut snapshot).map_err(Error::App)?, &meta);
         }
         Ok(machine)
     }
 
-    /// The application's state, for reads. Whoever holds the lock keeps entries from being applied.
+    /// The application's state, for reads. No entries are applied while the lock is held.
     #[must_use]
     pub fn app(&self) -> Arc<RwLock<A>> {
         Arc::clone(&self.app)
     }
 
-    fn take(&mut self, app: A, meta: &Meta<C>) {
+    fn replace_state(&mut self, app: A, meta: &Meta<C>) {
         *self.app.write().unwrap_or_else(PoisonError::into_inner) = app;
         self.last.clone_from(&meta.last_log_id);
         self.membership = meta.last_membership.clone();
@@ -130,10 +133,12 @@ where
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C, A, K> {
-        // Names a transfer, so no two may share it: not those of one state, nor of two processes.
-        let (run, number) = (self.shelf.incarnation(), TAKEN.fetch_add(1, Ordering::Relaxed));
+        // The id identifies a transfer, so it must differ even between snapshots of the same state
+        // and across restarts.
+        let (run, number) =
+            (self.backend.incarnation(), BUILDER_COUNT.fetch_add(1, Ordering::Relaxed));
         SnapshotBuilder {
-            shelf: Arc::clone(&self.shelf),
+            backend: Arc::clone(&self.backend),
             app: self.app.read().unwrap_or_else(PoisonError::into_inner).clone(),
             meta: SnapshotMeta {
                 last_log_id: self.last.clone(),
@@ -148,31 +153,33 @@ where
         Ok(Box::default())
     }
 
-    /// One that is older than the current snapshot changes nothing.
+    /// Ignores a snapshot that is older than the current one.
     async fn install_snapshot(
         &mut self,
         meta: &Meta<C>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Fallible<(), C> {
-        if self.shelf.is_outdated(id_of::<C>(meta).map_err(write::<C>)?) {
+        if self.backend.is_outdated(id_of::<C>(meta).map_err(write::<C>)?) {
             return Ok(());
         }
         let (bytes, received) = (snapshot.into_inner(), meta.clone());
-        // Read before it is kept: a snapshot that this application cannot read is never marked.
-        let work = move |_: &Shelf| {
+        // Deserialize first, so that a snapshot which the application cannot read is never marked.
+        let work = move |_: &Backend| {
             transfer::verify_snapshot(&received, &bytes)?;
             A::read_from(&mut bytes.as_slice()).map(|app| (app, bytes)).map_err(Error::App)
         };
-        let read = self.shelf.offload(Pool::Snapshot, work).await.and_then(|read| read);
+        let read = self.backend.offload(Pool::Snapshot, work).await.and_then(|read| read);
         let (app, bytes) = read.map_err(write::<C>)?;
-        let kept = keep::<C, K>(&self.shelf, meta, move |out| io::Write::write_all(out, &bytes));
-        kept.await.map_err(write::<C>)?;
-        self.take(app, meta);
+        let stored = store_snapshot::<C, K>(&self.backend, meta, move |out| {
+            io::Write::write_all(out, &bytes)
+        });
+        stored.await.map_err(write::<C>)?;
+        self.replace_state(app, meta);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Fallible<Option<Snapshot<C>>, C> {
-        current::<C, K>(&self.shelf).await
+        current::<C, K>(&self.backend).await
     }
 }
 
@@ -182,26 +189,27 @@ where
     A: App<C::Entry, C::R>,
     K: Codecs<C>,
 {
-    /// Where a newer snapshot was installed meanwhile, that is the one that returns.
+    /// Returns the newer snapshot instead if one was installed in the meantime.
     async fn build_snapshot(&mut self) -> Fallible<Snapshot<C>, C> {
         let app = self.app.clone();
-        let kept = keep::<C, K>(&self.shelf, &self.meta, move |out| app.write_to(out));
-        kept.await.map_err(write::<C>)?;
-        Ok(current::<C, K>(&self.shelf).await?.expect("this one, or a newer one"))
+        let stored =
+            store_snapshot::<C, K>(&self.backend, &self.meta, move |out| app.write_to(out));
+        stored.await.map_err(write::<C>)?;
+        Ok(current::<C, K>(&self.backend).await?.expect("a snapshot was just stored"))
     }
 }
 
-/// Writes a snapshot with its metadata and marks it; durable when this returns.
-async fn keep<C: Config, K: Codecs<C>>(
-    shelf: &Arc<Shelf>,
+/// Writes a snapshot with its metadata and marks it. Both are durable on return.
+async fn store_snapshot<C: Config, K: Codecs<C>>(
+    backend: &Arc<Backend>,
     meta: &Meta<C>,
     fill: impl FnOnce(&mut hardlog::SnapshotWriter) -> io::Result<()> + Send + 'static,
 ) -> Result<(), Error> {
     let bytes = codec::encode_checked::<_, K>(meta, What::SnapshotMeta)?;
-    shelf.keep_snapshot(id_of::<C>(meta)?, bytes, fill).await
+    backend.store_snapshot(id_of::<C>(meta)?, bytes, fill).await
 }
 
-/// The name of a snapshot's file; that of a state to which nothing was applied is zero.
+/// The id of the snapshot's file. It is zero if no entry has been applied.
 fn id_of<C: Config>(meta: &Meta<C>) -> Result<EntryId, Error> {
     meta.last_log_id.as_ref().map_or(Ok(EntryId::default()), entry_id::<C>)
 }
@@ -212,20 +220,20 @@ fn decode_meta<C: Config, K: Codecs<C>>(snapshot: &SnapshotReader) -> Result<Met
 }
 
 /// The current snapshot, read into memory.
-async fn current<C, K>(shelf: &Arc<Shelf>) -> Fallible<Option<Snapshot<C>>, C>
+async fn current<C, K>(backend: &Arc<Backend>) -> Fallible<Option<Snapshot<C>>, C>
 where
     C: Config<SnapshotData = Cursor<Vec<u8>>>,
     K: Codecs<C>,
 {
-    let read = move |shelf: &Shelf| {
-        let Some(mut file) = shelf.current_snapshot()? else { return Ok(None) };
+    let read = move |backend: &Backend| {
+        let Some(mut file) = backend.current_snapshot()? else { return Ok(None) };
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut file, &mut bytes).map_err(Error::App)?;
         let mut meta = decode_meta::<C, K>(&file)?;
         transfer::add_digest(&mut meta.snapshot_id, SnapshotDigest::of(&file));
         Ok::<_, Error>(Some(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))
     };
-    let read = shelf.offload(Pool::Snapshot, read).await.and_then(|read| read);
+    let read = backend.offload(Pool::Snapshot, read).await.and_then(|read| read);
     read.map_err(|e| StorageIOError::read_snapshot(None, AnyError::new(&e)).into())
 }
 

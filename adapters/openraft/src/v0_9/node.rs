@@ -1,8 +1,8 @@
 //! Node: an `openraft::Raft` that recovers from a power cut without an operator.
 //!
-//! A probe is a vote request of term 0. It changes nothing at the receiver, and the response carries
-//! the receiver's vote and last log id. Recovery therefore needs no new RPC, and works with peers on
-//! any log store.
+//! A probe is a vote request of term 0. It changes nothing at the receiver, and the response
+//! carries the receiver's vote and last log id. Recovery therefore needs no new RPC, and works with
+//! peers on any log store.
 
 use std::{
     fmt,
@@ -47,8 +47,9 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
     /// Starts a node, as `Raft::new` does. `machine` may be any state machine.
     ///
     /// # Errors
-    /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log and the node
-    /// is not the only voter; `Raft` if openraft cannot start; `Log` if the log cannot be written.
+    /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log and the
+    /// node is not the only voter; `Raft` if openraft cannot start; `Log` if the log cannot be
+    /// written.
     pub async fn start<N>(
         id: C::NodeId,
         config: Arc<openraft09::Config>,
@@ -61,7 +62,7 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
     {
         log.check_codec()?;
         let start_vote = log.read_vote().await.map_err(Error::raft)?.unwrap_or_default();
-        let state = NodeState::new(id.clone(), Arc::clone(&log.shelf)).await?;
+        let state = NodeState::new(id.clone(), Arc::clone(&log.backend)).await?;
         let is_recovering = state.status().is_some();
         if is_recovering && is_leader_vote::<C>(&start_vote, &id) {
             // openraft would resume this term as leader and reuse the log ids of the lost entries.
@@ -107,8 +108,8 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         Ok(VoteResponse { vote_granted: false, ..raft.vote(probe::<C>()).await? })
     }
 
-    /// Checks that the log can store `command`. Call it before `client_write`, because openraft stops
-    /// the node if an append fails.
+    /// Checks that the log can store `command`. Call it before `client_write`, because openraft
+    /// stops the node if an append fails.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`; `Log` with `TooLarge` if the command does not fit a batch.
@@ -125,8 +126,8 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         self.inner.state.status()
     }
 
-    /// Sets how long a recovering node waits for an absent voter before it accepts a plain majority:
-    /// 30 s by default, forever for `None`. Zero ends a wait in progress.
+    /// Sets how long a recovering node waits for an absent voter before it accepts a plain
+    /// majority: 30 s by default, forever for `None`. Zero ends a wait in progress.
     pub fn set_grace_period(&self, period: Option<Duration>) {
         self.inner.state.set_grace_period(period);
     }
@@ -143,7 +144,8 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
     /// [`SharedLog`](crate::SharedLog) delays the close until it is dropped.
     ///
     /// # Errors
-    /// `Raft` if the shutdown failed; `Log` if the final sync failed. The log is released regardless.
+    /// `Raft` if the shutdown failed; `Log` if the final sync failed. The log is released
+    /// regardless.
     pub async fn close(&self) -> Result<(), Error> {
         let stopped = self.inner.raft.shutdown().await.map_err(Error::raft);
         self.inner.state.close().await.and(stopped)

@@ -89,8 +89,9 @@ fn bincode_rejects_them_before_they_are_written() {
     }
 }
 
-/// Without `version`, bincode reads the length of `data` as the version, and the first byte of `data`
-/// as its length. That succeeds for this value, so decoding alone does not reveal the omission.
+/// Without `version`, bincode reads the length of `data` as the version, and the first byte of
+/// `data` as its length. That succeeds for this value, so decoding alone does not reveal the
+/// omission.
 #[test]
 fn bincode_rejects_an_omitted_field_even_if_the_bytes_decode() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]

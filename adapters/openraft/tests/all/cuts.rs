@@ -1,8 +1,8 @@
-//! Cuts: a simulated disk whose power is cut at every call of an operation that mutates it.
+//! Simulates a power cut at every mutating disk call of an operation, and checks the resulting
+//! images.
 //!
-//! What each cut may leave is opened again and compared with what the log held before and after the
-//! operations that were not acknowledged as durable: their order is the order of the calls, so what is
-//! found is one of those states, and the vote is of that state or a later one.
+//! Writes become durable in call order. Each reopened image must therefore equal a state that the
+//! log had at or after the last durable operation. Its vote may be from a later state.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,22 +15,22 @@ use hardlog::{
 const VOTE: u64 = 1;
 const COMMITTED: u64 = 2;
 
-/// What a log holds, apart from the vote, and the vote.
+/// The contents of a log. The vote is separate, because it may be newer than the rest.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct View {
-    pub(crate) held: Held,
+    pub(crate) contents: Contents,
     pub(crate) vote: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct Contents {
     pub(crate) prev: Option<EntryId>,
     pub(crate) entries: Vec<Entry>,
     pub(crate) committed: Option<Vec<u8>>,
     pub(crate) snapshot: Option<EntryId>,
 }
 
-impl Held {
+impl Contents {
     fn is_between(&self, before: &Self, after: &Self) -> bool {
         let same = |other: &Self| Self { entries: Vec::new(), ..other.clone() };
         same(self) == same(before)
@@ -44,21 +44,25 @@ impl View {
     pub(crate) fn of(log: &Log) -> Self {
         let range = log.first_log_index()..log.next_log_index();
         let entries = log.entries(range, u64::MAX).map(|entry| entry.unwrap().detach());
-        let held = Held {
+        let contents = Contents {
             prev: log.prev_id(),
             entries: entries.collect(),
             committed: log.meta(COMMITTED).map(|bytes| bytes.to_vec()),
             snapshot: log.snapshot_mark().map(|mark| mark.id),
         };
-        Self { held, vote: log.meta(VOTE).map(|bytes| bytes.to_vec()) }
+        Self { contents, vote: log.meta(VOTE).map(|bytes| bytes.to_vec()) }
     }
 }
 
 impl std::fmt::Debug for View {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ids: Vec<_> = self.held.entries.iter().map(|e| (e.id.index, e.id.term)).collect();
-        write!(f, "after {:?}: {ids:?}, ", self.held.prev)?;
-        write!(f, "snapshot {:?}, committed {:?}, ", self.held.snapshot, self.held.committed)?;
+        let ids: Vec<_> = self.contents.entries.iter().map(|e| (e.id.index, e.id.term)).collect();
+        write!(f, "after {:?}: {ids:?}, ", self.contents.prev)?;
+        write!(
+            f,
+            "snapshot {:?}, committed {:?}, ",
+            self.contents.snapshot, self.contents.committed
+        )?;
         write!(f, "vote {:?}", self.vote)
     }
 }
@@ -73,7 +77,7 @@ pub(crate) fn open(disk: &SimFs) -> Log {
     log
 }
 
-/// What a process finds that is started after this one was killed.
+/// The state that a restart finds after the process is killed.
 pub(crate) fn after_kill(disk: &SimFs) -> View {
     View::of(&open(&disk.kill_image()))
 }
@@ -82,10 +86,10 @@ pub(crate) struct Cuts {
     pub(crate) disk: SimFs,
     pub(crate) seed: u64,
     rng: Rng,
-    /// States since the last acknowledged one, which is the first.
+    /// The state after the last durable operation, followed by all later states.
     history: Vec<View>,
     images: Arc<Mutex<Vec<SimFs>>>,
-    /// Images that were opened and compared: a test whose count is low tests nothing.
+    /// The number of images checked. Tests assert a minimum, so that they cannot pass vacuously.
     pub(crate) compared: usize,
 }
 
@@ -102,7 +106,7 @@ impl Cuts {
         self.rng.below(n)
     }
 
-    /// From here on each call that mutates leaves images of what a power cut may leave.
+    /// Starts to capture crash images at every mutating disk call.
     pub(crate) fn arm(&mut self) {
         let (images, mut rng) = (Arc::clone(&self.images), Rng::new(self.rng.next_u64()));
         self.disk.on_step(move |disk, _| {
@@ -112,9 +116,9 @@ impl Cuts {
         });
     }
 
-    /// The operation has returned. Compares all images, and those that a cut leaves now: where it was
-    /// acknowledged as durable, they hold it. Returns a log on one of the disks after a cut, or
-    /// after a kill, or None to go on without either.
+    /// Call this after the operation has returned. Checks the captured images, and those of a power
+    /// cut now, which must include the operation if it is `durable`. Then randomly returns a log
+    /// reopened after a power cut or a kill, or `None` to continue with the current one.
     pub(crate) fn returned(&mut self, durable: bool, what: &str) -> Option<Log> {
         self.disk.clear_hook();
         self.history.push(after_kill(&self.disk));
@@ -135,24 +139,26 @@ impl Cuts {
             1 if durable => self.disk = cut[self.rng.below(cut.len())].kill_image(),
             _ => self.disk = self.disk.kill_image(),
         }
-        // What an open has found is durable when it returns.
+        // Opening makes the recovered state durable.
         self.history.drain(..self.history.len() - 1);
         Some(open(&self.disk))
     }
 
     fn compare(&mut self, image: &SimFs, what: &str) {
         let found = View::of(&open(&image.kill_image()));
-        let held = self.history.iter().position(|state| state.held == found.held);
-        let held = held.or_else(|| {
-            // A list that is larger than a batch: a part of it, in order.
+        let contents = self.history.iter().position(|state| state.contents == found.contents);
+        let contents = contents.or_else(|| {
+            // An append that spans several batches may survive as a prefix.
             let pairs = self.history.windows(2);
-            pairs.into_iter().position(|pair| found.held.is_between(&pair[0].held, &pair[1].held))
+            pairs
+                .into_iter()
+                .position(|pair| found.contents.is_between(&pair[0].contents, &pair[1].contents))
         });
         let vote = self.history.iter().rposition(|state| state.vote == found.vote);
-        let fits = held.zip(vote).is_some_and(|(held, vote)| held <= vote);
+        let fits = contents.zip(vote).is_some_and(|(contents, vote)| contents <= vote);
         assert!(
             fits,
-            "seed {}: a cut in {what} leaves {found:?}, which is none of {:?}",
+            "seed {}: a power cut during {what} left {found:?}, expected one of {:?}",
             self.seed, self.history
         );
         self.compared += 1;

@@ -1,4 +1,4 @@
-//! A group of its own for each case of a suite, all in one directory.
+//! Gives each case of a conformance suite a new group in one shared directory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,5 +1,4 @@
-//! A snapshot of the leader is installed: with the purge that openraft 0.9 orders before it is done,
-//! and with a builder that began earlier and ends later.
+//! Snapshot installation, racing with openraft 0.9's early purge or with an older snapshot builder.
 
 use std::{
     io::{Cursor, Read, Result as IoResult, Write},
@@ -34,9 +33,9 @@ use crate::{
 type Store = v0_9::LogStore<Older>;
 type Machine = v0_9::StateMachine<Older, Notes>;
 
-/// Last entry of the follower, all committed, and of the leader's snapshot.
-const HELD: u64 = 5;
-const SENT: u64 = 20;
+/// The follower's last entry, which is committed, and the last entry of the leader's snapshot.
+const FOLLOWER_LAST: u64 = 5;
+const SNAPSHOT_LAST: u64 = 20;
 
 fn at(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(1, 1), index)
@@ -54,11 +53,11 @@ fn started(disk: &SimFs) -> (Store, Machine) {
 
 fn follower(disk: &SimFs) -> (Store, Machine) {
     let (mut store, mut machine) = started(disk);
-    now(store.blocking_append((0..=HELD).map(line))).unwrap();
-    now(store.save_committed(Some(at(HELD)))).unwrap();
-    // Durable with all that came before it.
+    now(store.blocking_append((0..=FOLLOWER_LAST).map(line))).unwrap();
+    now(store.save_committed(Some(at(FOLLOWER_LAST)))).unwrap();
+    // Saving the vote also syncs all earlier writes.
     now(store.save_vote(&Vote::new(1, 1))).unwrap();
-    now(machine.apply((0..=HELD).map(line))).unwrap();
+    now(machine.apply((0..=FOLLOWER_LAST).map(line))).unwrap();
     (store, machine)
 }
 
@@ -70,8 +69,8 @@ fn sent(last: u64) -> (SnapshotMeta<u64, openraft09::BasicNode>, Box<Cursor<Vec<
     (meta, Box::new(Cursor::new(text)))
 }
 
-/// Starts a node on what a cut has left, as openraft does. Returns the last entry of its log, and the
-/// number of lines in its state.
+/// Restarts a node on a crash image, as openraft does. Returns its last log index and the number of
+/// lines in its state.
 fn restarted(image: &SimFs) -> (u64, usize) {
     let (mut store, mut machine) = started(&image.kill_image());
     now(StorageHelper::new(&mut store, &mut machine).get_initial_state()).unwrap();
@@ -81,20 +80,23 @@ fn restarted(image: &SimFs) -> (u64, usize) {
 }
 
 #[test]
-fn a_purge_that_is_ordered_before_the_install_is_durable_only_with_its_mark() {
+fn a_purge_requested_before_the_install_is_durable_only_with_the_snapshot_mark() {
     let disk = SimFs::new(21);
     let (mut store, mut machine) = follower(&disk);
-    let (meta, data) = sent(SENT);
-    let (old, new) = ((HELD, 6), (SENT, 21));
-    let ordered = cuts_of(&disk, 21, || now(store.purge(at(SENT))).unwrap());
+    let (meta, data) = sent(SNAPSHOT_LAST);
+    let (old, new) = ((FOLLOWER_LAST, 6), (SNAPSHOT_LAST, 21));
+    let ordered = cuts_of(&disk, 21, || now(store.purge(at(SNAPSHOT_LAST))).unwrap());
     let killed = disk.kill_image();
     assert!(ordered.iter().chain([&killed]).all(|image| restarted(image) == old));
 
-    // For openraft it has happened.
+    // To openraft, the purge appears complete.
     let state = now(store.get_log_state()).unwrap();
-    assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(at(SENT)), Some(at(SENT))));
+    assert_eq!(
+        (state.last_purged_log_id, state.last_log_id),
+        (Some(at(SNAPSHOT_LAST)), Some(at(SNAPSHOT_LAST)))
+    );
     assert!(now(store.try_get_log_entries(..)).unwrap().is_empty());
-    // A vote is durable at once.
+    // A vote does not wait for the deferred purge.
     let vote = Vote::new(7, 2);
     now(store.save_vote(&vote)).unwrap();
     for image in disk.crash_images(Model::Strict, 8, &mut Rng::new(21)) {
@@ -110,54 +112,56 @@ fn a_purge_that_is_ordered_before_the_install_is_durable_only_with_its_mark() {
         found[usize::from(state == new)] += 1;
     }
     assert!(found[0] > 5 && found[1] > 0, "{found:?}");
-    now(store.blocking_append([line(SENT + 1)])).unwrap();
+    now(store.blocking_append([line(SNAPSHOT_LAST + 1)])).unwrap();
     drop((store, machine));
-    assert_eq!(restarted(&disk), (SENT + 1, 21));
+    assert_eq!(restarted(&disk), (SNAPSHOT_LAST + 1, 21));
 }
 
 #[test]
-fn entries_behind_a_held_purge_are_acknowledged_after_it_and_never_where_the_install_fails() {
+fn an_append_after_a_deferred_purge_waits_and_fails_if_the_install_fails() {
     for fails in [false, true] {
         let disk = SimFs::new(23);
         let (mut store, mut machine) = follower(&disk);
-        now(store.purge(at(SENT))).unwrap();
+        now(store.purge(at(SNAPSHOT_LAST))).unwrap();
         let mut context = Context::from_waker(Waker::noop());
-        let mut appended = pin!(store.blocking_append([line(SENT + 1)]));
+        let mut appended = pin!(store.blocking_append([line(SNAPSHOT_LAST + 1)]));
         assert!(appended.as_mut().poll(&mut context).is_pending());
-        assert_eq!(restarted(&disk.kill_image()), (HELD, 6));
+        assert_eq!(restarted(&disk.kill_image()), (FOLLOWER_LAST, 6));
 
-        let (meta, mut data) = sent(SENT);
+        let (meta, mut data) = sent(SNAPSHOT_LAST);
         if fails {
             data.get_mut().push(0xFF);
         }
         assert_eq!(now(machine.install_snapshot(&meta, data)).is_err(), fails);
-        // openraft ends the node: the state machine goes first.
+        // When openraft stops the node, it drops the state machine first.
         drop(machine);
-        let Poll::Ready(told) = appended.as_mut().poll(&mut context) else { panic!("it waits") };
-        assert_eq!(told.is_err(), fails, "{told:?}");
+        let Poll::Ready(synced) = appended.as_mut().poll(&mut context) else {
+            panic!("the append is still pending")
+        };
+        assert_eq!(synced.is_err(), fails, "{synced:?}");
         let found = restarted(&disk.kill_image());
-        assert_eq!(found, if fails { (HELD, 6) } else { (SENT + 1, 21) });
+        assert_eq!(found, if fails { (FOLLOWER_LAST, 6) } else { (SNAPSHOT_LAST + 1, 21) });
     }
 }
 
 #[test]
-fn a_new_node_that_gets_a_snapshot_first_begins_behind_it() {
+fn an_empty_log_continues_after_an_installed_snapshot() {
     let disk = SimFs::new(24);
     let (mut store, mut machine) = started(&disk);
-    let (meta, data) = sent(SENT);
-    now(store.purge(at(SENT))).unwrap();
+    let (meta, data) = sent(SNAPSHOT_LAST);
+    now(store.purge(at(SNAPSHOT_LAST))).unwrap();
     now(machine.install_snapshot(&meta, data)).unwrap();
-    now(store.blocking_append([line(SENT + 1)])).unwrap();
+    now(store.blocking_append([line(SNAPSHOT_LAST + 1)])).unwrap();
     drop((store, machine));
-    assert_eq!(restarted(&disk), (SENT + 1, 21));
+    assert_eq!(restarted(&disk), (SNAPSHOT_LAST + 1, 21));
 }
 
 #[test]
-fn a_purge_within_the_log_waits_too_and_the_entries_behind_it_do_not() {
+fn a_purge_within_the_log_is_deferred_without_delaying_appends() {
     let disk = SimFs::new(25);
     let (mut store, mut machine) = follower(&disk);
     now(store.purge(at(3))).unwrap();
-    now(store.blocking_append([line(HELD + 1)])).unwrap();
+    now(store.blocking_append([line(FOLLOWER_LAST + 1)])).unwrap();
     let indexes = |entries: Vec<Entry<Older>>| entries.iter().map(|e| e.log_id.index).collect();
     let seen: Vec<u64> = indexes(now(store.try_get_log_entries(..)).unwrap());
     assert_eq!(seen, [4, 5, 6]);
@@ -167,24 +171,24 @@ fn a_purge_within_the_log_waits_too_and_the_entries_behind_it_do_not() {
 }
 
 #[test]
-fn a_builder_that_ends_after_an_install_returns_the_newer_snapshot() {
+fn a_builder_that_finishes_after_an_install_returns_the_newer_snapshot() {
     let disk = SimFs::new(26);
     let (mut store, mut machine) = follower(&disk);
     let mut builder = now(machine.get_snapshot_builder());
-    let (meta, data) = sent(SENT);
-    now(store.purge(at(SENT))).unwrap();
+    let (meta, data) = sent(SNAPSHOT_LAST);
+    now(store.purge(at(SNAPSHOT_LAST))).unwrap();
     now(machine.install_snapshot(&meta, data)).unwrap();
     assert_eq!(now(builder.build_snapshot()).unwrap().meta, meta);
     assert_eq!(now(machine.get_current_snapshot()).unwrap().unwrap().meta, meta);
-    // Nor does an older snapshot of a leader bring an older state.
-    let (older, data) = sent(SENT - 1);
+    // Installing an older snapshot does not revert the state either.
+    let (older, data) = sent(SNAPSHOT_LAST - 1);
     now(machine.install_snapshot(&older, data)).unwrap();
-    assert_eq!(now(machine.applied_state()).unwrap().0, Some(at(SENT)));
+    assert_eq!(now(machine.applied_state()).unwrap().0, Some(at(SNAPSHOT_LAST)));
     drop((store, machine, builder));
-    assert_eq!(restarted(&disk), (SENT, 21));
+    assert_eq!(restarted(&disk), (SNAPSHOT_LAST, 21));
 }
 
-/// Notes that take as long to write as somebody wants.
+/// Notes whose serialization blocks on a barrier that the test controls.
 #[derive(Clone, Default)]
 struct Slow(Notes, Option<Arc<Barrier>>);
 
@@ -195,8 +199,8 @@ impl<L: openraft::vote::RaftCommittedLeaderId> App<Line<L>, usize> for Slow {
 
     fn write_to(&self, out: &mut dyn Write) -> IoResult<()> {
         if let Some(gate) = &self.1 {
-            gate.wait(); // it has begun
-            gate.wait(); // it may go on
+            gate.wait(); // signals the start
+            gate.wait(); // waits for permission to continue
         }
         App::<Line<L>, usize>::write_to(&self.0, out)
     }
@@ -222,24 +226,24 @@ async fn a_snapshot_that_is_being_written_while_a_newer_one_is_installed_is_not_
         futures_util::stream::iter(entries.collect::<Vec<_>>())
     };
     let (_leader_log, mut leader) = start("leader", Slow::default());
-    leader.apply(lines(SENT)).await.unwrap();
+    leader.apply(lines(SNAPSHOT_LAST)).await.unwrap();
     let sent = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
 
     let gate = Arc::new(Barrier::new(2));
     let (mut store, mut follower) = start("follower", Slow(Notes::default(), Some(gate.clone())));
-    follower.apply(lines(HELD)).await.unwrap();
+    follower.apply(lines(FOLLOWER_LAST)).await.unwrap();
     let mut builder = follower.get_snapshot_builder().await;
     let mut building = Box::pin(builder.build_snapshot());
     assert!(futures_util::poll!(building.as_mut()).is_pending());
     gate.wait();
     follower.install_snapshot(&sent.meta, sent.snapshot).await.unwrap();
-    store.purge(id(1, 1, SENT)).await.unwrap();
+    store.purge(id(1, 1, SNAPSHOT_LAST)).await.unwrap();
     gate.wait();
     assert_eq!(building.await.unwrap().meta, sent.meta);
     assert_eq!(follower.get_current_snapshot().await.unwrap().unwrap().meta, sent.meta);
     drop((store, follower, builder));
     let (mut store, mut follower) = start("follower", Slow::default());
-    assert_eq!(follower.applied_state().await.unwrap().0, Some(id(1, 1, SENT)));
+    assert_eq!(follower.applied_state().await.unwrap().0, Some(id(1, 1, SNAPSHOT_LAST)));
     let mut started = openraft::StorageHelper::new(&mut store, &mut follower).with_id(2);
     started.get_initial_state().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The log under openraft 0.10: what is promised to it, one test for each promise.
+//! One test for each guarantee of the openraft 0.10 log store.
 
 use std::{io, sync::Arc};
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 type C = Advanced;
-type Told = OneshotReceiverOf<C, io::Result<()>>;
+type SyncResult = OneshotReceiverOf<C, io::Result<()>>;
 
 pub(crate) fn id(term: u64, node: u64, index: u64) -> LogIdOf<C> {
     let leader = <C as RaftTypeConfig>::LeaderId::new_committed(term, node);
@@ -41,10 +41,10 @@ fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<EntryOf<C>> {
     range.map(|index| entry(term, 1, index)).collect()
 }
 
-/// Appends without waiting; the receiver is told when the entries are durable.
-fn append(store: &mut LogStore<C>, entries: Vec<EntryOf<C>>) -> io::Result<Told> {
-    let (told, durable) = C::oneshot();
-    now(store.append(entries, IOFlushed::signal(told)))?;
+/// Appends without waiting. The returned channel receives the result of the sync.
+fn append(store: &mut LogStore<C>, entries: Vec<EntryOf<C>>) -> io::Result<SyncResult> {
+    let (synced, durable) = C::oneshot();
+    now(store.append(entries, IOFlushed::signal(synced)))?;
     Ok(durable)
 }
 
@@ -57,12 +57,12 @@ fn state(store: &mut LogStore<C>) -> (Option<LogIdOf<C>>, Option<LogIdOf<C>>) {
     (state.last_purged_log_id, state.last_log_id)
 }
 
-/// The adapter's error inside openraft's.
+/// Extracts the adapter's error from the `io::Error` returned to openraft.
 fn typed<T: std::fmt::Debug>(result: io::Result<T>) -> Error {
     *result.unwrap_err().into_inner().expect("a typed error").downcast().expect("the adapter's")
 }
 
-/// The least that a power cut leaves now.
+/// The states that a power cut at this moment may leave.
 fn after_cut(disk: &SimFs) -> Vec<View> {
     let images = disk.crash_images(Model::Strict, 8, &mut Rng::new(1));
     images.filter(|image| image.harmed.is_none()).map(|image| after_kill(&image.fs)).collect()
@@ -75,56 +75,56 @@ fn append_returns_when_readable_and_calls_back_when_durable() {
     let syncer = log.syncer();
     let mut store = LogStore::<C>::new(log);
     let mut reader: LogReader<C> = now(store.get_log_reader());
-    let mut told = append(&mut store, entries(0..3, 1)).unwrap();
+    let mut synced = append(&mut store, entries(0..3, 1)).unwrap();
 
     assert_eq!(now(reader.try_get_log_entries(0..10)).unwrap(), entries(0..3, 1));
-    assert!(told.try_recv().is_err(), "told before any sync");
-    assert!(after_cut(&disk).iter().any(|view| view.held.entries.is_empty()));
+    assert!(synced.try_recv().is_err(), "the callback ran before a sync");
+    assert!(after_cut(&disk).iter().any(|view| view.contents.entries.is_empty()));
 
     syncer.sync().unwrap();
-    assert!(matches!(told.try_recv(), Ok(Ok(()))));
-    assert!(after_cut(&disk).iter().all(|view| view.held.entries.len() == 3));
+    assert!(matches!(synced.try_recv(), Ok(Ok(()))));
+    assert!(after_cut(&disk).iter().all(|view| view.contents.entries.len() == 3));
 }
 
 #[test]
-fn a_sync_that_fails_is_told_to_the_append_it_was_for() {
+fn a_failed_sync_is_reported_to_the_append_callback() {
     let disk = SimFs::new(2);
     let log = open(&disk);
     let syncer = log.syncer();
     let mut store = LogStore::<C>::new(log);
-    let mut told = append(&mut store, entries(0..3, 1)).unwrap();
+    let mut synced = append(&mut store, entries(0..3, 1)).unwrap();
     let first = disk.count(Call::Sync);
     disk.inject(Fault::from_then_on(When::Kind(Call::Sync, first), Effect::Fail(EIO)));
     disk.inject(Fault::from_then_on(When::Kind(Call::Create, 0), Effect::Fail(EIO)));
     assert!(syncer.sync().is_err());
     drop(store);
     syncer.sync().expect_err("the log is closed");
-    let error = told.try_recv().expect("told").expect_err("not durable");
+    let error = synced.try_recv().expect("the callback ran").expect_err("not durable");
     assert!(error.into_inner().is_some_and(|inner| inner.is::<Error>()));
 }
 
 #[tokio::test]
-async fn votes_and_appends_become_durable_in_their_order() {
+async fn votes_and_appends_become_durable_in_call_order() {
     let disk = SimFs::new(3);
     let (log, _) = Log::open_on(Arc::new(disk.clone()), options().background(true)).unwrap();
     let mut store = LogStore::<C>::new(log);
     for round in 0..20 {
-        let mut told = Vec::new();
+        let mut synced = Vec::new();
         for index in round * 10..round * 10 + 10 {
-            let (tell, durable) = C::oneshot();
-            store.append([entry(round, 1, index)], IOFlushed::signal(tell)).await.unwrap();
-            told.push(durable);
+            let (sender, durable) = C::oneshot();
+            store.append([entry(round, 1, index)], IOFlushed::signal(sender)).await.unwrap();
+            synced.push(durable);
         }
         let vote = VoteOf::<C>::new_committed(round, 1);
         store.save_vote(&vote).await.unwrap();
-        // The vote stands behind the appends: it is durable, so they are, and were told so.
-        for durable in &mut told {
+        // The vote was written after the appends, so they are durable and their callbacks have run.
+        for durable in &mut synced {
             assert!(matches!(durable.try_recv(), Ok(Ok(()))));
         }
         let want = <Bincode as Codec<VoteOf<C>>>::encode(&vote).unwrap();
         for view in after_cut(&disk) {
             assert_eq!(view.vote.as_ref(), Some(&want));
-            assert_eq!(view.held.entries.len() as u64, round * 10 + 10);
+            assert_eq!(view.contents.entries.len() as u64, round * 10 + 10);
         }
         let mut reader = store.get_log_reader().await;
         assert_eq!(reader.read_vote().await.unwrap(), Some(vote));
@@ -132,16 +132,16 @@ async fn votes_and_appends_become_durable_in_their_order() {
 }
 
 #[test]
-fn a_purge_past_the_end_moves_the_log_behind_it_and_is_remembered() {
+fn a_purge_past_the_end_advances_the_log_and_survives_a_restart() {
     let disk = SimFs::new(4);
     let mut store = LogStore::<C>::inline(open(&disk));
     append(&mut store, entries(0..5, 1)).unwrap();
     now(store.purge(id(3, 7, 20))).unwrap();
     assert_eq!(state(&mut store), (Some(id(3, 7, 20)), Some(id(3, 7, 20))));
-    // An older purge that comes late changes nothing, nor do entries that are applied already.
+    // A late, older purge has no effect, and neither does appending purged entries.
     now(store.purge(id(1, 1, 3))).unwrap();
-    let mut told = append(&mut store, entries(17..20, 1)).unwrap();
-    assert!(matches!(told.try_recv(), Ok(Ok(()))));
+    let mut synced = append(&mut store, entries(17..20, 1)).unwrap();
+    assert!(matches!(synced.try_recv(), Ok(Ok(()))));
     assert_eq!(read(&mut store).unwrap(), []);
     let gap = append(&mut store, entries(22..23, 3)).map(drop);
     assert!(matches!(typed(gap), Error::Log(hardlog::Error::Invalid(_))));
@@ -153,7 +153,7 @@ fn a_purge_past_the_end_moves_the_log_behind_it_and_is_remembered() {
 }
 
 #[test]
-fn a_purge_of_an_entry_that_lost_takes_its_history_along() {
+fn a_purge_with_a_conflicting_id_also_removes_later_entries() {
     let mut store = LogStore::<C>::inline(open(&SimFs::new(5)));
     append(&mut store, entries(0..9, 1)).unwrap();
     now(store.purge(id(2, 1, 4))).unwrap();
@@ -172,14 +172,14 @@ fn a_conflicting_tail_is_truncated_and_replaced() {
     append(&mut store, entries(0..9, 1)).unwrap();
     let (reader, vote) = (now(store.get_log_reader()), VoteOf::<C>::new(2, 1));
     now(store.truncate_after(Some(id(1, 1, 4)))).unwrap();
-    // Nothing to drop: not behind the end, nor before the beginning once that is purged.
+    // Truncating after an index past the end has no effect.
     now(store.truncate_after(Some(id(1, 1, 40)))).unwrap();
     append(&mut store, entries(5..7, 2)).unwrap();
     now(store.save_vote(&vote)).unwrap();
     let want = [entries(0..5, 1), entries(5..7, 2)].concat();
     for view in after_cut(&disk) {
-        assert_eq!(view.held.entries.len(), want.len());
-        assert_eq!(view.held.entries[5].id, EntryId { index: 5, term: 2, tag: 1 });
+        assert_eq!(view.contents.entries.len(), want.len());
+        assert_eq!(view.contents.entries[5].id, EntryId { index: 5, term: 2, tag: 1 });
     }
     assert_eq!(now(reader.clone().try_get_log_entries(..)).unwrap(), want);
     now(store.purge(id(2, 1, 5))).unwrap();
@@ -188,16 +188,16 @@ fn a_conflicting_tail_is_truncated_and_replaced() {
 }
 
 #[tokio::test]
-async fn lists_larger_than_a_batch_are_split_and_an_entry_that_is_too_large_is_refused() {
+async fn large_appends_are_split_and_an_oversized_entry_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new().segment_size(1 << 20);
     let mut store =
         LogStore::<C>::new(Log::create(dir.path().join("log"), options.clone()).unwrap());
     let line = |index, len| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(len));
     let big: Vec<_> = (0..10).map(|index| line(index, 200_000)).collect();
-    let (tell, told) = C::oneshot();
-    store.append(big.clone(), IOFlushed::signal(tell)).await.unwrap();
-    told.await.unwrap().unwrap();
+    let (sender, synced) = C::oneshot();
+    store.append(big.clone(), IOFlushed::signal(sender)).await.unwrap();
+    synced.await.unwrap().unwrap();
     let huge = store.append([line(10, 600_000)], IOFlushed::noop()).await;
     assert!(matches!(typed(huge), Error::Log(hardlog::Error::TooLarge { .. })));
     drop(store);
@@ -208,7 +208,7 @@ async fn lists_larger_than_a_batch_are_split_and_an_entry_that_is_too_large_is_r
 }
 
 #[test]
-fn a_limited_read_returns_some_and_a_full_one_all() {
+fn only_limited_reads_stop_at_the_size_limit() {
     let mut store = LogStore::<C>::inline(
         Log::create_on(Arc::new(SimFs::new(8)), options().segment_size(16 << 20)).unwrap(),
     );
@@ -224,7 +224,7 @@ fn a_limited_read_returns_some_and_a_full_one_all() {
 }
 
 #[test]
-fn committed_ids_are_kept_and_taken_back() {
+fn the_committed_id_survives_a_restart_and_can_be_cleared() {
     let disk = SimFs::new(9);
     let mut store = LogStore::<C>::inline(open(&disk));
     assert_eq!(now(store.read_committed()).unwrap(), None);
@@ -236,7 +236,7 @@ fn committed_ids_are_kept_and_taken_back() {
     }
 }
 
-/// A log with bytes that no store has written.
+/// A log that contains the given raw payload and metadata slots.
 fn planted(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C> {
     let mut log = open(&SimFs::new(10));
     let id = EntryId { index: 1, term: 1, tag: 1 };
@@ -248,7 +248,7 @@ fn planted(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C> {
 }
 
 #[test]
-fn bytes_that_the_codec_refuses_are_typed_errors() {
+fn undecodable_bytes_cause_typed_errors() {
     let good = <Bincode as Codec<EntryOf<C>>>::encode(&entry(1, 1, 1)).unwrap();
     assert_eq!(read(&mut planted(&good, &[])).unwrap(), [entry(1, 1, 1)]);
     for bad in [&[][..], &[0xFF; 40], &good[..good.len() - 1], &[&good[..], &[0]].concat()] {
@@ -269,7 +269,7 @@ fn bytes_that_the_codec_refuses_are_typed_errors() {
 }
 
 #[test]
-fn no_bytes_make_the_codec_panic() {
+fn random_bytes_do_not_make_the_codec_panic() {
     let mut rng = Rng::new(11);
     let mut bytes = <Bincode as Codec<EntryOf<C>>>::encode(&entry(1, 1, 1)).unwrap();
     for _ in 0..20_000 {
@@ -294,7 +294,7 @@ fn leader_ids_fit_the_header_or_are_refused() {
     assert_eq!(Adv::<u32>::from_header(7, 9), Some(adv));
     assert_eq!(Adv::<u32>::from_header(7, 1 << 40), None);
 
-    // Written under one configuration, read under another.
+    // Writes with one type configuration and reads with another.
     let disk = SimFs::new(12);
     let mut store = LogStore::<C>::inline(open(&disk));
     append(&mut store, entries(0..1, 1)).unwrap();

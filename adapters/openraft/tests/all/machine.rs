@@ -1,4 +1,4 @@
-//! The state machines: snapshots that a cut leaves whole or not at all, and that are read back.
+//! The state machines store snapshots atomically and restore them after a restart.
 
 use std::{
     io::{Read, Write},
@@ -30,7 +30,7 @@ use crate::{
 type C = Advanced;
 type Machine = v0_10::StateMachine<C, Notes>;
 
-/// The machine that a process finds, its log with it.
+/// Opens the log and the state machine, as a starting node does.
 fn started(disk: &SimFs) -> (v0_10::LogStore<C>, Machine) {
     let store = v0_10::LogStore::inline(open(disk));
     let machine = Machine::open(&store, Notes::default()).unwrap();
@@ -47,7 +47,7 @@ fn applied(machine: &mut Machine) -> (Option<u64>, usize) {
     (last.map(|id| id.index), machine.app().read().unwrap().0.len())
 }
 
-/// Runs `work` and returns all disks that a cut in it may leave.
+/// Runs `work` and returns the disk images that a power cut during it may leave.
 pub(crate) fn cuts_of(disk: &SimFs, seed: u64, work: impl FnOnce()) -> Vec<SimFs> {
     let (images, mut rng) = (Arc::new(Mutex::new(Vec::new())), Rng::new(seed));
     let kept = Arc::clone(&images);
@@ -62,7 +62,7 @@ pub(crate) fn cuts_of(disk: &SimFs, seed: u64, work: impl FnOnce()) -> Vec<SimFs
 }
 
 #[test]
-fn a_cut_while_a_snapshot_is_taken_leaves_the_old_one_or_the_new_one() {
+fn a_power_cut_during_a_snapshot_leaves_the_old_or_the_new_one() {
     let disk = SimFs::new(1);
     let (_store, mut machine) = started(&disk);
     apply(&mut machine, 0..10);
@@ -72,14 +72,14 @@ fn a_cut_while_a_snapshot_is_taken_leaves_the_old_one_or_the_new_one() {
 
     apply(&mut machine, 10..30);
     let mut builder = now(machine.get_snapshot_builder());
-    // Of the state as it was when the builder was made.
+    // The snapshot must not include entries applied after the builder was created.
     apply(&mut machine, 30..31);
     let cut = cuts_of(&disk, 2, || drop(now(builder.build_snapshot()).unwrap()));
     check(&cut, [(Some(9), 10), (Some(29), 30)]);
     let after: Vec<_> = disk.crash_images(Model::Strict, 8, &mut Rng::new(3)).collect();
     let after = after.into_iter().filter(|image| image.harmed.is_none());
     for image in after {
-        assert_eq!(applied(&mut started(&image.fs).1), (Some(29), 30), "it had returned");
+        assert_eq!(applied(&mut started(&image.fs).1), (Some(29), 30), "the snapshot was durable");
     }
 }
 
@@ -97,7 +97,7 @@ fn check(images: &[SimFs], may_be: [(Option<u64>, usize); 2]) {
 }
 
 #[test]
-fn a_snapshot_of_a_peer_is_received_and_installed_whole_or_not_at_all() {
+fn a_received_snapshot_is_installed_atomically() {
     let leader = SimFs::new(2);
     let (_log, mut machine) = started(&leader);
     apply(&mut machine, 0..50);
@@ -116,9 +116,9 @@ fn a_snapshot_of_a_peer_is_received_and_installed_whole_or_not_at_all() {
     });
     check(&cut, [(None, 0), (Some(49), 50)]);
     assert_eq!(applied(&mut follower), (Some(49), 50));
-    assert_eq!(files.list().unwrap().len(), 1, "what was received is what was installed");
+    assert_eq!(files.list().unwrap().len(), 1, "the received file is installed without a copy");
 
-    // A reader of another node's file is copied.
+    // A snapshot that is read from another node's file is copied into this store.
     let third = SimFs::new(4);
     let (_store, mut copy) = started(&third);
     let current = now(follower.get_current_snapshot()).unwrap().unwrap();
@@ -127,7 +127,7 @@ fn a_snapshot_of_a_peer_is_received_and_installed_whole_or_not_at_all() {
     assert_eq!(applied(&mut started(&third).1), (Some(49), 50));
 }
 
-/// Snapshots at 9 and 19, of which the newer is damaged in its payload.
+/// Creates snapshots at 9 and 19, and corrupts the payload of the newer one.
 fn damaged(disk: &SimFs) {
     let (store, mut machine) = started(disk);
     for end in [10, 20] {
@@ -143,7 +143,7 @@ fn damaged(disk: &SimFs) {
 }
 
 #[test]
-fn where_the_newest_snapshot_is_damaged_an_older_one_serves_if_the_log_reaches_back_to_it() {
+fn a_corrupt_snapshot_falls_back_to_an_older_one_unless_the_log_was_purged_past_it() {
     let disk = SimFs::new(5);
     damaged(&disk);
     assert_eq!(applied(&mut started(&disk).1), (Some(9), 10));
@@ -172,7 +172,7 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
     let inner = inner.downcast_ref::<Error>();
     assert!(matches!(inner, Some(Error::Decode { what: What::SnapshotMeta, .. })), "{inner:?}");
 
-    // A state that is no text.
+    // A state that is not valid UTF-8.
     let (_store, mut machine) = started(&SimFs::new(7));
     let meta = SnapshotMeta { last_log_id: Some(id(1, 1, 4)), ..SnapshotMeta::default() };
     let mut bytes: &[u8] = &[0xFF];
@@ -184,7 +184,7 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
 }
 
 #[test]
-fn the_older_version_keeps_its_snapshots_too() {
+fn openraft_0_9_stores_and_installs_snapshots_atomically() {
     type Machine = v0_9::StateMachine<Older, Notes>;
     let started = |disk: &SimFs| {
         let store = v0_9::LogStore::<Older>::inline(open(disk));

@@ -1,7 +1,7 @@
-//! The adapter under openraft's own suites and under ours, on a real disk and on a simulated one
-//! whose power is cut.
+//! Runs openraft's conformance suites and the adapter's own tests, on a real disk and on a
+//! simulated disk with power cuts.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the message")]
+#![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod cluster_0_10;
 mod cluster_0_9;
@@ -23,12 +23,12 @@ mod workers;
 
 use std::{future::Future, task::Poll};
 
-/// Runs what never waits for anything but this thread: logs without threads.
+/// Runs a future that completes on its first poll, as calls on a log without threads do.
 fn now<T>(future: impl Future<Output = T>) -> T {
     let mut future = std::pin::pin!(future);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     match future.as_mut().poll(&mut context) {
         Poll::Ready(result) => result,
-        Poll::Pending => panic!("a log without threads made its caller wait"),
+        Poll::Pending => panic!("a call on a log without threads returned Pending"),
     }
 }

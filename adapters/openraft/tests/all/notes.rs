@@ -1,4 +1,4 @@
-//! Notes: the application of these tests, a list of lines.
+//! The application used in these tests: a list of lines.
 
 use std::io::{BufRead, BufReader, Cursor, Read, Result, Write};
 
@@ -10,14 +10,14 @@ use openraft::{
 };
 
 openraft::declare_raft_types!(
-    /// Leader ids with a node in them, which goes into the tag of an entry's header.
+    /// Leader ids with a node id, which is stored in the tag of the entry header.
     pub(crate) Advanced:
         D = String,
         R = usize,
 );
 
 openraft::declare_raft_types!(
-    /// Leader ids that are a term.
+    /// Leader ids that consist of a term only.
     pub(crate) Standard:
         D = String,
         R = usize,
@@ -25,7 +25,7 @@ openraft::declare_raft_types!(
 );
 
 openraft09::declare_raft_types!(
-    /// The same for openraft 0.9.
+    /// The type configuration for openraft 0.9.
     pub(crate) Older:
         D = String,
         R = usize,

@@ -1,4 +1,4 @@
-//! openraft 0.10's conformance suite: on a real disk, and on a simulated one with cuts in each step.
+//! openraft 0.10's conformance suite, on a real disk and on a simulated one with power cuts.
 
 use std::{
     fmt::Debug,
@@ -26,7 +26,7 @@ use crate::{
     notes::{Advanced, Notes, Standard},
 };
 
-/// A directory of its own for each case.
+/// Creates a new directory for each case.
 struct OnDisk;
 
 type Machine<C> = StateMachine<C, Notes>;
@@ -43,7 +43,7 @@ impl StoreBuilder<Advanced, LogStore<Advanced>, Machine<Advanced>, TempDir> for 
     }
 }
 
-// Time is paused: the suite sleeps a second wherever a store may purge in the background.
+// Time is paused, because the suite sleeps for a second to allow for background purges.
 #[tokio::test(start_paused = true)]
 async fn the_suite_passes_on_a_real_disk() {
     Suite::test_all(OnDisk).await.unwrap();
@@ -65,7 +65,7 @@ async fn the_suite_passes_with_many_groups_in_one_directory() {
     Suite::test_all(InGroups::create(&dir)).await.unwrap();
 }
 
-/// A simulated disk for each case; each call of the log is cut at every step.
+/// Creates a simulated disk for each case, with a power cut at every step of every call.
 #[derive(Default)]
 struct Cut {
     seed: AtomicU64,
@@ -86,18 +86,18 @@ impl StoreBuilder<Standard, CutStore, Machine<Standard>> for Cut {
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
         let (cuts, log) = Cuts::new(seed);
         let store = CutStore::new(cuts, log, Arc::clone(&self.compared)).await;
-        // Its own disk: what the suite applies here was never in the log above.
+        // A separate disk, because the suite applies entries that were never in the log above.
         let disk = hardlog::fs::sim::SimFs::new(seed);
         let own = LogStore::<Standard>::inline(open(&disk));
         Ok(((), store, StateMachine::open(&own, Notes::default()).unwrap()))
     }
 }
 
-/// A log store whose disk loses power in each call, and which goes on after it.
+/// A log store that checks power cuts during each call, and may continue on a reopened log.
 struct CutStore {
     cuts: Cuts,
     store: Option<LogStore<Standard>>,
-    /// Readers outlive the cuts, as openraft thinks.
+    /// Replaced after each reopen, because the suite expects its readers to stay valid.
     reader: Arc<Mutex<LogReader<Standard>>>,
     compared: Arc<AtomicU64>,
 }
@@ -178,7 +178,7 @@ impl RaftLogStorage<Standard> for CutStore {
         I: IntoIterator<Item = EntryOf<Standard>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // Without threads of the log, the callback has run when this returns.
+        // The log has no threads, so the callback has run by the time this returns.
         self.store().append(entries, callback).await?;
         self.returned(true, "append").await;
         Ok(())

@@ -1,4 +1,4 @@
-//! openraft 0.9's conformance suite: on a real disk, and on a simulated one with cuts in each step.
+//! openraft 0.9's conformance suite, on a real disk and on a simulated one with power cuts.
 
 use std::{
     fmt::Debug,
@@ -26,7 +26,7 @@ use crate::{
 
 type Fallible<T> = Result<T, StorageError<u64>>;
 
-/// A directory of its own for each case.
+/// Creates a new directory for each case.
 struct OnDisk;
 
 impl StoreBuilder<Older, LogStore<Older>, StateMachine<Older, Notes>, TempDir> for OnDisk {
@@ -58,7 +58,7 @@ fn the_suite_passes_with_many_groups_in_one_directory() {
     Suite::test_all(InGroups::create(&dir)).unwrap();
 }
 
-/// A simulated disk for each case; each call of the log is cut at every step.
+/// Creates a simulated disk for each case, with a power cut at every step of every call.
 #[derive(Default)]
 struct Cut {
     seed: AtomicU64,
@@ -79,18 +79,18 @@ impl StoreBuilder<Older, CutStore, StateMachine<Older, Notes>> for Cut {
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
         let (cuts, log) = Cuts::new(seed);
         let store = CutStore::new(cuts, log, Arc::clone(&self.compared)).await;
-        // Its own disk: what the suite applies here was never in the log above.
+        // A separate disk, because the suite applies entries that were never in the log above.
         let disk = hardlog::fs::sim::SimFs::new(seed);
         let own = LogStore::<Older>::inline(open(&disk));
         Ok(((), store, StateMachine::open(&own, Notes::default()).unwrap()))
     }
 }
 
-/// A log store whose disk loses power in each call, and which goes on after it.
+/// A log store that checks power cuts during each call, and may continue on a reopened log.
 struct CutStore {
     cuts: Cuts,
     store: Option<LogStore<Older>>,
-    /// Readers outlive the cuts, as openraft thinks.
+    /// Replaced after each reopen, because the suite expects its readers to stay valid.
     reader: Arc<Mutex<LogReader<Older>>>,
     compared: Arc<AtomicU64>,
 }
@@ -179,7 +179,7 @@ impl RaftLogStorage<Older> for CutStore {
         I: IntoIterator<Item = Entry<Older>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // Without threads of the log, the callback has run when this returns.
+        // The log has no threads, so the callback has run by the time this returns.
         self.store().append(entries, callback).await?;
         self.returned(true, "append").await;
         Ok(())

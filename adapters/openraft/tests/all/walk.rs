@@ -1,4 +1,4 @@
-//! Random walks: any calls of the log in any order, the power cut at each step of each.
+//! Random sequences of log store calls, with a power cut at every step of every call.
 
 use hardlog_openraft::v0_10::LogStore;
 use openraft::{
@@ -11,7 +11,7 @@ use crate::{cuts::Cuts, log::id, notes::Advanced, now};
 
 type C = Advanced;
 
-/// One walk of `calls` calls. Panics with the seed where a cut leaves what no caller was promised.
+/// Runs `calls` random calls. Panics with the seed if a power cut violates a guarantee.
 fn walk(seed: u64, calls: u64) -> usize {
     let (mut cuts, log) = Cuts::new(seed);
     let mut store = LogStore::<C>::inline(log);
@@ -24,8 +24,8 @@ fn walk(seed: u64, calls: u64) -> usize {
         let some = 1 + cuts.below(4) as u64;
         let choice = cuts.below(10);
         let line = "x".repeat([3, 40, 3000, 12_000][cuts.below(4)]);
-        let held = usize::try_from(next - purged).unwrap();
-        let inside = purged + cuts.below(held + 1) as u64;
+        let entry_count = usize::try_from(next - purged).unwrap();
+        let inside = purged + cuts.below(entry_count + 1) as u64;
         cuts.arm();
         let (durable, what) = match choice {
             0..=3 => {
@@ -64,7 +64,7 @@ fn walk(seed: u64, calls: u64) -> usize {
 }
 
 #[test]
-fn what_was_acknowledged_survives_every_cut_of_random_walks() {
+fn acknowledged_writes_survive_power_cuts_in_random_call_sequences() {
     let compared: usize = (0..12).map(|seed| walk(seed, 60)).sum();
     assert!(compared > 5000, "only {compared} states were compared");
 }

@@ -1,11 +1,12 @@
-//! A sharded key-value store on raft-rs and hardlog, to copy from.
+//! A sharded key-value store on raft-rs and hardlog.
 //!
-//! Each shard is a Raft group that owns a range of keys, with a member in each of three processes. All
-//! shards of a process have one log directory and one sync. `node` is such a process, `network` what they
-//! say to each other.
+//! Each shard is a Raft group that owns a key range and has a member in each of three processes.
+//! The shards of a process share one log directory and its syncs. `node` implements a process, and
+//! `network` the messages.
 //!
-//! This file is the demonstration. It starts the three, writes, splits a shard, kills nodes with SIGKILL, and
-//! looks for each write that was acknowledged. With arguments it is one node, or a client: see [`USAGE`].
+//! This file contains the demonstration. It starts three nodes, writes, splits a shard, kills nodes
+//! with SIGKILL, and checks every acknowledged write. With arguments, it runs one node or a client;
+//! see [`USAGE`].
 
 mod network;
 pub(crate) mod node;
@@ -26,26 +27,26 @@ pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Erro
 
 const USAGE: &str = "usage: shards                      the demonstration
        shards DIR init             create the logs of a new store in DIR
-       shards DIR ID               node 1, 2 or 3 of a store in DIR, until its standard input ends
-       shards DIR set KEY VALUE    ask the nodes of DIR
+       shards DIR ID               run node 1, 2 or 3 until standard input closes
+       shards DIR set KEY VALUE    send a request to the nodes in DIR
        shards DIR get KEY
-       shards DIR split KEY SHARD  from KEY on, give the keys of a shard to a new one: a number of your choice";
+       shards DIR split KEY SHARD  move a shard's keys from KEY on to the new shard SHARD";
 const CLIENTS: usize = 8;
-/// Of each client.
+/// Writes per client.
 const WRITES: usize = 60;
 
 /// The process of a node.
 pub(crate) struct Process(Child);
 
 impl Process {
-    /// The process ends when its standard input does, so it never outlives this one.
+    /// The process exits when its standard input closes, so it never outlives its parent.
     pub(crate) fn start(command: &mut Command) -> Result<Self> {
         Ok(Self(command.stdin(Stdio::piped()).spawn()?))
     }
 }
 
 impl Drop for Process {
-    /// SIGKILL: the node gets no chance to tidy up.
+    /// Sends SIGKILL, so the node cannot clean up.
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
@@ -91,7 +92,7 @@ pub(crate) fn demonstrate(dir: &Path, start: impl Fn(u64) -> Result<Process>) ->
         let deadline = Instant::now() + Duration::from_secs(60);
         while written.load(Ordering::Relaxed) < count {
             if Instant::now() > deadline {
-                return Err("nothing is written any more");
+                return Err("writes made no progress for 60 s");
             }
             thread::sleep(Duration::from_millis(1));
         }
@@ -100,7 +101,7 @@ pub(crate) fn demonstrate(dir: &Path, start: impl Fn(u64) -> Result<Process>) ->
     thread::scope(|scope| {
         let writers = scope.spawn(|| {
             for_each_key(|key| {
-                // Another answer means that it was perhaps not written: again.
+                // After any other answer the outcome is unknown, so retry.
                 while ask(dir, &format!("set {key} value-of-{key}"))? != "ok" {}
                 written.fetch_add(1, Ordering::Relaxed);
                 Ok(())
@@ -122,7 +123,7 @@ pub(crate) fn demonstrate(dir: &Path, start: impl Fn(u64) -> Result<Process>) ->
         writers.join().map_err(|_| "a writer panicked")?
     })?;
 
-    // Without one of them: the others must have everything.
+    // Any two nodes must be able to serve every write.
     nodes[1] = None;
     for_each_key(|key| {
         loop {
@@ -134,11 +135,11 @@ pub(crate) fn demonstrate(dir: &Path, start: impl Fn(u64) -> Result<Process>) ->
             }
         }
     })?;
-    println!("all {} acknowledged writes are there, in four shards", written.into_inner());
+    println!("all {} acknowledged writes survived, in four shards", written.into_inner());
     Ok(())
 }
 
-/// Does the same with all keys, which lie in all shards, on several threads.
+/// Calls `work` on several threads, with keys that are spread over all shards.
 fn for_each_key(work: impl Fn(&str) -> Result + Sync) -> Result {
     let client = |client| {
         (0..WRITES).try_for_each(|n| {

@@ -1,7 +1,7 @@
-//! What nodes and clients say to each other. All shards share one connection to each peer.
+//! The transport between nodes and clients. All shards share one connection to each peer.
 //!
-//! A node listens on a port of the system's choice and writes its address to `DIR/ID.addr`. Peers send it
-//! frames (`r`, then shard, length and message of each), clients send lines (`c`).
+//! A node listens on a free port and writes its address to `DIR/ID.addr`. A peer sends `r`,
+//! followed by frames of shard id, length and message. A client sends `c` and one line.
 
 use std::{
     fs,
@@ -23,9 +23,9 @@ const FRAME_MAX: u32 = 64 << 20;
 const LINE_MAX: u64 = 1 << 20;
 
 pub(crate) enum Event {
-    /// A message to the member of this shard.
+    /// A Raft message for this node's member of a shard.
     Raft(u64, Message),
-    /// A line of a client, and where the answer goes.
+    /// A client's request, and the channel for the response.
     Client(String, Sender<String>),
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn listen(dir: &Path, id: u64, inbox: Sender<Event>) -> Result {
     Ok(())
 }
 
-/// Serves a peer or a client until it or the node is gone.
+/// Serves one connection from a peer or a client.
 fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut kind = [0];
@@ -53,7 +53,7 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
         reader.read_exact(&mut shard)?;
         reader.read_exact(&mut len)?;
         let len = u32::from_le_bytes(len);
-        let mut frame = Vec::new(); // grows with what comes, not with what a length claims
+        let mut frame = Vec::new(); // not preallocated, because the length is untrusted
         if reader.by_ref().take(len.min(FRAME_MAX).into()).read_to_end(&mut frame)? < len as usize {
             return Err("truncated or oversized frame".into());
         }
@@ -69,8 +69,8 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
     Ok(writeln!(stream, "{answer}")?)
 }
 
-/// Where to put the messages for a peer, with the shard of each. What it cannot take is lost, and raft-rs
-/// sends it again.
+/// Starts a sender thread for a peer and returns its queue of shard ids and messages. Messages that
+/// cannot be delivered are dropped; raft-rs resends them.
 pub(crate) fn peer(dir: &Path, id: u64) -> SyncSender<(u64, Message)> {
     let (sender, messages) = mpsc::sync_channel(4096);
     let addr_file = addr_file(dir, id);
@@ -86,7 +86,7 @@ fn send_all(addr_file: &Path, messages: &Receiver<(u64, Message)>) {
     }
 }
 
-/// Gives the connection back if it still works.
+/// Sends one frame, and returns the connection for reuse.
 fn send(mut stream: TcpStream, shard: u64, message: &Message) -> Result<TcpStream> {
     let message = message.write_to_bytes()?;
     let len = u32::try_from(message.len())?;
@@ -105,7 +105,7 @@ fn addr_file(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id}.addr"))
 }
 
-/// Sends a client's line to one node after the other, until the leader of its shard answers.
+/// Sends a client's request to each node in turn until the shard's leader answers.
 pub(crate) fn ask(dir: &Path, line: &str) -> Result<String> {
     let deadline = Instant::now() + Duration::from_secs(60);
     while Instant::now() < deadline {
@@ -113,7 +113,7 @@ pub(crate) fn ask(dir: &Path, line: &str) -> Result<String> {
             let Ok(mut stream) = connect(&addr_file(dir, id), b"c") else { continue };
             let mut answer = String::new();
             let sent = writeln!(stream, "{line}");
-            // Without an answer it may have been done before the node died.
+            // Without an answer, the command may or may not have been applied.
             let read = sent.and_then(|()| BufReader::new(stream).read_line(&mut answer));
             match answer.trim_end() {
                 "not the leader" => {}
@@ -123,5 +123,5 @@ pub(crate) fn ask(dir: &Path, line: &str) -> Result<String> {
         }
         thread::sleep(Duration::from_millis(20));
     }
-    Err("nobody leads".into())
+    Err("no leader answered within 60 s".into())
 }

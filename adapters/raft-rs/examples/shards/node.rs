@@ -1,7 +1,7 @@
 //! One node: its shards, and the log directory that they share.
 //!
-//! To stay short, it takes no snapshots: its logs only grow, and the maps are built from them at each start.
-//! `../kv.rs` shows how to take some.
+//! For brevity, this example takes no snapshots. Its logs grow without limit, and each start
+//! rebuilds the maps from them. `../kv.rs` shows snapshots.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -26,9 +26,9 @@ use super::{
 };
 
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
-/// The shards of a new store, and the keys from which to which they own.
+/// The initial shards and their key ranges.
 const SHARDS: [(u64, Range<&str>); 3] = [(1, "".."i"), (2, "i".."r"), (3, "r".."~")];
-/// The metadata slot in which each shard's log keeps its range.
+/// The metadata slot that stores a shard's key range.
 const RANGE: u64 = 2;
 const TICK: Duration = Duration::from_millis(20);
 
@@ -43,12 +43,12 @@ struct Shard {
     raft: RaftNode,
     range: Range<String>,
     map: BTreeMap<String, String>,
-    /// Clients, by the context of the entry that they wait for.
+    /// Waiting clients, keyed by the context of their entry.
     waiting: HashMap<Vec<u8>, Sender<String>>,
     requests: u64,
 }
 
-/// A shard gives the end of its range to a new one.
+/// Moves the upper part of a shard's range to a new shard.
 struct Split {
     child: u64,
     given: Range<String>,
@@ -56,18 +56,18 @@ struct Split {
     map: BTreeMap<String, String>,
 }
 
-/// Creates the log directory and the first shards of a new node. Run it once: a node that recreated a
-/// missing log could vote twice.
+/// Creates the log directory and the first shards of a new node. Run it once: a node that recreated
+/// a missing log could vote twice.
 pub(crate) fn init(dir: &Path) -> Result {
     let groups = Groups::create(dir, Options::new())?;
     for (shard, Range { start, end }) in SHARDS {
         let range = start.to_owned()..end.to_owned();
-        groups.add(shard)?.write(&beginning(&range, &BTreeMap::new())?)?;
+        groups.add(shard)?.write(&initial_batch(&range, &BTreeMap::new())?)?;
     }
     Ok(groups.close()?)
 }
 
-/// Runs a node until its process ends, or the one that has started it.
+/// Runs a node until it is killed or its standard input closes.
 pub(crate) fn run(dir: &Path, id: u64) -> Result {
     thread::spawn(|| process::exit(io::copy(&mut io::stdin(), &mut io::sink()).map_or(1, |_| 0)));
     let mut node = Node::open(dir, id)?;
@@ -77,7 +77,7 @@ pub(crate) fn run(dir: &Path, id: u64) -> Result {
     loop {
         let wait = next_tick.saturating_duration_since(Instant::now());
         if let Ok(event) = events.recv_timeout(wait) {
-            // All that came meanwhile, for whatever shard, shares one sync.
+            // The queued events of all shards share one sync.
             let more = events.try_iter().take(1000);
             iter::once(event).chain(more).for_each(|event| node.handle(event));
         }
@@ -97,7 +97,7 @@ impl Node {
         let mut node = Self { id, groups, shards: BTreeMap::new(), peers };
         for group in node.groups.list() {
             let storage = LogStorage::new(node.groups.get(group.key)?)?;
-            // Else the node was killed in the middle of a split, and will apply it again.
+            // An uninitialized log is left from an interrupted split, which the parent will replay.
             if storage.is_initialized() {
                 node.shards.insert(group.key, Shard::open(id, storage)?);
             }
@@ -105,8 +105,8 @@ impl Node {
         Ok(node)
     }
 
-    /// The log for the child of a split. The parent still owns the range, so the child has never run or
-    /// voted here; a crash may only have left its empty log behind.
+    /// The log for the child of a split. The parent still owns the range, so the child has never
+    /// run or voted here; a crash may only have left its empty log behind.
     fn child_log(&self, shard: u64) -> hardlog::Result<Log> {
         match self.groups.add(shard) {
             Err(hardlog::Error::Group { why: GroupError::Exists, .. }) => self.groups.get(shard),
@@ -116,7 +116,7 @@ impl Node {
 
     fn handle(&mut self, event: Event) {
         match event {
-            // A shard that is not here yet comes with the split of its parent. raft-rs sends it again.
+            // An unknown shard is created once its parent applies the split; raft-rs retries.
             Event::Raft(shard, message) => {
                 let shard = self.shards.get_mut(&shard);
                 let _ = shard.map(|shard| shard.raft.step(message));
@@ -125,12 +125,13 @@ impl Node {
                 let mut words = line.split(' ').skip(1).map(str::to_owned);
                 let key = words.next().unwrap_or_default();
                 let number = words.next().and_then(|word| word.parse().ok());
-                // A larger store has one place that gives out numbers: no two shards may get the same.
+                // Shard numbers must be unique. This check does not cover concurrent splits, so a
+                // production system needs a central allocator.
                 let is_taken = line.starts_with("split ")
                     && number.is_some_and(|number| self.shards.contains_key(&number));
                 match self.shards.values_mut().find(|shard| shard.range.contains(&key)) {
                     Some(shard) if is_taken && shard.range.start != key => {
-                        drop(reply.send("refused: there is a shard with this number".to_owned()));
+                        drop(reply.send("refused: a shard with this number exists".to_owned()));
                     }
                     Some(shard) => shard.propose(line, reply),
                     None => drop(reply.send("refused: no shard has this key".to_owned())),
@@ -139,7 +140,8 @@ impl Node {
         }
     }
 
-    /// Saves what the shards have to save, as one batch with one sync; then sends and applies.
+    /// Saves the Readies of all shards with one sync, then sends their messages and applies their
+    /// entries.
     fn save(&mut self) -> Result {
         loop {
             let ready = self.shards.iter_mut().filter(|(_, shard)| shard.raft.has_ready());
@@ -167,14 +169,14 @@ impl Node {
         }
     }
 
-    /// Makes the new shard.
+    /// Creates and starts the child shard of a split.
     fn split(&mut self, parent: u64, split: &Split) -> Result {
         let mut child = LogStorage::new(self.child_log(split.child)?)?;
         let Some(parent) = self.shards.get_mut(&parent) else { return Ok(()) };
         let mut shrink = Batch::new();
         shrink.meta(RANGE, Class::Ordered, to_text(&split.kept));
-        let fill = beginning(&split.given, &split.map)?;
-        // Both or neither, also after a crash: no key is ever in two shards, or in none.
+        let fill = initial_batch(&split.given, &split.map)?;
+        // The write is atomic, so every key belongs to exactly one shard even after a crash.
         let parent = parent.raft.mut_store().log_mut();
         self.groups.write([(parent, &shrink), (child.log_mut(), &fill)])?;
         self.shards.insert(split.child, Shard::open(self.id, child)?);
@@ -201,7 +203,7 @@ impl Shard {
     fn tick(&mut self) {
         self.raft.tick();
         if self.raft.raft.state != StateRole::Leader {
-            self.waiting.clear(); // who waits hears "unknown"
+            self.waiting.clear(); // waiting clients receive "unknown"
         }
     }
 
@@ -210,7 +212,7 @@ impl Shard {
             return drop(reply.send("not the leader".to_owned()));
         }
         self.requests += 1;
-        // Names the request for ever: a log's incarnation grows with each start.
+        // Unique across restarts, because the log's incarnation increases at each start.
         let incarnation = self.raft.store().log().incarnation();
         let context = format!("{} {incarnation} {}", self.raft.raft.id, self.requests);
         match self.raft.propose(context.clone().into(), line.into()) {
@@ -219,21 +221,22 @@ impl Shard {
         }
     }
 
-    /// Applies entries, and says what is to become a shard of its own.
+    /// Applies entries, and returns the splits among them.
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Split> {
         let mut splits = Vec::new();
         for entry in entries {
             let line = String::from_utf8_lossy(&entry.data);
             let answer = match line.split(' ').collect::<Vec<_>>()[..] {
-                // Split off meanwhile. So is all that a restart applies again and another shard has now.
+                // The key moved to another shard after this entry was proposed, or before a restart
+                // replayed it.
                 [_, key, ..] if !self.range.contains(&key.to_owned()) => "moved".to_owned(),
                 ["set", key, value] => {
                     self.map.insert(key.to_owned(), value.to_owned());
                     "ok".to_owned()
                 }
-                // Reads go through the log too: the simplest way to never read what is old.
+                // Reads also go through the log, which is the simplest way to avoid stale reads.
                 ["get", key] => format!("value {}", self.map.get(key).map_or("", String::as_str)),
-                // A client that asks again finds it done.
+                // A retry of a completed split succeeds without effect.
                 ["split", key, _] if key == self.range.start => "ok".to_owned(),
                 ["split", key, child] if child.parse::<u64>().is_ok() => {
                     let child = child.parse().expect("checked by the guard");
@@ -251,8 +254,8 @@ impl Shard {
     }
 }
 
-/// What the log of a new shard begins with: members, range, and what is in it. The same in each node.
-fn beginning(range: &Range<String>, map: &BTreeMap<String, String>) -> Result<Batch> {
+/// The initial membership, range and contents of a new shard. They are identical on every node.
+fn initial_batch(range: &Range<String>, map: &BTreeMap<String, String>) -> Result<Batch> {
     let mut batch = LogStorage::founding((NODES.to_vec(), vec![]))?;
     batch.meta(RANGE, Class::Ordered, to_text(range));
     let set = |(key, value)| format!("set {key} {value}");

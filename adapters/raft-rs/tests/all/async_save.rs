@@ -1,4 +1,4 @@
-//! Saving without waiting: in order, once durable, never before.
+//! `save_async` invokes its callbacks in order, and only once the Ready is durable.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +10,7 @@ use hardlog_raft_rs::{
 
 use super::rig::{logger, open, voters};
 
-/// The only voter, as a leader with one entry to be saved, on a disk.
+/// A sole voter that has just become leader and has one unsaved entry.
 fn leader(disk: &SimFs) -> RawNode<LogStorage> {
     let mut storage = open(disk);
     storage.bootstrap(voters(&[1])).unwrap();
@@ -19,65 +19,65 @@ fn leader(disk: &SimFs) -> RawNode<LogStorage> {
     node
 }
 
-/// What `on_persist_ready` is to be told, as callbacks come in.
-type Told = Arc<Mutex<Vec<Result<u64, String>>>>;
+/// The results that the callbacks have received, in order.
+type Persisted = Arc<Mutex<Vec<Result<u64, String>>>>;
 
-fn save(node: &mut RawNode<LogStorage>, told: &Told) -> Ready {
+fn save(node: &mut RawNode<LogStorage>, persisted: &Persisted) -> Ready {
     let ready = node.ready();
-    let told = Arc::clone(told);
+    let persisted = Arc::clone(persisted);
     let done = move |result: hardlog::Result<u64>| {
-        told.lock().unwrap().push(result.map_err(|e| e.to_string()));
+        persisted.lock().unwrap().push(result.map_err(|e| e.to_string()));
     };
     node.mut_store().save_async(&ready, done).unwrap();
     ready
 }
 
 #[test]
-fn readies_are_told_in_order_once_a_sync_covers_them() {
+fn callbacks_run_in_order_once_a_sync_covers_their_readies() {
     let disk = SimFs::new(1);
-    let (mut node, told) = (leader(&disk), Told::default());
+    let (mut node, persisted) = (leader(&disk), Persisted::default());
     let mut numbers = Vec::new();
     for i in 0..5 {
-        let ready = save(&mut node, &told);
+        let ready = save(&mut node, &persisted);
         assert!(ready.must_sync());
         numbers.push(ready.number());
         node.advance_append_async(ready);
-        // Readable at once, as raft-rs demands, and not durable.
+        // The entry is readable immediately, as raft-rs requires, but not yet durable.
         assert_eq!(node.store().log().last_log_index(), Some(2 + i));
         node.propose(vec![], format!("{i}").into()).unwrap();
     }
-    assert_eq!(*told.lock().unwrap(), []);
+    assert_eq!(*persisted.lock().unwrap(), []);
     assert_eq!(node.raft.raft_log.committed, 1, "nothing is durable anywhere");
     let syncs = disk.count(Call::Sync);
     node.store().log().sync().unwrap();
-    assert_eq!(disk.count(Call::Sync), syncs + 1, "one for all");
+    assert_eq!(disk.count(Call::Sync), syncs + 1, "one sync covers all Readies");
     let expected: Vec<_> = numbers.iter().map(|number| Ok(*number)).collect();
-    assert_eq!(*told.lock().unwrap(), expected);
+    assert_eq!(*persisted.lock().unwrap(), expected);
     node.on_persist_ready(*numbers.last().unwrap());
     assert_eq!(node.raft.raft_log.committed, 6);
 }
 
 #[test]
-fn a_ready_that_changes_only_commit_waits_for_those_before_it_and_for_no_sync() {
+fn a_commit_only_ready_waits_for_earlier_readies_but_needs_no_sync() {
     let disk = SimFs::new(2);
-    let (mut node, told) = (leader(&disk), Told::default());
-    let first = save(&mut node, &told);
+    let (mut node, persisted) = (leader(&disk), Persisted::default());
+    let first = save(&mut node, &persisted);
     let number = first.number();
     node.advance_append_async(first);
     node.store().log().sync().unwrap();
     node.on_persist_ready(number);
-    let second = save(&mut node, &told);
+    let second = save(&mut node, &persisted);
     assert!(!second.must_sync() && second.hs().is_some());
     let number = second.number();
     node.advance_append_async(second);
-    // It is told with the next look at the callbacks, whatever became of its own write.
+    // The callback succeeds at the next sync attempt, even if the Ready's own write is not synced.
     disk.inject(Fault::from_then_on(When::Kind(Call::Sync, 0), Effect::Fail(EIO)));
     assert!(node.store().log().sync().is_err());
-    assert_eq!(told.lock().unwrap().last(), Some(&Ok(number)));
+    assert_eq!(persisted.lock().unwrap().last(), Some(&Ok(number)));
 }
 
-/// `save` and `advance` while `earlier` is written and not durable: nothing of it may be committed
-/// before it is.
+/// Checks that `save` first syncs a Ready that `earlier` wrote without waiting, because `advance`
+/// commits its entries.
 fn saved_after(earlier: impl Fn(&mut RawNode<LogStorage>, &Ready)) {
     let disk = SimFs::new(5);
     let mut node = leader(&disk);
@@ -88,7 +88,7 @@ fn saved_after(earlier: impl Fn(&mut RawNode<LogStorage>, &Ready)) {
     node.advance_append_async(first);
     node.read_index(b"read".to_vec());
     let second = node.ready();
-    assert!(!second.must_sync(), "it brings nothing of its own");
+    assert!(!second.must_sync(), "this Ready has no entries or vote");
     assert!(node.store().log().durable() < written);
     node.mut_store().save(&second).unwrap();
     assert!(node.store().log().durable() >= written);
@@ -96,7 +96,7 @@ fn saved_after(earlier: impl Fn(&mut RawNode<LogStorage>, &Ready)) {
     assert_eq!(light.commit_index(), Some(2));
     node.mut_store().save_light(&light).unwrap();
 
-    // With nothing outstanding it costs no sync.
+    // With no write outstanding, `save` does not sync.
     let syncs = disk.count(Call::Sync);
     node.read_index(b"read".to_vec());
     let third = node.ready();
@@ -107,7 +107,7 @@ fn saved_after(earlier: impl Fn(&mut RawNode<LogStorage>, &Ready)) {
 }
 
 #[test]
-fn a_save_waits_for_the_readies_that_were_written_before_without_waiting() {
+fn a_save_waits_for_earlier_asynchronous_writes() {
     saved_after(|node, ready| node.mut_store().save_async(ready, |_| ()).unwrap());
     saved_after(|node, ready| {
         node.mut_store().write(ready).unwrap();
@@ -115,20 +115,20 @@ fn a_save_waits_for_the_readies_that_were_written_before_without_waiting() {
 }
 
 #[test]
-fn a_sync_that_fails_is_told_and_never_taken_for_durable() {
+fn a_failed_sync_is_reported_to_the_callback() {
     let disk = SimFs::new(3);
-    let (mut node, told) = (leader(&disk), Told::default());
-    let ready = save(&mut node, &told);
+    let (mut node, persisted) = (leader(&disk), Persisted::default());
+    let ready = save(&mut node, &persisted);
     node.advance_append_async(ready);
     disk.inject(Fault::from_then_on(When::Mutating(disk.ops()), Effect::Fail(EIO)));
     assert!(node.store().log().sync().is_err());
     let _ = node.store().log().sync();
-    let told = told.lock().unwrap();
-    assert!(matches!(told[..], [Err(_)]), "{told:?}");
+    let persisted = persisted.lock().unwrap();
+    assert!(matches!(persisted[..], [Err(_)]), "{persisted:?}");
 }
 
 #[test]
-fn a_save_that_a_full_disk_refused_can_be_repeated() {
+fn a_save_that_failed_on_a_full_disk_can_be_retried() {
     let disk = SimFs::new(4);
     let mut node = leader(&disk);
     disk.set_capacity(Some(disk.used()));
@@ -145,7 +145,7 @@ fn a_save_that_a_full_disk_refused_can_be_repeated() {
             node.propose(vec![], data.clone().into()).unwrap();
             None
         })
-        .expect("the disk is full at some time");
+        .expect("the disk eventually fills up");
     assert!(matches!(error, hardlog_raft_rs::Error::Log(hardlog::Error::Full { .. })), "{error}");
     disk.set_capacity(None);
     node.mut_store().save(&ready).unwrap();

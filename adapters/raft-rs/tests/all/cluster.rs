@@ -1,9 +1,9 @@
-//! Three nodes of raft-rs in one thread, over simulated disks that lose power at any call, and a
-//! network that loses, repeats and reorders. Nothing that was committed is ever lost, and every
-//! node applies the same.
+//! Simulates three raft-rs nodes in one thread. Their disks lose power at arbitrary calls, and the
+//! network drops, duplicates and reorders messages. No committed entry may be lost, and all nodes
+//! must apply the same entries.
 //!
-//! A node saves with or without waiting, as its life's seed says. The state machine is in memory:
-//! after a crash it is rebuilt from the snapshot and the entries behind it.
+//! At each start, a node randomly chooses synchronous or asynchronous saves. Its in-memory state
+//! machine is rebuilt from the snapshot and the entries after it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -27,16 +27,16 @@ use protobuf::Message as _;
 
 use super::rig::{logger, try_open, voters};
 
-/// What each node applied, in order: index, and the command or change.
+/// The index and data of each entry that a node has applied, in order.
 type Applied = Vec<(u64, Vec<u8>)>;
 
 struct Node {
     raft: RawNode<LogStorage>,
     machine: Applied,
-    /// Saves without waiting; `told` gets the numbers of what is durable.
+    /// Whether the node uses `save_async`. `persisted` receives the numbers of durable Readies.
     asynchronous: bool,
-    told: Arc<Mutex<VecDeque<u64>>>,
-    /// Messages that leave once the Ready of that number is durable.
+    persisted: Arc<Mutex<VecDeque<u64>>>,
+    /// Messages to send once the Ready with that number is durable.
     held: VecDeque<(u64, Vec<Message>)>,
 }
 
@@ -45,7 +45,7 @@ struct Cluster {
     disks: BTreeMap<u64, SimFs>,
     nodes: BTreeMap<u64, Node>,
     wire: Vec<Message>,
-    /// What was committed, as the first node that applied it saw it.
+    /// The committed entries, as applied by the first node to reach each index.
     committed: BTreeMap<u64, Vec<u8>>,
     proposed: u64,
     crashes: u32,
@@ -68,16 +68,16 @@ impl Node {
         };
         let raft = RawNode::new(&config, storage, &logger()).unwrap();
         let asynchronous = rng.below(2) == 0;
-        let (told, held) = (Arc::default(), VecDeque::new());
-        Ok(Self { raft, machine, asynchronous, told, held })
+        let (persisted, held) = (Arc::default(), VecDeque::new());
+        Ok(Self { raft, machine, asynchronous, persisted, held })
     }
 
-    /// Handles every Ready; what may be sent goes into `out`.
+    /// Handles every Ready, and adds the messages that may be sent to `out`.
     fn ready(&mut self, out: &mut Vec<Message>) -> Result<(), Error> {
         while self.raft.has_ready() {
             let mut ready = self.raft.ready();
             out.extend(ready.take_messages());
-            // A snapshot counts as applied at once, which it may not before it is durable.
+            // raft-rs treats a snapshot as applied immediately, so it must be saved synchronously.
             if self.asynchronous && ready.snapshot().is_empty() {
                 self.save_async(ready)?;
             } else {
@@ -103,10 +103,10 @@ impl Node {
     }
 
     fn save_async(&mut self, mut ready: Ready) -> Result<(), Error> {
-        let told = Arc::clone(&self.told);
+        let persisted = Arc::clone(&self.persisted);
         let done = move |result: hardlog::Result<u64>| {
-            // An error: the node hears of it from its next save, or dies with the power.
-            told.lock().unwrap().extend(result.ok());
+            // An error can be ignored: the next save fails too, or the node has lost power.
+            persisted.lock().unwrap().extend(result.ok());
         };
         self.raft.mut_store().save_async(&ready, done)?;
         self.held.push_back((ready.number(), ready.take_persisted_messages()));
@@ -117,11 +117,11 @@ impl Node {
         Ok(())
     }
 
-    /// Syncs, and goes on with what is durable now.
+    /// Syncs the log and reports the durable Readies to raft-rs.
     fn sync(&mut self, out: &mut Vec<Message>) -> Result<(), Error> {
         self.raft.store().log().sync()?;
         loop {
-            let Some(number) = self.told.lock().unwrap().pop_front() else { break };
+            let Some(number) = self.persisted.lock().unwrap().pop_front() else { break };
             while self.held.front().is_some_and(|(of, _)| *of <= number) {
                 out.extend(self.held.pop_front().unwrap().1);
             }
@@ -143,7 +143,7 @@ impl Node {
     }
 
     fn change(&mut self, entry: &Entry) -> Result<(), Error> {
-        // After a restart the membership is ahead of the entries that are applied again.
+        // After a restart, the stored membership already includes replayed changes.
         if entry.index <= self.raft.store().conf_state()?.0 {
             return Ok(());
         }
@@ -154,7 +154,7 @@ impl Node {
         Ok(())
     }
 
-    /// Makes a snapshot of all that was applied, and drops entries that it covers.
+    /// Takes a snapshot of the applied state and compacts the log.
     fn snapshot(&mut self, keep: u64) -> Result<(), Error> {
         let Some((applied, _)) = self.machine.last().cloned() else { return Ok(()) };
         let storage = self.raft.mut_store();
@@ -172,7 +172,7 @@ impl Node {
     }
 }
 
-/// The state machine as of the snapshot that counts, and its index.
+/// Loads the state machine from the marked snapshot, and returns it with its index.
 fn restore(storage: &LogStorage) -> Result<(Applied, u64), Error> {
     let Some((meta, mut file)) = storage.restore()? else { return Ok((Vec::new(), 0)) };
     let mut machine = Applied::new();
@@ -202,7 +202,7 @@ impl Cluster {
         Self { rng, disks, nodes, wire, committed, proposed: 0, crashes: 0, snapshots: 0 }
     }
 
-    /// Lets a node do something; if its power went meanwhile, it is gone.
+    /// Runs an action on a node, and crashes the node if its disk lost power meanwhile.
     fn with(
         &mut self,
         id: u64,
@@ -210,7 +210,7 @@ impl Cluster {
     ) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let mut out = Vec::new();
-        // raft-rs panics when it cannot read, as it may without power.
+        // raft-rs panics if a read fails, which can happen after a power cut.
         let result = catch_unwind(AssertUnwindSafe(|| {
             run(node, &mut out)?;
             node.ready(&mut out)
@@ -226,7 +226,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts the power of a node, and gives its disk one of the states that this may leave.
+    /// Cuts a node's power, and replaces its disk with one of the possible crash images.
     fn crash(&mut self, id: u64) {
         if self.nodes.remove(&id).is_some() {
             self.lose_power(id);
@@ -241,7 +241,7 @@ impl Cluster {
         self.disks.insert(id, chosen);
     }
 
-    /// Starts a node, whose power may go meanwhile.
+    /// Starts a node, which may lose power during start-up.
     fn start(&mut self, id: u64) {
         match Node::start(id, &self.disks[&id], &mut self.rng) {
             Ok(node) => drop(self.nodes.insert(id, node)),
@@ -256,7 +256,7 @@ impl Cluster {
         self.disks[&id].free_space().is_err_and(|error| is_power_off(&error))
     }
 
-    /// What a node has applied is what every other one has at the same index.
+    /// Checks that the node has applied the same entries as every other node.
     fn compare(&mut self, id: u64) {
         for (index, data) in &self.nodes[&id].machine {
             let first = self.committed.entry(*index).or_insert_with(|| data.clone());
@@ -269,7 +269,7 @@ impl Cluster {
         let number = self.proposed;
         let change = self.rng.below(20);
         self.with(id, |node, _| {
-            // A refusal (no leader, a change under way) is none of this test's business.
+            // Rejected proposals (no leader, or a pending membership change) are expected.
             let _ = if change < 2 {
                 let mut toggled = ConfChange { node_id: 4, ..ConfChange::default() };
                 toggled.set_change_type(match change {
@@ -328,7 +328,7 @@ impl Cluster {
                 self.with(id, |node, _| node.snapshot(keep));
             }
             980..984 => self.crash(id),
-            // The power goes at one of the next calls to the disk.
+            // Schedules a power cut for one of the next disk calls.
             984..988 => {
                 self.disks[&id].cut_at(self.disks[&id].ops() + self.rng.below(30) as u64);
                 if !self.nodes.contains_key(&id) {
@@ -341,7 +341,7 @@ impl Cluster {
         self.wanted(id);
     }
 
-    /// A leader makes the snapshot that it was asked for.
+    /// Takes a snapshot if raft-rs has requested one.
     fn wanted(&mut self, id: u64) {
         let wanted = self.nodes.get(&id).and_then(|node| node.raft.store().snapshot_wanted());
         if wanted.is_some() {
@@ -349,10 +349,10 @@ impl Cluster {
         }
     }
 
-    /// Everybody runs, nothing is lost: all must agree on all there is, and go on.
+    /// Runs all nodes without faults until they have applied the same entries and a new command.
     fn settle(&mut self) {
         for id in 1..=3 {
-            // Also what a planned power cut would have hit later.
+            // Restarting also cancels any scheduled power cut.
             if self.nodes.remove(&id).is_some() || self.is_without_power(id) {
                 self.lose_power(id);
             }
@@ -384,7 +384,7 @@ impl Cluster {
                 return;
             }
         }
-        panic!("no agreement in the end");
+        panic!("the nodes did not converge");
     }
 
     fn check(&self) {
@@ -405,7 +405,7 @@ impl Node {
 }
 
 #[test]
-fn what_was_committed_survives_power_cuts_of_any_node_at_any_call() {
+fn committed_entries_survive_power_cuts_of_any_node_at_any_call() {
     let (mut crashes, mut snapshots, mut committed) = (0, 0, 0);
     for seed in 1..=20 {
         let mut cluster = Cluster::new(seed);

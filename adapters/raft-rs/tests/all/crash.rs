@@ -1,9 +1,9 @@
-//! A power cut after every call to the disk: what was acknowledged is there, hard state, entries,
-//! membership and snapshot are of one moment, and raft-rs starts from it.
+//! Cuts the power after every disk call. Acknowledged writes must survive, the hard state, entries,
+//! membership and snapshot must be mutually consistent, and raft-rs must start.
 //!
-//! A history is run once to learn what the log is after each of its steps. Then it is run again, and
-//! after each call that mutates, states that a power cut may leave are opened: each must be what the
-//! log was after some step, at or after the last acknowledged one (term and vote may be newer).
+//! A first run records the log's state after each step. A second run opens crash images after each
+//! mutating call. Each image must equal the state after some step at or after the last acknowledged
+//! one, except that the term and vote may be newer.
 
 use std::{
     io::Write,
@@ -34,9 +34,9 @@ use super::rig::{all_entries, hard_state, logger, options, snapshot, voters, wit
 const STEPS: u64 = 60;
 const IMAGES: usize = 12;
 
-/// All that a log means to raft-rs.
+/// The state of a log as raft-rs sees it.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Meaning {
+pub(crate) struct LogState {
     pub(crate) hard_state: HardState,
     members: (u64, ConfState),
     mark: Option<EntryId>,
@@ -44,8 +44,8 @@ pub(crate) struct Meaning {
     entries: Vec<Entry>,
 }
 
-pub(crate) fn meaning(storage: &LogStorage) -> Meaning {
-    Meaning {
+pub(crate) fn log_state(storage: &LogStorage) -> LogState {
+    LogState {
         hard_state: storage.initial_state().unwrap().hard_state,
         members: storage.conf_state().unwrap(),
         mark: storage.log().snapshot_mark().map(|mark| mark.id),
@@ -58,7 +58,8 @@ fn below(rng: &mut Rng, n: u64) -> u64 {
     rng.below(usize::try_from(n).unwrap()) as u64
 }
 
-/// A follower's Ready: an election happened, the end of the log is replaced, some is committed.
+/// Generates a follower's Ready, which may change the term, replace the tail and advance the commit
+/// index.
 pub(crate) fn ready(storage: &LogStorage, rng: &mut Rng) -> (Vec<Entry>, HardState) {
     let now = storage.initial_state().unwrap().hard_state;
     let (last, data) = (storage.last_index().unwrap(), "x".repeat(rng.below(1500)));
@@ -71,7 +72,7 @@ pub(crate) fn ready(storage: &LogStorage, rng: &mut Rng) -> (Vec<Entry>, HardSta
     (entries, hard_state(term, vote, now.commit + below(rng, end - now.commit + 1)))
 }
 
-/// One step as a node would take it, drawn with `rng`. True if it ended with a sync.
+/// Performs one random operation. Returns true if it ended with a sync.
 fn step(storage: &mut LogStorage, rng: &mut Rng) -> bool {
     let now = storage.initial_state().unwrap().hard_state;
     let (first, last) = (storage.first_index().unwrap(), storage.last_index().unwrap());
@@ -120,17 +121,18 @@ fn start(disk: &SimFs, options: Options) -> LogStorage {
     storage
 }
 
-/// Opens a disk as a node does after a power cut, and compares it with the history.
-fn check(image: &SimFs, history: &[Meaning], acked: usize, begun: usize) {
+/// Opens a crash image as a node would, and compares it with the history.
+fn check(image: &SimFs, history: &[LogState], acked: usize, begun: usize) {
     let fs: Arc<dyn Fs> = Arc::new(image.clone());
     let (log, report) = Log::open_on(fs, options()).unwrap();
     let storage = LogStorage::new(log).unwrap();
-    let found = meaning(&storage);
+    let found = log_state(&storage);
     let is_step = |step: &usize| {
-        let promise = |m: &Meaning| (m.hard_state.term, m.hard_state.vote);
-        let newer = (*step..=begun).any(|newer| promise(&history[newer]) == promise(&found));
+        let term_and_vote = |m: &LogState| (m.hard_state.term, m.hard_state.vote);
+        let newer =
+            (*step..=begun).any(|newer| term_and_vote(&history[newer]) == term_and_vote(&found));
         let mut expected = history[*step].clone();
-        (expected.hard_state.term, expected.hard_state.vote) = promise(&found);
+        (expected.hard_state.term, expected.hard_state.vote) = term_and_vote(&found);
         newer && expected == found
     };
     assert!(
@@ -145,19 +147,19 @@ fn check(image: &SimFs, history: &[Meaning], acked: usize, begun: usize) {
         }
         None => 0,
     };
-    // It panics on a state that it cannot have left.
+    // raft-rs panics if the state is inconsistent.
     let config = Config { applied, ..Config::new(1) };
     RawNode::new(&config, storage, &logger()).unwrap();
 }
 
-/// Runs the history of a seed with a power cut after every call; tells how many states were opened.
+/// Runs one seed with a power cut after every call. Returns the number of images checked.
 fn campaign(seed: u64, options: &Options) -> usize {
     let mut rng = Rng::new(seed);
     let mut storage = start(&SimFs::new(seed), options.clone());
-    let mut history = vec![meaning(&storage)];
+    let mut history = vec![log_state(&storage)];
     for _ in 0..STEPS {
         step(&mut storage, &mut rng);
-        history.push(meaning(&storage));
+        history.push(log_state(&storage));
     }
     drop(storage);
 
@@ -170,7 +172,7 @@ fn campaign(seed: u64, options: &Options) -> usize {
     disk.on_step(move |disk, step| {
         let mut rng = Rng::new(seed ^ step.number << 8);
         for image in disk.crash_images(Model::Strict, IMAGES, &mut rng) {
-            // A failed writeback is no power cut: the engine's own campaigns have it.
+            // Skips images with a failed writeback, which the engine's own campaigns cover.
             if image.harmed.is_none() {
                 let (acked, begun) = (acked2.load(Ordering::SeqCst), begun2.load(Ordering::SeqCst));
                 check(&image.fs, &known, acked, begun);
@@ -183,26 +185,26 @@ fn campaign(seed: u64, options: &Options) -> usize {
         if step(&mut storage, &mut rng) {
             acked.store(number, Ordering::SeqCst);
         }
-        assert_eq!(meaning(&storage), *expected, "seed {seed}: the second run differs");
+        assert_eq!(log_state(&storage), *expected, "seed {seed}: the second run differs");
     }
     disk.clear_hook();
     opened.load(Ordering::SeqCst)
 }
 
 #[test]
-fn after_a_power_cut_anywhere_all_is_of_one_moment_and_what_was_acknowledged_is_there() {
+fn every_power_cut_leaves_a_consistent_state_with_all_acknowledged_writes() {
     let opened: usize = (1..=6).map(|seed| campaign(seed, &options())).sum();
     assert!(opened > 2000, "only {opened} states were opened");
 }
 
 #[test]
-fn the_campaign_finds_a_sync_that_is_left_out() {
-    // Its control: without these syncs something must be found missing.
+fn the_campaign_detects_an_omitted_sync() {
+    // Negative control: omitting any of these syncs must make the campaign fail.
     for point in [SyncPoint::Batches, SyncPoint::Snapshot, SyncPoint::SnapshotName] {
         let found = (1..=6).any(|seed| {
             let run = || campaign(seed, &options().omit_sync(point));
             catch_unwind(AssertUnwindSafe(run)).is_err()
         });
-        assert!(found, "nobody missed {point:?}");
+        assert!(found, "omitting {point:?} was not detected");
     }
 }

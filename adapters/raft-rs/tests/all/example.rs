@@ -1,5 +1,5 @@
-//! The example as its README runs it: three processes, killed and restarted while they are written
-//! to. This test's own binary is the node's program, so that it is never an old one.
+//! Runs the examples as three processes that are killed and restarted during writes. The nodes run
+//! this test binary, so they can never be a stale build.
 
 use std::{
     collections::BTreeMap,
@@ -11,15 +11,15 @@ use std::{
     sync::Mutex,
 };
 
-#[expect(dead_code, reason = "its main and its console are for people")]
+#[expect(dead_code, reason = "the test does not call main")]
 #[path = "../../examples/kv.rs"]
 mod kv;
 
-#[expect(dead_code, reason = "its main is for people")]
+#[expect(dead_code, reason = "the test does not call main")]
 #[path = "../../examples/heal.rs"]
 mod heal;
 
-#[expect(dead_code, reason = "its main is for people")]
+#[expect(dead_code, reason = "the test does not call main")]
 #[path = "../../examples/shards/main.rs"]
 mod shards;
 
@@ -58,7 +58,7 @@ impl Drop for Process {
 }
 
 #[test]
-fn processes_that_are_killed_lose_nothing_that_was_answered() {
+fn acknowledged_writes_survive_killing_the_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     kv::init(dir, 3).unwrap();
@@ -67,7 +67,7 @@ fn processes_that_are_killed_lose_nothing_that_was_answered() {
     let answered = Mutex::new(Vec::new());
     let set = &|key: String| {
         let answer = kv::request(dir, 3, &format!("set {key} value of {key}")).unwrap();
-        // "unknown" is an answer too: it may have been done or not.
+        // After "unknown", the write may or may not have been applied.
         if answer == "ok" {
             answered.lock().unwrap().push(key);
         }
@@ -79,7 +79,7 @@ fn processes_that_are_killed_lose_nothing_that_was_answered() {
         (0..5).for_each(|i| set(format!("without-{round}-{i}")));
         nodes.insert(victim, Process::start(dir, victim));
     }
-    // Enough that a snapshot is made, and that a node must get it that was away meanwhile.
+    // Enough writes to trigger a snapshot, which the stopped node must then receive.
     nodes.remove(&1);
     std::thread::scope(|scope| {
         for client in 0..10 {
@@ -88,19 +88,19 @@ fn processes_that_are_killed_lose_nothing_that_was_answered() {
     });
     nodes.insert(1, Process::start(dir, 1));
     (0..5).for_each(|i| set(format!("last-{i}")));
-    // All at once, as when the machine stops. One stays away: the others must have everything.
+    // Kills all nodes and restarts only two, which must be able to serve every write.
     nodes.clear();
     for id in 1..=2 {
         nodes.insert(id, Process::start(dir, id));
     }
     let answered = answered.into_inner().unwrap();
-    assert!(answered.len() > 1200, "only {} of them were answered", answered.len());
+    assert!(answered.len() > 1200, "only {} writes were acknowledged", answered.len());
     for key in answered.iter().filter(|key| !key.starts_with("key-") || key.ends_with('7')) {
         let answer = kv::request(dir, 3, &format!("get {key}")).unwrap();
         assert_eq!(answer, format!("value value of {key}"));
     }
     let kept = std::fs::read_dir(dir.join("1/snapshots")).unwrap().count();
-    assert!(kept > 0, "node 1 neither made nor got a snapshot");
+    assert!(kept > 0, "node 1 neither took nor received a snapshot");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn node_with_shards() {
 }
 
 #[test]
-fn a_shard_splits_and_nodes_are_killed_and_nothing_that_was_acknowledged_is_lost() {
+fn acknowledged_writes_survive_a_split_and_killing_the_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let start = |id: u64| {
         let args = ["--exact", "example::node_with_shards", "--ignored", "--nocapture"];
@@ -149,6 +149,6 @@ fn a_shard_splits_and_nodes_are_killed_and_nothing_that_was_acknowledged_is_lost
 
     let _nodes = [1, 2, 3].map(|id| start(id).unwrap());
     let ask = |line| shards::ask(dir.path(), line).unwrap();
-    assert_eq!(ask("split k 4"), "refused: there is a shard with this number");
+    assert_eq!(ask("split k 4"), "refused: a shard with this number exists");
     assert_eq!(ask("get a-0-0"), "value value-of-a-0-0");
 }

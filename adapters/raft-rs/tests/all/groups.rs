@@ -1,4 +1,5 @@
-//! Readies of many groups saved together: one sync for all, and each group is as if it were alone.
+//! Saving the Readies of many groups together takes one sync, and has the same effect as separate
+//! saves.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use super::rig::{
     all_entries, append, entry, hard_state, ids, logger, options, snapshot, voters, with_data,
 };
 
-/// With segments so large that no rotation brings syncs of its own, unless they are `small`.
+/// Unless `small` is set, the segments are large enough that no rotation adds syncs.
 fn create_with(disk: &SimFs, small: bool) -> Groups {
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
     let options = if small { options() } else { options().segment_size(1 << 20) };
@@ -37,7 +38,7 @@ fn storages(groups: &Groups, count: u64) -> Vec<LogStorage> {
     storages
 }
 
-/// The only voter of each group, as a leader with one entry to be saved.
+/// Creates groups whose sole voter has just become leader and has one unsaved entry.
 fn leaders(groups: &Groups, count: u64) -> Vec<RawNode<LogStorage>> {
     let leader = |storage| {
         let mut node = RawNode::new(&Config::new(1), storage, &logger()).unwrap();
@@ -73,7 +74,7 @@ fn is_refused(result: Result<()>) -> bool {
 }
 
 #[test]
-fn one_sync_serves_the_readies_of_all_groups() {
+fn one_sync_covers_the_readies_of_all_groups() {
     let disk = SimFs::new(1);
     let groups = create(&disk);
     let mut nodes = leaders(&groups, 50);
@@ -86,7 +87,7 @@ fn one_sync_serves_the_readies_of_all_groups() {
         let is_committed = |node: &RawNode<LogStorage>| node.raft.raft_log.committed == 2 + round;
         assert!(nodes.iter().all(is_committed));
 
-        // Only commit changed: any later entry proves it again.
+        // A new commit index alone needs no sync.
         let (syncs, ready) = (disk.count(Call::Sync), readies(&mut nodes));
         assert!(!ready.iter().any(Ready::must_sync));
         save(&groups, &mut nodes, &ready).unwrap();
@@ -118,12 +119,12 @@ fn a_save_waits_for_earlier_readies_of_its_groups_and_for_no_others() {
 }
 
 #[test]
-fn each_group_is_left_as_if_it_had_been_saved_alone() {
+fn a_combined_write_equals_separate_writes() {
     let (disk, alone) = (SimFs::new(3), SimFs::new(3));
     let (groups, apart) = (create_with(&disk, true), create_with(&alone, true));
     let (mut together, mut one_by_one) = (storages(&groups, 3), storages(&apart, 3));
     let long = "x".repeat(7000);
-    // Elections, replaced ends, entries that are there already; and more than fits a batch.
+    // Covers term changes, replaced tails, repeated entries, and updates larger than a batch.
     for (from, term, commit, data) in
         [(2, 1, 1, "a"), (3, 2, 2, "b"), (3, 2, 3, "b"), (4, 5, 3, &long), (4, 6, 4, &long)]
     {
@@ -165,7 +166,7 @@ fn snapshots_of_the_same_entry_are_installed_in_several_groups() {
 }
 
 #[test]
-fn what_a_full_disk_refuses_is_in_no_group_and_can_be_saved_again() {
+fn a_save_that_fails_on_a_full_disk_changes_no_group_and_can_be_retried() {
     let disk = SimFs::new(4);
     let groups = create_with(&disk, true);
     let mut nodes = leaders(&groups, 3);
@@ -185,7 +186,7 @@ fn what_a_full_disk_refuses_is_in_no_group_and_can_be_saved_again() {
             propose(&mut nodes, &"x".repeat(3 << 10));
             None
         })
-        .expect("the disk is full at some time");
+        .expect("the disk eventually fills up");
     assert_eq!(all(&nodes), before);
     disk.set_capacity(None);
     save(&groups, &mut nodes, &ready).unwrap();
@@ -196,7 +197,7 @@ fn what_a_full_disk_refuses_is_in_no_group_and_can_be_saved_again() {
 }
 
 #[test]
-fn a_sync_that_fails_for_good_is_told_and_nothing_counts_as_durable() {
+fn a_permanent_sync_failure_is_reported_and_nothing_becomes_durable() {
     let disk = SimFs::new(5);
     let groups = create(&disk);
     let mut nodes = leaders(&groups, 3);
@@ -213,7 +214,7 @@ fn a_sync_that_fails_for_good_is_told_and_nothing_counts_as_durable() {
 }
 
 #[test]
-fn a_log_of_another_directory_and_entries_behind_a_gap_are_refused_for_all() {
+fn a_foreign_log_or_an_index_gap_fails_the_write_for_all_groups() {
     let (groups, others) = (create(&SimFs::new(6)), create(&SimFs::new(7)));
     let mut mixed: Vec<_> = storages(&groups, 1).into_iter().chain(storages(&others, 1)).collect();
     let entries = [entry(2, 1)];
@@ -224,10 +225,10 @@ fn a_log_of_another_directory_and_entries_behind_a_gap_are_refused_for_all() {
 
     let mut two =
         others.add_all([8, 9]).unwrap().into_iter().map(|log| LogStorage::new(log).unwrap());
-    let (mut sound, mut gap) = (two.next().unwrap(), two.next().unwrap());
-    append(&mut sound, &[entry(1, 1)]).unwrap();
-    let both = [(&mut sound, update), (&mut gap, update)];
+    let (mut valid, mut gap) = (two.next().unwrap(), two.next().unwrap());
+    append(&mut valid, &[entry(1, 1)]).unwrap();
+    let both = [(&mut valid, update), (&mut gap, update)];
     let refused = write_all(&others, both);
     assert!(matches!(refused, Err(Error::Log(LogError::Invalid(_)))), "{refused:?}");
-    assert_eq!((ids(&sound), ids(&gap)), (vec![(1, 1)], vec![]));
+    assert_eq!((ids(&valid), ids(&gap)), (vec![(1, 1)], vec![]));
 }

@@ -1,5 +1,5 @@
-//! A power cut after every call to the disk while Readies of several groups are saved together: all groups
-//! are as of the same save. See `crash`, which does this with a single log and all that a node writes.
+//! Cuts the power after every disk call while several groups save their Readies together. All
+//! groups must recover to the same save. `crash` covers a single log with all kinds of writes.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -26,7 +26,7 @@ use hardlog_raft_rs::{
 };
 
 use super::{
-    crash::{Meaning, meaning, ready},
+    crash::{LogState, log_state, ready},
     rig::{hard_state, options, snapshot, voters},
 };
 
@@ -50,13 +50,13 @@ impl Node {
         Self { groups, storages, rng: Rng::new(seed) }
     }
 
-    /// Saves a Ready of some groups. True if that ended with a sync.
+    /// Saves a Ready for a random subset of the groups. Returns true if it ended with a sync.
     fn step(&mut self) -> Result<bool> {
         let chosen = 1 + self.rng.below((1 << GROUPS) - 1);
         let mut drawn = Vec::new();
         for (number, storage) in self.storages.iter_mut().enumerate() {
             if chosen & (1 << number) != 0 {
-                // Some fell so far behind that their leader sends a snapshot.
+                // Some groups receive a snapshot instead of entries.
                 let installed = (self.rng.below(8) == 0).then(|| install(storage));
                 let (snapshot, (entries, hard_state)) = match installed {
                     Some((snapshot, hard_state)) => (Some(snapshot), (vec![], hard_state)),
@@ -77,8 +77,8 @@ impl Node {
         Ok(is_synced)
     }
 
-    fn meaning(&self) -> Vec<Meaning> {
-        self.storages.iter().map(meaning).collect()
+    fn log_state(&self) -> Vec<LogState> {
+        self.storages.iter().map(log_state).collect()
     }
 }
 
@@ -88,8 +88,8 @@ fn install(storage: &LogStorage) -> (Snapshot, HardState) {
     (snapshot(last + 3, term, &[1, 2, 3], &state), hard_state(term, 0, last + 3))
 }
 
-/// Opens a disk and looks at which step of the history all of its groups are.
-fn check(disk: &SimFs, history: &[Vec<Meaning>], acked: usize, begun: usize) {
+/// Opens a disk and checks that all groups match the same step of the history.
+fn check(disk: &SimFs, history: &[Vec<LogState>], acked: usize, begun: usize) {
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
     let (groups, report) = Groups::open_on(fs, options()).unwrap();
     let found = |key| {
@@ -98,17 +98,17 @@ fn check(disk: &SimFs, history: &[Vec<Meaning>], acked: usize, begun: usize) {
             let state = std::io::read_to_string(file).unwrap();
             assert_eq!(state, format!("state as of {}", meta.index - 3));
         }
-        meaning(&storage)
+        log_state(&storage)
     };
     let found: Vec<_> = (1..=GROUPS).map(found).collect();
     let is_step = |step: usize| {
         history[step].iter().zip(&found).enumerate().all(|(group, (expected, found))| {
-            // A promise may be newer than the rest.
-            let promise = |m: &Meaning| (m.hard_state.term, m.hard_state.vote);
-            let newer =
-                (step..=begun).any(|newer| promise(&history[newer][group]) == promise(found));
+            // The term and vote may be newer than the rest.
+            let term_and_vote = |m: &LogState| (m.hard_state.term, m.hard_state.vote);
+            let newer = (step..=begun)
+                .any(|newer| term_and_vote(&history[newer][group]) == term_and_vote(found));
             let mut expected = expected.clone();
-            (expected.hard_state.term, expected.hard_state.vote) = promise(found);
+            (expected.hard_state.term, expected.hard_state.vote) = term_and_vote(found);
             newer && expected == *found
         })
     };
@@ -118,18 +118,18 @@ fn check(disk: &SimFs, history: &[Vec<Meaning>], acked: usize, begun: usize) {
     );
 }
 
-/// What the groups are after each step.
-fn history(seed: u64, options: &Options) -> Vec<Vec<Meaning>> {
+/// Records the state of all groups after each step.
+fn history(seed: u64, options: &Options) -> Vec<Vec<LogState>> {
     let mut node = Node::create(&SimFs::new(seed), seed, options.clone());
-    let mut history = vec![node.meaning()];
+    let mut history = vec![node.log_state()];
     for _ in 0..STEPS {
         node.step().unwrap();
-        history.push(node.meaning());
+        history.push(node.log_state());
     }
     history
 }
 
-/// Tells how many states were opened.
+/// Runs one seed with a power cut after every call. Returns the number of images checked.
 fn campaign(seed: u64, options: &Options) -> usize {
     let known = history(seed, options);
     let disk = SimFs::new(seed);
@@ -140,7 +140,7 @@ fn campaign(seed: u64, options: &Options) -> usize {
     disk.on_step(move |disk, step| {
         let [acked, begun, opened] = &*counters;
         for image in disk.crash_images(Model::Strict, 12, &mut Rng::new(seed ^ step.number << 8)) {
-            // A failed writeback is no power cut: the engine's own campaigns have it.
+            // Skips images with a failed writeback, which the engine's own campaigns cover.
             if image.harmed.is_none() {
                 let (acked, begun) = (acked.load(Ordering::SeqCst), begun.load(Ordering::SeqCst));
                 check(&image.fs, &expected, acked, begun);
@@ -153,31 +153,31 @@ fn campaign(seed: u64, options: &Options) -> usize {
         if node.step().unwrap() {
             acked.store(number, Ordering::SeqCst);
         }
-        assert_eq!(node.meaning(), *expected, "seed {seed}: the second run differs");
+        assert_eq!(node.log_state(), *expected, "seed {seed}: the second run differs");
     }
     disk.clear_hook();
     opened.load(Ordering::SeqCst)
 }
 
 #[test]
-fn after_a_power_cut_anywhere_all_groups_are_as_of_the_same_save() {
+fn every_power_cut_leaves_all_groups_at_the_same_save() {
     let opened: usize = (1..=4).map(|seed| campaign(seed, &options())).sum();
     assert!(opened > 1000, "only {opened} states were opened");
 }
 
 #[test]
-fn the_campaign_finds_a_sync_that_is_left_out() {
+fn the_campaign_detects_an_omitted_sync() {
     for point in [SyncPoint::Batches, SyncPoint::Snapshot, SyncPoint::SnapshotName] {
         let found = (1..=4).any(|seed| {
             let run = || campaign(seed, &options().omit_sync(point));
             catch_unwind(AssertUnwindSafe(run)).is_err()
         });
-        assert!(found, "nobody missed {point:?}");
+        assert!(found, "omitting {point:?} was not detected");
     }
 }
 
 #[test]
-fn where_a_call_fails_all_groups_are_as_before_the_save_or_after_it() {
+fn an_io_error_leaves_all_groups_at_the_same_save() {
     let known = history(7, &options());
     let calls = {
         let disk = SimFs::new(7);
@@ -199,7 +199,7 @@ fn where_a_call_fails_all_groups_are_as_before_the_save_or_after_it() {
             match node.step() {
                 Ok(true) => acked = number,
                 Ok(false) => {}
-                // It may be there or not: the node stops.
+                // The outcome of the write is unknown, so the node stops.
                 Err(_) => break,
             }
         }

@@ -1,6 +1,6 @@
-//! The adapter as raft-rs and as a power cut see it: one test binary.
+//! The adapter's integration tests: the `Storage` contract, clusters and power cuts.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the message")]
+#![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod async_save;
 mod cluster;

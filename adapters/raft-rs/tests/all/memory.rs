@@ -1,5 +1,5 @@
-//! What raft-rs expects of any storage: the cases that its memory storage is tested with, and where
-//! section 5.3 of the paper has more to say (conflicts, overlaps), more.
+//! The `Storage` contract: the cases that raft-rs tests on `MemStorage`, and further conflicts and
+//! overlaps from section 5.3 of the Raft paper.
 
 use hardlog_raft_rs::{
     Error, Update,
@@ -39,7 +39,7 @@ fn a_term_is_known_from_just_before_the_first_entry_to_the_last() {
 }
 
 #[test]
-fn entries_are_cut_at_the_limit_of_their_encoded_size_but_never_to_none() {
+fn reads_respect_the_encoded_size_limit_but_return_at_least_one_entry() {
     let mut storage = three_entries();
     let kept =
         [entry(3, 3), with_data(4, 6, "four"), with_data(5, 6, "five!"), with_data(6, 6, "six")];
@@ -68,8 +68,8 @@ fn entries_are_cut_at_the_limit_of_their_encoded_size_but_never_to_none() {
 }
 
 #[test]
-#[should_panic(expected = "entries up to 7 were asked for, and the log ends at 6")]
-fn to_ask_for_entries_beyond_the_end_is_a_bug_of_the_caller() {
+#[should_panic(expected = "requested entries up to 7, but the log ends before 6")]
+fn reading_past_the_end_panics() {
     let _ = three_entries().entries(3, 7, None, GetEntriesContext::empty(false));
 }
 
@@ -83,7 +83,8 @@ fn the_last_index_grows_with_the_log() {
 
 #[test]
 fn compaction_moves_the_first_index_and_keeps_the_term_before_it() {
-    // Where to, and the first index then. At or below the first it does nothing.
+    // The compaction index and the resulting first index. Compacting at or below the first index
+    // has no effect.
     for (to, first) in [(1, 3), (2, 3), (3, 3), (4, 4), (5, 5), (6, 6)] {
         let mut storage = three_entries();
         storage.compact(to).unwrap();
@@ -91,7 +92,7 @@ fn compaction_moves_the_first_index_and_keeps_the_term_before_it() {
         assert_eq!(storage.term(first - 1), Ok(first - 1), "compacted to {to}");
         assert_eq!(storage.term(first - 2), compacted());
         assert_eq!(ids(&storage), (first..6).map(|i| (i, i)).collect::<Vec<_>>());
-        // raft-rs refuses to start with less committed than compacted.
+        // raft-rs cannot start if the commit index is below the compacted index.
         assert_eq!(storage.initial_state().unwrap().hard_state.commit, first - 1);
     }
     let mut storage = three_entries();
@@ -101,18 +102,18 @@ fn compaction_moves_the_first_index_and_keeps_the_term_before_it() {
 }
 
 #[test]
-fn appended_entries_replace_what_they_conflict_with() {
+fn appended_entries_replace_conflicting_ones() {
     type Ids = &'static [(u64, u64)];
     let cases: [(Ids, Ids); 8] = [
         (&[], &[(3, 3), (4, 4), (5, 5)]),
-        // The same again, and the same with one more.
+        // Existing entries, alone and followed by a new one.
         (&[(3, 3), (4, 4), (5, 5)], &[(3, 3), (4, 4), (5, 5)]),
         (&[(3, 3), (4, 4), (5, 5), (6, 5)], &[(3, 3), (4, 4), (5, 5), (6, 5)]),
         // A conflict in the middle, at the beginning, at the end.
         (&[(3, 3), (4, 6), (5, 6)], &[(3, 3), (4, 6), (5, 6)]),
         (&[(3, 6)], &[(3, 6)]),
         (&[(4, 5)], &[(3, 3), (4, 5)]),
-        // Fewer than there are, without a conflict: the end goes all the same.
+        // A prefix of the existing entries truncates the log, even without a conflict.
         (&[(3, 3), (4, 4)], &[(3, 3), (4, 4)]),
         (&[(6, 6)], &[(3, 3), (4, 4), (5, 5), (6, 6)]),
     ];
@@ -125,7 +126,7 @@ fn appended_entries_replace_what_they_conflict_with() {
 }
 
 #[test]
-fn entries_that_leave_a_gap_or_lie_below_the_window_are_refused_and_nothing_is_written() {
+fn appends_after_a_gap_or_before_the_first_index_are_rejected() {
     for new in [&[entry(7, 6)][..], &[entry(2, 3), entry(3, 3)], &[entry(1, 1)]] {
         let mut storage = three_entries();
         let before = storage.log().written();
@@ -135,7 +136,7 @@ fn entries_that_leave_a_gap_or_lie_below_the_window_are_refused_and_nothing_is_w
 }
 
 #[test]
-fn an_entry_comes_back_with_type_context_and_data() {
+fn an_entry_keeps_its_type_context_and_data() {
     let mut storage = three_entries();
     let mut change = with_data(6, 5, "change");
     change.set_entry_type(hardlog_raft_rs::raft::eraftpb::EntryType::EntryConfChangeV2);
@@ -159,7 +160,7 @@ fn a_snapshot_replaces_the_log_and_an_older_one_does_not() {
     let refused = storage.write(Update { snapshot: Some(&old), ..Update::default() });
     assert!(matches!(refused, Err(Error::SnapshotOutOfDate { index: 3, first: 5 })));
     assert_eq!(storage.conf_state().unwrap(), (4, voters(&[1, 2, 3])));
-    // The same once more is a Ready that is written again.
+    // Repeating the same snapshot, as a retried Ready does, succeeds.
     let again = Update { snapshot: Some(&new), entries: &[entry(5, 4)], ..Update::default() };
     storage.write(again).unwrap();
     storage.write(again).unwrap();
@@ -167,8 +168,8 @@ fn a_snapshot_replaces_the_log_and_an_older_one_does_not() {
 }
 
 #[test]
-fn a_snapshot_drops_also_the_entries_behind_it() {
-    // They are of an older leader: raft-rs would not have asked for them to be replaced otherwise.
+fn a_snapshot_also_removes_the_entries_after_it() {
+    // They are from an older leader; otherwise raft-rs would not install the snapshot.
     let mut storage = three_entries();
     let new = snapshot(4, 6, &[1], "");
     let hs = hard_state(6, 2, 4);
@@ -186,11 +187,15 @@ fn a_vote_is_given_once_a_term_and_commit_stays_within_the_log() {
     save(hard_state(6, 2, 3)).unwrap();
     assert!(save(hard_state(6, 1, 3)).is_err(), "another vote in the same term");
     assert!(save(hard_state(5, 0, 3)).is_err(), "an older term");
-    assert!(save(hard_state(6, 2, 6)).is_err(), "more committed than there is");
+    assert!(save(hard_state(6, 2, 6)).is_err(), "a commit index past the end");
     save(hard_state(7, 1, 5)).unwrap();
     assert_eq!(storage.initial_state().unwrap().hard_state, hard_state(7, 1, 5));
     storage.save_commit(4).unwrap();
-    assert_eq!(storage.initial_state().unwrap().hard_state, hard_state(7, 1, 5), "it went back");
+    assert_eq!(
+        storage.initial_state().unwrap().hard_state,
+        hard_state(7, 1, 5),
+        "the hard state reverted"
+    );
 }
 
 #[test]
@@ -200,7 +205,7 @@ fn entries_and_their_commit_come_in_one_ready() {
     let update = Update { entries: &entries, hard_state: Some(&hs), ..Update::default() };
     storage.write(update).unwrap();
     let once = (ids(&storage), storage.initial_state().unwrap().hard_state);
-    // Again, though what it brings is committed by now: nothing is cut off.
+    // Repeating the Ready truncates nothing, although its entries are now committed.
     storage.write(update).unwrap();
     assert_eq!((ids(&storage), storage.initial_state().unwrap().hard_state), once);
     assert_eq!(once.1.commit, 7);
@@ -216,7 +221,7 @@ fn a_ready_larger_than_a_batch_is_written_in_parts_and_its_commit_last() {
     let new = snapshot(3, 6, &[1, 2], "");
     let update = Update { snapshot: Some(&new), entries: &entries, hard_state: Some(&hs) };
     storage.write(update).unwrap();
-    assert!(storage.log().written().sequence() > before + 5, "it fit");
+    assert!(storage.log().written().sequence() > before + 5, "the Ready was not split");
     assert_eq!(all_entries(&storage), entries);
     assert_eq!(storage.initial_state().unwrap().hard_state, hs);
 
@@ -245,7 +250,7 @@ fn only_a_new_log_can_be_bootstrapped() {
 }
 
 #[test]
-fn a_membership_never_goes_back() {
+fn the_membership_never_reverts() {
     let mut storage = three_entries();
     storage.save_conf_state(4, &voters(&[1, 2])).unwrap();
     assert_eq!(storage.conf_state().unwrap(), (4, voters(&[1, 2])));

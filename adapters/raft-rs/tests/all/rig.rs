@@ -1,4 +1,4 @@
-//! What the tests share: logs on simulated disks, entries, snapshots, a logger that says nothing.
+//! Test fixtures: logs on simulated disks, entries, snapshots and a silent logger.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use hardlog_raft_rs::{
     },
 };
 
-/// Small segments, so that logs rotate, and no threads, so that a seed decides everything.
+/// Small segments force rotations. Without threads, the seed determines the whole run.
 pub(crate) fn options() -> Options {
     Options::new().segment_size(32 << 10).background(false).create_if_missing(true)
 }
@@ -64,7 +64,8 @@ pub(crate) fn snapshot(index: u64, term: u64, members: &[u64], data: &str) -> Sn
     snapshot
 }
 
-/// A log that begins behind entry 2 of term 2 and holds 3, 4 and 5, of those terms.
+/// A log compacted through index 2 (term 2), with entries 3, 4 and 5, whose terms equal their
+/// indexes.
 pub(crate) fn three_entries() -> LogStorage {
     let mut storage = new_storage();
     let before = snapshot(2, 2, &[1, 2, 3], "");

@@ -1,4 +1,4 @@
-//! Snapshots made here, sent, installed, and what a restart begins with.
+//! Creating, sending, installing and restoring snapshots.
 
 use std::io::{Read, Write};
 
@@ -27,7 +27,7 @@ fn a_snapshot_is_unavailable_until_one_is_marked() {
     let mut storage = three_entries();
     storage.compact(4).unwrap();
     assert_eq!(storage.snapshot_wanted(), None);
-    // The one from which the log began is too old to go on from.
+    // The existing snapshot does not cover the compacted entries.
     assert_eq!(storage.snapshot(0, 2), unavailable());
     assert_eq!(storage.snapshot_wanted(), Some(0));
     assert_eq!(storage.snapshot(4, 2), unavailable());
@@ -49,7 +49,7 @@ fn a_snapshot_is_unavailable_until_one_is_marked() {
 }
 
 #[test]
-fn a_snapshot_is_made_only_of_what_the_log_knows() {
+fn a_snapshot_requires_an_index_whose_term_is_known() {
     let storage = three_entries();
     assert!(storage.begin_snapshot(1, &voters(&[1])).is_err());
     assert!(storage.begin_snapshot(6, &voters(&[1])).is_err());
@@ -57,16 +57,16 @@ fn a_snapshot_is_made_only_of_what_the_log_knows() {
 }
 
 #[test]
-fn membership_and_commit_follow_a_mark_and_never_go_back_with_it() {
+fn a_mark_advances_membership_and_commit_but_never_reverts_them() {
     let mut storage = three_entries();
     let four = make(&mut storage, 4, &[1, 2], "four");
     assert_eq!(storage.conf_state().unwrap(), (4, voters(&[1, 2])));
     assert_eq!(storage.initial_state().unwrap().hard_state.commit, 4);
-    // A change that was applied after the state was frozen, and before it was a file.
+    // A membership change applied while the snapshot was being written.
     storage.save_conf_state(5, &voters(&[1, 2, 3, 4])).unwrap();
     storage.mark_snapshot(four).unwrap();
     assert_eq!(storage.conf_state().unwrap(), (5, voters(&[1, 2, 3, 4])));
-    // An older one, finished late.
+    // An older snapshot that finishes late.
     let late = {
         let mut file = storage.begin_snapshot(3, &voters(&[9])).unwrap();
         file.write_all(b"late").unwrap();
@@ -108,14 +108,14 @@ fn a_snapshot_too_large_for_a_message_is_not_marked() {
     );
     make(&mut storage, 5, &[1], "1234");
     assert!(storage.snapshot(0, 2).is_ok());
-    // Another limit after a restart: raft-rs must not panic about it.
+    // A lower limit after a restart must not make raft-rs panic.
     let storage = storage.with_snapshot_data(SnapshotData::InMessage { max: 3 });
     assert_eq!(storage.snapshot(0, 2), unavailable());
     assert_eq!(storage.snapshot_wanted(), Some(0));
 }
 
 #[test]
-fn a_snapshot_can_travel_beside_the_message() {
+fn a_snapshot_can_be_transferred_outside_the_message() {
     let mut leader = three_entries().with_snapshot_data(SnapshotData::Aside);
     make(&mut leader, 4, &[1, 2], "large");
     let message = leader.snapshot(0, 2).unwrap();
@@ -140,7 +140,7 @@ fn a_snapshot_can_travel_beside_the_message() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_replaced_and_no_reason_to_panic() {
+fn a_corrupt_snapshot_causes_a_request_for_a_new_one() {
     use hardlog::fs::{Access, Dir, Fs};
     let disk = SimFs::new(4);
     let mut storage = open(&disk);

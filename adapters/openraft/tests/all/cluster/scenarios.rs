@@ -149,8 +149,8 @@ impl Cluster {
         .await;
     }
 
-    /// Commits a large line in group 0, and restarts the nodes `ids` with that append torn. The node
-    /// `absent` is killed before they return.
+    /// Commits a large line in group 0, and restarts the nodes `ids` with that append torn. The
+    /// node `absent` is killed before they return.
     async fn tear(&mut self, ids: &[u64], absent: Option<u64>) {
         let cuts: Vec<_> =
             ids.iter().map(|id| PowerCut::during_next_append(&self.disks[id])).collect();

@@ -1,7 +1,7 @@
 //! The awaitable close.
 //!
-//! `Raft::shutdown` does not wait for the state machine task or for snapshot builders, and each of them
-//! holds the log. The log is therefore closed when the last holder drops it.
+//! `Raft::shutdown` does not wait for the state machine task or for snapshot builders, and each of
+//! them holds the log. The log is therefore closed when the last holder drops it.
 
 use std::{
     mem,
@@ -10,10 +10,10 @@ use std::{
 
 use futures_channel::oneshot;
 
-use super::Shelf;
+use super::Backend;
 use crate::{error::Error, pool::Pool};
 
-impl Shelf {
+impl Backend {
     /// Releases this handle, and waits until all others are gone and the log is closed.
     pub(crate) async fn close(self: Arc<Self>) -> Result<(), Error> {
         let (sender, closed) = oneshot::channel();
@@ -23,7 +23,7 @@ impl Shelf {
     }
 }
 
-impl Drop for Shelf {
+impl Drop for Backend {
     fn drop(&mut self) {
         let mut closers = mem::take(self.closers.get_mut().unwrap_or_else(PoisonError::into_inner));
         let (Some(log), Some(last)) = (self.log.take(), closers.pop()) else { return };
@@ -40,7 +40,10 @@ impl Drop for Shelf {
         if self.inline {
             close();
         } else if let Err(error) = self.pools.submit(Pool::Log, Box::new(close)) {
-            tracing::warn!(%error, "cannot start a thread to close the log; released it without a sync");
+            tracing::warn!(
+                %error,
+                "cannot start a thread to close the log; released it without a sync"
+            );
         }
     }
 }

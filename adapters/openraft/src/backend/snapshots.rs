@@ -1,9 +1,8 @@
-//! The snapshots of the state machine: written, marked in the log, and given to openraft.
+//! Writes the state machine's snapshots, marks them in the log, and tracks the current one.
 //!
-//! Above: the state machines and their builders. Below: `hardlog::SnapshotStore`, the log's mark.
-//!
-//! INVARIANT: neither the mark nor the current snapshot goes back. openraft runs a builder as a task
-//! and does not wait for it: it may end after a newer snapshot was installed and the log purged.
+//! INVARIANT: neither the mark nor the current snapshot reverts to an older one. openraft runs a
+//! builder as a detached task, which may finish after a newer snapshot was installed and the log
+//! was purged.
 
 use std::{
     io,
@@ -12,23 +11,23 @@ use std::{
 
 use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, SnapshotWriter};
 
-use super::{STAGED_SNAPSHOT, Shelf};
+use super::{Backend, STAGED_SNAPSHOT};
 use crate::{error::Error, pool::Pool};
 
-impl Shelf {
+impl Backend {
     #[cfg(feature = "v0_10")]
     pub(crate) fn snapshots(&self) -> &hardlog::SnapshotStore {
         &self.snapshots
     }
 
-    /// Whether a snapshot of a later state is there: then one of `id` is of no use.
+    /// Whether the current snapshot is newer than `id`.
     pub(crate) fn is_outdated(&self, id: EntryId) -> bool {
         self.current().is_some_and(|current| id.index < current.index)
     }
 
-    /// Writes a snapshot and marks it in the log; both are durable when this returns. Does nothing
-    /// where it is outdated.
-    pub(crate) async fn keep_snapshot(
+    /// Writes a snapshot and marks it in the log; both are durable on return. Does nothing if the
+    /// snapshot is outdated.
+    pub(crate) async fn store_snapshot(
         self: &Arc<Self>,
         id: EntryId,
         meta: Vec<u8>,
@@ -37,33 +36,33 @@ impl Shelf {
         if self.is_outdated(id) {
             return Ok(());
         }
-        let mark = self.offload(Pool::Snapshot, move |shelf| {
-            let mut writer = shelf.snapshots.begin(id, &meta)?;
+        let mark = self.offload(Pool::Snapshot, move |backend| {
+            let mut writer = backend.snapshots.begin(id, &meta)?;
             fill(&mut writer).map_err(Error::App)?;
             Ok::<_, Error>(writer.commit()?)
         });
         self.mark_snapshot(mark.await??).await
     }
 
-    /// Marks a snapshot that lies in the store, and purges what waited for that; durable when this
-    /// returns. One that is older than the marked one is left alone.
+    /// Marks a stored snapshot, performs the deferred purge that it covers, and waits until both
+    /// are durable. Does not replace the mark of a newer snapshot.
     pub(crate) async fn mark_snapshot(self: &Arc<Self>, mark: SnapshotMark) -> Result<(), Error> {
         let index = mark.id.index;
-        let ticket = self.step(move |shelf, log, write| {
+        let ticket = self.write_with(move |backend, log, write| {
             if log.snapshot_mark().is_some_and(|newest| index < newest.id.index) {
                 return Ok(log.written());
             }
-            let mut held = shelf.held();
+            let mut deferred = backend.deferred();
             let mut batch = Batch::new();
             batch.snapshot_mark(mark);
-            if let Some(purge) = held.until(index) {
+            if let Some(purge) = deferred.covered_by(index) {
                 batch.trim_through(purge);
             }
             let ticket = write(log, &batch)?;
-            held.done(index);
+            deferred.done(index);
             Ok(ticket)
         });
-        self.durable(ticket.await?).await?;
+        self.wait_durable(ticket.await?).await?;
         let mut current = self.current();
         if current.is_none_or(|current| current.index <= index) {
             *current = Some(mark.id);
@@ -71,8 +70,8 @@ impl Shelf {
         Ok(())
     }
 
-    /// The snapshot that the log marks, or an older one that serves where that one is damaged. Reads
-    /// the file whole. It is the current one then.
+    /// Verifies the marked snapshot by reading it completely, makes it current and opens it. If it
+    /// is corrupt, falls back to an older snapshot that the log's entries continue.
     pub(crate) fn restore_snapshot(&self) -> Result<Option<SnapshotReader>, Error> {
         let Some(mark) = self.log().snapshot_mark() else { return Ok(None) };
         let mut info = self.snapshots.usable(mark.id, self.log().first_log_index())?;
@@ -89,7 +88,7 @@ impl Shelf {
         loop {
             let Some(id) = *self.current() else { return Ok(None) };
             match self.snapshots.open(id) {
-                // The log has removed it: a newer one has come in its place.
+                // A newer snapshot became current, and the log deleted this file.
                 Err(_) if *self.current() != Some(id) => {}
                 opened => return Ok(Some(opened?)),
             }

@@ -1,14 +1,15 @@
-//! Shelf: the one log of a node, shared by what openraft wants as log, readers and state machine.
+//! The version-independent storage backend, shared by a node's log store and state machine.
 //!
-//! Above: `v0_10` and `v0_9`, which turn openraft's words into ids and bytes. Below: `hardlog::Log`.
-//! This file writes; `purge` knows which purge has to wait, `snapshots` keeps and marks the snapshots
-//! of the state machine, `read` reads.
+//! `v0_10` and `v0_9` convert openraft's types to entry ids and bytes, and call [`Backend`], which
+//! owns the `hardlog::Log`. This file contains the write path. The submodules handle reads,
+//! deferred purges, snapshots and closing.
 //!
-//! INVARIANT: everything goes through one log in the order of the calls, so a later write is never
-//! durable without the earlier ones: votes and appends are in order without a sync between them.
-//! INVARIANT: no call blocks the thread of an async runtime on the disk, but for the copy of a write
-//! into the page cache and for reads: what would have to wait (a rotation, a full write window, a
-//! list that needs several batches) goes to the directory's worker pool.
+//! INVARIANT: all writes go to one log in call order, so a write is never durable without the
+//! earlier ones. Votes and appends therefore need no sync between them.
+//!
+//! INVARIANT: only reads and copies into the page cache run on the async runtime's threads. A write
+//! that would block (for a segment rotation, for too much unsynced data, or because it needs
+//! several batches) runs on the directory's worker pool.
 
 mod close;
 mod purge;
@@ -25,9 +26,9 @@ use hardlog::{
     Batch, Class, Entry, EntryId, Error as LogError, Lack, Log, SnapshotStore, Syncer, Ticket,
 };
 
-use self::purge::Held;
+use self::purge::DeferredPurge;
 #[cfg(feature = "v0_9")]
-pub(crate) use self::purge::Marking;
+pub(crate) use self::purge::MachineHandle;
 pub(crate) use self::read::{READ_MAX, Reader};
 use crate::{
     codec,
@@ -35,41 +36,41 @@ use crate::{
     pool::{Pool, Pools},
 };
 
-/// Metadata slot of the vote, a promise: never forgotten in favour of an older one.
+/// The metadata slot of the vote. Its class is `Promise`, so it never reverts to an older value.
 pub(crate) const VOTE: u64 = 1;
-/// Metadata slot of the last committed id: ordered like entries.
+/// The metadata slot of the last committed id. It is ordered with the entries.
 pub(crate) const COMMITTED: u64 = 2;
-/// The id under which `v0_10::receive` stages an unverified repeat. It sorts before every snapshot of a
-/// committed entry, so the log deletes it first.
+/// The id under which `v0_10::receive` stages an unverified repeat. It sorts before every snapshot
+/// of a committed entry, so the log deletes it first.
 pub(crate) const STAGED_SNAPSHOT: EntryId = EntryId { index: 0, term: u64::MAX, tag: 0 };
 
-/// Writes a batch, and waits where it must, or refuses to.
+/// Either the blocking `Log::write` or the non-blocking `Log::try_write`.
 type Write = fn(&mut Log, &Batch) -> hardlog::Result<Ticket>;
 
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct Backend {
     /// `None` only during `drop`.
     log: Option<Mutex<Log>>,
     pools: Arc<Pools>,
     /// The callers waiting in `close`.
     closers: Mutex<Vec<oneshot::Sender<Result<(), Error>>>>,
-    /// Locked after `log` where both are.
-    held: Mutex<Held>,
+    /// Lock order: `log` first, then this.
+    deferred: Mutex<DeferredPurge>,
     reader: Reader,
     syncer: Syncer,
     snapshots: SnapshotStore,
-    /// The snapshot that openraft is given: never one older than before.
+    /// The id of the snapshot reported to openraft. Its index never decreases.
     current: Mutex<Option<EntryId>>,
-    /// The log has no threads: sync in each call that promises durability.
+    /// Whether the log has no background threads, so that calls must sync by themselves.
     inline: bool,
 }
 
-impl Shelf {
+impl Backend {
     pub(crate) fn new(log: Log, inline: bool) -> Arc<Self> {
         Arc::new(Self {
             pools: Pools::of(&log),
             closers: Mutex::default(),
-            held: Mutex::default(),
+            deferred: Mutex::default(),
             reader: Reader::new(&log),
             syncer: log.syncer(),
             snapshots: log.snapshots(),
@@ -83,30 +84,30 @@ impl Shelf {
         self.reader.clone()
     }
 
-    /// Grows at each open of the log.
+    /// A number that increases each time the log is opened.
     #[cfg(feature = "v0_9")]
     pub(crate) fn incarnation(&self) -> u64 {
         self.log().incarnation()
     }
 
-    /// Entries whose bytes are damaged, of those that are not purged.
+    /// The faulty entries that have not been purged.
     pub(crate) fn lacks(&self) -> Vec<Lack> {
-        let (first, _) = self.reader.window();
+        let (first, _) = self.reader.index_range();
         self.log().lacks().into_iter().filter(|lack| lack.id.index >= first).collect()
     }
 
     // ---- writing
 
-    /// Takes entries that other nodes have sent; durable when this returns.
+    /// Repairs faulty entries with copies from peers, and syncs them.
     pub(crate) fn refill(&self, entries: &[Entry]) -> Result<(), Error> {
         let mut log = self.log();
         entries.iter().try_for_each(|entry| log.refill(entry).map(drop))?;
-        // DURABILITY: a node that counts on an entry must not lose it again.
+        // DURABILITY: the node relies on these entries from now on, so they must survive a crash.
         Ok(log.sync()?)
     }
 
-    /// Appends entries: readable when this returns. `done` is called once they are durable, or will
-    /// never be. Of entries that were purged, which are applied, nothing is kept.
+    /// Appends entries, which are readable on return. Calls `done` once they are durable or the
+    /// sync has failed. Entries at or before the purged id are already applied and are skipped.
     pub(crate) async fn append(
         self: &Arc<Self>,
         mut entries: Vec<Entry>,
@@ -116,15 +117,15 @@ impl Shelf {
             entries.retain(|entry| entry.index() > purged.index);
         }
         if let Some(first) = entries.first() {
-            self.reach(first.index()).await?;
+            self.wait_for_purge(first.index()).await?;
         }
-        self.begin_anywhere(&entries).await?;
+        self.set_first_index(&entries).await?;
         let mut batch = Batch::new();
         batch.append(entries.iter().cloned());
         let ticket = match self.try_write(&batch) {
-            // Larger than a batch, or there is none free now: in several, and on another thread.
+            // The entries need several batches, or the write would block.
             Err(LogError::WouldBlock | LogError::TooLarge { .. }) => {
-                self.offload(Pool::Log, move |shelf| shelf.log().append(&entries)).await??
+                self.offload(Pool::Log, move |backend| backend.log().append(&entries)).await??
             }
             written => written?,
         };
@@ -132,8 +133,8 @@ impl Shelf {
         self.sync_inline()
     }
 
-    /// A log that has never held an entry begins where openraft's first one lies.
-    async fn begin_anywhere(self: &Arc<Self>, entries: &[Entry]) -> Result<(), Error> {
+    /// Makes a log that has never held an entry start at the index of openraft's first entry.
+    async fn set_first_index(self: &Arc<Self>, entries: &[Entry]) -> Result<(), Error> {
         let Some(first) = entries.first().map(Entry::index) else { return Ok(()) };
         let begins_elsewhere = {
             let log = self.log();
@@ -149,12 +150,12 @@ impl Shelf {
         Ok(())
     }
 
-    /// Drops everything behind `last`, or everything.
+    /// Removes all entries after `last`, or all entries for `None`.
     ///
-    /// DURABILITY: not synced. What is appended next is behind it in the log, and cannot be durable
-    /// without it.
+    /// DURABILITY: not synced. The next append follows the truncation in the log, so it cannot
+    /// become durable without it.
     pub(crate) async fn truncate_after(self: &Arc<Self>, last: Option<u64>) -> Result<(), Error> {
-        let (first, next) = self.reader.window();
+        let (first, next) = self.reader.index_range();
         let from = last.map_or(first, |last| last.saturating_add(1)).max(first);
         if from >= next {
             return Ok(());
@@ -164,20 +165,20 @@ impl Shelf {
         self.write(batch).await.map(drop)
     }
 
-    /// Sets the vote; durable when this returns.
+    /// Saves the vote and waits until it is durable.
     pub(crate) async fn save_vote(self: &Arc<Self>, vote: Vec<u8>) -> Result<(), Error> {
         let mut batch = Batch::new();
         batch.meta(VOTE, Class::Promise, vote);
         let ticket = self.write(batch).await?;
-        self.durable(ticket).await
+        self.wait_durable(ticket).await
     }
 
-    /// Sets the committed id.
+    /// Saves the committed id.
     ///
-    /// DURABILITY: not synced, as openraft allows: an older one is applied again from there.
+    /// DURABILITY: not synced. openraft tolerates an older committed id after a crash.
     pub(crate) async fn save_committed(self: &Arc<Self>, id: Option<EntryId>) -> Result<(), Error> {
         if let Some(id) = id {
-            self.reach(id.index).await?;
+            self.wait_for_purge(id.index).await?;
         }
         let mut batch = Batch::new();
         batch.meta(COMMITTED, Class::Ordered, codec::encode_id(id));
@@ -189,12 +190,12 @@ impl Shelf {
     }
 
     pub(crate) async fn write(self: &Arc<Self>, batch: Batch) -> Result<Ticket, Error> {
-        self.step(move |_, log, write| write(log, &batch)).await
+        self.write_with(move |_, log, write| write(log, &batch)).await
     }
 
-    /// Runs `step`, which has the log to itself and writes once. Where the write would have to wait, it
-    /// is run again on another thread, and waits there.
-    async fn step<T: Send + 'static>(
+    /// Runs `step`, which performs one write while the log is locked. If that write would block,
+    /// `step` runs again on a worker thread with the blocking write function.
+    async fn write_with<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl Fn(&Self, &mut Log, Write) -> hardlog::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
@@ -204,7 +205,7 @@ impl Shelf {
             return Ok(done?);
         }
         Ok(self
-            .offload(Pool::Log, move |shelf| step(shelf, &mut shelf.log(), Log::write))
+            .offload(Pool::Log, move |backend| step(backend, &mut backend.log(), Log::write))
             .await??)
     }
 
@@ -212,17 +213,17 @@ impl Shelf {
         if self.inline { self.log().write(batch) } else { self.log().try_write(batch) }
     }
 
-    /// Waits until the write is durable, for one sync with all others who wait.
-    async fn durable(&self, ticket: Ticket) -> Result<(), Error> {
-        let (told, durable) = oneshot::channel();
-        // Nobody hears it where the caller has gone: fine.
-        self.syncer.notify(ticket, move |result| drop(told.send(result)));
+    /// Waits until the write is durable. Concurrent waiters share one sync.
+    async fn wait_durable(&self, ticket: Ticket) -> Result<(), Error> {
+        let (sender, durable) = oneshot::channel();
+        // The send fails only if the caller was cancelled.
+        self.syncer.notify(ticket, move |result| drop(sender.send(result)));
         self.sync_inline()?;
         Ok(durable.await.map_err(|_| Error::Closed)??)
     }
 
     fn sync_inline(&self) -> Result<(), Error> {
-        // DURABILITY: without threads of the log nobody else would sync and call back.
+        // DURABILITY: without background threads, nothing else would sync and run the callbacks.
         if self.inline { Ok(self.syncer.sync()?) } else { Ok(()) }
     }
 
@@ -235,13 +236,13 @@ impl Shelf {
         if self.inline {
             return Ok(work(self));
         }
-        let shelf = Arc::clone(self);
-        let (told, result) = oneshot::channel();
+        let backend = Arc::clone(self);
+        let (sender, result) = oneshot::channel();
         let job = move || {
-            let result = work(&shelf);
-            // Before the caller goes on: it may close the log, and open it again.
-            drop(shelf);
-            drop(told.send(result));
+            let result = work(&backend);
+            // Release the log before waking the caller, which may close and reopen it.
+            drop(backend);
+            drop(sender.send(result));
         };
         self.pools.submit(pool, Box::new(job)).map_err(Error::Thread)?;
         result.await.map_err(|_| Error::Closed)
@@ -249,7 +250,7 @@ impl Shelf {
 
     pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
         let log = self.log.as_ref().expect("taken only during drop");
-        // A log is consistent after each call, also after one that panicked.
+        // The log stays consistent even if a lock holder panicked.
         log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,6 +1,4 @@
-//! Reader: the log as openraft sees it, from any task.
-//!
-//! Above: `LogReader` of both versions. Below: `hardlog::LogReader`.
+//! Reads the log from any task, on behalf of the `LogReader` of both openraft versions.
 
 use std::{
     ops::{Bound, RangeBounds},
@@ -19,13 +17,13 @@ use crate::{
     error::{Error, What},
 };
 
-/// Bytes of payload that one limited read returns, at least one entry.
+/// The payload size limit of `limited_get_log_entries`, which still returns at least one entry.
 pub(crate) const READ_MAX: u64 = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Reader {
     log: LogReader,
-    /// Entries before this one are purged, though the log may hold them still.
+    /// The first index after a deferred purge. The log may still contain earlier entries.
     first: Arc<AtomicU64>,
 }
 
@@ -34,14 +32,14 @@ impl Reader {
         Self { log: log.reader(), first: Arc::default() }
     }
 
-    /// Entries up to `index` are not seen any more.
+    /// Hides the entries through `index` from all readers.
     pub(super) fn hide(&self, index: Index) {
-        // Alone it says all there is to say: nothing else is read on its word.
+        // Relaxed ordering suffices, because this value publishes no other data.
         self.first.fetch_max(index.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// First index that is not purged, and one past the last.
-    pub(super) fn window(&self) -> (Index, Index) {
+    /// Returns the first unpurged index, and the index after the last entry.
+    pub(super) fn index_range(&self) -> (Index, Index) {
         let first = self.log.first_log_index().max(self.first.load(Ordering::Relaxed));
         (first, self.log.next_log_index())
     }
@@ -55,7 +53,7 @@ impl Reader {
         if let Some(vote) = self.vote() {
             codec::check_stored::<V, K>(&vote, What::Vote)?;
         }
-        let (first, next) = self.window();
+        let (first, next) = self.index_range();
         // Unreadable entries are skipped, because `refill` needs an open store to repair them.
         let ends = [first, next.saturating_sub(1)].map(|index| self.log.at(index));
         ends.into_iter().flatten().try_for_each(|entry| {
@@ -67,8 +65,8 @@ impl Reader {
         self.log.meta(key)
     }
 
-    /// The entries of `range` that the log holds, of one version of it, within `max` bytes of payload
-    /// but at least one.
+    /// Reads the stored entries in `range` from one consistent version of the log. Returns at most
+    /// `max` bytes of payload, but at least one entry if there is any.
     pub(crate) fn read(
         &self,
         range: &impl RangeBounds<u64>,
@@ -91,7 +89,7 @@ impl Reader {
                 entries.push(entry?);
                 Ok(())
             }) {
-                // Purged before, or just now.
+                // The start of the range was purged, possibly during this read.
                 Err(LogError::Trimmed { first, .. }) if first > start => start = first,
                 Err(e) => return Err(e.into()),
                 Ok(()) => return Ok(entries),

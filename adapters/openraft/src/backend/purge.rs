@@ -1,0 +1,169 @@
+//! Purges the log, and defers a purge until a snapshot that covers it has been marked.
+//!
+//! openraft 0.9 requests the installation of a leader's snapshot and then immediately purges the
+//! log up to it. A node that crashed between the two would have neither the entries nor the
+//! snapshot. So if `v0_9::StateMachine` manages the snapshots, a purge past the newest mark is
+//! deferred:
+//!
+//! ```text
+//!  openraft   install 100 ─ purge 100 ───────────────────────▶ append 101
+//!  the log    [0 … 50]      [0 … 50]     { mark 100, trim }    [101]
+//! ```
+//!
+//! To openraft the purge appears complete: reads skip the purged entries, and the last purged id is
+//! that of the purge. The batch that marks the snapshot also trims the log. If the installation
+//! fails or the process crashes first, the log is unchanged and the node restarts from its older
+//! snapshot.
+//!
+//! openraft 0.10 purges only after the installation, so nothing is deferred for it.
+//!
+//! INVARIANT: a write that is valid only after the purge (entries after an index gap, or a
+//! committed id past the end of the log) waits for the purge. Votes never wait.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use futures_channel::oneshot;
+use hardlog::{Batch, EntryId, Error as LogError, Index, Log};
+
+use super::Backend;
+use crate::error::Error;
+
+/// The purge that is waiting for a snapshot mark, if any.
+#[derive(Debug, Default)]
+pub(super) struct DeferredPurge {
+    purge: Option<EntryId>,
+    /// The writers that wait for the purge. Dropping a sender tells its writer that no mark will
+    /// come.
+    waiting: Vec<oneshot::Sender<()>>,
+    /// The number of open state machines that mark snapshots. `None` until the first one is opened;
+    /// purges are not deferred in that case.
+    machines: Option<usize>,
+}
+
+impl DeferredPurge {
+    /// Returns the deferred purge if a snapshot at `index` covers it.
+    pub(super) fn covered_by(&self, index: Index) -> Option<EntryId> {
+        self.purge.filter(|purge| purge.index <= index)
+    }
+
+    /// Records that the log is purged through `index`, and wakes the writers if that covers the
+    /// deferred purge.
+    pub(super) fn done(&mut self, index: Index) {
+        if self.covered_by(index).is_some() {
+            self.purge = None;
+            for waiting in self.waiting.drain(..) {
+                // The send fails only if the writer was cancelled.
+                let _ = waiting.send(());
+            }
+        }
+    }
+}
+
+/// A state machine's handle to the backend. While one exists, a snapshot mark may still arrive.
+#[cfg(feature = "v0_9")]
+#[derive(Debug)]
+pub(crate) struct MachineHandle(Arc<Backend>);
+
+#[cfg(feature = "v0_9")]
+impl MachineHandle {
+    pub(crate) fn new(backend: &Arc<Backend>) -> Self {
+        let mut deferred = backend.deferred();
+        deferred.machines = Some(deferred.machines.unwrap_or(0) + 1);
+        drop(deferred);
+        Self(Arc::clone(backend))
+    }
+}
+
+#[cfg(feature = "v0_9")]
+impl std::ops::Deref for MachineHandle {
+    type Target = Arc<Backend>;
+
+    fn deref(&self) -> &Arc<Backend> {
+        &self.0
+    }
+}
+
+#[cfg(feature = "v0_9")]
+impl Drop for MachineHandle {
+    fn drop(&mut self) {
+        let mut deferred = self.0.deferred();
+        deferred.machines = deferred.machines.map(|open| open - 1);
+        if deferred.machines == Some(0) {
+            deferred.waiting.clear();
+        }
+    }
+}
+
+impl Backend {
+    /// Returns the last purged id and the last log id. They are equal if the log is empty.
+    pub(crate) fn ids(&self) -> (Option<EntryId>, Option<EntryId>) {
+        // Holding the lock prevents a write between the two reads.
+        let log = self.log();
+        let last = log.last_id();
+        match self.deferred().purge {
+            None => (log.prev_id(), last),
+            deferred => {
+                let after_purge = last
+                    .filter(|last| deferred.is_some_and(|deferred| deferred.index < last.index));
+                (deferred, after_purge.or(deferred))
+            }
+        }
+    }
+
+    /// Removes the applied entries through `id`, and records `id` as the last purged id. If `id` is
+    /// past the end, the log continues after it. If the log has a different entry at that index,
+    /// that entry and all later ones conflict with the committed history and are removed too.
+    ///
+    /// DURABILITY: not synced. If a crash loses the purge, openraft repeats it. The purge follows
+    /// the mark of the snapshot that covers it, so it cannot become durable without that mark.
+    pub(crate) async fn purge(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
+        let purge = move |backend: &Self, log: &mut Log, write: super::Write| {
+            let mut batch = Batch::new();
+            match log.id_at(id.index) {
+                Err(LogError::Trimmed { first, .. }) if first.checked_sub(1) != Some(id.index) => {
+                    return Ok(());
+                }
+                Ok(found) if found != id => {
+                    batch.truncate_from(id.index);
+                }
+                _ => {}
+            }
+            let mut deferred = backend.deferred();
+            let marked = log.snapshot_mark().is_some_and(|mark| mark.id.index >= id.index);
+            if marked || deferred.machines.is_none() {
+                write(log, batch.trim_through(id))?;
+                deferred.done(id.index);
+            } else {
+                write(log, &batch)?;
+                deferred.purge =
+                    deferred.purge.filter(|deferred| deferred.index > id.index).or(Some(id));
+                backend.reader.hide(id.index);
+            }
+            Ok(())
+        };
+        self.write_with(purge).await
+    }
+
+    /// Waits for the deferred purge if the log ends before both the purge and `index`, because a
+    /// write at `index` is invalid until then.
+    pub(super) async fn wait_for_purge(&self, index: Index) -> Result<(), Error> {
+        let purged = {
+            let (last, mut deferred) = (self.log().last_id(), self.deferred());
+            let Some(purge) = deferred.purge else { return Ok(()) };
+            if last.is_some_and(|last| last.index >= purge.index.min(index)) {
+                return Ok(());
+            }
+            if deferred.machines == Some(0) {
+                return Err(Error::Closed);
+            }
+            let (sender, purged) = oneshot::channel();
+            deferred.waiting.push(sender);
+            purged
+        };
+        purged.await.map_err(|_| Error::Closed)
+    }
+
+    pub(super) fn deferred(&self) -> MutexGuard<'_, DeferredPurge> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
