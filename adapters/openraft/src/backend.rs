@@ -7,9 +7,9 @@
 //! INVARIANT: all writes go to one log in call order, so a write is never durable without the
 //! earlier ones. Votes and appends therefore need no sync between them.
 //!
-//! INVARIANT: only reads and copies into the page cache run on the async runtime's threads. A write
-//! that would block (for a segment rotation, for too much unsynced data, or because it needs
-//! several batches) runs on the directory's worker pool.
+//! Reads and copies into the page cache run on the async runtime's threads. A write that needs a
+//! segment rotation, a sync or several batches runs on the directory's worker pool. A runtime
+//! thread can still block on a lock that such a write holds.
 
 mod close;
 mod purge;

@@ -26,7 +26,7 @@ use crate::error::{Error, What};
 /// ```
 /// use hardlog_openraft::{BoxError, Codec};
 ///
-/// Stores text as UTF-8.
+/// /// Stores text as UTF-8.
 /// struct Plain;
 /// impl Codec<String> for Plain {
 ///     fn encode(value: &String) -> Result<Vec<u8>, BoxError> {

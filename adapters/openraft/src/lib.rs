@@ -67,6 +67,8 @@
 //! - A leader id must fit two 64-bit numbers. Use numeric node ids, or openraft's standard leader
 //!   id, which contains no node id.
 //! - Reading an entry that is no longer cached blocks the calling task on the disk.
+//! - A write that arrives during a segment rotation blocks the calling task until the rotation's
+//!   syncs have finished.
 //! - With openraft 0.9, a snapshot is held in memory during a transfer. With 0.10 it is a file on
 //!   both sides.
 
