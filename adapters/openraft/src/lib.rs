@@ -1,6 +1,6 @@
 //! hardlog as the log, vote and snapshot store of [openraft](https://docs.rs/openraft).
 //!
-//! Use [`v0_10`] for openraft 0.10.0-alpha.37 (the default feature), or [`v0_9`] for openraft 0.9
+//! Use `v0_10` for openraft 0.10.0-alpha.37 (the default feature), or `v0_9` for openraft 0.9
 //! (feature `v0_9`). Each has a `LogStore`, a `Node` that starts openraft on it, and an optional
 //! `StateMachine` that keeps an [`App`] in memory and its snapshots in files beside the log.
 //!
