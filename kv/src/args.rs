@@ -1,4 +1,4 @@
-//! The arguments of the program.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ pub(crate) enum Command {
     Serve(Box<ServeArgs>),
     /// Send one command to the leader of a cluster
     Client(ClientArgs),
-    /// Show in ten seconds that a cluster survives the death of its leader
+    /// Run a ten-second demonstration of failover and log repair
     Demo(DemoArgs),
     /// Force a single-node cluster after permanent loss of quorum (may lose committed writes)
     Rescue(RescueArgs),
@@ -38,32 +38,32 @@ pub(crate) struct ClusterArgs {
     /// Number of nodes; use an odd one
     #[arg(long, default_value_t = 3, value_parser = nodes)]
     pub(crate) nodes: usize,
-    /// Directory for the data of all nodes; existing data is used
+    /// Directory for the data of all nodes; existing data is reused
     #[arg(long)]
     pub(crate) dir: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// A TOML file of settings, each under its name without the dashes; HARDLOG_KV_CONFIG names it
-    /// too. Flags count before the environment (HARDLOG_KV_MAX_CLIENTS and so on), and the
-    /// environment before the file
+    /// TOML settings file, also set by HARDLOG_KV_CONFIG. Its keys are the flag names without the
+    /// leading dashes. Flags override environment variables (such as HARDLOG_KV_MAX_CLIENTS), which
+    /// override the file
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) settings: Settings,
-    /// Stop when standard input ends, for a parent that may die
+    /// Stop when standard input is closed, so that the node does not outlive its parent
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
-    /// Answer reads while this node thinks that it leads, without asking whether it still does: a
-    /// bug on purpose, which the tests of linearizability must find
+    /// Serve reads without confirming leadership: a deliberate bug that the linearizability tests
+    /// must detect
     #[arg(long, hide = true)]
     pub(crate) break_reads_for_tests: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ClientArgs {
-    /// Nodes to ask first: HOST:PORT,HOST:PORT,…
+    /// Nodes to contact first: HOST:PORT,HOST:PORT,…
     #[arg(long)]
     pub(crate) connect: String,
     /// Seconds to wait for a leader and its reply; 0 tries one node once
@@ -76,17 +76,18 @@ pub(crate) struct ClientArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// Directory for the data, missing or empty; it is kept [default: a temporary one]
+    /// Data directory, which must be missing or empty and is kept afterward [default: a temporary
+    /// directory]
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RescueArgs {
-    /// Directory of the node that goes on; it must not run
+    /// Directory of the surviving node, which must be stopped
     #[arg(long)]
     pub(crate) dir: PathBuf,
-    /// Do it. Without this nothing is changed
+    /// Apply the change. Without this flag, only print the plan
     #[arg(long)]
     pub(crate) yes: bool,
 }
@@ -102,10 +103,10 @@ pub(crate) struct RestoreArgs {
     /// Restore the state as of this log index, inclusive [default: the last entry of the backup]
     #[arg(long, value_parser = typed::count)]
     pub(crate) index: Option<u64>,
-    /// Number of the new node
+    /// Id of the new node
     #[arg(long, default_value_t = 1, value_parser = typed::count)]
     pub(crate) id: u64,
-    /// Number of the new cluster, in hexadecimal; not the original's [default: random]
+    /// Id of the new cluster, in hexadecimal; must differ from the original's [default: random]
     #[arg(long, value_parser = typed::hexadecimal)]
     pub(crate) cluster: Option<u64>,
 }
@@ -113,7 +114,7 @@ pub(crate) struct RestoreArgs {
 fn first_steps() -> String {
     let program = shell::program();
     format!(
-        "To begin, start three nodes on this machine; it prints how to reach them:\n  \
+        "To get started, run three nodes on this machine and print their addresses:\n  \
          {program} cluster --nodes 3 --dir data"
     )
 }

@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// Nobody took the request in time; it was not carried out.
-    #[error("no node took the request within {} s: {last}", patience.as_secs_f32())]
+    #[error("no node accepted the request within {} s: {last}", patience.as_secs_f32())]
     Unavailable {
         /// How long was tried.
         patience: Duration,
@@ -40,7 +40,8 @@ pub enum ClientError {
     },
     /// The request was sent and the connection broke before its reply.
     #[error(
-        "the connection to {address} broke or timed out before the reply: the outcome of the write is unknown"
+        "the connection to {address} broke or timed out before the reply: the outcome of the \
+         write is unknown"
     )]
     Lost {
         /// The node.
@@ -138,7 +139,7 @@ impl Client {
     /// When `nodes` is empty.
     #[must_use]
     pub fn new(nodes: Vec<SocketAddr>, patience: Duration) -> Self {
-        assert!(!nodes.is_empty(), "a client needs a node to begin with");
+        assert!(!nodes.is_empty(), "a client needs at least one node address");
         Self {
             nodes,
             next: 0,
@@ -181,7 +182,7 @@ impl Client {
                         // Asked at once; two nodes that each point at the other are asked in turn
                         // until the deadline.
                         Ok(()) if Instant::now() < deadline => continue,
-                        Ok(()) => "nodes point at each other".to_owned(),
+                        Ok(()) => "the nodes keep redirecting to each other".to_owned(),
                         Err(error) => format!("{address}: {error}"),
                     }
                 }
@@ -261,7 +262,7 @@ impl Client {
             Reply::Error(text) => {
                 return Err(io::Error::other(String::from_utf8_lossy(&text).into_owned()));
             }
-            _ => return Err(io::Error::other("what answers there is no node")),
+            _ => return Err(io::Error::other("unexpected reply to PING: not a hardlog-kv node")),
         }
         self.connected = Some(connected);
         Ok(())

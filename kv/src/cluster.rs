@@ -32,7 +32,7 @@ pub(crate) fn answer(arguments: &[Bytes], shared: &Shared) -> Reply {
         (b"NODES", []) => {
             Reply::text(topology().map_or_else(String::new, |topology| nodes(&topology, &status)))
         }
-        _ => Reply::error("ERR CLUSTER knows INFO, MYID, KEYSLOT, SLOTS, SHARDS and NODES here"),
+        _ => Reply::error("ERR CLUSTER supports only INFO, MYID, KEYSLOT, SLOTS, SHARDS and NODES"),
     }
 }
 

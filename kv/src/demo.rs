@@ -78,14 +78,14 @@ impl Demo<'_> {
             self.say(&format!("node {id} started: process {process}, {}", member.client()))?;
         }
         let leader = self.await_leader(None)?;
-        self.say(&format!("node {leader} was elected and leads"))?;
+        self.say(&format!("node {leader} was elected leader"))?;
         self.write_some()?;
         self.crash(leader)?;
         self.come_back(leader)?;
         self.heal(leader)?;
         self.read_back()?;
         self.cluster.stop_all()?;
-        self.say("all nodes stopped; what wal-tool says of their logs:")?;
+        self.say("all nodes stopped; verifying their logs as wal-tool does:")?;
         self.inspect()
     }
 
@@ -101,7 +101,7 @@ impl Demo<'_> {
         let outcome = writer.stop()?;
         let count = outcome.acknowledged.len();
         self.note(outcome);
-        self.say(&format!("{count} writes, each durable on two nodes or more when acknowledged"))
+        self.say(&format!("{count} writes, each durable on a majority when acknowledged"))
     }
 
     /// Kills the leader in the middle of writes, and waits for another one.
@@ -116,19 +116,19 @@ impl Demo<'_> {
         let new = self.await_leader(Some(leader))?;
         let took = killed.elapsed().as_millis();
         self.say(&format!(
-            "its last write torn: {} bytes of a batch that was never whole, at {:#x} of {}",
+            "simulated a torn write: {} bytes of an incomplete batch at {:#x} of {}",
             torn.len,
             torn.offset,
             torn.file.file_name().unwrap_or_default().display()
         ))?;
-        self.say(&format!("node {new} was elected {took} ms later; writing goes on"))?;
+        self.say(&format!("node {new} was elected {took} ms later; writes continue"))?;
         std::thread::sleep(Duration::from_secs(1));
         let outcome = writer.stop()?;
         let (acknowledged, unsure) = (outcome.acknowledged.len(), outcome.unsure.len());
         let pause = outcome.longest_pause.as_millis();
         self.note(outcome);
         self.say(&format!(
-            "{acknowledged} writes acknowledged before and after, {unsure} without an answer, \
+            "{acknowledged} writes acknowledged before and after, {unsure} without a reply, \
              {pause} ms without a leader"
         ))
     }
@@ -138,7 +138,7 @@ impl Demo<'_> {
         let before = std::fs::metadata(&output)?.len();
         self.cluster.start(id)?;
         let process = self.cluster.process_id(id).unwrap_or(0);
-        self.say(&format!("node {id} comes back as process {process}; its recovery says:"))?;
+        self.say(&format!("node {id} restarted as process {process}; its recovery report:"))?;
         let said = std::fs::read(&output)?;
         let said = said.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default();
         for line in String::from_utf8_lossy(said).lines() {
@@ -149,7 +149,7 @@ impl Demo<'_> {
         let deadline = Instant::now() + PATIENCE;
         while self.info(id, "applied")? < wanted {
             if Instant::now() > deadline {
-                return Err(io::Error::other(format!("node {id} does not catch up")));
+                return Err(io::Error::other(format!("node {id} did not catch up")));
             }
             std::thread::sleep(LOOK_PAUSE);
         }
@@ -163,19 +163,19 @@ impl Demo<'_> {
         let (_, value) = self.acknowledged.first_key_value().ok_or(io::ErrorKind::NotFound)?;
         let rotten = rot(&dir, value)?;
         self.say(&format!(
-            "a bit of entry {} rots on the disk of node {id}, at {:#x} of {}",
+            "flipped a bit of entry {} on the disk of node {id}, at {:#x} of {}",
             rotten.index, rotten.offset, rotten.file
         ))?;
         self.cluster.start(id)?;
         let started = Instant::now();
         while !self.is_sound(id)? {
             if started.elapsed() > PATIENCE {
-                return Err(io::Error::other(format!("node {id} does not heal")));
+                return Err(io::Error::other(format!("node {id} did not repair its log")));
             }
             std::thread::sleep(LOOK_PAUSE);
         }
         let took = started.elapsed().as_millis();
-        self.say(&format!("node {id} fetched it from another node, within {took} ms"))
+        self.say(&format!("node {id} repaired the entry from a peer within {took} ms"))
     }
 
     /// Whether nothing on the disk of a node wants an operator.
@@ -215,7 +215,7 @@ impl Demo<'_> {
         });
         let (found, all) = (found.count(), self.unsure.len());
         self.say(&format!(
-            "of the {all} writes without an answer {found} took effect: both is right"
+            "{found} of the {all} writes without a reply took effect; either outcome is valid"
         ))
     }
 
@@ -265,7 +265,7 @@ impl Demo<'_> {
         let address = address.ok_or_else(|| io::Error::other("no such node"))?;
         let reply = Connection::open(address)?.call(&["INFO"])?;
         let Reply::Bulk(text) = reply else {
-            return Err(io::Error::other(format!("INFO answered {reply:?}")));
+            return Err(io::Error::other(format!("unexpected reply to INFO: {reply:?}")));
         };
         let text = String::from_utf8_lossy(&text).into_owned();
         text.lines()

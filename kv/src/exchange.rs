@@ -259,7 +259,7 @@ impl Exchange {
         (self.input, self.decoder) = (BytesMut::new(), Decoder::new());
         (self.held, self.transaction, self.watched) = (None, None, Watched::default());
         (self.permits_wanted, self.permit) = (0, None);
-        let why = "OOM clients hold all the memory that they may; nothing was done";
+        let why = "OOM client buffers have reached client-memory; nothing was done";
         self.pipeline.push(Reply::error(why));
         self.session.quit = true;
     }

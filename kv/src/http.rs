@@ -120,7 +120,11 @@ async fn converse(
 fn answer(method: &Method, path: &str, shared: &Shared, scrape: &Scrape) -> Response<Full<Bytes>> {
     const TEXT: &str = "text/plain; charset=utf-8";
     if method != Method::GET && method != Method::HEAD {
-        return response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET\n".to_owned());
+        return response(
+            StatusCode::METHOD_NOT_ALLOWED,
+            TEXT,
+            "only GET and HEAD are supported\n".to_owned(),
+        );
     }
     match path {
         "/status" => response(StatusCode::OK, "application/json", status(shared)),
@@ -134,7 +138,8 @@ fn answer(method: &Method, path: &str, shared: &Shared, scrape: &Scrape) -> Resp
             Some(why) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         },
         _ => {
-            let text = "there are /status, /metrics, /healthz, /readyz and /livez\n".to_owned();
+            let text =
+                "not found; try /status, /metrics, /healthz, /readyz and /livez\n".to_owned();
             response(StatusCode::NOT_FOUND, TEXT, text)
         }
     }
@@ -180,26 +185,28 @@ fn illness(shared: &Shared) -> Option<&'static str> {
         return Some("the disk has not completed a write or sync for too long");
     }
     if health.silent > SILENT_MAX {
-        return Some("the node's thread makes no progress: its disk or its processor hangs");
+        return Some(
+            "the Raft thread is not making progress: its disk is stalled or the CPU is overloaded",
+        );
     }
     let status = shared.replica.status();
     let damage = shared.replica.damage();
     match damage.standing {
         Standing::Patient if damage.waits_for.is_some() => {
             return Some(
-                "the node lacks entries that no node has that can be reached: start those that are down",
+                "the node needs entries that no reachable peer has: start the nodes that are down",
             );
         }
-        Standing::Patient => return Some("the node has yet to fetch what its disk has damaged"),
+        Standing::Patient => return Some("the node is repairing its log from peers"),
         Standing::Replace if damage.refused_by.is_some() => {
             return Some(
-                "the node's disk was wiped or put back to an older copy: replace the node; its output \
-                 has the commands",
+                "the node's disk was wiped or rolled back to an older copy: replace the node with \
+                 the commands in its output",
             );
         }
         Standing::Replace => {
             return Some(
-                "the node may have forgotten a vote: replace it; its output has the commands",
+                "the node may have lost a vote: replace it with the commands in its output",
             );
         }
         _ => {}
@@ -207,8 +214,8 @@ fn illness(shared: &Shared) -> Option<&'static str> {
     // A leader that does not hear from a majority gives up, and then nobody is known to lead.
     status.leader.is_none().then_some(match damage.waits_for {
         Some(_) => {
-            "no leader is known, and this node lacks an entry that no node has that can be reached: \
-             start those that are down"
+            "no leader is known, and this node needs an entry that no reachable peer has: start \
+             the nodes that are down"
         }
         None => "no leader is known: there is no majority",
     })

@@ -94,7 +94,7 @@ impl LocalCluster {
             && found.members.len() != node_count
         {
             let text = format!(
-                "{} holds a cluster of {} nodes, not of {node_count}",
+                "{} holds a cluster of {} nodes, not {node_count}",
                 dir.display(),
                 found.members.len()
             );
@@ -325,7 +325,7 @@ impl LocalCluster {
     }
 
     fn spawn(&mut self, id: u64) -> io::Result<()> {
-        assert!(!self.running.contains_key(&id), "node {id} is running already");
+        assert!(!self.running.contains_key(&id), "node {id} is already running");
         let output = OpenOptions::new().create(true).append(true).open(self.node_output(id))?;
         let mut arguments = self.serve_arguments(id);
         arguments.push("--stop-with-stdin".to_owned());
@@ -360,9 +360,9 @@ impl LocalCluster {
             let problem = match ended {
                 Some(status) => {
                     self.running.remove(&id);
-                    format!("node {id} ended ({status})")
+                    format!("node {id} exited ({status})")
                 }
-                None if Instant::now() > deadline => format!("node {id} does not listen"),
+                None if Instant::now() > deadline => format!("node {id} is not listening"),
                 None => {
                     std::thread::sleep(POLL_PAUSE);
                     continue;

@@ -94,7 +94,7 @@ fn cluster(args: &ClusterArgs) -> Result<(), Failure> {
                 _ = look.tick() => report_ended(&mut cluster)?,
             }
             if cluster.running_count() == 0 {
-                return Err(Failure::from("no node is running any more"));
+                return Err(Failure::from("all nodes have exited"));
             }
         }
     })?;
@@ -128,8 +128,8 @@ fn report_ended(cluster: &mut LocalCluster) -> io::Result<()> {
         let arguments: Vec<String> =
             cluster.serve_arguments(id).iter().map(|word| shell::quoted(word)).collect();
         let output = cluster.node_output(id);
-        tell(format!("node {id} ended ({status}); what it said is in {}", output.display()));
-        tell(format!("  to start it again: {} {}", shell::program(), arguments.join(" ")));
+        tell(format!("node {id} exited ({status}); its output is in {}", output.display()));
+        tell(format!("  to restart it: {} {}", shell::program(), arguments.join(" ")));
     }
     Ok(())
 }
@@ -145,7 +145,7 @@ fn client(args: &ClientArgs) -> Result<ExitCode, Failure> {
         nodes.extend(found?);
     }
     if nodes.is_empty() {
-        return Err("--connect names no node".into());
+        return Err("--connect needs at least one HOST:PORT".into());
     }
     let patience = Duration::from_secs_f64(args.patience.clamp(0.0, 3600.0));
     let reply = Client::new(nodes, patience).with_deadline().call(&args.command)?;

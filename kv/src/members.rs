@@ -68,9 +68,7 @@ pub struct Members(BTreeMap<u64, Member>);
 
 /// A list of nodes that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{what} in {text:?}; a node is written ID=HOST:PORT@RAFTPORT, nodes are separated by commas"
-)]
+#[error("{what} in {text:?}; expected a comma-separated list of ID=HOST:PORT@RAFTPORT")]
 pub struct MembersError {
     what: &'static str,
     text: String,
@@ -125,12 +123,12 @@ impl FromStr for Members {
         let error = |what, text: &str| MembersError { what, text: text.to_owned() };
         let mut members = BTreeMap::new();
         for node in text.split(',') {
-            let (id, member) = parse(node).ok_or_else(|| error("no address", node))?;
+            let (id, member) = parse(node).ok_or_else(|| error("invalid id or address", node))?;
             if id == 0 {
-                return Err(error("nodes are numbered from 1", node));
+                return Err(error("node id 0 (ids start from 1)", node));
             }
             if members.insert(id, member).is_some() {
-                return Err(error("the same node twice", node));
+                return Err(error("node id used twice", node));
             }
         }
         Ok(Self(members))

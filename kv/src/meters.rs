@@ -75,7 +75,7 @@ impl Scrape {
             // A counter of the facade is a whole number.
             let _ = write!(
                 text,
-                "# HELP {CPU} Processor time of this process, user and system\n\
+                "# HELP {CPU} User and system CPU time of this process\n\
                  # TYPE {CPU} counter\n{CPU} {}\n",
                 process.cpu_seconds
             );
@@ -216,24 +216,24 @@ fn describe() {
     use metrics::{describe_counter, describe_gauge, describe_histogram};
     let gauges = [
         ("raft_server_has_leader", "Whether a leader is known: 1 or 0"),
-        ("raft_server_is_leader", "Whether this node leads: 1 or 0"),
+        ("raft_server_is_leader", "Whether this node is the leader: 1 or 0"),
         ("raft_server_term", "The node's term"),
-        ("raft_server_proposals_pending", "Writes of clients that are under way"),
+        ("raft_server_proposals_pending", "Client writes in flight"),
         ("raft_log_first_index", "First index of the log"),
         ("raft_log_last_index", "Last index of the log"),
         ("raft_snapshot_index", "Index of the newest snapshot, 0 without one"),
-        ("raft_server_standing", "What damage to the disk has left of the node's part: 1 for that"),
+        ("raft_server_standing", "1 for the node's current recovery state, 0 for the others"),
         ("raft_server_maybe_lost", "Whether a torn write may have lost entries here: 1 or 0"),
         ("raft_server_awaited_voters", "Voters that an election is waiting for"),
         ("raft_server_at_risk_from_index", "First index at risk after a grace period ended, or 0"),
         ("raft_server_catching_up", "Whether this node is far behind its leader: 1 or 0"),
         ("raft_server_disk_slow", "Whether syncs take at least an election timeout: 1 or 0"),
-        ("kv_clients", "Clients that are connected"),
-        ("kv_client_memory_bytes", "Memory that long requests and replies of clients hold"),
+        ("kv_clients", "Connected clients"),
+        ("kv_client_memory_bytes", "Memory used by large client requests and replies"),
         ("kv_keys", "Keys in the store"),
         ("kv_bytes", "Bytes of all keys and values"),
         ("kv_memory_bytes", "Estimated memory of all keys and values, including overhead"),
-        ("process_resident_memory_bytes", "Memory of this process that is in RAM"),
+        ("process_resident_memory_bytes", "Resident set size of this process"),
         ("process_open_fds", "Files and sockets that this process has open"),
     ];
     for (name, text) in gauges {
@@ -242,9 +242,12 @@ fn describe() {
     let counters = [
         ("raft_server_proposals_committed_total", "Highest index known to be committed"),
         ("raft_server_proposals_applied_total", "Highest index applied to the store"),
-        ("raft_server_proposals_failed_total", "Writes that were refused or lost"),
-        ("raft_server_read_indexes_failed_total", "Reads that were refused"),
-        ("raft_server_leader_changes_seen_total", "Changes of the leader that were seen"),
+        (
+            "raft_server_proposals_failed_total",
+            "Writes that were rejected or have an unknown outcome",
+        ),
+        ("raft_server_read_indexes_failed_total", "Reads that were rejected"),
+        ("raft_server_leader_changes_seen_total", "Leader changes that this node has observed"),
     ];
     for (name, text) in counters {
         describe_counter!(name, text);
@@ -252,7 +255,7 @@ fn describe() {
     describe_histogram!(
         "kv_request_duration_seconds",
         Unit::Seconds,
-        "From the beginning of a request to its answer, refusals left out"
+        "Time from the start of a request to its reply, excluding rejected requests"
     );
 }
 

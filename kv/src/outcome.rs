@@ -129,9 +129,7 @@ impl Outcome {
             Self::Overflow => Reply::error("ERR increment or decrement would overflow"),
             Self::ValueTooLong => Reply::error("ERR the value would be longer than 8 MiB"),
             Self::ReplyTooLong => Reply::error("ERR the reply would be longer than 64 MiB"),
-            Self::Unreadable => {
-                Reply::error("ERR the log entry is of a kind this version does not know")
-            }
+            Self::Unreadable => Reply::error("ERR this version cannot decode the log entry"),
         }
     }
 }

@@ -24,22 +24,22 @@ impl fmt::Display for Replace<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NodeSettings { id, cluster, peers, .. } = self.settings;
         let (new, program) = (unused(peers), shell::program());
-        let rest = if self.gives { ", and only gives the others what it has" } else { "" };
+        let rest = if self.gives { " and only serves repair data to its peers" } else { "" };
         match self.known_by {
             Some(by) => writeln!(
                 f,
-                "node {id} runs on an empty disk or an older copy of its disk, as node {by} knows. It \
-                 may have forgotten a vote. It never takes part again{rest}."
+                "node {id} runs on an empty disk or an older copy of its disk, as detected by \
+                 node {by}. It may have lost a vote, so it no longer participates in Raft{rest}."
             )?,
             None => writeln!(
                 f,
-                "node {id} may have forgotten a vote, since its log was damaged. It never takes part \
-                 again{rest}."
+                "node {id} may have lost a vote because its log was damaged, so it no longer \
+                 participates in Raft{rest}."
             )?,
         }
         writeln!(
             f,
-            "Start a new node in its place, with an empty directory and a number that was never \
+            "Start a new node to replace it, with an empty directory and an id that was never \
              used. NEW is its IP:PORT@RAFTPORT:"
         )?;
         writeln!(
@@ -50,7 +50,8 @@ impl fmt::Display for Replace<'_> {
         writeln!(f, "      --peers {peers},{new}=NEW")?;
         writeln!(
             f,
-            "Then tell the leader, and remove node {id} once RAFT PEERS shows node {new} as a follower:"
+            "Then add it to the cluster, and remove node {id} once RAFT PEERS shows node {new} as \
+             a follower:"
         )?;
         let others = peers.iter().filter(|(other, _)| other != id);
         let others: Vec<_> = others.map(|(_, member)| member.client().to_string()).collect();
@@ -60,7 +61,7 @@ impl fmt::Display for Replace<'_> {
         if self.gives {
             write!(f, "\nThen stop node {id}.")?;
         }
-        write!(f, "\nIf so many nodes are lost that none leads: {program} rescue --help")
+        write!(f, "\nIf a majority of the nodes is permanently lost, see: {program} rescue --help")
     }
 }
 

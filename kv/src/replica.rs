@@ -286,17 +286,19 @@ impl Refusal {
                 }
             }
             (Self::Unknown, Kind::Write) => Reply::error(
-                "UNKNOWN outcome: leadership ended while this write was under way; \
+                "UNKNOWN outcome: leadership ended while this write was in flight; \
                  it may or may not take effect",
             ),
             (Self::Unknown, Kind::Read) => {
                 Reply::error("TRYAGAIN leadership ended during this read; nothing was done")
             }
             (Self::TooLarge, _) => Reply::error("ERR the command does not fit a log entry"),
-            (Self::NotKept, _) => Reply::error(
-                "NOTKEPT it was done; its reply found no room among those that wait for clients",
-            ),
-            (Self::Busy, _) => Reply::error("TRYAGAIN too much is in flight; nothing was done"),
+            (Self::NotKept, _) => {
+                Reply::error("NOTKEPT the write was applied, but its reply exceeds client-memory")
+            }
+            (Self::Busy, _) => {
+                Reply::error("TRYAGAIN too many requests in flight; nothing was done")
+            }
             (Self::Stopped, _) => {
                 Reply::error("CLUSTERDOWN this node is stopping; nothing was done")
             }

@@ -15,27 +15,25 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     let Rescue { id, cluster, ref others, last, .. } = rescue;
     let last = last.map_or(0, |last| last.index);
     tell(format!(
-        "node {id} of cluster {cluster:x} goes on alone, with what it has up to entry {last}."
+        "node {id} of cluster {cluster:x} will become a single-node cluster, with its log up to \
+         entry {last}."
     ));
     if !others.is_empty() {
         let others: Vec<_> = others.iter().map(u64::to_string).collect();
         let others = others.join(", ");
-        tell(format!("What only the others had (nodes {others}) is lost."));
+        tell(format!("Data that exists only on the other members (nodes {others}) is lost."));
         tell(
-            "Never start them again with the data that they have: they would elect a leader of their own.",
+            "Never restart those nodes with their existing data: they could elect a second leader.",
         );
     }
     if !args.yes {
-        tell("Nothing was changed. Copy the directory, and give --yes to do it.");
+        tell("Nothing was changed. Back up the directory, then run again with --yes.");
         return Ok(());
     }
     rescue.carry_out(&mut log)?;
     log.close()?;
     tell(format!("Done. Start node {id} as before. Then start new nodes with --create --join,"));
-    tell("empty directories and numbers that were never used, and tell node by node:");
-    tell(format!(
-        "  {} client --connect HOST:PORT RAFT ADD NUMBER IP:PORT@RAFTPORT",
-        shell::program()
-    ));
+    tell("empty directories and ids that were never used, and add them one at a time:");
+    tell(format!("  {} client --connect HOST:PORT RAFT ADD ID IP:PORT@RAFTPORT", shell::program()));
     Ok(())
 }

@@ -97,7 +97,7 @@ fn serve(
 
     let mut replica = RaftReplica::new(node.handle());
     if broken_reads {
-        output.say("READS ARE BROKEN ON PURPOSE: nobody is asked before them");
+        output.say("READS ARE DELIBERATELY BROKEN: they do not confirm leadership");
         replica = replica.with_broken_reads();
     }
     let server = Arc::new(server(&settings, Arc::new(replica), view, output));
@@ -109,9 +109,9 @@ fn serve(
     }
     let why = runtime.block_on(async {
         tokio::select! {
-            served = server.run(listener) => served.map(|()| "the listener ended"),
-            () = stop.wait() => Ok("a signal"),
-            () = end => Ok("the end of standard input"),
+            served = server.run(listener) => served.map(|()| "the listener closed"),
+            () = stop.wait() => Ok("received a signal"),
+            () = end => Ok("standard input was closed"),
             why = failure(node.handle(), &settings, output) => Err(io::Error::other(why)),
         }
     })?;
@@ -121,7 +121,7 @@ fn serve(
         output.say(runtime.block_on(server.give_way(hand_over(&node.handle()))));
     }
     if !runtime.block_on(server.drain(settings.stop_timeout)) {
-        output.say("some clients did not get their answers in time");
+        output.say("some clients did not get their replies within stop-timeout");
     }
     // Connections end first, so that nothing is asked of a node that is gone.
     runtime.shutdown_background();
@@ -140,7 +140,7 @@ fn explained(error: hardlog_raft::Error, settings: &NodeSettings) -> Failure {
             Replace { settings, known_by: None, gives: false }.to_string().into()
         }
         hardlog_raft::Error::Log(hardlog::Error::NotALog { .. }) => {
-            format!("{error}; --create begins one, in the very first start of a node only").into()
+            format!("{error}; use --create, but only for the very first start of a node").into()
         }
         other => other.into(),
     }
@@ -156,7 +156,9 @@ fn server(
     let room = u32::try_from(settings.unsaved_bytes_max() >> 10).unwrap_or(u32::MAX);
     let clients_max = open_files_permit(settings.clients_max);
     if clients_max < settings.clients_max {
-        output.say(format!("only {clients_max} clients: no more files may be open (ulimit -n)"));
+        output.say(format!(
+            "max-clients reduced to {clients_max} by the open file limit (ulimit -n)"
+        ));
     }
     let server = Server::new(settings.id, replica, view, settings.peers.clone(), clients_max);
     server
@@ -167,7 +169,9 @@ fn server(
 
 /// Listens; where that fails, the address is what people need to know.
 async fn listener(whom: &str, address: SocketAddr) -> Result<TcpListener, String> {
-    TcpListener::bind(address).await.map_err(|why| format!("for {whom} on {address}: {why}"))
+    TcpListener::bind(address)
+        .await
+        .map_err(|why| format!("cannot listen for {whom} on {address}: {why}"))
 }
 
 /// Hands the leadership to another node, so that clients need not wait for an election; what came
@@ -179,9 +183,9 @@ async fn hand_over(node: &Handle) -> String {
         let _ = sender.send(result);
     });
     match tokio::time::timeout(HAND_OVER_TIMEOUT, done).await {
-        Ok(Ok(Ok(to))) => format!("handed over to node {to}"),
-        Ok(Ok(Err(why))) => format!("not handed over: {why}"),
-        Ok(Err(_)) | Err(_) => "not handed over in time".to_owned(),
+        Ok(Ok(Ok(to))) => format!("transferred leadership to node {to}"),
+        Ok(Ok(Err(why))) => format!("could not transfer leadership: {why}"),
+        Ok(Err(_)) | Err(_) => "leadership transfer timed out".to_owned(),
     }
 }
 
@@ -200,7 +204,7 @@ async fn failure(node: Handle, settings: &NodeSettings, output: &Output) -> Stri
         });
         if let Some((entry, WAITS_TOLD)) = waits {
             output.say(format!(
-                "waits for entry {entry}, which no node has that can be reached: start those that are \
+                "waiting for entry {entry}, which no reachable peer has: start the nodes that are \
                  down"
             ));
         }
@@ -276,7 +280,8 @@ fn open_files_max() -> Option<usize> {
 
 /// Where the other nodes connect.
 fn raft_listener(address: SocketAddr) -> Result<std::net::TcpListener, String> {
-    std::net::TcpListener::bind(address).map_err(|why| format!("for nodes on {address}: {why}"))
+    std::net::TcpListener::bind(address)
+        .map_err(|why| format!("cannot listen for peers on {address}: {why}"))
 }
 
 /// Where the node tells what happens, if that is wanted.
@@ -285,7 +290,7 @@ fn tracer(settings: &NodeSettings, output: &Output) -> Result<Tracer, Failure> {
     let nodes = settings.peers.iter().map(|(id, _)| id).collect();
     let (tracer, at) = Tracer::to_new_file(path, &Header::of_process("kv", nodes))
         .map_err(|why| format!("trace: {}: {why}", path.display()))?;
-    output.say(format!("trace in {}", at.display()));
+    output.say(format!("writing a trace to {}", at.display()));
     Ok(tracer)
 }
 

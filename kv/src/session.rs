@@ -117,7 +117,7 @@ impl Session {
             }
             // What library the client is made with: nobody asks here.
             (b"SETINFO", [_, _]) => Reply::OK,
-            _ => Reply::error("ERR CLIENT knows ID, GETNAME, SETNAME and SETINFO here"),
+            _ => Reply::error("ERR CLIENT supports only ID, GETNAME, SETNAME and SETINFO"),
         }
     }
 
@@ -145,7 +145,7 @@ fn described(arguments: &[Bytes]) -> Reply {
             Reply::Array(table::COMMANDS.iter().map(|entry| Reply::text(entry.name)).collect())
         }
         (b"DOCS", _) => Reply::Map(Vec::new()),
-        _ => Reply::error("ERR COMMAND knows COUNT, DOCS, INFO and LIST here"),
+        _ => Reply::error("ERR COMMAND supports only COUNT, DOCS, INFO and LIST"),
     }
 }
 
@@ -157,10 +157,10 @@ fn role_name(status: &Status) -> &'static str {
 /// CONFIG GET of the two settings redis-benchmark prints, and of nothing else.
 fn config(arguments: &[Bytes]) -> Reply {
     let [get, names @ ..] = arguments else {
-        return Reply::error("ERR CONFIG knows only GET here");
+        return Reply::error("ERR CONFIG supports only GET");
     };
     if !get.eq_ignore_ascii_case(b"GET") || names.is_empty() {
-        return Reply::error("ERR CONFIG knows only GET here");
+        return Reply::error("ERR CONFIG supports only GET");
     }
     let known = |name: &Bytes| match name.to_ascii_lowercase().as_slice() {
         b"save" => Some((Reply::text("save"), Reply::text(""))),

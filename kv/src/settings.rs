@@ -1,10 +1,9 @@
-//! The settings of a node, from four sources.
+//! Node settings, merged from flags, environment variables, a file and defaults, in that order of
+//! precedence.
 //!
-//! A flag counts before the environment, the environment before the file, the file before the
-//! default. All three are read by the parser of the flags: an environment variable
-//! `HARDLOG_KV_MAX_CLIENTS=10` and a line `max-clients = 10` of the file are both taken as
-//! `--max-clients=10`, so there is one list of names, one set of checks, and an unknown name is an
-//! error wherever it stands.
+//! The flag parser handles every source: both `HARDLOG_KV_MAX_CLIENTS=10` and the line `max-clients
+//! = 10` are parsed as `--max-clients=10`. All sources therefore share the same names and
+//! validation, and an unknown name is always an error.
 
 mod environment;
 mod file;
@@ -25,70 +24,70 @@ use hardlog_kv::{
 };
 use hardlog_raft::{NodeConfig, Policy};
 
-/// Size of each file of the log where nobody says another one.
+/// The default segment size.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Everything that can be set, where it is set.
+/// The settings given by one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct Settings {
-    /// Number of this node, one of those in --peers
+    /// Id of this node, which must appear in --peers
     #[arg(long, value_parser = typed::count)]
     id: Option<u64>,
     /// Directory of this node's log
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// All nodes, this one included, as ID=HOST:PORT@RAFTPORT,…: PORT is for clients, RAFTPORT for
-    /// the other nodes. HOST is an address or a name
+    /// All nodes, including this one, as ID=HOST:PORT@RAFTPORT,…: PORT is for clients and RAFTPORT
+    /// for peers. HOST is an IP address or a host name
     #[arg(long, value_parser = typed::hosts)]
     peers: Option<Hosts>,
-    /// Address for clients [default: the one in --peers]
+    /// Address to listen on for clients [default: the one in --peers]
     #[arg(long, value_parser = typed::address)]
     listen: Option<SocketAddr>,
-    /// Address for the other nodes [default: the one in --peers]
+    /// Address to listen on for peers [default: the one in --peers]
     #[arg(long, value_parser = typed::address)]
     raft_listen: Option<SocketAddr>,
     /// Address for monitoring: /livez, /readyz, /healthz, /status, /metrics [default: none]
     #[arg(long, value_parser = typed::address)]
     http: Option<SocketAddr>,
-    /// Number of the cluster, in hexadecimal; nodes of other clusters are refused [default: 0]
+    /// Cluster id, in hexadecimal; nodes of other clusters are rejected [default: 0]
     #[arg(long, value_parser = typed::hexadecimal)]
     cluster: Option<u64>,
-    /// Begin a new log if DIR has none. Only for the very first start of a node
+    /// Create a log if DIR has none. Use only for the very first start of a node
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
     create: Option<bool>,
-    /// With a new log: take part only after RAFT ADD. For a node that is added to a running cluster
+    /// With a new log, wait for RAFT ADD instead of forming a cluster. Use when adding a node to a
+    /// running cluster
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
     join: Option<bool>,
-    /// No vote until this node has caught up. For the first start after a repair that accepted a
-    /// loss; the log remembers it
+    /// Do not vote until this node has caught up. Use for the first start after a repair that
+    /// dropped entries; the state is stored in the log
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
     abstain: Option<bool>,
-    /// Fetch from the other nodes what this node's disk has damaged. With false a damaged log is an
-    /// error [default: true]
+    /// Repair this node's log from its peers. If false, a damaged log is an error [default: true]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
     heal: Option<bool>,
-    /// Connected clients at most [default: 1024]
+    /// Maximum number of connected clients [default: 1024]
     #[arg(long, value_parser = typed::count)]
     max_clients: Option<u64>,
-    /// MiB that long requests and unread replies of all clients may hold together [default: 256]
+    /// Memory limit in MiB for the large requests and unread replies of all clients [default: 256]
     #[arg(long, value_parser = typed::mebibytes(16..=1 << 20))]
     client_memory: Option<u64>,
-    /// Seconds after which a client is disconnected that does not read its replies or does not
-    /// finish a long request [default: 60]
+    /// Seconds before disconnecting a client that stops reading its replies or stops partway
+    /// through a large request [default: 60]
     #[arg(long, value_parser = typed::seconds(1..=86_400))]
     client_timeout: Option<u64>,
-    /// MiB of keys and values; beyond it the leader refuses to add more. Each key needs about 180
-    /// more bytes of memory, which do not count [default: no limit]
+    /// Limit in MiB for keys and values; once it is reached, the leader rejects writes that may add
+    /// data. The overhead of about 180 bytes per key is not counted [default: no limit]
     #[arg(long, value_parser = typed::mebibytes(1..=1 << 30))]
     max_data: Option<u64>,
     /// MiB of log after which a snapshot is taken [default: twice the latest snapshot, at least 64]
     #[arg(long, value_parser = typed::mebibytes(1..=1 << 20))]
     snapshot_every: Option<u64>,
-    /// Entries that stay in the log behind a snapshot, for followers that are a little behind
+    /// Entries to keep in the log although a snapshot covers them, for slightly lagging followers
     /// [default: 10000]
     #[arg(long, value_parser = typed::count)]
     keep_behind: Option<u64>,
-    /// MiB that those entries may have; the bound that is reached first counts [default:
+    /// Size limit in MiB for those entries; the limit that is reached first applies [default:
     /// snapshot-every if that is set, else 64]
     #[arg(long, value_parser = typed::mebibytes(1..=1 << 20))]
     keep_behind_size: Option<u64>,
@@ -104,50 +103,50 @@ pub(crate) struct Settings {
     /// true]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
     slow_leader_transfer: Option<bool>,
-    /// MiB of each file of the log. Use the same on every node, and never reduce it. A command may
-    /// have a quarter of it, at most 16 MiB [default: 64]
+    /// Segment size in MiB. Use the same value on every node, and never reduce it. Commands are
+    /// limited to a quarter of it, and to 16 MiB [default: 64]
     #[arg(long, value_parser = typed::mebibytes(4..=1 << 10))]
     segment: Option<u64>,
-    /// Milliseconds of a tick. A silent leader is replaced after 15 to 30 ticks, and one whose disk
-    /// hangs steps down after 60 [default: 40]
+    /// Tick length in milliseconds. An unresponsive leader is replaced after 15 to 30 ticks, and a
+    /// leader with a stalled disk steps down after 60 [default: 40]
     #[arg(long, value_parser = typed::milliseconds(1..=1000))]
     tick: Option<u64>,
-    /// Percent by which the clocks of two nodes may run apart, pauses of a machine included. The
-    /// leader then answers reads without asking the others. Leave it out unless somebody vouches
-    /// for the clocks
+    /// Enable lease reads, which skip the round trip to the followers. The value is the maximum
+    /// clock drift between two nodes in percent, including machine pauses. Leave it unset unless
+    /// you can guarantee that bound
     #[arg(long, value_parser = typed::percent)]
     lease_drift: Option<u32>,
-    /// Seconds that clients get for their answers when the node stops [default: 3]
+    /// Seconds to wait for clients to receive pending replies at shutdown [default: 3]
     #[arg(long, value_parser = typed::seconds(0..=3600))]
     stop_timeout: Option<u64>,
-    /// Certificate of your authority, in PEM. With it the nodes talk to each other by TLS; clients
-    /// do not
+    /// CA certificate, in PEM format. Enables TLS between nodes; client connections stay
+    /// unencrypted
     #[arg(long)]
     tls_authority: Option<PathBuf>,
-    /// Certificate of this node, with any intermediate ones, in PEM. It must be for
-    /// node-ID.cluster-CLUSTER.hardlog, with the cluster in 16 hexadecimal digits
+    /// This node's certificate and any intermediates, in PEM format. It must be issued for
+    /// node-ID.cluster-CLUSTER.hardlog, with CLUSTER as 16 hexadecimal digits
     #[arg(long)]
     tls_certificate: Option<PathBuf>,
-    /// The private key of that certificate, in PEM
+    /// Private key of that certificate, in PEM format
     #[arg(long)]
     tls_key: Option<PathBuf>,
     /// Write a trace of this node to FILE, one JSON object per line. If FILE exists, FILE.2, FILE.3
     /// and so on are used
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Allow addresses beyond loopback. Only TLS between nodes encrypts anything
+    /// Allow non-loopback addresses. Traffic is unencrypted, except between nodes that use TLS
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
     insecure: Option<bool>,
 }
 
-/// A node's settings, complete.
+/// A node's validated settings, with defaults applied.
 #[derive(Debug)]
 pub(crate) struct NodeSettings {
     pub(crate) id: u64,
     pub(crate) dir: PathBuf,
-    /// All nodes as the operator names them.
+    /// All nodes as configured, possibly by host name.
     pub(crate) hosts: Hosts,
-    /// Where they are now.
+    /// The same nodes with their host names resolved.
     pub(crate) peers: Members,
     pub(crate) listen: SocketAddr,
     pub(crate) raft_listen: SocketAddr,
@@ -172,7 +171,7 @@ pub(crate) struct NodeSettings {
     pub(crate) insecure: bool,
 }
 
-/// What TLS between the nodes needs.
+/// The files for TLS between nodes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TlsFiles {
     pub(crate) authority: PathBuf,
@@ -180,7 +179,7 @@ pub(crate) struct TlsFiles {
     pub(crate) key: PathBuf,
 }
 
-/// The settings alone, as the other sources are read.
+/// A parser for only the settings, used for values from the environment and the file.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_version_flag = true)]
 struct Alone {
@@ -188,10 +187,10 @@ struct Alone {
     settings: Settings,
 }
 
-/// Everything together: flags, then `environment`, then the file that one of the two names.
+/// Merges the flags, the environment and the settings file that either of them names.
 ///
 /// # Errors
-/// A text for the operator: where, which setting, and what is wrong with it.
+/// Returns a message for the operator that names the source, the setting and the problem.
 pub(crate) fn gather(
     flags: Settings,
     config: Option<&Path>,
@@ -207,7 +206,7 @@ pub(crate) fn gather(
         ("environment, HARDLOG_KV_DIR", &environment.dir),
         (&format!("{place}: dir"), &file.dir),
     ];
-    // The one that counts; the others are not used.
+    // Validate only the directory that takes precedence.
     if let Some((place, dir)) = dirs.iter().find_map(|(place, dir)| Some((place, dir.as_ref()?))) {
         typed::directory(dir).map_err(|why| format!("{place}: {why}"))?;
     }
@@ -215,25 +214,26 @@ pub(crate) fn gather(
 }
 
 impl NodeSettings {
-    /// Longest command. Together with [`Self::unsaved_bytes_max`] and [`Self::append_bytes_max`] it
-    /// fits a batch, which is half a file of the log at most, and 32 MiB.
+    /// The maximum command size. Its sum with [`Self::unsaved_bytes_max`] and
+    /// [`Self::append_bytes_max`] must fit in a batch, which is limited to half a segment and to 32
+    /// MiB.
     pub(crate) fn command_bytes_max(&self) -> u64 {
         (self.segment_bytes / 4).min(COMMAND_MAX as u64)
     }
 
-    /// Bytes of writes that the log takes at once.
+    /// The maximum size of the writes that are not yet saved to the log.
     pub(crate) fn unsaved_bytes_max(&self) -> u64 {
         (self.segment_bytes / 16 * 3).min(u64::from(WRITES_KIB_MAX) << 10)
     }
 
-    /// Bytes of entries in one message.
+    /// The maximum size of the entries in one append message.
     pub(crate) fn append_bytes_max(&self) -> u64 {
         (self.segment_bytes / 64).min(1 << 20)
     }
 }
 
 impl Settings {
-    /// These, and the others where these say nothing.
+    /// Fills unset fields from `other`.
     fn or(self, other: Self) -> Self {
         Self {
             id: self.id.or(other.id),
@@ -284,15 +284,16 @@ impl Settings {
         let missing = |name: &str| {
             let variable = name.to_uppercase();
             format!(
-                "{name} is not set: it is --{name}, HARDLOG_KV_{variable}, or {name} in the file"
+                "{name} is not set: use --{name}, HARDLOG_KV_{variable}, or {name} in the \
+                 settings file"
             )
         };
         let id = self.id.ok_or_else(|| missing("id"))?;
         let hosts = self.peers.ok_or_else(|| missing("peers"))?;
-        let unnamed = || format!("peers does not name node {id}");
+        let unnamed = || format!("peers does not include node {id}");
         hosts.get(id).ok_or_else(unnamed)?;
         let dir = self.dir.ok_or_else(|| missing("dir"))?;
-        // Last, since it may take time.
+        // Resolve host names after the cheap checks, because it can be slow.
         let peers = hosts.look_up(id)?;
         let member = peers.get(id).ok_or_else(unnamed)?;
         let usual = Bounds::default();
@@ -332,7 +333,11 @@ impl Settings {
                 (Some(authority), Some(certificate), Some(key)) => {
                     Some(TlsFiles { authority, certificate, key })
                 }
-                _ => return Err("tls-authority, tls-certificate and tls-key go together".into()),
+                _ => {
+                    return Err(
+                        "set all of tls-authority, tls-certificate and tls-key, or none".into()
+                    );
+                }
             },
             trace: self.trace,
             insecure: self.insecure.unwrap_or(false),
@@ -341,21 +346,22 @@ impl Settings {
         };
         let beyond = |address: SocketAddr| !address.ip().is_loopback() && !settings.insecure;
         if beyond(settings.listen) || settings.http.is_some_and(beyond) {
-            let why = "clients beyond loopback need --insecure, since their connections are not encrypted";
+            let why = "a non-loopback client or HTTP address needs --insecure, because those \
+                connections are not encrypted";
             return Err(why.into());
         }
         Ok(settings)
     }
 }
 
-/// One setting of another source, by the parser of the flags.
+/// Parses one setting from the environment or the file as if it were a flag.
 fn parse(name: &str, value: &str) -> Result<Settings, String> {
-    // Whatever else stands in a name must not become an argument of its own.
+    // Reject other characters, so that a name cannot be parsed as a different argument.
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-') {
         let usual = name.to_lowercase().replace('_', "-");
         let known = Alone::command().get_arguments().any(|known| known.get_long() == Some(&usual));
-        let hint = if known { format!("; it is written {usual}") } else { String::new() };
-        return Err(format!("there is no setting {name:?}{hint}"));
+        let hint = if known { format!("; did you mean {usual}?") } else { String::new() };
+        return Err(format!("unknown setting {name:?}{hint}"));
     }
     let parsed = Alone::try_parse_from([format!("--{name}={value}")]).map_err(|error| {
         let text = error.to_string();

@@ -343,7 +343,7 @@ impl Answer {
             0 => Ok(Self::Done),
             1 => Ok(Self::Old),
             2 => Ok(Self::Flag),
-            _ => Err(DecodeError("unknown answer")),
+            _ => Err(DecodeError("unknown reply mode")),
         }
     }
 }

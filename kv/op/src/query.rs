@@ -117,7 +117,7 @@ impl Query {
             Self::DbSize => out.put_u8(DBSIZE),
             Self::StrLen(key) => one(out, STRLEN, key),
             Self::Type(key) => one(out, TYPE, key),
-            Self::Scan(_) => panic!("SCAN has no place in a transaction"),
+            Self::Scan(_) => panic!("SCAN is not allowed in a transaction"),
         }
     }
 

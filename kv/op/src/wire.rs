@@ -16,7 +16,7 @@ use crate::limits::{KEY_MAX, VALUE_MAX};
 pub struct DecodeError(pub &'static str);
 
 /// The input ends before what it announces.
-pub const CUT_SHORT: DecodeError = DecodeError("cut short");
+pub const CUT_SHORT: DecodeError = DecodeError("unexpected end of input");
 
 /// Appends a length.
 ///

@@ -29,7 +29,8 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
         (b"TRANSFER", [id]) => Order::Transfer { to: Some(number(id)?) },
         _ => {
             return Err(Reply::error(
-                "ERR RAFT knows INFO, LEADER, PEERS, SNAPSHOT, ADD id IP:PORT@RAFTPORT [LEARNER], \
+                "ERR RAFT supports only INFO, LEADER, PEERS, SNAPSHOT, ADD id IP:PORT@RAFTPORT \
+                 [LEARNER], \
                  REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
             ));
         }
@@ -57,7 +58,7 @@ fn add(id: &[u8], address: &[u8], votes: bool) -> Result<Order, Reply> {
     let text = std::str::from_utf8(address).ok();
     let member = text.and_then(Member::parse);
     let member =
-        member.ok_or_else(|| Reply::error("ERR an address is written IP:PORT@RAFTPORT"))?;
+        member.ok_or_else(|| Reply::error("ERR invalid address: expected IP:PORT@RAFTPORT"))?;
     Ok(Order::Add { id: number(id)?, member, votes })
 }
 
@@ -71,11 +72,11 @@ pub(super) fn session(mut arguments: Vec<Bytes>) -> Result<Session, Reply> {
             let (client, serial) = (number(client)?, number(serial)?);
             match Command::parse(arguments.split_off(2))? {
                 Command::Write { op, slot } => Ok(Session::Write { client, serial, op, slot }),
-                _ => Err(Reply::error("ERR a session is for commands that write, one at a time")),
+                _ => Err(Reply::error("ERR SESSION accepts only a single write command")),
             }
         }
         _ => Err(Reply::error(
-            "ERR SESSION knows OPEN, CLOSE session, and session serial command ...",
+            "ERR SESSION supports only OPEN, CLOSE session, and session serial command ...",
         )),
     }
 }
@@ -83,5 +84,5 @@ pub(super) fn session(mut arguments: Vec<Bytes>) -> Result<Session, Reply> {
 /// A node, a session or a serial; programs may write it with leading zeros.
 fn number(word: &[u8]) -> Result<u64, Reply> {
     let number = integer(word).ok_or_else(not_an_integer)?;
-    u64::try_from(number).map_err(|_| Reply::error("ERR a number must not be below zero"))
+    u64::try_from(number).map_err(|_| Reply::error("ERR the number must not be negative"))
 }

@@ -84,7 +84,7 @@ fn set(key: Bytes, value: Bytes, mut options: &[Bytes]) -> Result<Op, Reply> {
             }
             b"EX" | b"PX" | b"EXAT" | b"PXAT" | b"KEEPTTL" => {
                 return Err(Reply::error(
-                    "ERR keys do not expire here: EX, PX, EXAT, PXAT and KEEPTTL are not known",
+                    "ERR keys do not expire: EX, PX, EXAT, PXAT and KEEPTTL are not supported",
                 ));
             }
             _ => return Err(syntax()),

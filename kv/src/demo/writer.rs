@@ -43,7 +43,7 @@ impl Writer {
         self.stop.store(true, Ordering::Relaxed);
         match self.thread.take().map(JoinHandle::join) {
             Some(Ok(outcome)) => outcome,
-            _ => Err(io::Error::other("the writer ended before its time")),
+            _ => Err(io::Error::other("the writer thread ended unexpectedly")),
         }
     }
 }

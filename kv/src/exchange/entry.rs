@@ -68,15 +68,19 @@ pub(super) fn outcome_reply(answer: &Bytes) -> Reply {
         }
         Ok(SessionAnswer::Closed) => return Reply::OK,
         Ok(SessionAnswer::NoSession) => {
-            return Reply::error("NOSESSION this session is not known; nothing was done now");
+            return Reply::error(
+                "NOSESSION unknown or expired session; this attempt was not applied",
+            );
         }
         Ok(SessionAnswer::Stale) => {
             return Reply::error(
-                "STALE this serial is older than what is remembered; nothing was done now",
+                "STALE the serial is too old to deduplicate; this attempt was not applied",
             );
         }
         Ok(SessionAnswer::NotKept) => {
-            return Reply::error("NOTKEPT it was done before; its reply was too long to be kept");
+            return Reply::error(
+                "NOTKEPT the write was already applied, but its reply was too large to cache",
+            );
         }
         Ok(SessionAnswer::Malformed) | Err(_) => Ok(Outcome::Unreadable),
     };

@@ -76,7 +76,7 @@ impl Exchange {
         let more = (self.holdings() + weight).saturating_sub(CLIENT_FREE);
         if weight > SMALL_REPLY_MAX && !self.share.resize(more) {
             return Reply::error(
-                "TRYAGAIN too many replies wait for their readers; nothing was done",
+                "TRYAGAIN unread replies have reached client-memory; nothing was done",
             );
         }
         reply

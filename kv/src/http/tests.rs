@@ -32,11 +32,11 @@ fn a_node_that_is_to_be_replaced_says_why() {
     let (replica, server) = node();
     let ill = || illness(&server.shared()).unwrap_or("well");
     replica.harm(Damage { standing: Standing::Patient, ..Damage::default() });
-    assert!(ill().contains("yet to fetch"), "{}", ill());
+    assert!(ill().contains("repairing its log"), "{}", ill());
     replica.harm(Damage { standing: Standing::Replace, ..Damage::default() });
-    assert!(ill().contains("forgotten a vote"), "{}", ill());
+    assert!(ill().contains("lost a vote"), "{}", ill());
     replica.harm(Damage { standing: Standing::Replace, refused_by: Some(2), ..Damage::default() });
-    assert!(ill().contains("put back"), "{}", ill());
+    assert!(ill().contains("rolled back"), "{}", ill());
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub(super) fn load(dir: &Path) -> io::Result<Option<ClusterFile>> {
         Err(error) => return Err(error),
     };
     parse(&text).map(Some).ok_or_else(|| {
-        let text = format!("{} is not the file of a local cluster", path.display());
+        let text = format!("{} is not a valid cluster file", path.display());
         io::Error::new(io::ErrorKind::InvalidData, text)
     })
 }

@@ -35,7 +35,7 @@ pub(super) fn take(dir: &Path) -> io::Result<Lock> {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(io::Error::new(
             io::ErrorKind::ResourceBusy,
-            format!("{} is in use: a cluster runs there already", dir.display()),
+            format!("{} is in use: a cluster is already running there", dir.display()),
         )),
         Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock { _file: file }),
     }
@@ -50,7 +50,7 @@ pub(super) fn await_free(node: &Path) -> io::Result<()> {
     while node.exists() {
         let LockState::Held(holder) = DiskFs::new(node).lock_state() else { break };
         if Instant::now() > deadline {
-            let text = format!("{} is in use by {holder}: stop that first", node.display());
+            let text = format!("{} is in use by {holder}: stop that process first", node.display());
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
         }
         std::thread::sleep(POLL_PAUSE);

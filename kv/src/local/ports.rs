@@ -32,7 +32,7 @@ pub struct Moved {
 impl fmt::Display for Moved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, whom, from, to } = self;
-        write!(f, "port {from} of node {id}, for {whom}, is taken by another program: {to} instead")
+        write!(f, "port {from} of node {id} (for {whom}) is in use; using port {to} instead")
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) fn reserve(wanted: Option<&ClusterFile>, count: usize) -> io::Result<
         members.push((id, Member { ip: IpAddr::V4(Ipv4Addr::LOCALHOST), client_port, raft_port }));
     }
     let members = Members::new(members)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a cluster has a node"))?;
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a cluster needs a node"))?;
     Ok(Reserved { members, http_ports, moved, kept })
 }
 

@@ -72,7 +72,7 @@ fn a_node_that_ends_at_once_is_reported_with_what_it_said() {
     let options = NodeOptions { program: "cat".into(), arguments: Vec::new() };
     let mut cluster = LocalCluster::open(dir.path(), 1, options).unwrap();
     let error = cluster.start(1).unwrap_err();
-    assert!(error.to_string().contains("node 1 ended"), "{error}");
+    assert!(error.to_string().contains("node 1 exited"), "{error}");
     assert!(error.to_string().contains("cat:"), "{error}");
     assert_eq!(cluster.running_count(), 0);
 }

@@ -131,7 +131,7 @@ impl Hosts {
                 Some(ip) => member.ip = ip,
                 None if Instant::now() > deadline => {
                     let name = &host.name;
-                    return Err(format!("peers: the name {name:?} of node {own} leads nowhere"));
+                    return Err(format!("peers: cannot resolve host {name:?} of node {own}"));
                 }
                 None => thread::sleep(PAUSE),
             }
@@ -186,12 +186,12 @@ impl FromStr for Hosts {
             let parsed = node
                 .split_once('=')
                 .and_then(|(id, host)| Some((id.trim().parse().ok()?, Host::parse(host.trim())?)));
-            let (id, host) = parsed.ok_or_else(|| error("no address", node))?;
+            let (id, host) = parsed.ok_or_else(|| error("invalid id or address", node))?;
             if id == 0 {
-                return Err(error("nodes are numbered from 1", node));
+                return Err(error("node id 0 (ids start from 1)", node));
             }
             if hosts.insert(id, host).is_some() {
-                return Err(error("the same node twice", node));
+                return Err(error("node id used twice", node));
             }
         }
         Ok(Self(hosts))

@@ -205,9 +205,9 @@ fn needed(id: u64, cluster: &Cluster) -> Option<String> {
     let other = cluster.lacking.iter().find(|other| **other != id)?;
     cluster.membership.contains(id).then(|| {
         format!(
-            "node {other} lacks data, and node {id} may hold the last copy: wait until RAFT INFO of node \
-             {other} has said standing:whole for some seconds. RAFT REMOVE {id} FORCE removes it at \
-             once, and that data may be lost"
+            "node {other} is missing data, and node {id} may hold the last copy: wait until RAFT \
+             INFO on node {other} has shown standing:whole for a few seconds. RAFT REMOVE {id} \
+             FORCE removes it immediately, and may lose that data"
         )
     })
 }
@@ -283,7 +283,7 @@ mod tests {
         cluster.lacking = [2].into();
         let why = needed(3, &cluster).unwrap();
         assert!(
-            why.starts_with("node 2 lacks data") && why.contains("RAFT REMOVE 3 FORCE"),
+            why.starts_with("node 2 is missing data") && why.contains("RAFT REMOVE 3 FORCE"),
             "{why}"
         );
         assert_eq!(needed(2, &cluster), None, "nobody else lacks anything");

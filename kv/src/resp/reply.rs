@@ -218,7 +218,7 @@ fn read_bulk(from: &mut impl BufRead, digits: &[u8]) -> io::Result<Option<Bytes>
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if !bytes.ends_with(b"\r\n") {
-        return Err(invalid("bulk string does not end where it said"));
+        return Err(invalid("bulk string does not match its length"));
     }
     bytes.truncate(len);
     Ok(Some(bytes.into()))

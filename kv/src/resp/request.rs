@@ -110,7 +110,7 @@ impl Decoder {
         match buffer.get(end..end + 2) {
             None => return Ok(false),
             Some(b"\r\n") => {}
-            Some(_) => return Err(ProtocolError("bulk string does not end where it said")),
+            Some(_) => return Err(ProtocolError("bulk string does not match its length")),
         }
         self.arguments.push(self.position..end);
         self.position = end + 2;

@@ -27,7 +27,7 @@ pub(super) fn read(
                 config = Some(PathBuf::from(path));
                 continue;
             }
-            Err(_) => return Err(place("it is not text".to_owned())),
+            Err(_) => return Err(place("the value is not valid Unicode".to_owned())),
         };
         if is_of_kubernetes(name, &text) {
             continue;

@@ -19,7 +19,7 @@ pub(super) fn read(path: &Path) -> Result<Settings, String> {
     match file {
         Err(error) => Err(error.to_string()),
         Ok(_) if bytes.len() as u64 > FILE_MAX => {
-            Err(format!("it is longer than {FILE_MAX} bytes"))
+            Err(format!("the file is longer than {FILE_MAX} bytes"))
         }
         Ok(_) => settings(&decode(&bytes)?),
     }
@@ -28,8 +28,8 @@ pub(super) fn read(path: &Path) -> Result<Settings, String> {
 fn settings(text: &str) -> Result<Settings, String> {
     let table = DeTable::parse(text).map_err(|error| {
         let hint = match text.contains(LOOK_ALIKES) {
-            true => "it holds quotes or blanks that only look like plain ones: type them anew",
-            false => "a text stands in quotes, such as dir = \"data\"",
+            true => "the file has curly quotes or non-breaking spaces: use ASCII instead",
+            false => "strings need quotes, as in dir = \"data\"",
         };
         format!("{}\n{hint}", error.to_string().trim_end())
     })?;
@@ -62,9 +62,9 @@ fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
         DeValue::Array(items) => {
             let items: Option<Vec<&str>> =
                 items.iter().map(|item| item.get_ref().as_str()).collect();
-            Ok(items.ok_or_else(|| format!("{name} is no list of texts"))?.join(","))
+            Ok(items.ok_or_else(|| format!("{name} is not a list of strings"))?.join(","))
         }
-        _ => Err(format!("{name} is neither text, number, truth value nor list")),
+        _ => Err(format!("{name} must be a string, integer, boolean or list")),
     }
 }
 
@@ -74,8 +74,8 @@ fn two_readings(written: &str, decimal: i64) -> String {
     let digits = written.get(2..).unwrap_or_default();
     let meant = if written.starts_with("0x") { digits.to_owned() } else { format!("{decimal:x}") };
     format!(
-        "cluster = {written} can be read in two ways. For a new cluster write cluster = \"{meant}\". \
-         A log that was begun with this line belongs to cluster \"{decimal}\" and opens with \
+        "cluster = {written} is ambiguous. For a new cluster write cluster = \"{meant}\". \
+         A log that was created with this line belongs to cluster \"{decimal}\" and opens with \
          cluster = \"{decimal}\""
     )
 }
@@ -89,7 +89,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
             _ => 0xd800,
         });
         let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.map_err(|_| "it begins as UTF-16 and is not: save it as UTF-8".to_owned())
+        text.map_err(|_| "invalid UTF-16: save the file as UTF-8".to_owned())
     };
     let swapped = |[a, b]: [u8; 2]| u16::from_le_bytes([b, a]);
     match bytes {
@@ -106,7 +106,7 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line}: a letter that is not UTF-8: save the file as UTF-8")
+        format!("line {line}: invalid UTF-8: save the file as UTF-8")
     })
 }
 
@@ -149,7 +149,7 @@ mod tests {
     fn quotes_and_blanks_that_only_look_plain_are_named() {
         for line in ["dir = “data”", "dir\u{a0}= \"data\""] {
             let error = saved(line.as_bytes()).unwrap_err();
-            assert!(error.contains("only look like"), "{error}");
+            assert!(error.contains("curly quotes or non-breaking"), "{error}");
         }
         assert!(saved("dir = \"“data”\"".as_bytes()).is_ok(), "inside a text they are letters");
     }

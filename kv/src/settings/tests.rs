@@ -78,9 +78,9 @@ fn a_value_that_makes_no_sense_is_an_error_with_its_place() {
         ("max-clients = -1", "--max-clients"),
         ("lease-drift = 51", "--lease-drift"),
         ("create = \"maybe\"", "--create"),
-        ("peers = [1]", "peers is no list"),
-        ("tick = 1.5", "tick is neither"),
-        ("[tick]", "tick is neither"),
+        ("peers = [1]", "peers is not a list"),
+        ("tick = 1.5", "tick must be"),
+        ("[tick]", "tick must be"),
         ("tick =", "line 1"),
         ("tick = 1\ntick = 2", "duplicate key"),
     ] {
@@ -97,7 +97,7 @@ fn what_is_missing_or_does_not_fit_is_said() {
     let error = |arguments: &[&str]| gather(flags(arguments), None, none()).unwrap_err();
     assert!(error(&[]).contains("id is not set"));
     assert!(error(&["--id=1"]).contains("peers is not set"));
-    assert!(error(&["--id=3", "--peers", PEERS]).contains("does not name node 3"));
+    assert!(error(&["--id=3", "--peers", PEERS]).contains("does not include node 3"));
     assert!(error(&["--id=1", "--peers", PEERS]).contains("dir is not set"));
     for beyond in ["--listen=0.0.0.0:1", "--http=0.0.0.0:1"] {
         let arguments = ["--id=1", "--dir=d", "--peers", PEERS, beyond];
@@ -106,7 +106,7 @@ fn what_is_missing_or_does_not_fit_is_said() {
         assert!(gather(flags(&arguments), None, none()).is_ok(), "{beyond}");
     }
     let half = ["--id=1", "--dir=d", "--peers", PEERS, "--tls-key=k"];
-    assert!(error(&half).contains("go together"));
+    assert!(error(&half).contains("set all of"));
     let gone = gather(Settings::default(), Some(Path::new("/nonexistent/node.toml")), none());
     assert!(gone.unwrap_err().contains("/nonexistent/node.toml: "));
 }
@@ -181,7 +181,7 @@ fn what_cannot_be_understood_is_refused_with_the_form_that_can() {
         ("http = \":8001\"", "127.0.0.1:8001"),
         ("peers = \"1=127.0.0.1:1\"", "ID="),
         ("cluster = \"prod\"", "hexadecimal"),
-        ("max_clients = 1", "written max-clients"),
+        ("max_clients = 1", "did you mean max-clients"),
         ("dir = data", "quotes"),
     ] {
         let error = with(&format!("\n{line}"), &[], &[]).unwrap_err();
@@ -219,9 +219,9 @@ fn quotes_that_docker_hands_over_are_taken_off_but_never_from_the_directory_of_a
 
 #[test]
 fn the_manual_names_every_setting() {
-    let page = include_str!("../../SETTINGS.md");
+    let page = include_str!("../../../docs/kv-reference.md");
     for setting in Alone::command().get_arguments().filter_map(clap::Arg::get_long) {
-        assert!(page.contains(&format!("`{setting}`")), "SETTINGS.md has no {setting}");
+        assert!(page.contains(&format!("`{setting}`")), "kv-reference.md omits {setting}");
     }
 }
 

@@ -116,16 +116,19 @@ pub(crate) fn directory(dir: &Path) -> Result<(), String> {
     // A name that is no text was not typed.
     let Some(text) = dir.to_str() else { return Ok(()) };
     let why = if without_quotes(text).is_some() {
-        "the quotes are part of the name: nothing took them off, as a shell would"
+        "the path includes literal quotes: remove them"
     } else if text == "~" || text.starts_with("~/") || text.starts_with('$') {
-        "only a shell replaces ~ and $: write the whole path"
+        "~ and $ are not expanded: write the full path"
     } else if text.trim() != text {
-        "a blank at its beginning or end is part of the name"
+        "the path starts or ends with whitespace: remove it"
     } else {
         return Ok(());
     };
     let whole = std::env::current_dir().unwrap_or_default().join(dir).join("");
-    Err(format!("{why}. A log that was begun under this name opens as {}", whole.display()))
+    Err(format!(
+        "{why}. A log that was already created under this literal name opens as {}",
+        whole.display()
+    ))
 }
 
 /// A number and its unit, in the unit `own`, in which it also is if it has none. `size` is how much

@@ -50,7 +50,7 @@ pub(super) fn read(from: &mut dyn Read) -> io::Result<Keyspace> {
     let mut magic = [0; 8];
     from.read_exact(&mut magic)?;
     if &magic != MAGIC {
-        return Err(invalid("not a snapshot of the store"));
+        return Err(invalid("not a hardlog-kv snapshot"));
     }
     let mut count = [0; 8];
     from.read_exact(&mut count)?;
@@ -61,12 +61,12 @@ pub(super) fn read(from: &mut dyn Read) -> io::Result<Keyspace> {
         let key = read_string(&mut from, key_len)?;
         let value = read_string(&mut from, value_len)?;
         if keyspace.contains(&key) {
-            return Err(invalid("a key comes twice"));
+            return Err(invalid("duplicate key in the snapshot"));
         }
         keyspace.insert(&key, &value);
     }
     if from.read(&mut [0])? != 0 {
-        return Err(invalid("the snapshot goes on after its last key"));
+        return Err(invalid("trailing bytes after the last key of the snapshot"));
     }
     Ok(keyspace)
 }
@@ -75,7 +75,7 @@ fn read_len(from: &mut impl Read, max: usize) -> io::Result<usize> {
     let mut len = [0; 4];
     from.read_exact(&mut len)?;
     let len = u32::from_le_bytes(len) as usize;
-    if len > max { Err(invalid("a key or value longer than the limit")) } else { Ok(len) }
+    if len > max { Err(invalid("key or value too long in the snapshot")) } else { Ok(len) }
 }
 
 /// Grows with what arrives: a length that is only claimed allocates nothing.

@@ -41,7 +41,7 @@ fn redis_cli_speaks_to_the_leader() {
         (&["SET", "b", "2"], "OK"),
         (
             &["SET", "b", "2", "EX", "1"],
-            "ERR keys do not expire here: EX, PX, EXAT, PXAT and KEEPTTL are not known",
+            "ERR keys do not expire: EX, PX, EXAT, PXAT and KEEPTTL are not supported",
         ),
         (&["SCAN", "0", "MATCH", "gr*"], "0\ngreeting"),
         (&["--scan", "--pattern", "gr*"], "greeting"),

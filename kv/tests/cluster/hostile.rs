@@ -104,7 +104,7 @@ fn what_is_no_request_is_refused_and_ends_its_connection_alone() {
         ("*1\r\n".repeat(100_000), "expected '$'"),
         (format!("*{}", "1".repeat(100_000)), "too big mbulk count string"),
         ("x".repeat(1 << 20), "too big inline request"),
-        ("*2\r\n$3\r\nGETxx".to_owned(), "bulk string does not end where it said"),
+        ("*2\r\n$3\r\nGETxx".to_owned(), "bulk string does not match its length"),
         ("POST / HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(), "this is not an HTTP server"),
     ] {
         let said = last_words(honest.address, attack.as_bytes());

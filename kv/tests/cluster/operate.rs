@@ -154,7 +154,7 @@ fn a_node_that_is_told_to_stop_answers_what_is_under_way_and_closes_its_log() {
     assert!(status.success(), "{status}");
     let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
     assert!(said.ends_with("stopped\n") && !said.contains("did not get"), "{said}");
-    assert!(said.contains("handed over to node "), "{said}");
+    assert!(said.contains("transferred leadership to node "), "{said}");
     // Whoever was answered finds it with the next leader.
     let mut client = cluster.client();
     let last = format!("k{}", answered - 1);
@@ -220,7 +220,8 @@ fn under_steady_load_the_directory_and_the_memory_stay_bounded() {
     assert_eq!(
         client.call(&long).unwrap(),
         Reply::error(
-            "ERR the command does not fit a log entry: the limit is 1048576 bytes (a quarter of the \
+            "ERR the command does not fit a log entry: the limit is 1048576 bytes (a quarter of \
+             the \
              segment setting, at most 16 MiB)"
         )
     );
@@ -257,7 +258,7 @@ fn a_client_that_asks_and_never_reads_does_not_keep_a_node_from_stopping() {
     let (_, status) = until("the end of the node", || cluster.nodes.take_ended().unwrap().pop());
     assert!(status.success() && begun.elapsed() < Duration::from_secs(8), "{status}");
     let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
-    assert!(said.contains("some clients did not get their answers in time"), "{said}");
+    assert!(said.contains("some clients did not get their replies within stop-timeout"), "{said}");
 }
 
 /// Copies what is in a directory, and what is in those within it.

@@ -94,7 +94,7 @@ fn a_cluster_stops_with_ctrl_c_and_goes_on_with_its_data() {
     assert_eq!(rest, "stopping\n");
     let said = std::fs::read_to_string(dir.path().join("node-1.out")).unwrap();
     // All stop at once, so the leader finds nobody to hand over to and says so in between.
-    assert!(said.contains("node 1: stopping: the end of standard input\n"), "{said}");
+    assert!(said.contains("node 1: stopping: standard input was closed\n"), "{said}");
     assert!(said.ends_with("node 1: stopped\n"), "{said}");
 
     let second = Running::start(dir.path());
@@ -116,7 +116,10 @@ fn a_second_start_is_refused_and_harms_nothing() {
     let second =
         second.args(["cluster", "--nodes", "3", "--dir"]).arg(dir.path()).output().unwrap();
     let why = String::from_utf8(second.stderr).unwrap();
-    assert!(!second.status.success() && why.contains("a cluster runs there already"), "{why}");
+    assert!(
+        !second.status.success() && why.contains("a cluster is already running there"),
+        "{why}"
+    );
     assert_eq!(file(), before);
     first.signal("-INT");
     assert!(first.child.wait().unwrap().success());
@@ -198,7 +201,7 @@ fn a_node_that_is_killed_is_reported_and_not_restarted() {
     let mut lines = String::new();
     cluster.out.read_line(&mut lines).unwrap();
     cluster.out.read_line(&mut lines).unwrap();
-    assert!(lines.contains("node 2 ended (signal: 9"), "{lines}");
+    assert!(lines.contains("node 2 exited (signal: 9"), "{lines}");
     assert!(lines.contains("hardlog-kv serve --id=2"), "{lines}");
     assert_eq!(text(&cluster.client(&["SET", "a", "1"])), "OK\n");
     assert!(Connection::open(address).is_err());
@@ -220,7 +223,7 @@ fn the_client_s_exit_code_tells_a_refusal_and_an_absence() {
         .output()
         .unwrap();
     assert_eq!(absent.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&absent.stderr).contains("no node took the request"));
+    assert!(String::from_utf8_lossy(&absent.stderr).contains("no node accepted the request"));
 }
 
 #[test]
@@ -233,13 +236,13 @@ fn the_demonstration_ends_well() {
     assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
     for step in [
         "killed with SIGKILL",
-        "its last write torn: 700 bytes",
+        "simulated a torn write: 700 bytes",
         "was elected",
-        "comes back",
+        "restarted as process",
         "unproven tail",
         "has caught up",
-        "rots on the disk",
-        "fetched it from another node",
+        "flipped a bit of entry",
+        "repaired the entry from a peer",
         "has all",
         "all nodes stopped",
     ] {

@@ -80,7 +80,7 @@ fn a_node_whose_disk_was_put_back_stays_up_and_gives_the_only_sound_copy() {
         let http = http_address(cluster, 1);
         for path in ["/readyz", "/healthz"] {
             let (code, why) = get(http, "GET", path);
-            assert!(code == 503 && why.contains("put back to an older copy"), "{path}: {why}");
+            assert!(code == 503 && why.contains("rolled back to an older copy"), "{path}: {why}");
         }
         assert_eq!(get(http, "GET", "/livez").0, 200);
         assert!(get(http, "GET", "/status").1.contains("\"standing\":\"replace\""));

@@ -1,14 +1,14 @@
-//! hardlog-kv, etcd and Redis under the same load, in one run, in turn.
+//! Compares hardlog-kv, etcd and Redis under the same load, alternating within one run.
 //!
-//! Three nodes of hardlog-kv and of etcd on loopback, and one of Redis, each node a process with its own
-//! directory on the same disk. A round starts one system, loads it with growing numbers of clients,
-//! stops it, and does the same with the next. Every client has a connection of its own to the leader
-//! and sends the next write when the last is answered. Beside writes per second and latencies stand the
-//! numbers that say what the limit is: syncs of the leader's log and how long they took, processor time
-//! of the leader, of the followers and of this program.
+//! hardlog-kv and etcd run three nodes on loopback, and Redis runs one. Each node is a process with
+//! a separate directory on the same disk. In each round, every system is started, loaded with
+//! increasing numbers of clients, and stopped. Each client has one connection to the leader and one
+//! write in flight. Besides throughput and latency, the table has figures that identify the
+//! bottleneck: the leader's sync rate and duration, and the CPU time of the leader, the followers
+//! and the load generator.
 //!
-//! What differs: etcd is spoken to in gRPC, which costs both sides more than RESP; that is how etcd
-//! is spoken to. The processor time of this program is in the table for that reason.
+//! etcd's protocol is gRPC, which costs both sides more CPU than RESP. That is why the load
+//! generator's CPU time is reported.
 
 mod load;
 mod nodes;
@@ -27,31 +27,31 @@ use crate::{
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Measures hardlog-kv beside etcd and Redis.
+/// Compares hardlog-kv with etcd and Redis.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// The program hardlog-kv, built for release
+    /// Path to a release build of hardlog-kv
     #[arg(long)]
     hardlog_kv: PathBuf,
-    /// Another build of hardlog-kv, an older one for example, measured as a system of its own
+    /// Path to a second build of hardlog-kv to compare, such as an older version
     #[arg(long)]
     other: Option<PathBuf>,
-    /// The program etcd
+    /// Path to etcd
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
-    /// The program redis-server
+    /// Path to redis-server
     #[arg(long, default_value = "redis-server")]
     redis_server: PathBuf,
-    /// Nodes of hardlog-kv and of etcd
+    /// Cluster size for hardlog-kv and etcd
     #[arg(long, default_value_t = 3)]
     nodes: usize,
     /// Directory on the disk to measure
     #[arg(long)]
     dir: PathBuf,
-    /// How often everything is repeated
+    /// Number of rounds
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Seconds of each measurement
+    /// Duration of each measurement in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// Numbers of clients
@@ -60,10 +60,10 @@ struct Arguments {
     /// Which systems: hardlog-kv, other, etcd, redis
     #[arg(long, value_enum, value_delimiter = ',', default_value = "hardlog-kv,etcd,redis")]
     systems: Vec<System>,
-    /// So many writes by redis-benchmark as well: -t set -c 50 -d 256, without and with -P 16
+    /// Also run this many writes with redis-benchmark: -t set -c 50 -d 256, with and without -P 16
     #[arg(long, default_value_t = 0)]
     redis_benchmark: u64,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 256)]
     size: usize,
 }
@@ -88,7 +88,7 @@ fn main() -> Result<(), Failure> {
     std::fs::create_dir_all(&arguments.dir)?;
     let mut rows = Vec::new();
     for round in 1..=arguments.rounds {
-        // Who begins changes, so that neither always meets the quieter machine.
+        // Alternate the order, so that drift in the machine's load favors no system.
         let mut order = arguments.systems.clone();
         if round % 2 == 0 {
             order.reverse();
@@ -132,7 +132,7 @@ fn measure(
             length,
         ))
     };
-    // So that connections and buffers are there.
+    // Warm up.
     load(1)?;
     let before = cluster.counters()?;
     let outcome = load(arguments.seconds)?;
@@ -154,7 +154,8 @@ fn measure(
 }
 
 const HEAD: &str = "| system | clients | writes/s | p50 ms | p99 ms | leader's syncs/s | ms/sync \
-                    | in sync | CPU leader | CPU followers | CPU load | CPU others | MB/s lo | limit |\n\
+                    | in sync | CPU leader | CPU followers | CPU load | CPU others | MB/s lo | \
+                    limit |\n\
                     |---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|---|";
 
 fn line(row: &Row) -> String {
@@ -165,7 +166,8 @@ fn line(row: &Row) -> String {
         format!("{:.0} | {:.2} | {share:.0} %", row.syncs, row.sync_seconds * 1e3)
     };
     format!(
-        "| {} | {} | {:.0} | {:.2} | {:.2} | {syncs} | {:.2} | {:.2} | {:.2} | {:.2} | {:.0} | {} |",
+        "| {} | {} | {:.0} | {:.2} | {:.2} | {syncs} | {:.2} | {:.2} | {:.2} | {:.2} | {:.0} | {} \
+         |",
         row.system.name(),
         row.clients,
         row.outcome.rate,
@@ -180,9 +182,9 @@ fn line(row: &Row) -> String {
     )
 }
 
-/// What holds the rate down: the processor where little of it is idle; else the disk where the
-/// leader is in a sync for most of the time; else that each write waits for those before it to come
-/// round: over loopback, through threads, and through a sync here and on a follower.
+/// Guesses the bottleneck: the CPU if it is nearly saturated, the disk if the leader spends most of
+/// its time syncing, and otherwise round-trip latency (loopback, thread handoffs, and the syncs on
+/// the leader and a follower).
 fn limit(row: &Row) -> &'static str {
     let cores = std::thread::available_parallelism().map_or(1.0, |count| count.get() as f64);
     let busy = row.leader_cpu + row.follower_cpu + row.own_cpu + row.other_cpu;
@@ -193,11 +195,11 @@ fn limit(row: &Row) -> &'static str {
     } else if row.syncs * row.sync_seconds > 0.6 {
         "disk"
     } else {
-        "the way round"
+        "round trips"
     }
 }
 
-/// The same load by a program that everybody knows.
+/// Generates the same load with redis-benchmark, as a cross-check.
 fn redis_benchmark(leader: std::net::SocketAddr, arguments: &Arguments) -> Result<(), Failure> {
     for pipeline in ["1", "16"] {
         let output = std::process::Command::new("redis-benchmark")
@@ -214,8 +216,7 @@ fn redis_benchmark(leader: std::net::SocketAddr, arguments: &Arguments) -> Resul
     Ok(())
 }
 
-/// For each number of clients and each system the round with the median rate, and what hardlog-kv's is
-/// to the others'.
+/// Prints the median round for each system and client count, and the throughput ratios.
 fn summary(arguments: &Arguments, rows: &[Row]) {
     println!("{HEAD}");
     for clients in &arguments.clients {
@@ -239,7 +240,7 @@ fn summary(arguments: &Arguments, rows: &[Row]) {
     }
 }
 
-/// How often a second a small write can be synced on this disk, with nothing else.
+/// Measures the disk's rate of sequential small writes, each followed by a sync.
 fn raw_syncs(arguments: &Arguments) -> Result<f64, Failure> {
     use std::os::unix::fs::FileExt;
     let file = tempfile::tempfile_in(&arguments.dir)?;

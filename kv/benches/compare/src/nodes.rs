@@ -86,7 +86,8 @@ impl Cluster {
             let mut command = match system {
                 System::Hardlog => hardlog_kv(&arguments.hardlog_kv, node, &ports, &data),
                 System::Other => {
-                    let program = arguments.other.as_ref().ok_or("--other names no program")?;
+                    let program =
+                        arguments.other.as_ref().ok_or("the system other needs --other PROGRAM")?;
                     hardlog_kv(program, node, &ports, &data)
                 }
                 System::Etcd => etcd(arguments, node, &ports, &data),

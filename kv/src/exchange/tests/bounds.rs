@@ -99,7 +99,7 @@ fn long_replies_to_writes_that_nobody_reads_find_no_room_in_the_end() {
     let said: String =
         std::iter::repeat_with(|| talk.say("")).take_while(|said| !said.is_empty()).collect();
     assert_eq!(said.matches("$1048576\r\n").count(), 3);
-    assert_eq!(said.matches("-NOTKEPT it was done").count(), 97);
+    assert_eq!(said.matches("-NOTKEPT the write was applied").count(), 97);
     assert_eq!(talk.used(), 0);
 }
 
