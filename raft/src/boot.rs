@@ -43,7 +43,7 @@ const SEEN_LEN: usize = 32;
 const SEEN_MAX: usize = 120;
 
 /// Which log each peer had, and how often it had been opened.
-pub(crate) type Seen = BTreeMap<NodeId, (LogId, u64)>;
+pub(crate) type SeenPeers = BTreeMap<NodeId, (LogId, u64)>;
 
 /// What a node starts with.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(crate) struct Boot {
     /// The newest configuration up to there.
     pub(crate) configuration: Configuration,
     /// Who took part when the node began.
-    pub(crate) first: Membership,
+    pub(crate) initial_membership: Membership,
     /// The newest committed configuration and those after it.
     pub(crate) configurations: Vec<Configuration>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Boot {
 impl Boot {
     /// Restores the machine from the newest marked snapshot, or an older one that the log reaches
     /// back to. `first` counts only at the very first start.
-    pub(crate) fn find<S: StateMachine>(
+    pub(crate) fn load<S: StateMachine>(
         machine: &mut S,
         log: &mut Log,
         first: &Membership,
@@ -78,10 +78,10 @@ impl Boot {
             begin_after(log, id, &configuration).map_err(Error::Log)?;
             configurations = vec![configuration.clone()];
         }
-        if is_mended(log) {
+        if is_repaired(log) {
             configurations = read_configurations(log, (applied, &configuration))?;
         }
-        Ok(Self { applied, configuration, first: first.membership, configurations })
+        Ok(Self { applied, configuration, initial_membership: first.membership, configurations })
     }
 
     /// Whether a node may run on this log: not if it may have forgotten a vote that somebody else
@@ -94,7 +94,12 @@ impl Boot {
 
     /// Whether the node can get what its log lacks. Nobody else can lead the cluster of a lone voter, so
     /// that one needs a learner that may have the entry.
-    pub(crate) fn check_lacks(&self, log: &Log, id: NodeId, dir: &Path) -> Result<(), Error> {
+    pub(crate) fn check_faulty_entries(
+        &self,
+        log: &Log,
+        id: NodeId,
+        dir: &Path,
+    ) -> Result<(), Error> {
         let alone = |c: &Configuration| c.membership.members().keys().eq([&id]);
         let lacks = log.lacks().into_iter().find(|lack| lack.id.index > self.applied);
         match lacks.filter(|_| self.configurations.iter().all(alone)) {
@@ -118,13 +123,13 @@ impl Boot {
 
 /// The slots that have to stand in a mended log: its other slots are as of before the damage. `lost_end`
 /// is the term in which it lost its end, if it did.
-pub(crate) fn after_mend(lost_end: Option<Term>) -> Vec<(u64, Bytes)> {
+pub(crate) fn slots_after_repair(lost_end: Option<Term>) -> Vec<(u64, Bytes)> {
     let mended = (MENDED_SLOT, Bytes::from_static(&[1]));
-    lost_end.map(without_end).into_iter().chain([mended]).collect()
+    lost_end.map(tail_lost_slot).into_iter().chain([mended]).collect()
 }
 
 /// Whether the log was mended and no start has read it since.
-pub(crate) fn is_mended(log: &Log) -> bool {
+pub(crate) fn is_repaired(log: &Log) -> bool {
     log.meta(MENDED_SLOT).is_some_and(|value| !value.is_empty())
 }
 
@@ -275,7 +280,7 @@ pub(crate) fn abstains(log: &Log) -> bool {
 }
 
 /// The term in which the log lost its end, if that is not made up for.
-pub(crate) fn lost_end(log: &Log) -> Option<Term> {
+pub(crate) fn tail_lost_term(log: &Log) -> Option<Term> {
     let value = log.meta(ABSTAIN_SLOT)?;
     let (1, term) = value.split_first()? else { return None };
     Some(Term::from_le_bytes(term.try_into().ok()?))
@@ -283,7 +288,7 @@ pub(crate) fn lost_end(log: &Log) -> Option<Term> {
 
 /// The slot and its value for a log that is opened without its end, in this term. It has to stand in the
 /// very segment that leaves the end out.
-pub(crate) fn without_end(term: Term) -> (u64, Bytes) {
+pub(crate) fn tail_lost_slot(term: Term) -> (u64, Bytes) {
     (ABSTAIN_SLOT, [&[1], &term.to_le_bytes()[..]].concat().into())
 }
 
@@ -294,7 +299,7 @@ pub(crate) fn vote_in_doubt(log: &Log) -> bool {
 }
 
 /// From now on the node may have forgotten a vote, as far as anybody knows: it never takes part again.
-pub(crate) fn doubt_vote(log: &mut Log) -> Result<(), Error> {
+pub(crate) fn mark_vote_in_doubt(log: &mut Log) -> Result<(), Error> {
     log.save_meta(ABSTAIN_SLOT, Class::Promise, VOTE_IN_DOUBT).map_err(Error::Log)?;
     // DURABILITY: the next start must know it.
     log.sync().map_err(Error::Log)
@@ -334,12 +339,12 @@ pub(crate) fn put_caught_up(batch: &mut Batch) {
 ///
 /// A node whose disk was wiped or put back has forgotten promises. Nobody but the others can know
 /// that, so they write it down.
-pub(crate) fn seen(log: &Log) -> Result<Seen, Error> {
-    decode_seen(&log.meta(SEEN_SLOT).unwrap_or_default())
+pub(crate) fn seen_peers(log: &Log) -> Result<SeenPeers, Error> {
+    decode_seen_peers(&log.meta(SEEN_SLOT).unwrap_or_default())
 }
 
 /// The same, from the slot's value.
-pub(crate) fn decode_seen(bytes: &[u8]) -> Result<Seen, Error> {
+pub(crate) fn decode_seen_peers(bytes: &[u8]) -> Result<SeenPeers, Error> {
     let number = |bytes: &[u8]| Some(u64::from_le_bytes(*bytes.first_chunk()?));
     let row = |row: &[u8]| {
         let (id, rest) = row.split_at_checked(8)?;
@@ -351,7 +356,7 @@ pub(crate) fn decode_seen(bytes: &[u8]) -> Result<Seen, Error> {
 }
 
 /// Adds that to a batch. Where there are too many, those that are no members go.
-pub(crate) fn put_seen(batch: &mut Batch, seen: &mut Seen, membership: &Membership) {
+pub(crate) fn put_seen_peers(batch: &mut Batch, seen: &mut SeenPeers, membership: &Membership) {
     if seen.len() > SEEN_MAX {
         seen.retain(|id, _| membership.contains(*id));
     }

@@ -98,7 +98,10 @@ impl<T> Call<T> {
     }
 
     /// Adds a callback that receives the id of the command's entry.
-    pub(crate) fn and_place(self, placed: impl FnOnce(EntryId) + Send + 'static) -> Self {
+    pub(crate) fn with_append_callback(
+        self,
+        placed: impl FnOnce(EntryId) + Send + 'static,
+    ) -> Self {
         if let Some(caller) = &mut *self.lock() {
             caller.placed = Some(Box::new(placed));
         }
@@ -117,13 +120,13 @@ impl<T> Call<T> {
     }
 
     /// From here on the command may take effect, whatever happens to the caller.
-    pub(crate) fn may_happen(&mut self) {
+    pub(crate) fn mark_outcome_unknown(&mut self) {
         self.otherwise = ProposeError::Unknown;
     }
 
     /// The command was appended with this id, and may take effect.
-    pub(crate) fn place(&mut self, id: EntryId) {
-        self.may_happen();
+    pub(crate) fn mark_appended(&mut self, id: EntryId) {
+        self.mark_outcome_unknown();
         // The lock is held during the callback, so that `done` cannot overtake it.
         let mut caller = self.lock();
         if let Some(placed) = caller.as_mut().and_then(|caller| caller.placed.take()) {
@@ -187,9 +190,9 @@ mod tests {
         let (results, result) = channel();
         let done = move |result: Result<u8, _>| results.send(result).unwrap();
         let placed = move |id| sender.send(id).unwrap();
-        let mut call = Call::new(&waiting, done).and_place(placed);
-        call.place(EntryId::new(7, 2));
-        call.place(EntryId::new(8, 2));
+        let mut call = Call::new(&waiting, done).with_append_callback(placed);
+        call.mark_appended(EntryId::new(7, 2));
+        call.mark_appended(EntryId::new(8, 2));
         drop(call);
         assert_eq!(result.try_recv(), Ok(Err(ProposeError::Unknown)));
         assert_eq!(receiver.into_iter().collect::<Vec<_>>(), [EntryId::new(7, 2)]);
@@ -206,7 +209,7 @@ mod tests {
         call(&waiting).answer(Ok(7));
         drop(call(&waiting));
         let mut late = call(&waiting);
-        late.may_happen();
+        late.mark_outcome_unknown();
         assert_eq!(waiting.load(Ordering::Relaxed), 1);
         drop(late);
         drop(sender);

@@ -20,17 +20,17 @@
 //!   any entry after it is applied.
 //! - The log is trimmed only in the batch that marks the snapshot, or after it.
 
-mod heal;
+pub(crate) mod admin;
 mod maybe_lost;
 mod monitor;
-mod notes;
-pub(crate) mod orders;
-mod renewal;
+mod repair;
 mod retention;
+mod rollback_guard;
 mod save;
 mod sizes;
 #[cfg(test)]
 mod tests;
+mod trace_events;
 mod transfer;
 
 use std::{
@@ -42,73 +42,73 @@ use bytes::Bytes;
 use hardlog::{Batch, Error as LogError, Index, Log, SnapshotMark, Syncer, Term, Ticket};
 
 use self::{
-    heal::Healing,
+    admin::{AdminRequest, PendingAdmin},
     monitor::Monitor,
-    notes::Unsynced,
-    orders::{Order, Orders},
-    renewal::Renewal,
+    repair::RepairState,
     retention::Retention,
-    sizes::Sizes,
+    rollback_guard::RollbackGuard,
+    sizes::LogSizeEstimator,
+    trace_events::Unsynced,
     transfer::Transfers,
 };
 use crate::{
-    boot::{self, Seen},
+    boot::{self, SeenPeers},
     call::{Call, ProposeError},
     config::Policy,
     core::{Core, Install, PeerState, RoleName},
     durable::{Durable, Ledger, Promise, SaveNumber},
     error::Error,
-    heal::{Ask, Give, Pace},
     identity,
     message::{Message, NodeId},
     metrics,
-    numbers::Numbers,
     ready::{ReadReady, ReadToken, Ready, Snapshots},
-    status::Board,
+    repair::{RepairRate, RepairRequest, RepairResponse},
+    rollback::RollbackCounters,
+    status::StatusCell,
+    tasks::{ApplyTask, PendingProposal, Report, TransferTask},
     trace::{Voice, What},
     view::View,
-    work::{Apply, Carry, Report, Waiting},
 };
 
 /// What a round of the driver wants done.
 #[derive(Default)]
 pub(crate) struct Output {
     pub(crate) send: Vec<Message>,
-    pub(crate) apply: Vec<Apply>,
-    pub(crate) carry: Vec<Carry>,
+    pub(crate) apply: Vec<ApplyTask>,
+    pub(crate) transfer_tasks: Vec<TransferTask>,
     /// New numbers of this node, and who is to hear them.
-    pub(crate) numbers: Vec<(NodeId, u64)>,
+    pub(crate) counters: Vec<(NodeId, u64)>,
     /// This node's state, and the peers to send it to.
     pub(crate) states: Vec<(NodeId, PeerState)>,
     /// What others are asked for, since the log lacks it.
-    pub(crate) asks: Vec<(NodeId, Ask)>,
+    pub(crate) repair_requests: Vec<(NodeId, RepairRequest)>,
     /// Answers of this driver to others.
-    pub(crate) gives: Vec<(NodeId, Give)>,
+    pub(crate) repair_responses: Vec<(NodeId, RepairResponse)>,
     /// The log could not take the save yet: pump again soon.
-    pub(crate) again: bool,
+    pub(crate) retry_soon: bool,
 }
 
 /// What a driver starts with.
-pub(crate) struct Parts {
+pub(crate) struct DriverParts {
     pub(crate) core: Core<View>,
     pub(crate) log: Log,
     /// Highest index that the state machine holds.
     pub(crate) applied: Index,
     /// Entries that stay behind a snapshot, and their bytes.
-    pub(crate) keep_behind: u64,
-    pub(crate) keep_behind_bytes: u64,
+    pub(crate) retained_entries: u64,
+    pub(crate) retained_bytes: u64,
     /// Called, from any thread, when the log's watermark rose or a sync failed.
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
     /// Index of the newest snapshot that was installed.
     pub(crate) installed: Arc<AtomicU64>,
     /// Tells what happens to the node.
-    pub(crate) voice: Voice,
+    pub(crate) node_tracer: Voice,
     /// Those of the log.
-    pub(crate) numbers: Arc<Numbers>,
+    pub(crate) counters: Arc<RollbackCounters>,
     /// Says how far entries are applied.
-    pub(crate) board: Arc<Board>,
+    pub(crate) status_cell: Arc<StatusCell>,
     /// How fast others are asked for what the log lacks; none if it is not healed.
-    pub(crate) heal: Option<Pace>,
+    pub(crate) repair_rate: Option<RepairRate>,
     pub(crate) policy: Policy,
 }
 
@@ -119,9 +119,9 @@ pub(crate) struct Driver {
     syncer: Syncer,
     ledger: Ledger<Ticket>,
     /// Promises that wait for the watermark, in the order in which they were made.
-    held: VecDeque<Promise<Message>>,
+    deferred_replies: VecDeque<Promise<Message>>,
     /// Proposals of this leader that are not handed to the applier yet, by index.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingProposal>,
     reads: BTreeMap<ReadToken, Call<()>>,
     next_read: ReadToken,
     /// Reads that wait for the applier to be handed what they need.
@@ -132,13 +132,13 @@ pub(crate) struct Driver {
     apply_to: Index,
     transfers: Transfers,
     /// A snapshot of this node's own state that the log does not mark yet.
-    taken: Option<SnapshotMark>,
+    unmarked_snapshot: Option<SnapshotMark>,
     /// The leader's snapshot that the next save begins the log with.
     install: Option<SnapshotMark>,
     /// The save that marked it, and the snapshot to restore once that is durable.
     restore: Option<(SaveNumber, SnapshotMark)>,
-    keep_behind: u64,
-    sizes: Sizes,
+    retained_entries: u64,
+    sizes: LogSizeEstimator,
     /// Ticks since the disk was found full, until the log takes entries again.
     full_ticks: Option<u32>,
     wake: Arc<dyn Fn() + Send + Sync>,
@@ -146,20 +146,20 @@ pub(crate) struct Driver {
     /// What the log's callback said of a sync that failed.
     sync_failure: Arc<Mutex<Option<LogError>>>,
     /// A sync failed for now; the log is asked again at the next tick.
-    sync_again: bool,
-    orders: Orders,
+    retry_sync: bool,
+    admin: PendingAdmin,
     /// Peers as their last hello showed them, and whether the log has yet to be told.
-    seen: Seen,
-    seen_is_news: bool,
+    seen_peers: SeenPeers,
+    seen_peers_dirty: bool,
     /// The term in which the log was opened, while the node abstains.
     loss_term: Option<Term>,
     /// An operator accepted a loss: there is no vote before that is made up for.
     abstains: bool,
     /// The batch with which a log that had lost its end got everything again, until the slot says so.
-    whole_since: Option<Ticket>,
-    renewal: Renewal,
-    healing: Option<Healing>,
-    voice: Voice,
+    tail_recovered_at: Option<Ticket>,
+    rollback_guard: RollbackGuard,
+    repair: Option<RepairState>,
+    node_tracer: Voice,
     unsynced: Unsynced,
     policy: Policy,
     retention: Retention,
@@ -167,37 +167,38 @@ pub(crate) struct Driver {
     /// The log still records `maybe_lost`, although the core may have recovered.
     maybe_lost_is_stored: bool,
     /// Ticks until the leader may be asked for its last index again.
-    ask_again_ticks: u32,
+    last_index_retry_ticks: u32,
 }
 
 impl Driver {
-    pub(crate) fn new(parts: Parts) -> Self {
+    pub(crate) fn new(parts: DriverParts) -> Self {
         let opened_in = parts.log.hard_state().term;
         let unsynced = Unsynced::new(parts.log.incarnation());
         let abstains = boot::abstains(&parts.log);
         let log = &parts.log;
-        let sizes = Sizes::new(parts.keep_behind_bytes, log.first_log_index(), log.live_bytes());
+        let sizes =
+            LogSizeEstimator::new(parts.retained_bytes, log.first_log_index(), log.live_bytes());
         let found = Some(log.written()).filter(|written| log.durable() < *written);
-        let renewal = Renewal::new(parts.numbers, found);
+        let renewal = RollbackGuard::new(parts.counters, found);
         let mut driver = Self {
-            orders: Orders::default(),
-            seen: boot::seen(&parts.log).unwrap_or_default(),
-            seen_is_news: false,
+            admin: PendingAdmin::default(),
+            seen_peers: boot::seen_peers(&parts.log).unwrap_or_default(),
+            seen_peers_dirty: false,
             loss_term: abstains.then_some(opened_in),
             abstains,
-            whole_since: None,
-            renewal,
+            tail_recovered_at: None,
+            rollback_guard: renewal,
             policy: parts.policy,
             retention: Retention::default(),
-            monitor: Monitor::new(Arc::clone(&parts.board)),
+            monitor: Monitor::new(Arc::clone(&parts.status_cell)),
             maybe_lost_is_stored: false,
-            ask_again_ticks: 0,
-            healing: parts.heal.map(|pace| Healing::new(pace, parts.board)),
+            last_index_retry_ticks: 0,
+            repair: parts.repair_rate.map(|pace| RepairState::new(pace, parts.status_cell)),
             core: parts.core,
             syncer: parts.log.syncer(),
             log: parts.log,
             ledger: Ledger::new(),
-            held: VecDeque::new(),
+            deferred_replies: VecDeque::new(),
             waiting: VecDeque::new(),
             reads: BTreeMap::new(),
             next_read: 0,
@@ -205,43 +206,43 @@ impl Driver {
             dispatched: parts.applied,
             apply_to: parts.applied,
             transfers: Transfers::default(),
-            taken: None,
+            unmarked_snapshot: None,
             install: None,
             restore: None,
-            keep_behind: parts.keep_behind,
+            retained_entries: parts.retained_entries,
             sizes,
             full_ticks: None,
             wake: parts.wake,
             installed: parts.installed,
             sync_failure: Arc::default(),
-            sync_again: false,
-            voice: parts.voice,
+            retry_sync: false,
+            node_tracer: parts.node_tracer,
             unsynced,
         };
         driver.remember_loss();
         driver.restore_maybe_lost();
-        if driver.healing.is_some() {
-            driver.core.lacks(&[], parts.applied);
-            driver.look_for_holes();
+        if driver.repair.is_some() {
+            driver.core.set_faulty_entries(&[], parts.applied);
+            driver.refresh_faulty_entries();
         }
         if let Some(written) = found {
             // A log that found no room for a new segment: it can be read, and nothing it holds is
             // promised until there is room.
             driver.ledger.written(driver.core.found_undurable(), written);
-            driver.ask_for_sync(written);
+            driver.request_sync(written);
         }
-        if driver.voice.is_on() {
+        if driver.node_tracer.is_on() {
             driver.core.keep_notes();
-            driver.tell();
+            driver.trace_core_events();
         }
         driver
     }
 
     /// What the log says that the node may have forgotten.
     fn remember_loss(&mut self) {
-        let lost_end = boot::lost_end(&self.log);
-        self.whole_since = None;
-        self.core.forget(lost_end);
+        let lost_end = boot::tail_lost_term(&self.log);
+        self.tail_recovered_at = None;
+        self.core.set_tail_lost(lost_end);
         self.core.abstain(self.abstains && lost_end.is_none());
     }
 
@@ -261,7 +262,7 @@ impl Driver {
     /// The log, for closing it.
     pub(crate) fn into_log(mut self) -> Log {
         let mut last = Batch::new();
-        self.put_numbers(&mut last, false);
+        self.put_counters(&mut last, false);
         // DURABILITY: closing the log syncs what peers told last. If it fails, this node knows them
         // no worse than after a kill.
         if !last.is_empty()
@@ -276,34 +277,34 @@ impl Driver {
 
     pub(crate) fn step(&mut self, message: Message) {
         self.core.step(message);
-        self.tell();
+        self.trace_core_events();
     }
 
     pub(crate) fn peer_state(&mut self, from: NodeId, state: PeerState) {
         self.core.on_peer_state(from, state);
-        self.tell();
+        self.trace_core_events();
     }
 
     pub(crate) fn tick(&mut self, out: &mut Output) {
         self.core.tick();
-        self.renewal.tick();
-        self.tell();
-        if std::mem::take(&mut self.sync_again) {
-            self.ask_for_sync(self.log.written());
+        self.rollback_guard.tick();
+        self.trace_core_events();
+        if std::mem::take(&mut self.retry_sync) {
+            self.request_sync(self.log.written());
         }
-        self.look_for_room(out);
-        self.heal(out);
+        self.free_disk_space(out);
+        self.tick_repair(out);
         self.transfers.retain(&self.core, out);
         for to in self.transfers.tick(out) {
             self.core.snapshot_failed(to);
         }
         self.tick_retention(out);
-        self.tick_orders();
+        self.tick_admin();
         self.tick_monitor();
         self.replace_slow_leader();
         self.ask_leader_last(out);
         // Peers base votes on the state, so a disk that may have been rolled back must not send it.
-        if self.renewal.is_known() {
+        if self.rollback_guard.is_verified() {
             out.states.extend(self.core.take_peer_states());
         }
     }
@@ -311,20 +312,20 @@ impl Driver {
     pub(crate) fn propose(&mut self, data: &Bytes, mut call: Call<Bytes>) {
         match self.core.propose(data) {
             Ok(id) => {
-                call.place(id);
-                self.waiting.push_back(Waiting { index: id.index, term: id.term, call });
+                call.mark_appended(id);
+                self.waiting.push_back(PendingProposal { index: id.index, term: id.term, call });
             }
             Err(refused) => call.answer(Err(refused.into())),
         }
     }
 
-    pub(crate) fn order(&mut self, order: Order, out: &mut Output) {
+    pub(crate) fn admin_request(&mut self, order: AdminRequest, out: &mut Output) {
         match order {
-            Order::Change(change, call) => self.check_and_change(change, call),
-            Order::ForceChange(change, call) => self.change(&change, call),
-            Order::EndGrace(call) => self.end_grace(call),
-            Order::Transfer(to, call) => self.hand_over(to, call),
-            Order::Snapshot => out.apply.push(Apply::Snapshot),
+            AdminRequest::Change(change, call) => self.check_and_change(change, call),
+            AdminRequest::ForceChange(change, call) => self.change(&change, call),
+            AdminRequest::EndGrace(call) => self.end_grace(call),
+            AdminRequest::Transfer(to, call) => self.start_leader_transfer(to, call),
+            AdminRequest::Snapshot => out.apply.push(ApplyTask::Snapshot),
         }
     }
 
@@ -345,17 +346,17 @@ impl Driver {
     /// Takes what another thread of the node says.
     pub(crate) fn report(&mut self, report: Report, out: &mut Output) -> Result<(), Error> {
         match report {
-            Report::Taken(mark) => {
+            Report::SnapshotTaken(mark) => {
                 // It was on its way while the leader's newer one was installed: to mark it would
                 // leave the log without a snapshot that reaches its first entry.
-                let marked = self.log.snapshot_mark().into_iter().chain(self.taken);
+                let marked = self.log.snapshot_mark().into_iter().chain(self.unmarked_snapshot);
                 let newest = marked.map(|mark| mark.id.index).max().unwrap_or(0);
                 if mark.id.index > newest {
-                    self.taken = Some(mark);
-                    self.tell_snapshot("taken", mark.id);
+                    self.unmarked_snapshot = Some(mark);
+                    self.trace_snapshot("taken", mark.id);
                 }
             }
-            Report::Piece { to, chunk } => {
+            Report::ChunkRead { to, chunk } => {
                 let (from, term) = (self.core.id(), self.core.term());
                 if self.core.role() == RoleName::Leader {
                     if chunk.offset + chunk.data.len() as u64 >= chunk.offer.len {
@@ -365,36 +366,38 @@ impl Driver {
                     out.send.push(Message { from, to, term, body });
                 }
             }
-            Report::Unreadable { to } => {
+            Report::SnapshotUnreadable { to } => {
                 self.transfers.remove(to);
                 self.core.snapshot_failed(to);
                 // It has rotted, most likely. The state itself is sound.
-                out.apply.push(Apply::Snapshot);
+                out.apply.push(ApplyTask::Snapshot);
             }
-            Report::Stored { from, id, offset } => {
+            Report::ChunkStored { from, id, offset } => {
                 self.core.want_chunk(from, id, offset);
-                self.stored(id, offset, out);
+                self.on_repair_chunk_stored(id, offset, out);
             }
-            Report::Complete { from, mark, configuration } => {
-                self.tell_snapshot("received", mark.id);
+            Report::SnapshotReceived { from, mark, configuration } => {
+                self.trace_snapshot("received", mark.id);
                 metrics::snapshot_received(from);
                 let install = self.core.install_snapshot(from, mark.id, configuration);
                 match install {
                     Install::Replace => self.install = Some(mark),
-                    Install::Superfluous => self.adopt(mark, out),
+                    Install::Superfluous => self.adopt_repair_snapshot(mark, out),
                 }
             }
-            Report::Asked { from, ask } => out.gives.push((from, self.answer(from, &ask))),
-            Report::Given { from, give } => self.given(from, give, out),
-            Report::Met { peer, log_id, incarnation } => {
-                // A copy that was started elsewhere may have shown a higher one.
-                let known = self.seen.get(&peer).filter(|(known, _)| *known == log_id);
-                let highest = known.map_or(incarnation, |(_, known)| incarnation.max(*known));
-                let before = self.seen.insert(peer, (log_id, highest));
-                self.seen_is_news |= before != Some((log_id, highest));
+            Report::RepairRequest { from, ask } => {
+                out.repair_responses.push((from, self.on_repair_request(from, &ask)))
             }
-            Report::Disowned { by } => {
-                identity::disown(&mut self.log, by);
+            Report::RepairResponse { from, give } => self.on_repair_response(from, give, out),
+            Report::PeerSeen { peer, log_id, incarnation } => {
+                // A copy that was started elsewhere may have shown a higher one.
+                let known = self.seen_peers.get(&peer).filter(|(known, _)| *known == log_id);
+                let highest = known.map_or(incarnation, |(_, known)| incarnation.max(*known));
+                let before = self.seen_peers.insert(peer, (log_id, highest));
+                self.seen_peers_dirty |= before != Some((log_id, highest));
+            }
+            Report::RejectedByPeer { by } => {
+                identity::mark_rejected(&mut self.log, by);
                 return Err(Error::Disowned { by });
             }
             Report::Failed(error) => return Err(error),
@@ -403,7 +406,7 @@ impl Driver {
     }
 
     /// Entries that wait to be written are many: pump before stepping further.
-    pub(crate) fn is_pressed(&self, unsaved_bytes_max: u64) -> bool {
+    pub(crate) fn has_write_backlog(&self, unsaved_bytes_max: u64) -> bool {
         self.core.unsaved_bytes() >= unsaved_bytes_max / 2
     }
 
@@ -425,32 +428,32 @@ impl Driver {
     pub(crate) fn pump(&mut self, out: &mut Output) -> Result<(), Error> {
         self.check_sync()?;
         let proof = self.ledger.reached(&self.syncer);
-        self.tell_synced();
-        out.numbers.extend(self.renewal.durable(self.syncer.durable()));
+        self.trace_synced();
+        out.counters.extend(self.rollback_guard.durable(self.syncer.durable()));
         self.core.durable(proof);
         let Ready { save, send, promises, apply_to, reads, reads_lost, snapshots } =
             self.core.ready();
-        self.tell();
+        self.trace_core_events();
         if let Some(violation) = self.core.violation() {
             let text = violation.to_string();
-            self.voice.note(|| What::Violation { rule: "raft".into(), text: text.into() });
+            self.node_tracer.note(|| What::Violation { rule: "raft".into(), text: text.into() });
             return Err(violation.into());
         }
         out.send.extend(send);
-        self.held.extend(promises);
+        self.deferred_replies.extend(promises);
         self.apply_to = apply_to;
         self.take_reads(&reads, &reads_lost);
         self.take_snapshots(snapshots, out);
         self.write(save, out)?;
-        self.ask_again(out);
+        self.send_next_repair_requests(out);
         self.release(proof, out);
         self.finish_install(proof, out);
         self.dispatch(out);
         self.forget_what_others_lead();
-        self.answer_orders();
+        self.answer_admin_requests();
         self.measure_lag();
         self.log_risky_vote();
-        self.tell();
+        self.trace_core_events();
         Ok(())
     }
 
@@ -473,32 +476,33 @@ impl Driver {
                 Some(mark) => {
                     self.transfers.begin(to, mark.id, out);
                     self.retention.sends_snapshot(to, mark.id.index, self.log.first_log_index());
-                    self.tell_snapshot("sending", mark.id);
+                    self.trace_snapshot("sending", mark.id);
                 }
                 None => self.core.snapshot_failed(to),
             }
         }
         for (to, id, offset) in chunks_wanted {
-            self.transfers.wanted(to, id, offset, out);
+            self.transfers.on_chunk_request(to, id, offset, out);
         }
         for (_, chunk) in &chunks {
             self.monitor.receives_snapshot(chunk.offer.id.index);
         }
-        let received = chunks.into_iter().map(|(from, chunk)| Carry::Received { from, chunk });
-        out.carry.extend(received);
+        let received =
+            chunks.into_iter().map(|(from, chunk)| TransferTask::Received { from, chunk });
+        out.transfer_tasks.extend(received);
     }
 
     /// Opens the promises that the log's watermark covers.
     fn release(&mut self, proof: Durable, out: &mut Output) {
         let own = self.core.id();
         let peers = self.core.membership().members().keys().copied().filter(|id| *id != own);
-        if self.renewal.may_promise(peers, self.core.shortest_timeout()) {
-            out.send.extend(self.renewal.take_kept());
+        if self.rollback_guard.may_send_replies(peers, self.core.shortest_timeout()) {
+            out.send.extend(self.rollback_guard.take_withheld());
         }
-        while let Some(promise) = self.held.pop_front() {
+        while let Some(promise) = self.deferred_replies.pop_front() {
             match promise.open(proof) {
-                Ok(message) => self.renewal.release(message, &mut out.send),
-                Err(promise) => return self.held.push_front(promise),
+                Ok(message) => self.rollback_guard.release(message, &mut out.send),
+                Err(promise) => return self.deferred_replies.push_front(promise),
             }
         }
     }
@@ -515,14 +519,14 @@ impl Driver {
         if to > self.dispatched && self.restore.is_none() {
             let count = self.waiting.partition_point(|waiting| waiting.index <= to);
             let waiting = self.waiting.drain(..count).collect();
-            out.apply.push(Apply::Entries { to, waiting });
+            out.apply.push(ApplyTask::Entries { to, waiting });
             self.dispatched = to;
         }
         let dispatched = self.dispatched;
         let served = self.ready_reads.extract_if(.., |(read, _)| read.index <= dispatched);
         let served: Vec<_> = served.map(|(_, call)| call).collect();
         if !served.is_empty() {
-            out.apply.push(Apply::Reads(served));
+            out.apply.push(ApplyTask::Reads(served));
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) fn establish(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), E
     match check(|slot| log.meta(slot), id, cluster)? {
         true => Ok(()),
         // The damage of a log that was mended may have hidden the name. Peers know the log all the same.
-        false if !is_fresh(log) && !boot::is_mended(log) => Err(Error::Nameless),
+        false if !is_fresh(log) && !boot::is_repaired(log) => Err(Error::Nameless),
         false => claim(log, id, cluster).map_err(Error::Log),
     }
 }
@@ -54,13 +54,13 @@ pub(crate) fn owner(log: &Log) -> Option<(NodeId, u64)> {
 }
 
 /// The slot and its value for a log that a peer disowned.
-pub(crate) fn disowned(by: NodeId) -> (u64, Bytes) {
+pub(crate) fn rejected_slot(by: NodeId) -> (u64, Bytes) {
     (slots::DISOWNED_SLOT, Bytes::copy_from_slice(&by.to_le_bytes()))
 }
 
 /// Remembers that a peer disowned this log. The node takes part no longer, whatever becomes of it.
-pub(crate) fn disown(log: &mut Log, by: NodeId) {
-    let (slot, value) = disowned(by);
+pub(crate) fn mark_rejected(log: &mut Log, by: NodeId) {
+    let (slot, value) = rejected_slot(by);
     let saved = log.save_meta(slot, Class::Promise, &value);
     // DURABILITY: the process may end now, and its successor must not try its luck with other peers.
     if let Err(error) = saved.and_then(|_| log.sync()) {

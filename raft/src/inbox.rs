@@ -18,10 +18,10 @@ use bytes::Bytes;
 use crate::{
     call::{Call, ProposeError},
     core::Refused,
-    driver::orders::Order,
+    driver::admin::AdminRequest,
     message::{Body, Message, NodeId},
+    tasks::Report,
     transport::Notice,
-    work::Report,
 };
 
 /// Bytes of proposals that are not let gather any more.
@@ -33,7 +33,7 @@ pub(crate) struct Input {
     pub(crate) messages: Vec<Message>,
     proposals: Vec<(Bytes, Call<Bytes>)>,
     pub(crate) reads: Vec<Call<()>>,
-    pub(crate) orders: Vec<Order>,
+    pub(crate) admin_requests: Vec<AdminRequest>,
     pub(crate) reports: Vec<Report>,
     /// What peers gave notice of, the last of each kind.
     pub(crate) notices: BTreeMap<(NodeId, u8), Notice>,
@@ -52,19 +52,21 @@ impl Input {
         let refused = Ok(Err(Refused::NotLeader { leader }));
         self.proposals.drain(..).for_each(|(_, call)| call.answer(Err(error)));
         self.reads.drain(..).for_each(|call| call.answer(Err(error)));
-        for order in self.orders.drain(..) {
+        for order in self.admin_requests.drain(..) {
             match order {
-                Order::Change(_, call) | Order::ForceChange(_, call) => call.answer(refused),
-                Order::EndGrace(call) => call.answer(Ok(Ok(false))),
-                Order::Transfer(_, call) => call.answer(refused),
-                Order::Snapshot => {}
+                AdminRequest::Change(_, call) | AdminRequest::ForceChange(_, call) => {
+                    call.answer(refused)
+                }
+                AdminRequest::EndGrace(call) => call.answer(Ok(Ok(false))),
+                AdminRequest::Transfer(_, call) => call.answer(refused),
+                AdminRequest::Snapshot => {}
             }
         }
     }
 
     fn is_empty(&self) -> bool {
         let nothing_new = self.messages.is_empty() && !self.are_due();
-        let nobody_asks = self.reads.is_empty() && self.orders.is_empty();
+        let nobody_asks = self.reads.is_empty() && self.admin_requests.is_empty();
         nothing_new && nobody_asks && self.reports.is_empty() && !self.woken
     }
 
@@ -143,12 +145,12 @@ impl Inbox {
         self.announce(input);
     }
 
-    pub(crate) fn order(&self, order: Order) {
+    pub(crate) fn admin_request(&self, order: AdminRequest) {
         let mut input = self.lock();
         if input.closed {
             return drop((input, order));
         }
-        input.orders.push(order);
+        input.admin_requests.push(order);
         self.announce(input);
     }
 
@@ -181,7 +183,7 @@ impl Inbox {
         Input {
             proposals: std::mem::take(&mut input.proposals),
             reads: std::mem::take(&mut input.reads),
-            orders: std::mem::take(&mut input.orders),
+            admin_requests: std::mem::take(&mut input.admin_requests),
             ..Input::default()
         }
     }

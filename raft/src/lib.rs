@@ -36,11 +36,9 @@ mod call;
 mod codec;
 pub mod config;
 pub mod core;
-mod courier;
 mod driver;
 pub mod durable;
 pub mod error;
-mod heal;
 pub mod identity;
 mod inbox;
 pub mod member;
@@ -48,21 +46,23 @@ pub mod membership;
 pub mod message;
 pub mod metrics;
 pub mod node;
-mod numbers;
 pub mod payload;
 pub mod ready;
+mod repair;
 pub mod rescue;
 mod role;
+mod rollback;
 pub mod sessions;
 #[doc(hidden)]
 #[cfg(feature = "sim")]
 pub mod sim;
+mod snapshot_transfer;
 pub mod state_machine;
 pub mod status;
+mod tasks;
 pub mod trace;
 pub mod transport;
 pub mod view;
-mod work;
 
 pub use bytes::Bytes;
 pub use hardlog::{self, EntryId, Index, Options as LogOptions, RecoveryReport, Term};

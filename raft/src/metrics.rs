@@ -176,41 +176,41 @@ pub(crate) fn applied(took: Duration) {
 }
 
 /// Others gave entries.
-pub(crate) fn healed(entries: usize) {
+pub(crate) fn entries_repaired(entries: usize) {
     counter!(HEALED).increment(entries as u64);
 }
 
 /// Entries were given to another node.
-pub(crate) fn gave(entries: usize) {
+pub(crate) fn entries_served(entries: usize) {
     counter!(GIVEN).increment(entries as u64);
 }
 
 /// What a node lacks, and for how long.
 #[expect(clippy::cast_precision_loss, reason = "a metric is a float; indexes stay below 2^53")]
-pub(crate) fn lacks(entries: u64, time: Duration) {
+pub(crate) fn set_faulty_entries(entries: u64, time: Duration) {
     gauge!(LACKING).set(entries as f64);
     gauge!(WAITING).set(time.as_secs_f64());
 }
 
 /// How a node stands.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Measured {
-    pub(crate) learns: bool,
+pub(crate) struct NodeGauges {
+    pub(crate) is_learner: bool,
     pub(crate) removed: bool,
     pub(crate) disk_hangs: bool,
     pub(crate) unsaved_bytes: u64,
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a metric is a float; these stay below 2^53")]
-pub(crate) fn stands(now: Measured) {
+pub(crate) fn set_node_gauges(now: NodeGauges) {
     let flag = |is: bool| f64::from(u8::from(is));
-    gauge!(IS_LEARNER).set(flag(now.learns));
+    gauge!(IS_LEARNER).set(flag(now.is_learner));
     gauge!(REMOVED).set(flag(now.removed));
     gauge!(DISK_HANGS).set(flag(now.disk_hangs));
     gauge!(UNSAVED).set(now.unsaved_bytes as f64);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a metric is a float; indexes stay below 2^53")]
-pub(crate) fn lags(to: NodeId, entries: u64) {
+pub(crate) fn set_follower_lag(to: NodeId, entries: u64) {
     gauge!(LAG, "To" => to.to_string()).set(entries as f64);
 }

@@ -16,16 +16,16 @@ mod changes;
 mod config;
 mod futures;
 mod handle;
-mod healing;
 mod leaders;
-mod mend;
+mod log_repair;
 mod peers;
 mod recover;
+mod recovery_mode;
 mod relocation;
+mod repair;
 pub(crate) mod start;
 #[cfg(test)]
 mod tests;
-mod ward;
 mod watchdog;
 
 use std::{
@@ -42,23 +42,23 @@ pub use self::{
     config::NodeConfig,
     futures::Response,
     handle::Handle,
-    healing::Healing,
     leaders::{LeaderChanges, Leadership},
     peers::Contacts,
+    repair::Healing,
 };
-use self::{healing::Desk, peers::Peers, start::Seed};
+use self::{peers::Peers, repair::RepairService, start::NodeContext};
 use crate::{
     config::Config,
     driver::{Driver, Output},
     error::Error,
     inbox::{Inbox, Input},
     membership::Configuration,
-    metrics::{self, Measured},
+    metrics::{self, NodeGauges},
     state_machine::StateMachine,
-    status::{Board, Standing},
+    status::{Standing, StatusCell},
+    tasks::{ApplyTask, TransferTask},
     trace::{Part, Voice, What},
     transport::{Notice, Transport},
-    work::{Apply, Carry},
 };
 
 /// A save that the log could not take is tried again after this.
@@ -74,7 +74,7 @@ pub struct Node {
     report: RecoveryReport,
     /// Ends with the log, if the node did not fail.
     raft: Option<JoinHandle<Option<Log>>>,
-    others: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl Node {
@@ -133,7 +133,7 @@ impl Node {
         let log = raft.join();
         let mut panicked = log.is_err().then_some("raft");
         let others =
-            std::mem::take(&mut *self.others.lock().unwrap_or_else(PoisonError::into_inner));
+            std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in others {
             if thread.join().is_err() {
                 panicked = Some("a worker");
@@ -160,21 +160,21 @@ struct Runner {
     driver: Driver,
     config: Config,
     inbox: Arc<Inbox>,
-    board: Arc<Board>,
+    status_cell: Arc<StatusCell>,
     transport: Transport,
-    applier: Sender<Apply>,
-    courier: Sender<Carry>,
+    applier: Sender<ApplyTask>,
+    transfer_worker: Sender<TransferTask>,
     /// Where others wait for what only this thread knows.
-    desk: Arc<Desk>,
+    repair_service: Arc<RepairService>,
     /// Since when the node has lacked something.
-    lacking: Option<Instant>,
-    voice: Voice,
+    faulty_since: Option<Instant>,
+    node_tracer: Voice,
     /// The newest configuration that was logged and published.
     announced: Configuration,
     /// Dropping this ends the watchdog thread.
     watchdog: Option<Sender<()>>,
     /// What the node was started with: it may have to go on in another way.
-    seed: Seed,
+    context: NodeContext,
 }
 
 impl Runner {
@@ -186,10 +186,10 @@ impl Runner {
         if let Err(error) = &result {
             let (term, why) = (self.driver.core().term(), error.to_string().into());
             let down = || What::Role { term, role: Part::Down, leader: None, why: Some(why) };
-            self.voice.note(down);
+            self.node_tracer.note(down);
         }
         match result {
-            Err(error) if self.seed.despite(&error) == Some(Standing::Replace) => {
+            Err(error) if self.context.standing_after_error(&error) == Some(Standing::Replace) => {
                 self.retire(&error)
             }
             result => {
@@ -198,7 +198,7 @@ impl Runner {
                 match result {
                     Ok(()) => Some(self.driver.into_log()),
                     Err(error) => {
-                        self.board.failed(&error);
+                        self.status_cell.failed(&error);
                         None
                     }
                 }
@@ -209,23 +209,23 @@ impl Runner {
     /// Others may need what the node has, though it takes part no longer.
     fn retire(mut self, error: &Error) -> Option<Log> {
         self.transport.shutdown();
-        self.seed.handle.leaders.publish(self.driver.core().term(), None);
+        self.context.handle.leaders.publish(self.driver.core().term(), None);
         // The state machine and all that belongs to a member end here.
         let (mut seed, log) = self.into_parts();
-        let given = seed.only_give(&log, error);
+        let given = seed.serve_repairs_only(&log, error);
         seed.handle.inbox.close();
-        given.inspect_err(|error| seed.handle.board.failed(error)).ok().map(|()| log)
+        given.inspect_err(|error| seed.handle.status_cell.failed(error)).ok().map(|()| log)
     }
 
-    fn into_parts(self) -> (Seed, Log) {
-        (self.seed, self.driver.into_log())
+    fn into_parts(self) -> (NodeContext, Log) {
+        (self.context, self.driver.into_log())
     }
 
     fn serve(&mut self) -> Result<(), Error> {
         let mut next_tick = Instant::now() + self.config.tick;
         let mut out = Output::default();
         loop {
-            let again = std::mem::take(&mut out.again);
+            let again = std::mem::take(&mut out.retry_soon);
             let soon = Instant::now() + AGAIN;
             let deadline = if again { next_tick.min(soon) } else { next_tick };
             let input = self.inbox.take(deadline, self.driver.is_writing());
@@ -252,55 +252,55 @@ impl Runner {
             }
             self.driver.pump(&mut out)?;
             self.announce_membership();
-            self.meet_peers()?;
+            self.update_peers()?;
             if late > 0 {
-                self.lead_peers();
+                self.tick_peers_as_leader();
                 self.end_relocation();
             }
-            self.carry_out(&mut out)?;
+            self.dispatch_output(&mut out)?;
             // Where everybody is before who leads: clients are sent there at once.
             if late > 0 || told {
                 self.publish_cluster();
             }
             // After a stall the core's role is stale until it has read the inbox again.
-            if !self.seed.handle.watchdog.report_progress() {
+            if !self.context.handle.watchdog.report_progress() {
                 self.publish();
                 let core = self.driver.core();
-                self.seed.handle.leaders.publish(core.term(), core.leader());
+                self.context.handle.leaders.publish(core.term(), core.leader());
             }
             if late > 0 {
-                self.board.set_refusals(self.transport.refusals());
+                self.status_cell.set_refusals(self.transport.refusals());
                 self.measure();
             }
         }
     }
 
     fn feed(&mut self, input: Input, out: &mut Output) -> Result<(), Error> {
-        self.seed.handle.watchdog.track_reads(&input.reads);
+        self.context.handle.watchdog.track_reads(&input.reads);
         for report in input.reports {
             self.driver.report(report, out)?;
         }
         for ((from, _), notice) in input.notices {
-            self.take_notice(from, notice);
+            self.on_notice(from, notice);
         }
         for message in input.messages {
-            if self.driver.is_pressed(self.config.unsaved_bytes_max) {
+            if self.driver.has_write_backlog(self.config.unsaved_bytes_max) {
                 self.driver.pump(out)?;
-                self.carry_out(out)?;
+                self.dispatch_output(out)?;
             }
             self.driver.step(message);
             self.announce_membership();
         }
         let proposals = self.inbox.proposals(self.driver.is_writing());
-        self.seed.handle.watchdog.track_writes(proposals.iter().map(|(_, call)| call));
+        self.context.handle.watchdog.track_writes(proposals.iter().map(|(_, call)| call));
         for (data, call) in proposals {
             self.driver.propose(&data, call);
         }
         for call in input.reads {
             self.driver.read(call);
         }
-        for order in input.orders {
-            self.driver.order(order, out);
+        for order in input.admin_requests {
+            self.driver.admin_request(order, out);
             self.announce_membership();
         }
         Ok(())
@@ -308,61 +308,64 @@ impl Runner {
 
     fn publish_cluster(&self) {
         let core = self.driver.core();
-        let mut lacking = self.desk.lacking();
-        lacking.extend((self.driver.condition().lacks > 0).then_some(core.id()));
-        self.board.set_cluster(core, self.peers.silent(), self.address_overrides(), lacking);
+        let mut lacking = self.repair_service.peers_under_repair();
+        lacking.extend((self.driver.repair_status().faulty_count > 0).then_some(core.id()));
+        self.status_cell.set_cluster(core, self.peers.silent(), self.address_overrides(), lacking);
     }
 
-    fn carry_out(&mut self, out: &mut Output) -> Result<(), Error> {
+    fn dispatch_output(&mut self, out: &mut Output) -> Result<(), Error> {
         for message in out.send.drain(..) {
             self.transport.send(message);
         }
-        for (peer, number) in out.numbers.drain(..) {
-            self.transport.tell(peer, Notice::Number(number));
+        for (peer, number) in out.counters.drain(..) {
+            self.transport.send_notice(peer, Notice::Number(number));
         }
         for (peer, state) in out.states.drain(..) {
-            self.transport.tell(peer, Notice::State(state));
+            self.transport.send_notice(peer, Notice::State(state));
         }
         // A thread that is gone has reported why, and that ends this one.
         for job in out.apply.drain(..) {
             let _gone = self.applier.send(job);
         }
-        for job in out.carry.drain(..) {
-            let _gone = self.courier.send(job);
+        for job in out.transfer_tasks.drain(..) {
+            let _gone = self.transfer_worker.send(job);
         }
-        for (peer, ask) in out.asks.drain(..) {
-            self.transport.ask(peer, ask).map_err(Error::Thread)?;
+        for (peer, ask) in out.repair_requests.drain(..) {
+            self.transport.send_repair_request(peer, ask).map_err(Error::Thread)?;
         }
-        for (peer, give) in out.gives.drain(..) {
-            self.desk.settle(peer, give);
+        for (peer, give) in out.repair_responses.drain(..) {
+            self.repair_service.complete(peer, give);
         }
         Ok(())
     }
 
     fn measure(&mut self) {
-        let lacks = self.driver.condition().lacks;
-        let since = self.lacking.take().filter(|_| lacks > 0);
-        self.lacking = since.or_else(|| (lacks > 0).then(Instant::now));
-        metrics::lacks(lacks, self.lacking.map_or(Duration::ZERO, |since| since.elapsed()));
+        let lacks = self.driver.repair_status().faulty_count;
+        let since = self.faulty_since.take().filter(|_| lacks > 0);
+        self.faulty_since = since.or_else(|| (lacks > 0).then(Instant::now));
+        metrics::set_faulty_entries(
+            lacks,
+            self.faulty_since.map_or(Duration::ZERO, |since| since.elapsed()),
+        );
         let core = self.driver.core();
-        metrics::stands(Measured {
-            learns: core.membership().is_learner(core.id()),
+        metrics::set_node_gauges(NodeGauges {
+            is_learner: core.membership().is_learner(core.id()),
             removed: core.is_removed(),
             disk_hangs: core.disk_hangs(),
             unsaved_bytes: core.unsaved_bytes(),
         });
         let last = core.last_id().index;
         for (id, peer) in core.followers().into_iter().flatten() {
-            metrics::lags(*id, last.saturating_sub(peer.matched));
+            metrics::set_follower_lag(*id, last.saturating_sub(peer.matched));
         }
     }
 
     fn publish(&self) {
         let (core, log) = (self.driver.core(), self.driver.log());
         let (first, snapshot) = (log.first_log_index(), log.snapshot_mark());
-        let condition = self.driver.condition();
-        self.board.came_round(core.disk_hangs());
-        self.board.update(|status| {
+        let condition = self.driver.repair_status();
+        self.status_cell.record_iteration(core.disk_hangs());
+        self.status_cell.update(|status| {
             status.role = core.role();
             status.term = core.term();
             status.leader = core.leader();
@@ -372,13 +375,13 @@ impl Runner {
             status.last = core.last_id().index;
             status.removed = core.is_removed();
             status.snapshot = snapshot.map_or(0, |mark| mark.id.index);
-            status.standing = match (condition.forgetful, condition.lacks) {
+            status.standing = match (condition.tail_lost, condition.faulty_count) {
                 (true, _) => Standing::Forgetful,
                 (false, 0) => Standing::Whole,
                 (false, _) => Standing::Lacks,
             };
             self.driver.publish(status);
-            status.lacks = condition.lacks;
+            status.lacks = condition.faulty_count;
             status.waits_for = condition.waits_for.map(|id| id.index);
         });
     }

@@ -167,7 +167,7 @@ pub struct Health {
 
 /// The status that the node's threads keep up to date.
 #[derive(Debug)]
-pub(crate) struct Board {
+pub(crate) struct StatusCell {
     status: Mutex<Status>,
     /// Written by the thread that applies, read by all.
     applied: AtomicU64,
@@ -217,7 +217,7 @@ pub struct Follower {
     pub caught_up: bool,
 }
 
-impl Board {
+impl StatusCell {
     pub(crate) fn new(status: Status) -> Self {
         Self {
             applied: AtomicU64::new(status.applied),
@@ -256,7 +256,7 @@ impl Board {
     }
 
     /// The node never takes part again; a peer may have found that out.
-    pub(crate) fn is_replaced(&self, refused_by: Option<NodeId>) {
+    pub(crate) fn mark_must_replace(&self, refused_by: Option<NodeId>) {
         self.update(|status| {
             status.role = RoleName::Follower;
             status.leader = None;
@@ -312,7 +312,7 @@ impl Board {
         *self.refusals.lock().unwrap_or_else(PoisonError::into_inner) = refusals;
     }
 
-    pub(crate) fn came_round(&self, disk_hangs: bool) {
+    pub(crate) fn record_iteration(&self, disk_hangs: bool) {
         *self.round.lock().unwrap_or_else(PoisonError::into_inner) = (Instant::now(), disk_hangs);
     }
 

@@ -46,7 +46,7 @@ impl<L: LogView> Core<L> {
 
     /// Leader stickiness: as long as a leader is heard, nobody helps to depose it. Where leases
     /// rest on that, a node that has just started may have heard one right before.
-    pub(super) fn hears_a_leader(&self) -> bool {
+    pub(super) fn has_live_leader(&self) -> bool {
         let min = self.config.election_ticks_min;
         let heard = self.leader.is_some() && self.election_elapsed < min;
         let may_have = self.config.lease_drift_percent.is_some() && self.ticks < u64::from(min);
@@ -57,25 +57,26 @@ impl<L: LogView> Core<L> {
     /// Nor has one that lacks an entry which it has to apply.
     pub(super) fn may_campaign(&self) -> bool {
         // What a log lost may have named other voters.
-        let forgetful = self.forgot_in().is_some() || self.abstains && !self.voters().is_empty();
+        let forgetful =
+            self.tail_lost_term().is_some() || self.abstains && !self.voters().is_empty();
         let able = !forgetful
             && !self.disk_hangs()
             && self.pause_ticks == 0
             && self.violation.is_none()
-            && !self.lacks_unapplied();
+            && !self.has_unapplied_faulty();
         // A leader whose own removal is in its log and nowhere else has to be elected again, to
         // bring it to the others: they may need its vote and cannot win it (dissertation 4.2.2).
         let votes = self.configurations().iter().any(|c| c.membership.is_voter(self.id));
-        able && (votes || self.counted_on && self.membership().is_learner(self.id))
+        able && (votes || self.asked_to_vote && self.membership().is_learner(self.id))
     }
 
     /// Somebody whose log ends at `last` asks for the vote of this node. If it is a learner here it
     /// was made a voter there, and if it cannot vote for that one, its log may be the only one that
     /// others can vote for. So it campaigns, as one does that is no voter of its newest configuration
     /// (dissertation 4.2.2): by the votes of those who are, and until an entry of its is committed.
-    pub(super) fn is_counted_on(&mut self, last: EntryId) {
+    pub(super) fn on_vote_request_as_learner(&mut self, last: EntryId) {
         if self.membership().is_learner(self.id) && !self.is_up_to_date(last) {
-            self.counted_on = true;
+            self.asked_to_vote = true;
         }
     }
 
@@ -105,7 +106,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// A voter had gone on to a later term before it was asked for its vote.
-    pub(super) fn was_outpaced(&mut self) {
+    pub(super) fn record_outpaced(&mut self) {
         if matches!(self.role, Role::Candidate(_)) {
             self.outpaced = self.outpaced.saturating_add(1).min(DOUBLINGS_MAX);
         }
@@ -127,7 +128,7 @@ impl<L: LogView> Core<L> {
     /// Asks the voters that have not answered. A candidate does so again as often as a leader sends
     /// heartbeats, since any message may be lost (section 5.1): waiting for the next election would
     /// leave the cluster without a leader for that long.
-    pub(super) fn ask(&mut self) {
+    pub(super) fn request_missing_votes(&mut self) {
         let (answers, vote) = match &self.role {
             Role::PreCandidate(candidate) => (&candidate.answers, None),
             Role::Candidate(candidate) => (&candidate.answers, Some(candidate.transfer)),
@@ -138,7 +139,7 @@ impl<L: LogView> Core<L> {
         let last = self.log.last_id();
         for peer in silent {
             match vote {
-                Some(transfer) => self.promise(peer, Body::Vote { last, transfer }),
+                Some(transfer) => self.send_when_durable(peer, Body::Vote { last, transfer }),
                 None => self.send_for_term(peer, self.term + 1, Body::PreVote { last }),
             }
         }
@@ -152,7 +153,7 @@ impl<L: LogView> Core<L> {
             _ => true,
         };
         if asked && self.election_elapsed.is_multiple_of(self.config.heartbeat_ticks) {
-            self.ask();
+            self.request_missing_votes();
         }
     }
 
@@ -162,9 +163,9 @@ impl<L: LogView> Core<L> {
         let mut candidate = Candidate::default();
         candidate.answers.insert(self.id, true);
         self.role = Role::PreCandidate(candidate);
-        self.note_role("no leader was heard");
-        self.note_asking(true);
-        self.ask();
+        self.record_role("no leader was heard");
+        self.record_vote_request(true);
+        self.request_missing_votes();
         self.count_pre_votes();
     }
 
@@ -173,22 +174,22 @@ impl<L: LogView> Core<L> {
         let Some(term) = self.next_term(transfer) else {
             self.leader = None;
             self.role = Role::Follower;
-            self.note_role("there is no later term");
+            self.record_role("there is no later term");
             return;
         };
         self.leader = None;
         self.term = term;
         self.vote = Some(self.id);
-        let own_vote = self.due_number();
+        let own_vote = self.covering_save();
         self.role = Role::Candidate(Candidate { answers: BTreeMap::new(), own_vote, transfer });
         let why = match (transfer, self.config.pre_vote) {
             (true, _) => "it was told to take over",
             (false, true) => "a majority would vote for it",
             (false, false) => "no leader was heard",
         };
-        self.note_role(why);
-        self.note_asking(false);
-        self.ask();
+        self.record_role(why);
+        self.record_vote_request(false);
+        self.request_missing_votes();
     }
 
     pub(super) fn on_pre_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {

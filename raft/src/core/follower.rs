@@ -6,7 +6,7 @@ use hardlog::{Entry, EntryId, Index, Term};
 use super::{
     Configuration, Core, LogView, Slot, Violation,
     maybe_lost::Ballot,
-    notes::{ABSTAINS, DEFERRED, LEADER_ALIVE, LOG_BEHIND, OLDER_TERM},
+    trace_events::{ABSTAINS, DEFERRED, LEADER_ALIVE, LOG_OUTDATED, OLDER_TERM},
 };
 use crate::{
     config::Mutation,
@@ -33,23 +33,23 @@ impl<L: LogView> Core<L> {
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         // A node whose disk hangs could not keep what it says: its vote would never leave it.
-        let silent = match (self.hears_a_leader(), self.disk_hangs(), self.abstains) {
+        let silent = match (self.has_live_leader(), self.disk_hangs(), self.abstains) {
             (true, ..) => Some(LEADER_ALIVE),
             (false, true, _) => Some("its own disk hangs"),
             (false, false, true) => Some(ABSTAINS),
             (false, false, false) => None,
         };
         if silent.is_some() {
-            self.note_vote(from, (term, true), silent);
+            self.record_vote(from, (term, true), silent);
             return;
         }
-        self.is_counted_on(last);
+        self.on_vote_request_as_learner(last);
         let granted = term > self.term && self.may_vote_for(last);
         if granted && self.must_defer(Ballot { candidate: from, last, pre_vote: true }) {
-            return self.note_vote(from, (term, true), Some(DEFERRED));
+            return self.record_vote(from, (term, true), Some(DEFERRED));
         }
         let refused = if term > self.term { self.why_not(last) } else { OLDER_TERM };
-        self.note_vote(from, (term, true), (!granted).then_some(refused));
+        self.record_vote(from, (term, true), (!granted).then_some(refused));
         // Binds nobody, so nothing has to be durable before it leaves.
         let about = if granted { term } else { self.term };
         self.send_for_term(from, about, Body::PreVoteReply { granted });
@@ -57,7 +57,7 @@ impl<L: LogView> Core<L> {
 
     /// Why this node does not vote for somebody whose log ends at `last`.
     fn why_not(&self, last: EntryId) -> &'static str {
-        if self.abstains || self.is_up_to_date(last) { ABSTAINS } else { LOG_BEHIND }
+        if self.abstains || self.is_up_to_date(last) { ABSTAINS } else { LOG_OUTDATED }
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, last: EntryId) {
@@ -65,14 +65,14 @@ impl<L: LogView> Core<L> {
             Some(vote) => vote == from,
             None => self.leader.is_none(),
         };
-        self.is_counted_on(last);
+        self.on_vote_request_as_learner(last);
         let granted = free && !self.abstains && self.may_vote_for(last);
         self.record_log_report(from, self.term, last);
         if granted {
             let ballot = Ballot { candidate: from, last, pre_vote: false };
             if self.must_defer(ballot) {
                 // A refusal would be final. Without a reply the candidate asks again.
-                return self.note_vote(from, (self.term, false), Some(DEFERRED));
+                return self.record_vote(from, (self.term, false), Some(DEFERRED));
             }
             self.record_risk(ballot);
             match self.vote.replace(from) {
@@ -85,8 +85,8 @@ impl<L: LogView> Core<L> {
             (false, Some(_)) => "voted for another",
             (false, None) => "another leads this term",
         };
-        self.note_vote(from, (self.term, false), (!granted).then_some(refused));
-        self.promise(from, Body::VoteReply { granted });
+        self.record_vote(from, (self.term, false), (!granted).then_some(refused));
+        self.send_when_durable(from, Body::VoteReply { granted });
     }
 
     // ---- replication
@@ -105,19 +105,19 @@ impl<L: LogView> Core<L> {
             return; // The log does not keep up; the leader will send again.
         }
         if let Some(rejected) = self.conflict(prev) {
-            self.promise(from, Body::AppendReply(rejected));
+            self.send_when_durable(from, Body::AppendReply(rejected));
             return;
         }
         let Some(configurations) = self.read_configurations(from, &entries) else { return };
         let (entries, configurations) =
-            self.bounded(entries, configurations, commit.max(self.commit));
+            self.limit_configurations(entries, configurations, commit.max(self.commit));
         let matched = prev.index + entries.len() as u64;
         if self.config.has(Mutation::StaleTruncates) && matched < self.log.last_index() {
             let from = matched.max(self.commit) + 1;
             self.log.truncate(from);
             self.saves.truncated(from);
         }
-        let lacking = self.lacking_among(&entries);
+        let lacking = self.faulty_among(&entries);
         if !self.take_entries(from, entries, configurations) {
             return;
         }
@@ -128,16 +128,16 @@ impl<L: LogView> Core<L> {
         if commit > self.commit {
             self.set_commit(commit);
         }
-        let hole = self.first_hole();
+        let hole = self.first_faulty_uncommitted();
         if hole.is_none_or(|hole| hole > prev.index) {
-            self.has_matched(hole.map_or(matched, |hole| matched.min(hole - 1)));
+            self.on_log_matched(hole.map_or(matched, |hole| matched.min(hole - 1)));
         }
-        let reply = match hole.into_iter().chain(self.leaves_it_alone()).min() {
+        let reply = match hole.into_iter().chain(self.uncommitted_sole_voter_entry()).min() {
             Some(end) if end <= prev.index => self.ends_before(end, prev.index),
             Some(end) => AppendReply::Accepted { matched: matched.min(end - 1) },
             None => AppendReply::Accepted { matched },
         };
-        self.promise(from, Body::AppendReply(reply));
+        self.send_when_durable(from, Body::AppendReply(reply));
     }
 
     /// To the leader this log ends before `index`, whatever stands behind: it sends that again.
@@ -150,8 +150,8 @@ impl<L: LogView> Core<L> {
         let (conflict_term, conflict_index) = match self.log.term_at(prev.index) {
             Slot::Present(term) if term == prev.term => return None,
             // It may have acknowledged what stood here instead. The leader has to count and send that anew.
-            Slot::Present(_) if self.forgot_in().is_some() || self.maybe_lost.is_some() => {
-                (None, self.surely_held() + 1)
+            Slot::Present(_) if self.tail_lost_term().is_some() || self.maybe_lost.is_some() => {
+                (None, self.trusted_index() + 1)
             }
             Slot::Present(term) => {
                 let start = self.log.run_start(term, prev.index);
@@ -184,33 +184,33 @@ impl<L: LogView> Core<L> {
             self.log.truncate(first);
             self.saves.truncated(first);
             if self.configurations.truncated(first) {
-                self.note_members();
+                self.record_membership();
             }
         }
         self.log.append(entries.into_iter().skip(known));
         let new = configurations.into_iter().filter(|configuration| configuration.index >= first);
         for configuration in new {
             self.configurations.push(configuration);
-            self.note_members();
+            self.record_membership();
         }
         true
     }
 
     pub(super) fn on_heartbeat(&mut self, from: NodeId, commit: Index, round: u64) {
-        let last = self.surely_held();
+        let last = self.trusted_index();
         if commit > last {
             // A leader says no more than what was acknowledged to it: the disk lost some of that
             // since, and the leader would not find out before it has something new to send.
             let rejected = self.ends_before(last + 1, commit);
-            self.promise(from, Body::AppendReply(rejected));
+            self.send_when_durable(from, Body::AppendReply(rejected));
         }
         let commit = commit.min(last);
         if commit > self.commit {
             self.set_commit(commit);
         }
-        if let Some(hole) = self.first_hole() {
+        if let Some(hole) = self.first_faulty_uncommitted() {
             let rejected = self.ends_before(hole, self.log.last_index());
-            self.promise(from, Body::AppendReply(rejected));
+            self.send_when_durable(from, Body::AppendReply(rejected));
         }
         self.answer_heartbeat(from, round);
     }
@@ -221,7 +221,7 @@ impl<L: LogView> Core<L> {
         let index = chunk.offer.id.index;
         if index <= self.commit {
             let matched = index;
-            self.promise(from, Body::AppendReply(AppendReply::Accepted { matched }));
+            self.send_when_durable(from, Body::AppendReply(AppendReply::Accepted { matched }));
             return;
         }
         self.out.snapshots.chunks.push((from, chunk));
@@ -258,14 +258,14 @@ impl<L: LogView> Core<L> {
             self.log.reset(id);
             self.saves.reset();
             self.configurations.reset(configuration);
-            self.note_members();
+            self.record_membership();
             self.set_commit(id.index);
             Install::Replace
         };
         if self.leader == Some(from) {
             let matched = id.index;
-            self.has_matched(matched);
-            self.promise(from, Body::AppendReply(AppendReply::Accepted { matched }));
+            self.on_log_matched(matched);
+            self.send_when_durable(from, Body::AppendReply(AppendReply::Accepted { matched }));
         }
         install
     }

@@ -8,7 +8,7 @@ use hardlog::{Entry, EntryId, Index};
 
 use super::{
     Core, LogView, Membership, Refused, Role, Slot,
-    holes::Holes,
+    faulty::FaultyEntries,
     lease::Lease,
     log_view::{Overlay, entry_bytes},
     progress::{Limits, Peer, Progress},
@@ -31,11 +31,11 @@ pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     heartbeat_elapsed: u32,
     /// An entry of the leader's own term is committed, so its commit index is current.
-    pub(super) settled: bool,
+    pub(super) committed_in_term: bool,
     pub(super) transfer: Option<Transfer>,
     /// Somebody was told to campaign whatever it hears of this leader. For the rest of the term
     /// nobody's silence proves anything.
-    pub(super) handed_over: bool,
+    pub(super) sent_timeout_now: bool,
     /// Index and bytes of entries that it proposed and that are not committed.
     uncommitted: VecDeque<(Index, u64)>,
     uncommitted_bytes: u64,
@@ -54,7 +54,7 @@ pub(super) struct Transfer {
     pub(super) to: NodeId,
     pub(super) elapsed: u32,
     /// When the target was last told to campaign.
-    pub(super) told: Option<u32>,
+    pub(super) timeout_now_sent_at: Option<u32>,
 }
 
 /// Reads that wait for the proof that this node still leads. One round is on its way at a time;
@@ -88,9 +88,9 @@ impl<L: LogView> Core<L> {
         self.role = Role::Leader(Box::new(Leader {
             peers,
             heartbeat_elapsed: 0,
-            settled: false,
+            committed_in_term: false,
             transfer: None,
-            handed_over: false,
+            sent_timeout_now: false,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             unreadable: None,
@@ -99,12 +99,12 @@ impl<L: LogView> Core<L> {
             lease: Lease::default(),
             sampler: Sampler::default(),
         }));
-        self.tell_the_removed();
+        self.track_removed_peers();
         self.leader = Some(self.id);
-        (self.outpaced, self.counted_on) = (0, false);
+        (self.outpaced, self.asked_to_vote) = (0, false);
         self.slow_disk.reset_backoff();
         self.election_elapsed = 0;
-        self.note_role("a majority votes for it");
+        self.record_role("a majority votes for it");
         if self.config.leader_no_op {
             self.log.append([Entry::new(next, self.term, Payload::no_op())]);
         }
@@ -117,7 +117,7 @@ impl<L: LogView> Core<L> {
             self.become_follower(self.term, None, "its disk hangs");
             return;
         }
-        if !self.waits_for_bytes() {
+        if !self.tick_faulty_leader() {
             return;
         }
         if self.election_elapsed >= self.config.election_ticks_min {
@@ -132,7 +132,7 @@ impl<L: LogView> Core<L> {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.values_mut().for_each(|peer| peer.tick(last, ticks_max));
         let (commit, left) = (self.commit, TOLD_HEARTBEATS * self.config.heartbeat_ticks);
-        leader.peers.retain(|_, peer| peer.stays(commit, left));
+        leader.peers.retain(|_, peer| peer.tick_leaving(commit, left));
         self.tick_transfer();
         self.tick_sampler();
         self.promote_learners();
@@ -206,7 +206,7 @@ impl<L: LogView> Core<L> {
         let mut unreadable = None;
         for (id, peer) in &mut leader.peers {
             while peer.may_send(self.log.last_index(), limits) {
-                let request = next_request((&self.log, &self.holes), peer, &self.config);
+                let request = next_request((&self.log, &self.faulty), peer, &self.config);
                 let Some((prev, entries)) = request else {
                     peer.progress = Progress::Snapshot;
                     if peer.leaving.is_none() {
@@ -226,14 +226,14 @@ impl<L: LogView> Core<L> {
                 self.out.send.push(Message { from: self.id, to: *id, term: self.term, body });
             }
         }
-        self.can_send(unreadable);
+        self.set_unreadable(unreadable);
     }
 
     pub(super) fn on_append_reply(&mut self, from: NodeId, reply: AppendReply) {
         let (first, last) = (self.log.first_index(), self.log.last_index());
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        peer.heard();
+        peer.mark_active();
         match reply {
             AppendReply::Accepted { matched } if matched > last => {} // Nobody was sent that.
             AppendReply::Accepted { matched } => {
@@ -241,14 +241,14 @@ impl<L: LogView> Core<L> {
                 let matched = if wrong { matched.max(peer.next - 1) } else { matched };
                 if peer.accepted(matched, first) {
                     self.advance_commit();
-                    self.hand_over();
+                    self.send_timeout_now();
                 }
             }
             AppendReply::Rejected { prev, conflict_term, conflict_index } => {
-                if peer.lost_some(prev, conflict_term, conflict_index) {
+                if peer.on_entries_lost(prev, conflict_term, conflict_index) {
                     return;
                 }
-                if !peer.believes_rejection(prev) || prev > last {
+                if !peer.is_fresh_rejection(prev) || prev > last {
                     return;
                 }
                 let next = match conflict_term {
@@ -263,7 +263,7 @@ impl<L: LogView> Core<L> {
                         next.min(prev)
                     }
                 };
-                peer.back_up(next.max(1));
+                peer.probe_from(next.max(1));
             }
         }
     }
@@ -271,9 +271,9 @@ impl<L: LogView> Core<L> {
     pub(super) fn on_heartbeat_reply(&mut self, from: NodeId, round: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        peer.heard();
+        peer.mark_active();
         peer.round = peer.round.max(round.min(leader.reads.round));
-        if peer.beat() {
+        if peer.on_heartbeat_reply() {
             let before = peer.next - 1;
             if let Some(term) = self.log.term_at(before).present() {
                 let prev = EntryId::new(before, term);
@@ -281,7 +281,7 @@ impl<L: LogView> Core<L> {
                 self.send(from, Body::Append { prev, entries: Vec::new(), commit });
             } else {
                 // What was lost is trimmed by now: probe, which leads to a snapshot.
-                peer.back_up(0);
+                peer.probe_from(0);
             }
         }
         self.finish_reads();
@@ -290,7 +290,7 @@ impl<L: LogView> Core<L> {
     pub(super) fn on_snapshot_reply(&mut self, from: NodeId, id: EntryId, offset: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        peer.heard();
+        peer.mark_active();
         if peer.progress == Progress::Snapshot {
             self.out.snapshots.chunks_wanted.push((from, id, offset));
         }
@@ -328,7 +328,7 @@ impl<L: LogView> Core<L> {
     /// older term commits only with one after it (Figure 8). The leader counts itself by its own
     /// disk, like anybody else.
     pub(super) fn advance_commit(&mut self) {
-        let own = self.whole_index();
+        let own = self.intact_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let held =
             |id| if id == self.id { own } else { leader.peers.get(&id).map_or(0, |p| p.matched) };
@@ -344,7 +344,7 @@ impl<L: LogView> Core<L> {
         if agreed <= self.commit || !(own_term || self.config.has(Mutation::OldTermCounted)) {
             return;
         }
-        leader.settled = true;
+        leader.committed_in_term = true;
         while let Some((index, bytes)) = leader.uncommitted.front().copied() {
             if index > agreed {
                 break;
@@ -373,13 +373,13 @@ impl<L: LogView> Core<L> {
     pub(super) fn start_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
-        if !leader.settled || reads.waiting.is_empty() {
+        if !leader.committed_in_term || reads.waiting.is_empty() {
             return;
         }
-        if self.config.lease_drift_percent.is_some() && !leader.handed_over {
+        if self.config.lease_drift_percent.is_some() && !leader.sent_timeout_now {
             let membership = &self.configurations.newest().membership;
             let confirmed = confirmed(self.id, membership, reads.round, &leader.peers);
-            if leader.lease.holds(confirmed, self.ticks, &self.config) {
+            if leader.lease.is_valid(confirmed, self.ticks, &self.config) {
                 for token in reads.waiting.drain(..) {
                     self.out.read_done(token, self.commit);
                 }
@@ -423,13 +423,13 @@ fn confirmed(
 /// What to send from `peer.next` on, after which entry; none if that is trimmed. No entries if the
 /// follower has everything, or if what comes next is faulty.
 fn next_request<L: LogView>(
-    (log, holes): (&Overlay<L>, &Holes),
+    (log, holes): (&Overlay<L>, &FaultyEntries),
     peer: &Peer,
     config: &Config,
 ) -> Option<(EntryId, Vec<Entry>)> {
     let before = peer.next - 1;
     let term = log.term_at(before).present()?;
-    if holes.lack(peer.next) {
+    if holes.contains(peer.next) {
         return Some((EntryId::new(before, term), Vec::new()));
     }
     let entries = match log.entries(peer.next, config.append_bytes_max) {

@@ -30,12 +30,12 @@ impl Lease {
     }
 
     /// Whether the round that a majority confirmed was sent recently enough.
-    pub(super) fn holds(&self, confirmed: u64, now: u64, config: &Config) -> bool {
+    pub(super) fn is_valid(&self, confirmed: u64, now: u64, config: &Config) -> bool {
         let last = self.sent.iter().rev().find(|(round, _)| *round <= confirmed);
         last.is_some_and(|(_, sent)| now - sent < ticks(config))
     }
 
-    pub(super) fn lapse(&mut self) {
+    pub(super) fn expire(&mut self) {
         self.sent.clear();
     }
 }
@@ -56,14 +56,14 @@ mod tests {
         let config = Config { lease_drift_percent: Some(10), ..Config::production() };
         assert_eq!(ticks(&config), 11, "14 ticks less a tenth, less one");
         let mut lease = Lease::default();
-        assert!(!lease.holds(0, 0, &config), "nothing was sent");
+        assert!(!lease.is_valid(0, 0, &config), "nothing was sent");
         lease.sent(1, 100, &config);
         lease.sent(2, 103, &config);
-        assert!(!lease.holds(0, 104, &config), "nobody answered");
-        assert!(lease.holds(1, 110, &config) && !lease.holds(1, 111, &config));
-        assert!(lease.holds(2, 113, &config) && !lease.holds(2, 114, &config));
-        lease.lapse();
-        assert!(!lease.holds(2, 104, &config));
+        assert!(!lease.is_valid(0, 104, &config), "nobody answered");
+        assert!(lease.is_valid(1, 110, &config) && !lease.is_valid(1, 111, &config));
+        assert!(lease.is_valid(2, 113, &config) && !lease.is_valid(2, 114, &config));
+        lease.expire();
+        assert!(!lease.is_valid(2, 104, &config));
         let config = Config { lease_drift_percent: None, ..config };
         assert_eq!(ticks(&config), 0);
     }

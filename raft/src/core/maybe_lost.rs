@@ -18,7 +18,7 @@
 //! and the old leader could commit it together with an acknowledgement that this node has lost.
 //!
 //! The state ends when the log durably matches the leader's last index, requested after the restart
-//! (see `forgetful`), or durably holds a committed entry of a later term.
+//! (see `lost_tail`), or durably holds a committed entry of a later term.
 
 use std::collections::{BTreeMap, BTreeSet};
 

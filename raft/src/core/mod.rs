@@ -29,14 +29,13 @@
 
 mod candidate;
 mod configurations;
+mod faulty;
 mod follower;
-mod forgetful;
-mod holes;
 mod leader;
 mod lease;
 mod log_view;
+mod lost_tail;
 mod maybe_lost;
-mod notes;
 mod peer_state;
 pub mod progress;
 mod reconfigure;
@@ -46,6 +45,7 @@ mod saves;
 mod slow_disk;
 #[cfg(test)]
 mod tests;
+mod trace_events;
 
 use bytes::Bytes;
 use hardlog::{EntryId, HardState, Index, Term};
@@ -53,15 +53,15 @@ use hardlog::{EntryId, HardState, Index, Term};
 use self::{
     candidate::Candidate,
     configurations::Configurations,
-    forgetful::Forgotten,
-    holes::Holes,
+    faulty::FaultyEntries,
     leader::Leader,
     log_view::Overlay,
+    lost_tail::LostTail,
     maybe_lost::{MaybeLost, RiskyVote},
-    notes::{LEADER_ALIVE, Notes, OLDER_TERM},
     peer_state::PeerStates,
     saves::Saves,
     slow_disk::SlowDisk,
+    trace_events::{EventBuffer, LEADER_ALIVE, OLDER_TERM},
 };
 pub use self::{
     follower::Install,
@@ -119,11 +119,11 @@ pub struct Core<L> {
     /// Elections in a row in which a voter had gone on to a later term before it was asked.
     outpaced: u32,
     /// A learner that was asked for its vote by a candidate that it cannot vote for.
-    counted_on: bool,
+    asked_to_vote: bool,
     rng: Rng,
     saves: Saves,
-    holes: Holes,
-    forgotten: Forgotten,
+    faulty: FaultyEntries,
+    lost_tail: LostTail,
     maybe_lost: Option<MaybeLost>,
     risky_vote: Option<RiskyVote>,
     peers: PeerStates,
@@ -132,7 +132,7 @@ pub struct Core<L> {
     /// What the next [`Ready`] carries.
     out: Ready,
     /// What happened, if somebody wants to know.
-    notes: Option<Notes>,
+    events: Option<EventBuffer>,
 }
 
 /// Who a node is.
@@ -192,19 +192,19 @@ impl<L: LogView> Core<L> {
             pause_ticks: 0,
             ignored_term: 0,
             outpaced: 0,
-            counted_on: false,
+            asked_to_vote: false,
             abstains: false,
             rng: Rng::new(identity.seed),
             saves: Saves::new(saved, log.last_index()),
-            holes: Holes::default(),
-            forgotten: Forgotten::default(),
+            faulty: FaultyEntries::default(),
+            lost_tail: LostTail::default(),
             maybe_lost: None,
             risky_vote: None,
             peers: PeerStates::default(),
             slow_disk: SlowDisk::default(),
             violation: None,
             out: Ready::default(),
-            notes: None,
+            events: None,
             config,
             log,
         };
@@ -236,14 +236,14 @@ impl<L: LogView> Core<L> {
         if self.may_campaign() {
             self.campaign();
         } else if self.is_removed() && self.leader.take().is_some() {
-            self.note_role("it was removed");
+            self.record_role("it was removed");
         }
     }
 
     /// More time passed than ticks were made for: what rests on counted ticks is void.
     pub fn time_was_lost(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.lease.lapse();
+            leader.lease.expire();
         }
     }
 
@@ -255,11 +255,11 @@ impl<L: LogView> Core<L> {
             return;
         }
         if term > TERM_MAX {
-            self.note_ignored_vote(&message, "there is no such term");
+            self.record_ignored_vote(&message, "there is no such term");
             return;
         }
-        if self.is_disturbed_by(from, &message.body) {
-            self.note_ignored_vote(&message, "no voter here, and its log is behind");
+        if self.is_disruptive_candidate(from, &message.body) {
+            self.record_ignored_vote(&message, "no voter here, and its log is behind");
             if matches!(message.body, Body::Vote { .. }) {
                 self.ignored_term = self.ignored_term.max(term);
             }
@@ -269,13 +269,13 @@ impl<L: LogView> Core<L> {
             match message.body {
                 // Binds nobody: the term it names has not begun.
                 Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
-                Body::Vote { transfer: false, .. } if self.hears_a_leader() => {
-                    self.note_ignored_vote(&message, LEADER_ALIVE);
+                Body::Vote { transfer: false, .. } if self.has_live_leader() => {
+                    self.record_ignored_vote(&message, LEADER_ALIVE);
                     return;
                 }
                 ref body => {
                     if matches!(body, Body::VoteReply { granted: false }) {
-                        self.was_outpaced();
+                        self.record_outpaced();
                     }
                     let leader = body.is_from_leader().then_some(from);
                     self.become_follower(term, leader, "a later term");
@@ -329,7 +329,7 @@ impl<L: LogView> Core<L> {
     /// What the log proved durable: promises may be counted.
     pub fn durable(&mut self, proof: Durable) {
         self.saves.durable(proof.number());
-        self.holes.durable(proof.number());
+        self.faulty.durable(proof.number());
         match &self.role {
             Role::Candidate(_) => self.count_own_vote(),
             Role::Leader(_) => self.advance_commit(),
@@ -375,7 +375,7 @@ impl<L: LogView> Core<L> {
         let hard_state = self.hard_state();
         self.log.written();
         self.configurations.accepted();
-        self.holes.saved(number);
+        self.faulty.saved(number);
         self.saves.accepted(hard_state, self.log.last_index());
     }
 
@@ -455,7 +455,7 @@ impl<L: LogView> Core<L> {
 
     /// Bytes of entries that wait to be written.
     pub fn unsaved_bytes(&self) -> u64 {
-        self.log.tail_bytes() + self.holes.bytes()
+        self.log.tail_bytes() + self.faulty.bytes()
     }
 
     // ---- what all roles share
@@ -467,7 +467,7 @@ impl<L: LogView> Core<L> {
         let saved = self.saves.hard_state();
         let promises = saved.term != self.term || saved.vote != self.vote;
         !self.log.is_clean()
-            || self.holes.has_found()
+            || self.faulty.has_pending_refills()
             || promises
             || self.is_removed_since(saved.commit)
     }
@@ -481,14 +481,14 @@ impl<L: LogView> Core<L> {
     }
 
     /// Sends once everything that the core knows now is durable.
-    fn promise(&mut self, to: NodeId, body: Body) {
+    fn send_when_durable(&mut self, to: NodeId, body: Body) {
         let message = Message { from: self.id, to, term: self.term, body };
-        let needs = self.due_number();
+        let needs = self.covering_save();
         self.out.promises.push(Promise::new(needs, message));
     }
 
     /// The save that covers the state as it is now.
-    fn due_number(&self) -> SaveNumber {
+    fn covering_save(&self) -> SaveNumber {
         self.saves.next_number() - u64::from(!self.is_dirty())
     }
 
@@ -513,12 +513,12 @@ impl<L: LogView> Core<L> {
             self.restart_election_timer();
         }
         if leader.is_some() {
-            (self.outpaced, self.counted_on) = (0, false);
+            (self.outpaced, self.asked_to_vote) = (0, false);
             self.slow_disk.reset_backoff();
             self.restart_election_timer();
         }
         if news {
-            self.note_role(why);
+            self.record_role(why);
         }
     }
 
@@ -542,11 +542,11 @@ impl<L: LogView> Core<L> {
             }),
             Body::Heartbeat { .. } | Body::Snapshot(_) => Body::HeartbeatReply { round: 0 },
             Body::Vote { .. } => {
-                self.note_ignored_vote(message, OLDER_TERM);
+                self.record_ignored_vote(message, OLDER_TERM);
                 Body::VoteReply { granted: false }
             }
             Body::PreVote { .. } => {
-                self.note_ignored_vote(message, OLDER_TERM);
+                self.record_ignored_vote(message, OLDER_TERM);
                 Body::PreVoteReply { granted: false }
             }
             Body::VoteReply { granted: true } => {
@@ -560,7 +560,7 @@ impl<L: LogView> Core<L> {
             | Body::SnapshotReply { .. }
             | Body::TimeoutNow => return,
         };
-        self.promise(message.from, body);
+        self.send_when_durable(message.from, body);
     }
 
     fn set_commit(&mut self, index: Index) {
@@ -574,7 +574,7 @@ impl<L: LogView> Core<L> {
         self.commit = index;
         self.configurations.committed(index);
         if news {
-            self.note_commit();
+            self.record_commit();
         }
     }
 }

@@ -115,13 +115,13 @@ impl Peer {
     }
 
     /// The configuration at `index` is without it. It is told for `ticks`.
-    pub(super) fn leaves(&mut self, index: Index, ticks: u32) {
+    pub(super) fn mark_leaving(&mut self, index: Index, ticks: u32) {
         self.leaving.get_or_insert(Leaving { index, ticks });
     }
 
     /// A tick passed, after which it has `left` ticks at most if it holds the configuration without
     /// it and `commit` covers that. Whether it is to be followed on.
-    pub(super) fn stays(&mut self, commit: Index, left: u32) -> bool {
+    pub(super) fn tick_leaving(&mut self, commit: Index, left: u32) -> bool {
         let Some(leaving) = &mut self.leaving else { return true };
         if self.matched >= leaving.index && commit >= leaving.index {
             leaving.ticks = leaving.ticks.min(left);
@@ -131,7 +131,7 @@ impl Peer {
     }
 
     /// It said something.
-    pub(super) fn heard(&mut self) {
+    pub(super) fn mark_active(&mut self) {
         self.active = true;
         self.catch_up.quiet = 0;
         self.catch_up.answered = true;
@@ -215,7 +215,7 @@ impl Peer {
 
     /// Whether a rejection of a request after `prev` says something new: requests and answers
     /// arrive late and twice.
-    pub(super) fn believes_rejection(&self, prev: Index) -> bool {
+    pub(super) fn is_fresh_rejection(&self, prev: Index) -> bool {
         match self.progress {
             Progress::Probe { .. } => prev + 1 == self.next,
             Progress::Replicate { .. } => prev > self.matched,
@@ -226,7 +226,7 @@ impl Peer {
     /// The follower's log ends before what it once acknowledged: its disk lost some of it, and said
     /// so when it was opened. It is sent again. An answer from before only makes the leader count
     /// less than it could for a moment.
-    pub(super) fn lost_some(
+    pub(super) fn on_entries_lost(
         &mut self,
         prev: Index,
         conflict_term: Option<Term>,
@@ -243,7 +243,7 @@ impl Peer {
     }
 
     /// The follower's log ends at `last`, whatever it acknowledged before.
-    pub(super) fn holds_no_more_than(&mut self, last: Index) {
+    pub(super) fn cap_matched(&mut self, last: Index) {
         if last < self.matched {
             (self.matched, self.next) = (last, last + 1);
             self.progress = Progress::Probe { waiting: false };
@@ -251,7 +251,7 @@ impl Peer {
     }
 
     /// Probe again from `next`.
-    pub(super) fn back_up(&mut self, next: Index) {
+    pub(super) fn probe_from(&mut self, next: Index) {
         self.next = next.max(self.matched + 1);
         self.progress = Progress::Probe { waiting: false };
     }
@@ -266,7 +266,7 @@ impl Peer {
 
     /// A heartbeat was answered. Whether what is on its way seems lost and the log should be
     /// probed after `next - 1`.
-    pub(super) fn beat(&mut self) -> bool {
+    pub(super) fn on_heartbeat_reply(&mut self) -> bool {
         match &mut self.progress {
             Progress::Probe { waiting } => {
                 *waiting = false;
@@ -308,7 +308,7 @@ mod tests {
         peer.sent(4, 0);
         assert!(!peer.may_send(4, LIMITS));
         assert_eq!(peer.next, 5, "a probe does not move on by itself");
-        assert!(!peer.beat());
+        assert!(!peer.on_heartbeat_reply());
         assert!(peer.may_send(4, LIMITS));
     }
 
@@ -344,25 +344,25 @@ mod tests {
     #[test]
     fn an_old_rejection_is_not_believed() {
         let mut peer = Peer::new(9);
-        assert!(peer.believes_rejection(8));
-        assert!(!peer.believes_rejection(6), "not what was asked last");
+        assert!(peer.is_fresh_rejection(8));
+        assert!(!peer.is_fresh_rejection(6), "not what was asked last");
         peer.accepted(8, 1);
-        assert!(!peer.believes_rejection(8), "already matched");
-        assert!(peer.believes_rejection(9));
-        peer.back_up(3);
+        assert!(!peer.is_fresh_rejection(8), "already matched");
+        assert!(peer.is_fresh_rejection(9));
+        peer.probe_from(3);
         assert_eq!(peer.next, 9, "never to what is matched");
     }
 
     #[test]
     fn two_idle_heartbeats_with_requests_on_their_way_mean_a_loss() {
         let mut peer = replicating();
-        assert!(!peer.beat() && !peer.beat(), "nothing is on its way");
+        assert!(!peer.on_heartbeat_reply() && !peer.on_heartbeat_reply(), "nothing is on its way");
         peer.sent(5, 10);
-        assert!(!peer.beat());
-        assert!(peer.beat());
-        assert!(!peer.beat());
+        assert!(!peer.on_heartbeat_reply());
+        assert!(peer.on_heartbeat_reply());
+        assert!(!peer.on_heartbeat_reply());
         peer.accepted(5, 1);
-        assert!(!peer.beat());
+        assert!(!peer.on_heartbeat_reply());
     }
 
     #[test]
@@ -386,7 +386,7 @@ mod tests {
         let mut tick = |matched, last, heard| {
             peer.matched = matched;
             if heard {
-                peer.heard();
+                peer.mark_active();
             }
             peer.tick(last, 3);
             peer.has_caught_up()

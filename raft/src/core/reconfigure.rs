@@ -45,7 +45,7 @@ impl<L: LogView> Core<L> {
         if leader.transfer.is_some() {
             return Err(Refused::Transferring);
         }
-        let settled = leader.settled || self.config.has(Mutation::ChangeBeforeOwnCommit);
+        let settled = leader.committed_in_term || self.config.has(Mutation::ChangeBeforeOwnCommit);
         let settled = settled && self.configurations.uncommitted() == 0;
         if !settled || self.membership().is_joint() {
             return Err(Refused::ChangeUnderWay);
@@ -80,7 +80,7 @@ impl<L: LogView> Core<L> {
         let id = entry.id;
         self.log.append([entry]);
         self.configurations.push(Configuration { index, membership });
-        self.note_members();
+        self.record_membership();
         self.meet_peers();
         // A majority may be smaller now, and nobody may be left whose answer would be awaited.
         self.advance_commit();
@@ -97,7 +97,7 @@ impl<L: LogView> Core<L> {
         let Configuration { index, membership } = self.configurations.newest();
         for (id, peer) in &mut leader.peers {
             if !membership.contains(*id) {
-                peer.leaves(*index, ticks);
+                peer.mark_leaving(*index, ticks);
             }
         }
         for id in membership.members().keys().filter(|id| **id != self.id) {
@@ -111,14 +111,18 @@ impl<L: LogView> Core<L> {
     }
 
     /// A new leader takes over who was removed and may not know it yet.
-    pub(super) fn tell_the_removed(&mut self) {
+    pub(super) fn track_removed_peers(&mut self) {
         let next = self.log.last_index() + 1;
         let ticks = TELLING_TIMEOUTS * self.config.election_ticks_max;
         let Role::Leader(leader) = &mut self.role else { return };
         let newest = self.configurations.newest();
         let before = self.configurations.all().iter().flat_map(|c| c.membership.members().keys());
         for id in before.filter(|id| **id != self.id && !newest.membership.contains(**id)) {
-            leader.peers.entry(*id).or_insert_with(|| Peer::new(next)).leaves(newest.index, ticks);
+            leader
+                .peers
+                .entry(*id)
+                .or_insert_with(|| Peer::new(next))
+                .mark_leaving(newest.index, ticks);
         }
     }
 
@@ -126,14 +130,14 @@ impl<L: LogView> Core<L> {
     /// that has no vote steps down.
     pub(super) fn after_commit(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
-        if !leader.settled || self.configurations.uncommitted() > 0 {
+        if !leader.committed_in_term || self.configurations.uncommitted() > 0 {
             return;
         }
         if self.membership().is_joint() {
             let next = self.membership().leave_joint();
             self.append_membership(next);
         } else if !self.membership().is_voter(self.id) {
-            if let Some(heir) = self.best_heir() {
+            if let Some(heir) = self.best_transfer_target() {
                 self.send(heir, Body::TimeoutNow);
             }
             self.become_follower(self.term, None, "it is no voter any more");
@@ -191,7 +195,7 @@ impl<L: LogView> Core<L> {
 
     /// As many of the entries as bring no more configurations beyond `commit` than a correct leader
     /// ever has: what a node keeps of them is bounded.
-    pub(super) fn bounded(
+    pub(super) fn limit_configurations(
         &self,
         mut entries: Vec<Entry>,
         mut configurations: Vec<Configuration>,
@@ -213,7 +217,7 @@ impl<L: LogView> Core<L> {
     /// Whether a candidate that is no voter here is to be ignored altogether, its term too: its log
     /// ends before this one, so it was removed, or is new, and cannot be elected by this node
     /// (dissertation 4.2.3, without relying on timeouts).
-    pub(super) fn is_disturbed_by(&self, from: NodeId, body: &Body) -> bool {
+    pub(super) fn is_disruptive_candidate(&self, from: NodeId, body: &Body) -> bool {
         match body {
             Body::Vote { last, .. } | Body::PreVote { last } => {
                 !self.membership().is_voter(from) && !self.is_up_to_date(*last)
@@ -232,7 +236,7 @@ impl<L: LogView> Core<L> {
     pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<NodeId, Refused> {
         let leader = self.leading()?;
         let under_way = leader.transfer.as_ref().map(|transfer| transfer.to);
-        let to = to.or(under_way).or_else(|| self.best_heir());
+        let to = to.or(under_way).or_else(|| self.best_transfer_target());
         let to = to.ok_or(Refused::Change(ChangeError::NoVoter))?;
         if under_way.is_some_and(|other| other != to) {
             return Err(Refused::Transferring);
@@ -242,9 +246,9 @@ impl<L: LogView> Core<L> {
         }
         let Role::Leader(leader) = &mut self.role else { return Ok(to) };
         if under_way.is_none() {
-            leader.transfer = Some(Transfer { to, elapsed: 0, told: None });
+            leader.transfer = Some(Transfer { to, elapsed: 0, timeout_now_sent_at: None });
         }
-        self.hand_over();
+        self.send_timeout_now();
         Ok(to)
     }
 
@@ -253,7 +257,7 @@ impl<L: LogView> Core<L> {
         self.leading().ok()?.transfer.as_ref().map(|transfer| transfer.to)
     }
 
-    pub(super) fn best_heir(&self) -> Option<NodeId> {
+    pub(super) fn best_transfer_target(&self) -> Option<NodeId> {
         let leader = self.leading().ok()?;
         let voters = leader.peers.iter().filter(|(id, _)| self.membership().is_voter(**id));
         // One that is gone may hold everything all the same.
@@ -271,7 +275,7 @@ impl<L: LogView> Core<L> {
         if transfer.elapsed > ticks_max {
             leader.transfer = None;
         }
-        self.hand_over();
+        self.send_timeout_now();
     }
 
     /// A transfer blocks proposals. It gets extra time for syncs only if the followers are slow too.
@@ -282,7 +286,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// Tells the target to campaign once its log equals this one; again if that seems lost.
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn send_timeout_now(&mut self) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
@@ -291,12 +295,12 @@ impl<L: LogView> Core<L> {
             return;
         };
         let again = self.config.heartbeat_ticks;
-        let told = transfer.told.is_some_and(|told| transfer.elapsed < told + again);
+        let told = transfer.timeout_now_sent_at.is_some_and(|told| transfer.elapsed < told + again);
         if told || peer.matched < last {
             return;
         }
-        transfer.told = Some(transfer.elapsed);
-        leader.handed_over = true;
+        transfer.timeout_now_sent_at = Some(transfer.elapsed);
+        leader.sent_timeout_now = true;
         let to = transfer.to;
         self.send(to, Body::TimeoutNow);
     }

@@ -176,21 +176,21 @@ impl<L: LogView> Core<L> {
         self.out.send.clear();
         let shared = self.log.abandon().unwrap_or(0);
         self.configurations.abandon();
-        self.holes.abandon();
+        self.faulty.abandon();
         self.restart_handshake();
         self.saves.truncated(self.log.last_index() + 1);
         // What was committed after that is not what the log holds there now.
         self.commit = self.commit.min(shared).max(self.saves.hard_state().commit);
         // The log may hold older configurations than are needed: it did not take that they are.
         self.configurations.committed(self.commit);
-        self.note(|core| What::Recover {
+        self.record_event(|core| What::Recover {
             verdict: "abandoned".into(),
             first: core.log.first_index(),
             last: core.log.last_index(),
             detail: Some(format!("{why}: back to what the log holds").into()),
         });
-        self.note_commit();
-        self.note_members();
+        self.record_commit();
+        self.record_membership();
         self.become_follower(self.term, None, why);
         self.pause();
     }

@@ -148,7 +148,7 @@ impl<L: LogView> Core<L> {
             self.slow_disk.last_early_reply_tick = self.ticks;
             self.send(leader, Body::HeartbeatReply { round });
         } else {
-            self.promise(leader, Body::HeartbeatReply { round });
+            self.send_when_durable(leader, Body::HeartbeatReply { round });
         }
     }
 
@@ -160,7 +160,7 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn tick_sampler(&mut self) {
-        let (last, fastest) = (self.log.last_index(), self.best_heir());
+        let (last, fastest) = (self.log.last_index(), self.best_transfer_target());
         let Role::Leader(leader) = &mut self.role else { return };
         let sampler = &mut leader.sampler;
         // Followers would have a head start on an entry from before the previous tick.

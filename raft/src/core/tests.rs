@@ -3,8 +3,8 @@
 #![expect(clippy::cast_possible_truncation, reason = "the numbers of a test are small")]
 
 mod elections;
-mod forgetful;
-mod holes;
+mod faulty;
+mod lost_tail;
 mod maybe_lost;
 mod membership;
 mod net;

@@ -7,7 +7,7 @@
 use hardlog::Batch;
 
 use super::{Driver, Output};
-use crate::{boot, heal::Ask};
+use crate::{boot, repair::RepairRequest};
 
 impl Driver {
     /// Passes the state in which the log was opened to the core.
@@ -45,15 +45,19 @@ impl Driver {
     /// Asks the leader for its last index, once per election timeout. With repair from peers
     /// enabled the repair client asks instead, because it allows only one open request per peer.
     pub(super) fn ask_leader_last(&mut self, out: &mut Output) {
-        self.ask_again_ticks = self.ask_again_ticks.saturating_sub(1);
-        if self.healing.is_some() || !self.core.needs_leader_last() || self.ask_again_ticks > 0 {
+        self.last_index_retry_ticks = self.last_index_retry_ticks.saturating_sub(1);
+        if self.repair.is_some()
+            || !self.core.needs_leader_last()
+            || self.last_index_retry_ticks > 0
+        {
             return;
         }
-        let peers = self.renewal.numbers.speakers();
+        let peers = self.rollback_guard.counters.connected_peers();
         if let Some(leader) = self.core.leader().filter(|leader| peers.contains(leader)) {
-            let ask = Ask::End { term: self.core.term(), last: self.core.surely_held() };
-            out.asks.push((leader, ask));
-            self.ask_again_ticks = self.core.config().election_ticks_max;
+            let ask =
+                RepairRequest::End { term: self.core.term(), last: self.core.trusted_index() };
+            out.repair_requests.push((leader, ask));
+            self.last_index_retry_ticks = self.core.config().election_ticks_max;
         }
     }
 }

@@ -11,7 +11,7 @@ use hardlog::{Index, Term};
 use super::Driver;
 use crate::{
     message::NodeId,
-    status::{Board, ElectionWait, Status},
+    status::{ElectionWait, Status, StatusCell},
 };
 
 /// Election timeouts by which a node may trail the leader's commit index.
@@ -20,7 +20,7 @@ const LAG_TIMEOUTS_MAX: u32 = 8;
 const WAIT_TIMEOUTS_MIN: u32 = 2;
 
 pub(super) struct Monitor {
-    board: Arc<Board>,
+    board: Arc<StatusCell>,
     /// The commit index that ends the current round.
     target_index: Option<Index>,
     round_ticks: u32,
@@ -33,7 +33,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(board: Arc<Board>) -> Self {
+    pub(super) fn new(board: Arc<StatusCell>) -> Self {
         Self {
             board,
             target_index: None,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use hardlog::Index;
 
 use super::{Driver, Output};
-use crate::{core::progress::Progress, message::NodeId, work::Carry};
+use crate::{core::progress::Progress, message::NodeId, tasks::TransferTask};
 
 /// The default limit is this multiple of the snapshot's size, but at least [`DEFAULT_BYTES_MIN`].
 const DEFAULT_SNAPSHOT_FACTOR: u64 = 2;
@@ -62,7 +62,7 @@ impl Driver {
         self.update_holds();
         self.enforce_retention_limit(out);
         if self.retention.trim_is_due {
-            self.retention.trim_is_due = !self.trim_behind_snapshot();
+            self.retention.trim_is_due = !self.trim_to_snapshot();
         }
     }
 
@@ -100,7 +100,8 @@ impl Driver {
             }
             hold.checked_index = mark.id.index;
             let bytes = self.sizes.bytes_in(hold.first_index..end, self.log.next_log_index());
-            let kept_anyway = end.saturating_sub(self.keep_behind).max(self.sizes.keep_from(end));
+            let kept_anyway =
+                end.saturating_sub(self.retained_entries).max(self.sizes.keep_from(end));
             if bytes <= limit || hold.first_index >= kept_anyway {
                 continue;
             }
@@ -114,7 +115,7 @@ impl Driver {
             self.retention.trim_is_due = true;
             self.transfers.remove(*id);
             self.core.snapshot_failed(*id);
-            out.carry.push(Carry::Forget { to: *id });
+            out.transfer_tasks.push(TransferTask::Close { to: *id });
         }
     }
 }

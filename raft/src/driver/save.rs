@@ -11,10 +11,10 @@ use crate::{
     core::Slot,
     durable::{Durable, SaveNumber},
     error::Error,
-    numbers,
     ready::Save,
+    rollback,
+    tasks::ApplyTask,
     trace::What,
-    work::Apply,
 };
 
 /// On a full disk a snapshot is tried again after so many ticks.
@@ -24,12 +24,12 @@ impl Driver {
     /// Writes what is due: the core's save, the mark of a snapshot of this node's own, or both.
     pub(super) fn write(&mut self, save: Option<Save>, out: &mut Output) -> Result<(), Error> {
         let due = save.as_ref().map(|save| save.number);
-        let told = self.told(save.as_ref());
+        let told = self.write_events(save.as_ref());
         let first = self.log.first_log_index();
         if let Some(save) = &save {
             self.sizes.add(&save.entries);
         }
-        let refills = save.is_some() && !self.core.refilled().is_empty();
+        let refills = save.is_some() && !self.core.refilled_indexes().is_empty();
         let entries = refills || save.as_ref().is_some_and(|save| !save.entries.is_empty());
         let replaces = |save: &Save| save.truncate_from.is_some() || save.reset.is_some();
         let replaces = save.as_ref().is_some_and(replaces);
@@ -40,17 +40,17 @@ impl Driver {
         }
         match self.log.try_write(&batch) {
             Ok(ticket) => {
-                self.tell_written(told, ticket);
+                self.trace_written(told, ticket);
                 self.written(due, ticket);
                 if replaces {
-                    self.look_for_holes();
+                    self.refresh_faulty_entries();
                 }
                 self.trimmed(first, ticket);
                 if entries {
                     self.full_ticks = None;
                 }
             }
-            Err(LogError::WouldBlock) => out.again = true,
+            Err(LogError::WouldBlock) => out.retry_soon = true,
             Err(error @ LogError::Full { .. }) => {
                 tracing::warn!(%error, "the disk is full: the node takes no entries until there is room");
                 self.give_up(due, "its disk is full");
@@ -69,7 +69,7 @@ impl Driver {
 
     fn batch(&mut self, save: Option<Save>) -> Batch {
         let mut batch = Batch::new();
-        self.renewal.begin();
+        self.rollback_guard.begin();
         let saves = save.is_some();
         if let Some(save) = save {
             for entry in self.core.refills() {
@@ -97,18 +97,18 @@ impl Driver {
                 assert!(Some(mark.id) == save.reset, "{mark:?} is not {:?}", save.reset);
                 batch.snapshot_mark(mark);
                 // Older than what is installed, so never to be marked.
-                self.taken = None;
+                self.unmarked_snapshot = None;
             }
         } else if self.due_mark().is_some() && self.core.hard_state() != self.log.hard_state() {
             // The mark never runs ahead of the commit index.
             batch.hard_state(self.core.hard_state());
         }
-        if self.seen_is_news {
-            boot::put_seen(&mut batch, &mut self.seen, self.core.membership());
+        if self.seen_peers_dirty {
+            boot::put_seen_peers(&mut batch, &mut self.seen_peers, self.core.membership());
         }
         // On a full disk numbers go only with what is tried anyway.
-        if saves || self.seen_is_news || self.full_ticks.is_none() {
-            self.put_numbers(&mut batch, saves);
+        if saves || self.seen_peers_dirty || self.full_ticks.is_none() {
+            self.put_counters(&mut batch, saves);
         }
         if self.has_made_up_for_loss() {
             boot::put_caught_up(&mut batch);
@@ -124,10 +124,10 @@ impl Driver {
         batch
     }
 
-    pub(super) fn put_numbers(&mut self, batch: &mut Batch, saves: bool) {
+    pub(super) fn put_counters(&mut self, batch: &mut Batch, saves: bool) {
         let (role, membership) = (self.core.role(), self.core.membership());
-        if let Some(value) = self.renewal.due(saves, role, membership) {
-            batch.meta(numbers::SLOT, Class::Promise, value);
+        if let Some(value) = self.rollback_guard.slot_update(saves, role, membership) {
+            batch.meta(rollback::SLOT, Class::Promise, value);
         }
     }
 
@@ -141,21 +141,21 @@ impl Driver {
     fn has_made_up_for_loss(&self) -> bool {
         let Some(opened_in) = self.loss_term else { return false };
         // DURABILITY: a power cut may leave a promise and take the entries that were written with it.
-        let asked = self.whole_since.is_some_and(|ticket| self.log.durable() >= ticket);
+        let asked = self.tail_recovered_at.is_some_and(|ticket| self.log.durable() >= ticket);
         asked || matches!(self.core.term_at(self.apply_to), Slot::Present(term) if term > opened_in)
     }
 
     /// The log holds all that the core does, with the batch of `ticket`.
     fn note_whole(&mut self, ticket: Ticket) {
-        if self.core.forgot_in().is_none() && boot::lost_end(&self.log).is_some() {
-            self.whole_since.get_or_insert(ticket);
+        if self.core.tail_lost_term().is_none() && boot::tail_lost_term(&self.log).is_some() {
+            self.tail_recovered_at.get_or_insert(ticket);
         }
     }
 
     /// The snapshot of this node's own that may be marked now: never one ahead of the commit index,
     /// which goes back where a full disk took what was committed.
     pub(super) fn due_mark(&self) -> Option<SnapshotMark> {
-        self.taken.filter(|mark| mark.id.index <= self.core.commit())
+        self.unmarked_snapshot.filter(|mark| mark.id.index <= self.core.commit())
     }
 
     /// First index to keep once a snapshot up to `index` is marked: some entries stay for followers
@@ -163,29 +163,29 @@ impl Driver {
     /// On a full disk nothing stays: whoever is behind is sent a snapshot.
     pub(super) fn trim_to(&self, index: Index) -> Index {
         let end = index + 1;
-        let kept = end.saturating_sub(self.keep_behind).max(self.sizes.keep_from(end));
+        let kept = end.saturating_sub(self.retained_entries).max(self.sizes.keep_from(end));
         let kept = kept.min(self.retention.floor());
         // Nobody can be sent what is lacking, so it need not stay.
-        let kept = kept.max(self.last_hole(index).map_or(0, |hole| hole + 1));
+        let kept = kept.max(self.last_faulty(index).map_or(0, |hole| hole + 1));
         let from = if self.full_ticks.is_some() { end } else { kept };
         from.min(self.transfers.floor())
     }
 
     /// The way out of a full disk: what is behind the newest snapshot goes, and a newer one is
     /// asked for, which may find the room that this made.
-    pub(super) fn look_for_room(&mut self, out: &mut Output) {
+    pub(super) fn free_disk_space(&mut self, out: &mut Output) {
         let Some(ticks) = self.full_ticks else { return };
         self.full_ticks = Some(ticks.saturating_add(1));
         let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
         if ticks.is_multiple_of(SNAPSHOT_AGAIN_TICKS) && self.dispatched > marked {
-            out.apply.push(Apply::Snapshot);
+            out.apply.push(ApplyTask::Snapshot);
         }
-        self.trim_behind_snapshot();
+        self.trim_to_snapshot();
     }
 
     /// Drops what need not stay behind the snapshot that the log marks. Returns false if the
     /// log did not accept the trim.
-    pub(super) fn trim_behind_snapshot(&mut self) -> bool {
+    pub(super) fn trim_to_snapshot(&mut self) -> bool {
         let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let (first, to) = (self.log.first_log_index(), self.trim_to(marked));
         if marked == 0 || to <= first || self.due_mark().is_some() {
@@ -195,11 +195,11 @@ impl Driver {
         let mut batch = Batch::new();
         batch.trim_before(to);
         boot::keep_maybe_lost(&mut batch, &self.log);
-        let mut told = self.told(None);
+        let mut told = self.write_events(None);
         told.push(What::TrimPrefix { first: to });
         match self.log.try_write(&batch) {
             Ok(ticket) => {
-                self.tell_written(told, ticket);
+                self.trace_written(told, ticket);
                 self.trimmed(first, ticket);
                 true
             }
@@ -223,7 +223,7 @@ impl Driver {
                 "the disk is full: entries behind the snapshot are trimmed"
             );
             // DURABILITY: files go only once the trim is durable, and nothing else may ask for that.
-            self.ask_for_sync(ticket);
+            self.request_sync(ticket);
             self.core.shorten_pause();
         }
     }
@@ -232,7 +232,8 @@ impl Driver {
         // The commit index and a snapshot's mark promise nothing to anybody.
         // DURABILITY: a batch of those alone is not synced; it goes with the next sync, and the
         // engine removes no file before the mark that allows it is durable.
-        self.taken = self.taken.filter(|mark| mark.id.index > self.core.commit());
+        self.unmarked_snapshot =
+            self.unmarked_snapshot.filter(|mark| mark.id.index > self.core.commit());
         self.note_whole(ticket);
         if self.abstains && !boot::abstains(&self.log) {
             tracing::info!("the node has caught up and votes again");
@@ -242,34 +243,34 @@ impl Driver {
         if self.cleared_maybe_lost() {
             // DURABILITY: safety does not need this sync, but without it the next restart could
             // find the flag again and delay an election.
-            self.ask_for_sync(ticket);
+            self.request_sync(ticket);
         }
-        if std::mem::take(&mut self.seen_is_news) {
+        if std::mem::take(&mut self.seen_peers_dirty) {
             // DURABILITY: what a peer showed of itself outlives a restart of all: the slot is a
             // promise, since to forget it is to accept an older copy of that peer's disk. Nobody
             // waits for this sync.
-            self.ask_for_sync(ticket);
+            self.request_sync(ticket);
         }
-        if self.renewal.written(ticket) {
+        if self.rollback_guard.written(ticket) {
             // DURABILITY: peers hear a number only once it is durable, or a healthy disk could hold
             // less than they know; and what they told is remembered like a promise. Nobody waits.
-            self.ask_for_sync(ticket);
+            self.request_sync(ticket);
         }
         let Some(number) = due else {
             return self.core.commit_saved(self.log.hard_state().commit);
         };
         self.ledger.written(number, ticket);
-        let refilled = self.core.refilled();
+        let refilled = self.core.refilled_indexes();
         self.core.saved(number);
-        self.refilled(&refilled);
+        self.on_refilled(&refilled);
         if let Some(mark) = self.install.take() {
             self.restore = Some((number, mark));
         }
-        self.ask_for_sync(ticket);
+        self.request_sync(ticket);
     }
 
     /// DURABILITY: the sync that covers `ticket`; one serves all that are asked for meanwhile.
-    pub(super) fn ask_for_sync(&self, ticket: Ticket) {
+    pub(super) fn request_sync(&self, ticket: Ticket) {
         let wake = Arc::clone(&self.wake);
         let failure = Arc::clone(&self.sync_failure);
         self.syncer.notify(ticket, move |result| {
@@ -288,7 +289,7 @@ impl Driver {
             None => Ok(()),
             Some(error @ LogError::Full { .. }) => {
                 tracing::warn!(%error, "a sync failed and is tried again");
-                self.sync_again = true;
+                self.retry_sync = true;
                 Ok(())
             }
             Some(error) => Err(Error::Log(error)),
@@ -301,8 +302,8 @@ impl Driver {
         self.core.abandon_unsaved(why);
         // What made up for a loss may be gone, and what was replaced may be back.
         self.remember_loss();
-        self.look_for_holes();
-        self.held.retain(|promise| promise.needs() < due);
+        self.refresh_faulty_entries();
+        self.deferred_replies.retain(|promise| promise.needs() < due);
         self.install = None;
     }
 
@@ -312,8 +313,8 @@ impl Driver {
         if number <= proof.number() {
             self.restore = None;
             self.dispatched = mark.id.index;
-            self.tell_snapshot("installed", mark.id);
-            out.apply.push(Apply::Restore(mark.id));
+            self.trace_snapshot("installed", mark.id);
+            out.apply.push(ApplyTask::Restore(mark.id));
         }
     }
 }

@@ -18,13 +18,13 @@ const BLOCK_BYTES_MAX: u64 = 1 << 20;
 const ENTRY_OVERHEAD: u64 = 32;
 
 #[derive(Debug)]
-pub(super) struct Sizes {
+pub(super) struct LogSizeEstimator {
     bytes_max: u64,
     /// First index and bytes of each, oldest first.
     blocks: VecDeque<(Index, u64)>,
 }
 
-impl Sizes {
+impl LogSizeEstimator {
     /// A log that begins at `first` and holds `bytes`; `bytes_max` are to stay behind a snapshot.
     pub(super) fn new(bytes_max: u64, first: Index, bytes: u64) -> Self {
         Self { bytes_max, blocks: VecDeque::from([(first, bytes)]) }
@@ -87,13 +87,13 @@ mod tests {
 
     #[test]
     fn no_more_bytes_stay_than_are_wanted_and_small_entries_all_stay() {
-        let mut sizes = Sizes::new(32_000, 1, 0);
+        let mut sizes = LogSizeEstimator::new(32_000, 1, 0);
         sizes.add(&entries(1, 100, 968));
         assert_eq!(sizes.keep_from(101), 69, "32 entries of 1000 bytes");
         assert_eq!(sizes.keep_from(91), 59, "what stands after a snapshot is not behind it");
         sizes.trim(69);
         assert_eq!((sizes.keep_from(101), sizes.blocks.len()), (69, 32));
-        let mut sizes = Sizes::new(32_000, 1, 5000);
+        let mut sizes = LogSizeEstimator::new(32_000, 1, 5000);
         sizes.add(&entries(60, 100, 8));
         assert_eq!(sizes.keep_from(101), 1, "all of it is little");
         sizes.add(&entries(101, 101, 40_000));
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn what_was_cut_off_does_not_count() {
-        let mut sizes = Sizes::new(32_000, 1, 0);
+        let mut sizes = LogSizeEstimator::new(32_000, 1, 0);
         sizes.add(&entries(1, 10, 968));
         sizes.add(&entries(11, 40, 5000));
         sizes.add(&entries(11, 12, 968));

@@ -2,9 +2,9 @@
 //! core's own tests cannot see, the log under it and the order of saving, syncing and sending.
 
 mod changes;
+mod disk_full;
 mod faults;
-mod heal;
 mod policy;
 mod power;
+mod repair;
 mod rig;
-mod room;

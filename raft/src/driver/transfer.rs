@@ -12,7 +12,7 @@ use super::Output;
 use crate::{
     core::{Core, LogView, progress::Progress},
     message::NodeId,
-    work::Carry,
+    tasks::TransferTask,
 };
 
 /// Ticks without an answer after which a snapshot is offered again.
@@ -36,11 +36,17 @@ impl Transfers {
     /// The follower needs a snapshot.
     pub(super) fn begin(&mut self, to: NodeId, id: EntryId, out: &mut Output) {
         self.0.insert(to, Transfer { id, offset: None, quiet_ticks: 0, offers: 1 });
-        out.carry.push(Carry::Offer { to, id });
+        out.transfer_tasks.push(TransferTask::Offer { to, id });
     }
 
     /// The follower asks for bytes. The same question twice in a row is a doubled message.
-    pub(super) fn wanted(&mut self, to: NodeId, id: EntryId, offset: u64, out: &mut Output) {
+    pub(super) fn on_chunk_request(
+        &mut self,
+        to: NodeId,
+        id: EntryId,
+        offset: u64,
+        out: &mut Output,
+    ) {
         let Some(transfer) = self.0.get_mut(&to).filter(|transfer| transfer.id == id) else {
             return;
         };
@@ -52,7 +58,7 @@ impl Transfers {
         }
         transfer.offset = Some(offset);
         transfer.quiet_ticks = 0;
-        out.carry.push(Carry::Piece { to, id, offset });
+        out.transfer_tasks.push(TransferTask::SendChunk { to, id, offset });
     }
 
     pub(super) fn remove(&mut self, to: NodeId) {
@@ -68,7 +74,7 @@ impl Transfers {
         self.0.retain(|to, _| {
             let keep = needs(to);
             if !keep {
-                out.carry.push(Carry::Forget { to: *to });
+                out.transfer_tasks.push(TransferTask::Close { to: *to });
             }
             keep
         });
@@ -85,9 +91,9 @@ impl Transfers {
             transfer.offers += 1;
             if transfer.offers > OFFERS_MAX {
                 failed.push(*to);
-                out.carry.push(Carry::Forget { to: *to });
+                out.transfer_tasks.push(TransferTask::Close { to: *to });
             } else {
-                out.carry.push(Carry::Offer { to: *to, id: transfer.id });
+                out.transfer_tasks.push(TransferTask::Offer { to: *to, id: transfer.id });
             }
         }
         failed.iter().for_each(|to| self.remove(*to));
@@ -109,13 +115,13 @@ mod tests {
     fn carried(act: impl FnOnce(&mut Output)) -> Vec<String> {
         let mut out = Output::default();
         act(&mut out);
-        let name = |job: &Carry| match job {
-            Carry::Offer { to, .. } => format!("offer {to}"),
-            Carry::Piece { to, offset, .. } => format!("piece {to} {offset}"),
-            Carry::Forget { to } => format!("forget {to}"),
-            Carry::Received { from, .. } => format!("received {from}"),
+        let name = |job: &TransferTask| match job {
+            TransferTask::Offer { to, .. } => format!("offer {to}"),
+            TransferTask::SendChunk { to, offset, .. } => format!("piece {to} {offset}"),
+            TransferTask::Close { to } => format!("forget {to}"),
+            TransferTask::Received { from, .. } => format!("received {from}"),
         };
-        out.carry.iter().map(name).collect()
+        out.transfer_tasks.iter().map(name).collect()
     }
 
     #[test]
@@ -123,11 +129,13 @@ mod tests {
         let mut transfers = Transfers::default();
         assert_eq!(carried(|out| transfers.begin(2, ID, out)), ["offer 2"]);
         assert_eq!(transfers.floor(), 10);
-        assert_eq!(carried(|out| transfers.wanted(2, ID, 0, out)), ["piece 2 0"]);
-        assert!(carried(|out| transfers.wanted(2, ID, 0, out)).is_empty());
-        assert_eq!(carried(|out| transfers.wanted(2, ID, 100, out)), ["piece 2 100"]);
-        assert!(carried(|out| transfers.wanted(2, EntryId::new(8, 2), 0, out)).is_empty());
-        assert!(carried(|out| transfers.wanted(3, ID, 0, out)).is_empty());
+        assert_eq!(carried(|out| transfers.on_chunk_request(2, ID, 0, out)), ["piece 2 0"]);
+        assert!(carried(|out| transfers.on_chunk_request(2, ID, 0, out)).is_empty());
+        assert_eq!(carried(|out| transfers.on_chunk_request(2, ID, 100, out)), ["piece 2 100"]);
+        assert!(
+            carried(|out| transfers.on_chunk_request(2, EntryId::new(8, 2), 0, out)).is_empty()
+        );
+        assert!(carried(|out| transfers.on_chunk_request(3, ID, 0, out)).is_empty());
     }
 
     #[test]

@@ -14,7 +14,7 @@ const AUTO_SIZE_FACTOR: u32 = 2;
 pub struct NodeBuilder {
     pub(super) config: NodeConfig,
     pub(super) contacts: Contacts,
-    pub(super) healing: Healing,
+    pub(super) repair: Healing,
     pub(super) policy: Policy,
 }
 
@@ -22,7 +22,7 @@ impl Node {
     /// Prepares a node. Unlike [`Node::start`], it repairs a corrupt log from its peers by default.
     pub fn builder(config: NodeConfig) -> NodeBuilder {
         let (contacts, healing, policy) = Default::default();
-        NodeBuilder { config, contacts, healing, policy }
+        NodeBuilder { config, contacts, repair: healing, policy }
     }
 }
 
@@ -34,7 +34,7 @@ impl NodeBuilder {
 
     /// Limits or disables repair from peers.
     pub fn healing(self, healing: Healing) -> Self {
-        Self { healing, ..self }
+        Self { repair: healing, ..self }
     }
 
     /// Sets how the node handles power cuts, slow disks and lagging followers.

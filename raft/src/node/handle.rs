@@ -14,10 +14,10 @@ use super::{ChangeRequest, NodeConfig, leaders::Leaders, watchdog::Watchdog};
 use crate::{
     call::{Call, OrderError, ProposeError},
     core::{Change, Refused},
-    driver::orders::Order,
+    driver::admin::AdminRequest,
     inbox::Inbox,
     message::NodeId,
-    status::{Board, Cluster, Health, Status},
+    status::{Cluster, Health, Status, StatusCell},
     trace::{Tracer, What},
     transport::Refusals,
 };
@@ -29,7 +29,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Handle {
     pub(super) inbox: Arc<Inbox>,
-    pub(super) board: Arc<Board>,
+    pub(super) status_cell: Arc<StatusCell>,
     /// Once the log is open.
     pub(super) log: Arc<OnceLock<LogReader>>,
     pub(super) watchdog: Arc<Watchdog>,
@@ -45,7 +45,7 @@ impl Handle {
     pub(super) fn new(config: &NodeConfig) -> Self {
         Self {
             inbox: Arc::new(Inbox::new(config.raft.inflight_bytes_max)),
-            board: Arc::new(Board::new(Status::new(config.id))),
+            status_cell: Arc::new(StatusCell::new(Status::new(config.id))),
             log: Arc::default(),
             watchdog: Arc::default(),
             leaders: Arc::default(),
@@ -81,7 +81,7 @@ impl Handle {
         placed: impl FnOnce(EntryId) + Send + 'static,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
-        let call = self.call(|| told(&data), done).and_place(placed);
+        let call = self.call(|| told(&data), done).with_append_callback(placed);
         if self.is_full() {
             return call.answer(Err(ProposeError::Busy));
         }
@@ -153,7 +153,7 @@ impl Handle {
         done: impl FnOnce(Result<Index, OrderError>) + Send + 'static,
     ) {
         let change = request.change.clone();
-        let order = if request.force { Order::ForceChange } else { Order::Change };
+        let order = if request.force { AdminRequest::ForceChange } else { AdminRequest::Change };
         tracing::info!("membership change requested: {request}");
         let done = move |result| {
             let result = flat(result);
@@ -162,7 +162,7 @@ impl Handle {
         };
         let call = self.call(|| format!("{change:?}"), done);
         self.watchdog.track_writes([&call]);
-        self.inbox.order(order(change, call));
+        self.inbox.admin_request(order(change, call));
     }
 
     /// Hands the leadership to a voter; to the one that has most of the log if none is named.
@@ -176,7 +176,7 @@ impl Handle {
     ) {
         let call = self.call(|| format!("transfer to {to:?}"), |result| done(flat(result)));
         self.watchdog.track_writes([&call]);
-        self.inbox.order(Order::Transfer(to, call));
+        self.inbox.admin_request(AdminRequest::Transfer(to, call));
     }
 
     /// Ends the wait that [`Status::election_wait`] reports, so that a plain majority elects a
@@ -185,33 +185,33 @@ impl Handle {
     pub fn end_grace_period(&self, done: impl FnOnce(Result<bool, OrderError>) + Send + 'static) {
         let call = self.call(|| "end the grace period".to_owned(), |result| done(flat(result)));
         self.watchdog.track_writes([&call]);
-        self.inbox.order(Order::EndGrace(call));
+        self.inbox.admin_request(AdminRequest::EndGrace(call));
     }
 
     /// Takes a snapshot soon, whether one is due or not, and shortens the log then. Nothing happens
     /// while one is being written. [`Status::snapshot`] shows when it is done.
     pub fn take_snapshot(&self) {
-        self.inbox.order(Order::Snapshot);
+        self.inbox.admin_request(AdminRequest::Snapshot);
     }
 
     /// Who takes part and, while this node leads, how far each is; never waits for the node, and
     /// is a tick old at most. It shows a membership change before that change is acknowledged.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
-        self.board.cluster()
+        self.status_cell.cluster()
     }
 
     /// What the node says of itself; never waits for it.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.board.read()
+        self.status_cell.read()
     }
 
     /// Connections that the node ended for what they said; never waits for it, and is a tick old at
     /// most.
     #[must_use]
     pub fn refusals(&self) -> Refusals {
-        self.board.refusals()
+        self.status_cell.refusals()
     }
 
     /// Logical bytes of the entries in its log: what they count for, not what files take. Adds them
@@ -224,7 +224,7 @@ impl Handle {
     /// Whether the node gets on with its work; never waits for it.
     #[must_use]
     pub fn health(&self) -> Health {
-        let mut health = self.board.health();
+        let mut health = self.status_cell.health();
         // The core cannot report a write in which its own thread is blocked.
         let pending = self.log.get().and_then(LogReader::oldest_pending_io);
         health.disk_hangs |= self.watchdog.is_stalled() && pending.is_some();

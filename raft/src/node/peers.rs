@@ -22,7 +22,7 @@ use crate::{
     error::Error,
     member::{ABOUT_MAX, Member},
     message::NodeId,
-    transport::{Host, Notice, Place},
+    transport::{Endpoint, Host, Notice},
 };
 
 /// What a node may be told of the others, and of itself, besides [`NodeConfig::peers`].
@@ -46,12 +46,12 @@ impl Contacts {
         }
     }
 
-    pub(super) fn places(&self, config: &NodeConfig) -> BTreeMap<NodeId, Vec<Place>> {
+    pub(super) fn endpoints(&self, config: &NodeConfig) -> BTreeMap<NodeId, Vec<Endpoint>> {
         let place = |(id, address): (&NodeId, &SocketAddr)| {
             let place = match self.hosts.get(id) {
-                Some(host) => vec![Place::Named(Host::new(host, address.port()))],
+                Some(host) => vec![Endpoint::Named(Host::new(host, address.port()))],
                 None if address.ip().is_unspecified() => Vec::new(),
-                None => vec![Place::At(*address)],
+                None => vec![Endpoint::At(*address)],
             };
             (*id, place)
         };
@@ -62,7 +62,7 @@ impl Contacts {
 /// What the node knows of the others besides the log.
 pub(super) struct Peers {
     /// Where each was when the node started, as it was told.
-    given: BTreeMap<NodeId, Vec<Place>>,
+    given: BTreeMap<NodeId, Vec<Endpoint>>,
     /// Whether the addresses in the log are ignored.
     relocated: bool,
     /// The configuration with which the relocation ended, until its slot is cleared.
@@ -76,7 +76,7 @@ pub(super) struct Peers {
     /// Whoever was a member in any configuration that this node had, its first one included.
     were_members: BTreeSet<NodeId>,
     /// The last places of everybody.
-    known: BTreeMap<NodeId, Vec<Place>>,
+    known: BTreeMap<NodeId, Vec<Endpoint>>,
     /// Where each says that it is, this node among them, and whether the transport has yet to know
     /// that.
     said: BTreeMap<NodeId, Member>,
@@ -103,7 +103,7 @@ impl Peers {
         relocated: bool,
     ) -> Self {
         Self {
-            given: contacts.places(config),
+            given: contacts.endpoints(config),
             relocated,
             confirmed_at: None,
             began_at: last,
@@ -133,10 +133,10 @@ impl Peers {
 }
 
 /// Puts a place before the others.
-fn prefer(places: &mut Vec<Place>, address: Option<SocketAddr>) {
+fn prefer(places: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
     let Some(address) = address else { return };
-    places.retain(|place| *place != Place::At(address));
-    places.insert(0, Place::At(address));
+    places.retain(|place| *place != Endpoint::At(address));
+    places.insert(0, Endpoint::At(address));
 }
 
 impl Runner {
@@ -145,7 +145,7 @@ impl Runner {
     /// have missed that they were added. Of these, whoever is known to have been a member and to be
     /// none now is let in no longer, whatever certificate it has. An id has one meaning for ever, so
     /// any of its addresses will do, and the newest is tried first.
-    pub(super) fn meet_peers(&mut self) -> Result<(), Error> {
+    pub(super) fn update_peers(&mut self) -> Result<(), Error> {
         let (core, known) = (self.driver.core(), &mut self.peers);
         let leaving = core.followers().into_iter().flatten().filter(|(_, p)| p.leaving.is_some());
         let leaving: BTreeSet<_> = leaving.map(|(id, _)| *id).collect();
@@ -167,7 +167,7 @@ impl Runner {
             let trusted = known.trusts_log(core.id());
             for (id, member) in configuration.membership.members() {
                 let places = peers.entry(*id).or_default();
-                match member.address.filter(|_| trusted).map(Place::At) {
+                match member.address.filter(|_| trusted).map(Endpoint::At) {
                     // What the log held at the start is older than what the node was told then.
                     Some(old) if configuration.index <= known.began_at => {
                         places.extend((!places.contains(&old)).then_some(old));
@@ -188,10 +188,10 @@ impl Runner {
         if core.is_removed() {
             tracing::warn!(id = core.id(), "this node is no member of the cluster any more");
         }
-        self.transport.set_places(&peers).map_err(Error::Network)
+        self.transport.set_endpoints(&peers).map_err(Error::Network)
     }
 
-    pub(super) fn take_notice(&mut self, from: NodeId, notice: Notice) {
+    pub(super) fn on_notice(&mut self, from: NodeId, notice: Notice) {
         let peers = &mut self.peers;
         match notice {
             Notice::Place(member) if member.about.len() <= ABOUT_MAX => {
@@ -211,7 +211,7 @@ impl Runner {
     }
 
     /// What a leader does for the others at each tick.
-    pub(super) fn lead_peers(&mut self) {
+    pub(super) fn tick_peers_as_leader(&mut self) {
         let core = self.driver.core();
         if core.role() != RoleName::Leader {
             self.peers.led_before = core.leader().or(self.peers.led_before);
@@ -252,11 +252,11 @@ impl Runner {
     /// The members whose stored address is not the announced or configured one, with the latter.
     fn unconfirmed(&self, membership: &Membership) -> BTreeMap<NodeId, Member> {
         let unconfirmed = membership.members().iter().filter_map(|(id, stored)| {
-            let configured = || self.seed.contacts.member(&self.seed.config, *id);
+            let configured = || self.context.contacts.member(&self.context.config, *id);
             let current = self.peers.said.get(id).cloned().unwrap_or_else(configured);
             // A node with a wildcard address learns its own only from the peers that reach it.
             let address = stored.address?;
-            let is_reached = *id == self.seed.config.id
+            let is_reached = *id == self.context.config.id
                 && self.peers.reached_at.values().any(|at| *at == address);
             (Some(address) != current.address && !is_reached).then_some((*id, current))
         });
@@ -282,7 +282,7 @@ impl Runner {
         if is_news || self.peers.silent_told >= self.config.election_ticks_min {
             self.peers.silent_told = 0;
             for id in core.membership().members().keys() {
-                self.transport.tell(*id, Notice::Silent(silent.iter().copied().collect()));
+                self.transport.send_notice(*id, Notice::Silent(silent.iter().copied().collect()));
             }
         }
     }
@@ -294,7 +294,7 @@ impl Runner {
         let (own, members) = (core.id(), core.membership().members());
         let is_there = |id: NodeId, address: SocketAddr| match id == own {
             true => members.len() == 1 || peers.reached_at.values().any(|at| *at == address),
-            false => match self.transport.reached(id) {
+            false => match self.transport.last_address(id) {
                 Some(at) => at == address,
                 // A leader does not write down what nobody has tried.
                 None => core.role() != RoleName::Leader,

@@ -22,26 +22,26 @@ use hardlog::{
 };
 
 use super::{
-    Contacts, Desk, Handle, Healing, Node, NodeBuilder, NodeConfig, Peers, Runner,
-    recover::{Found, Source},
+    Contacts, Handle, Healing, Node, NodeBuilder, NodeConfig, Peers, RepairService, Runner,
+    recover::{LogInfo, OpenedLog},
     relocation, watchdog,
 };
 use crate::{
-    applier::{self, Applier, Photographer},
+    applier::{self, Applier, SnapshotTrigger},
     boot::{self, Boot},
     config::{Config, Policy},
     core::{Identity, Membership},
-    courier::Courier,
-    driver::{Driver, Parts},
+    driver::{Driver, DriverParts},
     error::Error,
     identity,
     inbox::Inbox,
-    numbers::{Numbers, Pace},
+    rollback::{CounterConfig, RollbackCounters},
+    snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
-    status::{Board, Standing},
+    status::{Standing, StatusCell},
+    tasks::{Report, TransferTask},
     trace::What,
-    transport::{Deliver, Past, Settings, Transport},
-    work::{Carry, Report},
+    transport::{Deliver, PeerContext, Settings, Transport},
 };
 
 /// How often a busy node raises the numbers by which its peers know its disk. What it promised since
@@ -52,7 +52,7 @@ const NUMBERS_EVERY: Duration = Duration::from_secs(10);
 const MESSAGE_EXTRA_BYTES: u64 = 1 << 20;
 
 pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
-    let NodeBuilder { config, contacts, healing, policy } = builder;
+    let NodeBuilder { config, contacts, repair: healing, policy } = builder;
     config.raft.check()?;
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
@@ -61,37 +61,48 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
     let heals = healing.is_on() && (config.peers.len() > 1 || names_others(&config));
     let (found, report) = open(&config, heals)?;
     let handle = Handle::new(&config);
-    let mut node = Node { handle: handle.clone(), report, raft: None, others: Arc::default() };
-    let others = Arc::clone(&node.others);
+    let mut node = Node { handle: handle.clone(), report, raft: None, threads: Arc::default() };
+    let others = Arc::clone(&node.threads);
     let exit = Exit(handle.clone());
     let (apply_thread, tasks) = channel::<Task>();
-    let mut seed = Seed { config, contacts, healing, policy, heals, handle, others, apply_thread };
+    let mut seed = NodeContext {
+        config,
+        contacts,
+        repair: healing,
+        policy,
+        repair_enabled: heals,
+        handle,
+        threads: others,
+        apply_thread,
+    };
     seed.spawn("apply", move || tasks.into_iter().for_each(|task| task()))?;
     let (found, machine) = match found {
-        Found::Log(log) => match seed.boot(log, machine)? {
-            Booted { log, machine, boot: Err(error) } if seed.despite(&error).is_some() => {
-                (Found::Log(log), machine)
+        OpenedLog::Log(log) => match seed.boot(log, machine)? {
+            Booted { log, machine, boot: Err(error) }
+                if seed.standing_after_error(&error).is_some() =>
+            {
+                (OpenedLog::Log(log), machine)
             }
             Booted { log, machine, boot } => {
-                let runner = seed.grow(log, &boot?, machine)?;
+                let runner = seed.start_workers(log, &boot?, machine)?;
                 node.raft = Some(exit.spawn(move || runner.run())?);
                 return Ok(node);
             }
         },
-        Found::Patient(patient) => {
+        OpenedLog::Damaged(patient) => {
             boot::check_lone_voter(&patient, seed.config.id, &seed.config.dir)?;
-            (Found::Patient(patient), machine)
+            (OpenedLog::Damaged(patient), machine)
         }
     };
     seed.listener()?; // An address that is taken is an error at once.
-    seed.stands(Standing::Patient);
+    seed.publish_standing(Standing::Patient);
     node.raft = Some(exit.spawn(move || seed.recover(found, machine))?);
     Ok(node)
 }
 
 type Task = Box<dyn FnOnce() + Send>;
 
-/// The result of [`Seed::boot`], with the log and state machine that it borrowed.
+/// The result of [`NodeContext::boot`], with the log and state machine that it borrowed.
 pub(super) struct Booted<S> {
     pub(super) log: Log,
     pub(super) machine: S,
@@ -99,21 +110,21 @@ pub(super) struct Booted<S> {
 }
 
 /// What a node is made of besides its log and its state machine.
-pub(super) struct Seed {
+pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
     pub(super) contacts: Contacts,
-    pub(super) healing: Healing,
+    pub(super) repair: Healing,
     policy: Policy,
     /// Whether the node gets from others what its disk has damaged. Alone it cannot.
-    pub(super) heals: bool,
+    pub(super) repair_enabled: bool,
     pub(super) handle: Handle,
     /// Threads that end with the inbox.
-    others: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// Runs tasks on the thread that owns the state machine.
     apply_thread: Sender<Task>,
 }
 
-impl Seed {
+impl NodeContext {
     /// Restores the state machine, on the thread that will apply commands to it.
     ///
     /// Allocators keep an arena per thread. If another thread built the first state, its memory
@@ -129,9 +140,9 @@ impl Seed {
         let (sender, booted) = channel();
         self.on_apply_thread(move || {
             let boot = identity::check(|slot| log.meta(slot), id, cluster).and_then(|_| {
-                let boot = Boot::find(&mut machine, &mut log, &first)?;
+                let boot = Boot::load(&mut machine, &mut log, &first)?;
                 boot.check_vote(&log, id)?;
-                boot.check_lacks(&log, id, &dir)?;
+                boot.check_faulty_entries(&log, id, &dir)?;
                 Ok(boot)
             });
             let _receiver_waits = sender.send(Booted { log, machine, boot });
@@ -154,10 +165,10 @@ impl Seed {
     }
 
     /// How it raises its numbers.
-    pub(super) fn pace(&self, incarnation: u64) -> Pace {
+    pub(super) fn counter_config(&self, incarnation: u64) -> CounterConfig {
         let ticks = NUMBERS_EVERY.as_nanos() / self.config.raft.tick.as_nanos();
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
-        Pace { ticks, seed: seed(&self.config, incarnation), ..Pace::default() }
+        CounterConfig { ticks, seed: seed(&self.config, incarnation), ..CounterConfig::default() }
     }
 
     /// Where the node listens.
@@ -171,70 +182,82 @@ impl Seed {
     }
 
     /// Starts all threads but the node's own.
-    pub(super) fn grow<S: StateMachine>(
+    pub(super) fn start_workers<S: StateMachine>(
         mut self,
         mut log: Log,
         boot: &Boot,
         machine: S,
     ) -> Result<Runner, Error> {
-        let Handle { inbox, board, .. } = self.handle.clone();
+        let Handle { inbox, status_cell: board, .. } = self.handle.clone();
         first_status(&board, &log, boot.applied);
         // Nobody else sets it.
         let _first = self.handle.log.set(log.reader());
         let listener = self.listener()?;
         let relocated = relocation::detect(&self.config, &mut log)?;
-        let source = Source::of(&log, &self.config)?;
-        let numbers = Arc::new(Numbers::of(&log, self.pace(source.incarnation))?);
-        let desk = Arc::new(Desk::new(source.giver(&self.config.raft), &self.handle));
+        let source = LogInfo::of(&log, &self.config)?;
+        let numbers =
+            Arc::new(RollbackCounters::of(&log, self.counter_config(source.incarnation))?);
+        let desk =
+            Arc::new(RepairService::new(source.repair_server(&self.config.raft), &self.handle));
         let messages = Arc::clone(&inbox);
         let deliver = Arc::new(move |message| messages.message(message));
         let transport = self.transport(&source, listener, (&numbers, &desk), Some(deliver))?;
         let installed = Arc::new(AtomicU64::new(0));
-        let courier = self.courier(&log)?;
+        let courier = self.spawn_transfer_worker(&log)?;
         let (applier, apply_jobs) = channel();
         let work = Applier {
             machine,
             reader: log.reader(),
             store: log.snapshots(),
-            board: Arc::clone(&board),
+            status_cell: Arc::clone(&board),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
-            photographer: self.photographer(&log)?,
+            snapshot_trigger: self.spawn_snapshot_writer(&log)?,
             configuration: boot.configuration.clone(),
-            voice: self.config.tracer.of(self.config.id),
-            heals: self.heals,
+            node_tracer: self.config.tracer.of(self.config.id),
+            repair_enabled: self.repair_enabled,
         };
         self.on_apply_thread(move || work.run(&apply_jobs))?;
         let last = log.next_log_index().saturating_sub(1);
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
             watchdog: Some(self.watchdog()?),
-            peers: Peers::new(&self.config, &self.contacts, &boot.first, last, relocated),
+            peers: Peers::new(
+                &self.config,
+                &self.contacts,
+                &boot.initial_membership,
+                last,
+                relocated,
+            ),
             driver: self.driver(log, boot, (numbers, installed)),
-            voice: self.config.tracer.of(self.config.id),
+            node_tracer: self.config.tracer.of(self.config.id),
             config: self.config.raft.clone(),
             inbox,
-            board,
+            status_cell: board,
             transport,
             applier,
-            courier,
-            desk,
-            lacking: None,
-            seed: self,
+            transfer_worker: courier,
+            repair_service: desk,
+            faulty_since: None,
+            context: self,
         })
     }
 
     /// Starts the thread that moves snapshots between nodes.
-    fn courier(&self, log: &Log) -> Result<Sender<Carry>, Error> {
+    fn spawn_transfer_worker(&self, log: &Log) -> Result<Sender<TransferTask>, Error> {
         let (sender, jobs) = channel();
         let chunk_bytes = self.config.raft.snapshot_chunk_bytes;
-        let courier = Courier::new(log.snapshots(), Arc::clone(&self.handle.inbox), chunk_bytes);
+        let courier = SnapshotTransferWorker::new(
+            log.snapshots(),
+            Arc::clone(&self.handle.inbox),
+            chunk_bytes,
+        );
         self.spawn("courier", move || courier.run(&jobs))?;
         Ok(sender)
     }
 
     /// Starts the thread that writes snapshots of this node's own state.
-    fn photographer(&self, log: &Log) -> Result<Photographer, Error> {
+    fn spawn_snapshot_writer(&self, log: &Log) -> Result<SnapshotTrigger, Error> {
         let (views, to_write) = channel();
         let busy = Arc::new(AtomicBool::new(false));
         let (store, done, inbox) =
@@ -244,23 +267,23 @@ impl Seed {
         let (every_bytes, every_entries) =
             (self.config.snapshot_every_bytes, self.config.raft.snapshot_every_entries);
         let size_factor = self.policy.snapshot_size_factor;
-        Ok(Photographer {
-            views,
+        Ok(SnapshotTrigger {
+            jobs: views,
             busy,
             every_bytes,
             size_factor,
-            since: 0,
+            bytes_since_snapshot: 0,
             every_entries,
-            entries: 0,
+            entries_since_snapshot: 0,
         })
     }
 
     /// Connects to the others. Without `deliver` the node takes no part yet.
     pub(super) fn transport(
         &self,
-        source: &Source,
+        source: &LogInfo,
         listener: TcpListener,
-        (numbers, desk): (&Arc<Numbers>, &Arc<Desk>),
+        (numbers, desk): (&Arc<RollbackCounters>, &Arc<RepairService>),
         deliver: Option<Deliver>,
     ) -> Result<Transport, Error> {
         let settings = settings(&self.config, source);
@@ -268,28 +291,30 @@ impl Seed {
         let (news, alarm, notices, answers) = (inbox(), inbox(), inbox(), inbox());
         let desk = Arc::clone(desk);
         let place = self.contacts.member(&self.config, self.config.id);
-        let past = Past {
-            seen: boot::decode_seen(&source.seen)?,
-            met: Box::new(move |peer, log_id, incarnation| {
-                news.report(Report::Met { peer, log_id, incarnation });
+        let past = PeerContext {
+            seen_peers: boot::decode_seen_peers(&source.seen_peers)?,
+            on_peer_seen: Box::new(move |peer, log_id, incarnation| {
+                news.report(Report::PeerSeen { peer, log_id, incarnation });
             }),
-            disowned: Box::new(move |by| alarm.report(Report::Disowned { by })),
-            told: Box::new(move |from, notice| notices.notice(from, notice)),
-            answer: Box::new(move |from, ask| desk.answer(from, ask)),
-            take: Arc::new(move |from, give| answers.report(Report::Given { from, give })),
-            knows_all: deliver.is_some(),
-            place: Some(place).filter(|own| own.address.is_some()),
-            numbers: Arc::clone(numbers),
+            on_rejected: Box::new(move |by| alarm.report(Report::RejectedByPeer { by })),
+            on_notice: Box::new(move |from, notice| notices.notice(from, notice)),
+            on_repair_request: Box::new(move |from, ask| desk.answer(from, ask)),
+            on_repair_response: Arc::new(move |from, give| {
+                answers.report(Report::RepairResponse { from, give })
+            }),
+            knows_all_members: deliver.is_some(),
+            own_member: Some(place).filter(|own| own.address.is_some()),
+            counters: Arc::clone(numbers),
         };
         let deliver = deliver.unwrap_or_else(|| Arc::new(|_| true));
-        Transport::start_after(&settings, listener, deliver, past).map_err(Error::Network)
+        Transport::start_with_context(&settings, listener, deliver, past).map_err(Error::Network)
     }
 
     fn driver(
         &self,
         log: Log,
         boot: &Boot,
-        (numbers, installed): (Arc<Numbers>, Arc<AtomicU64>),
+        (numbers, installed): (Arc<RollbackCounters>, Arc<AtomicU64>),
     ) -> Driver {
         let config = &self.config;
         // Nodes that start together must not time out together.
@@ -298,18 +323,18 @@ impl Seed {
         let identity = Identity { id: config.id, voters, seed };
         let core = boot.core(&log, identity, config.raft.clone());
         let inbox = Arc::clone(&self.handle.inbox);
-        Driver::new(Parts {
+        Driver::new(DriverParts {
             core,
             log,
             applied: boot.applied,
-            keep_behind: config.keep_behind,
-            keep_behind_bytes: config.raft.keep_behind_bytes.unwrap_or(config.snapshot_every_bytes),
+            retained_entries: config.keep_behind,
+            retained_bytes: config.raft.keep_behind_bytes.unwrap_or(config.snapshot_every_bytes),
             wake: Arc::new(move || inbox.wake()),
             installed,
-            voice: config.tracer.of(config.id),
-            numbers,
-            board: Arc::clone(&self.handle.board),
-            heal: self.healing.pace(&config.raft).filter(|_| self.heals),
+            node_tracer: config.tracer.of(config.id),
+            counters: numbers,
+            status_cell: Arc::clone(&self.handle.status_cell),
+            repair_rate: self.repair.rate(&config.raft).filter(|_| self.repair_enabled),
             policy: self.policy,
         })
     }
@@ -323,7 +348,7 @@ impl Seed {
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
         let thread = thread.map_err(Error::Thread)?;
-        self.others.lock().unwrap_or_else(PoisonError::into_inner).push(thread);
+        self.threads.lock().unwrap_or_else(PoisonError::into_inner).push(thread);
         Ok(())
     }
 }
@@ -341,7 +366,7 @@ fn names_others(config: &NodeConfig) -> bool {
     members.members().keys().any(|member| *member != config.id)
 }
 
-pub(super) fn open(config: &NodeConfig, heals: bool) -> Result<(Found, RecoveryReport), Error> {
+pub(super) fn open(config: &NodeConfig, heals: bool) -> Result<(OpenedLog, RecoveryReport), Error> {
     let options = config.log.clone();
     let examined = match heals {
         true => Log::examine(&config.dir, options),
@@ -352,29 +377,29 @@ pub(super) fn open(config: &NodeConfig, heals: bool) -> Result<(Found, RecoveryR
         Examined::Open(mut log, report) => {
             config.tracer.note(config.id, || What::recovered(&report));
             if heals {
-                ready_or_refused(config, &mut log)?
+                prepare_unless_rejected(config, &mut log)?
             } else {
-                ready(config, &mut log)?
+                prepare(config, &mut log)?
             }
-            Ok((Found::Log(log), *report))
+            Ok((OpenedLog::Log(log), *report))
         }
-        Examined::Patient(patient) => Ok((Found::Patient(patient), RecoveryReport::default())),
+        Examined::Patient(patient) => Ok((OpenedLog::Damaged(patient), RecoveryReport::default())),
         _ => Err(Error::NotMended("it is damaged in a way that is not known here".to_owned())),
     }
 }
 
-/// As [`ready`]. A log that a peer refused is left as it is: [`Seed::boot`] says so again.
-pub(super) fn ready_or_refused(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
-    match ready(config, log) {
+/// As [`prepare`]. A log that a peer refused is left as it is: [`NodeContext::boot`] says so again.
+pub(super) fn prepare_unless_rejected(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
+    match prepare(config, log) {
         Err(Error::Disowned { .. }) => Ok(()),
         ready => ready,
     }
 }
 
 /// The log must be this node's own and take whatever the node may have to write.
-fn ready(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
+fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
     fits(&config.raft, log.batch_max())?;
-    match all_durable(log) {
+    match sync_recovered(log) {
         Err(Error::Log(error @ LogError::Full { .. })) => {
             tracing::warn!(%error, "the disk is full: the node waits for room before it takes part");
         }
@@ -405,7 +430,7 @@ fn first_membership(config: &NodeConfig, contacts: &Contacts) -> Membership {
 /// What recovery found is durable, with one exception: a log that had no room for a new segment is
 /// handed out all the same, and what only the page cache holds may still be lost. If there is still
 /// no room, the driver promises nothing that rests on it until there is.
-pub(crate) fn all_durable(log: &Log) -> Result<(), Error> {
+pub(crate) fn sync_recovered(log: &Log) -> Result<(), Error> {
     if log.durable() < log.written() {
         // DURABILITY: what was found and is not proven durable, before any promise rests on it.
         log.sync().map_err(Error::Log)?;
@@ -413,7 +438,7 @@ pub(crate) fn all_durable(log: &Log) -> Result<(), Error> {
     Ok(())
 }
 
-fn first_status(board: &Board, log: &Log, applied: Index) {
+fn first_status(board: &StatusCell, log: &Log, applied: Index) {
     let hard_state = log.hard_state();
     board.set_applied(applied);
     board.update(|status| {
@@ -426,11 +451,11 @@ fn first_status(board: &Board, log: &Log, applied: Index) {
     });
 }
 
-fn settings(config: &NodeConfig, source: &Source) -> Settings {
+fn settings(config: &NodeConfig, source: &LogInfo) -> Settings {
     let raft = &config.raft;
     let largest = raft.append_bytes_max.max(raft.command_bytes_max).max(raft.snapshot_chunk_bytes);
     // Those without an address are looked up once the node runs.
-    let peers = config.peers.iter().filter(|_| !source.silent);
+    let peers = config.peers.iter().filter(|_| !source.skip_connect);
     let peers = peers.filter(|(_, address)| !address.ip().is_unspecified());
     Settings {
         id: config.id,
@@ -470,7 +495,7 @@ impl Exit {
 impl Drop for Exit {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.0.board.failed(&Error::Panicked("raft"));
+            self.0.status_cell.failed(&Error::Panicked("raft"));
         }
         self.0.inbox.close();
         self.0.leaders.stop();

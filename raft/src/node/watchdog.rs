@@ -98,7 +98,7 @@ pub(super) fn run(handle: &Handle, timeout: Duration, stop: &Receiver<()>) {
 fn fail_requests(handle: &Handle) {
     let heartbeat = handle.inbox.keep_newest_heartbeat();
     let (mut term, mut leader) = (0, None);
-    handle.board.update(|status| {
+    handle.status_cell.update(|status| {
         status.role = RoleName::Follower;
         status.leader = status.leader.filter(|leader| *leader != status.id);
         if let Some(heartbeat) = heartbeat.filter(|heartbeat| heartbeat.term >= status.term) {

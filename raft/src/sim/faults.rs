@@ -15,7 +15,7 @@ use super::{
     stage::Stage,
     watch::End,
 };
-use crate::{driver::orders::Order, message::NodeId, trace::What};
+use crate::{driver::admin::AdminRequest, message::NodeId, trace::What};
 
 impl Stage {
     /// One of these befalls the cluster now.
@@ -200,7 +200,7 @@ impl Stage {
     fn snapshots(&mut self, ids: &[NodeId]) {
         for id in ids {
             if let Some(machine) = self.machine(*id) {
-                let sent = machine.order(Order::Snapshot);
+                let sent = machine.order(AdminRequest::Snapshot);
                 self.ordered(*id, sent);
             }
         }

@@ -32,7 +32,7 @@ use crate::{
     call::{Call, ProposeError},
     config::Config,
     core::{Change, quorum::Voters},
-    driver::orders::Order,
+    driver::admin::AdminRequest,
     member::Member,
     message::NodeId,
     state_machine::StateMachine,
@@ -356,7 +356,7 @@ impl Lab {
         self.gaps.store(true, Ordering::Relaxed);
         if let Some(machine) = self.stage.machine(id(leader)) {
             let call = Call::new(&Arc::default(), |_| {});
-            let sent = machine.order(Order::Change(change, call));
+            let sent = machine.order(AdminRequest::Change(change, call));
             self.stage.ordered(id(leader), sent);
         }
     }
@@ -366,7 +366,7 @@ impl Lab {
     pub fn transfer(&mut self, server: usize, to: usize) -> bool {
         let Some(machine) = self.stage.machine(id(server)) else { return false };
         let call = Call::new(&Arc::default(), |_| {});
-        let sent = machine.order(Order::Transfer(Some(id(to)), call));
+        let sent = machine.order(AdminRequest::Transfer(Some(id(to)), call));
         self.stage.ordered(id(server), sent);
         true
     }

@@ -20,32 +20,33 @@ use bytes::Bytes;
 use hardlog::{EntryId, Index, Log, OnDamage, Options, RecoveryReport, fs::sim::SimFs};
 
 use crate::{
-    applier::{self, Applier, Photographer, Picture},
+    applier::{self, Applier, SnapshotJob, SnapshotTrigger},
     boot::{self, Boot},
     call::{Call, ProposeError},
     config::{Config, Policy},
     core::{Core, Identity, Membership, PeerState, RoleName},
-    courier::Courier,
-    driver::{Driver, Output, Parts, orders::Order},
+    driver::{Driver, DriverParts, Output, admin::AdminRequest},
     error::Error,
-    heal::{self, Ask, Give, Giver},
     identity,
     inbox::Inbox,
     message::{Message, NodeId},
     node::start,
-    numbers::{Numbers, Pace},
+    repair::{self, RepairRequest, RepairResponse, RepairServer},
+    rollback::{CounterConfig, RollbackCounters},
+    snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
-    status::{Board, Status},
+    status::{Status, StatusCell},
+    tasks::{ApplyTask, Report, TransferTask},
     trace::{Voice, What},
-    transport::Acquaintance,
+    transport::Handshaker,
     view::View,
-    work::{Apply, Carry, Report},
 };
 
 /// Name of every simulated cluster.
 const CLUSTER: u64 = 7;
 /// How fast nodes heal: ten ticks are a second, so that more happens in a run.
-pub(super) const PACE: heal::Pace = heal::Pace { second: 10, bytes: 1 << 20 };
+pub(super) const PACE: repair::RepairRate =
+    repair::RepairRate { ticks_per_second: 10, bytes_per_second: 1 << 20 };
 
 /// A node, and a number for each of its processes.
 pub(super) type Process = (NodeId, u64);
@@ -65,7 +66,7 @@ pub(super) struct Birth {
     pub(super) seed: u64,
     pub(super) snapshot_every_bytes: u64,
     pub(super) keep_behind: u64,
-    pub(super) pace: Pace,
+    pub(super) pace: CounterConfig,
     pub(super) voice: Voice,
 }
 
@@ -73,11 +74,11 @@ pub(super) struct Birth {
 #[derive(Default)]
 struct Talk {
     /// What it asks for.
-    asks: Vec<(NodeId, Ask)>,
+    asks: Vec<(NodeId, RepairRequest)>,
     /// Its state, and the peers to send it to.
     states: Vec<(NodeId, PeerState)>,
     /// What it answers.
-    gives: Vec<(Process, Give)>,
+    gives: Vec<(Process, RepairResponse)>,
     /// The process of each other node that asked last.
     askers: BTreeMap<NodeId, u64>,
 }
@@ -100,17 +101,17 @@ pub(super) struct Machine {
     config: Config,
     driver: Driver,
     applier: Applier<Box<dyn StateMachine>>,
-    courier: Courier,
+    courier: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
     /// Last index of the newest snapshot that came from a leader.
     installed: Arc<AtomicU64>,
-    views: Receiver<Picture>,
+    views: Receiver<SnapshotJob>,
     busy: Arc<AtomicBool>,
-    applies: VecDeque<Apply>,
-    carries: VecDeque<Carry>,
-    photos: VecDeque<Picture>,
+    applies: VecDeque<ApplyTask>,
+    carries: VecDeque<TransferTask>,
+    photos: VecDeque<SnapshotJob>,
     /// What it says of itself to others, and what it remembers of them.
-    pub(super) acquaintance: Acquaintance,
+    pub(super) acquaintance: Handshaker,
     /// New numbers of its own, and who is to hear them.
     numbers: Vec<(NodeId, u64)>,
     /// Entries that its log lacked when it was opened. It finds more when it reads.
@@ -130,15 +131,15 @@ impl Machine {
         let Birth { id, config, policy, disk, .. } = birth;
         let (mut log, report) = open(&disk, birth.options, birth.heals)?;
         birth.voice.note(|| What::recovered(&report));
-        start::all_durable(&log)?;
+        start::sync_recovered(&log)?;
         identity::establish(&mut log, id, CLUSTER)?;
         let mut machine = birth.machine;
         let first = Membership::of_voters(birth.voters.iter().copied().collect());
-        let boot = Boot::find(&mut machine, &mut log, &first)?;
-        boot.check_lacks(&log, id, Path::new(""))?;
+        let boot = Boot::load(&mut machine, &mut log, &first)?;
+        boot.check_faulty_entries(&log, id, Path::new(""))?;
         let lacked = log.lacks().iter().map(|lack| lack.id).collect();
         let applied = boot.applied;
-        let board = Arc::new(Board::new(Status { applied, ..Status::new(id) }));
+        let board = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(1 << 30));
         let installed = Arc::<AtomicU64>::default();
         let (photographer, views) = photographer(birth.snapshot_every_bytes, &config, policy);
@@ -147,32 +148,32 @@ impl Machine {
             machine,
             reader: log.reader(),
             store: log.snapshots(),
-            board: Arc::clone(&board),
+            status_cell: Arc::clone(&board),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
-            photographer,
+            snapshot_trigger: photographer,
             configuration: boot.configuration.clone(),
-            voice: birth.voice.clone(),
-            heals: birth.heals,
+            node_tracer: birth.voice.clone(),
+            repair_enabled: birth.heals,
         };
-        let courier =
-            Courier::new(log.snapshots(), Arc::clone(&inbox), config.snapshot_chunk_bytes);
+        let chunk_len = config.snapshot_chunk_bytes;
+        let courier = SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk_len);
         let voters = birth.voters.into_iter().collect();
         let identity = Identity { id, voters, seed: birth.seed };
         let core = boot.core(&log, identity, config.clone());
         let acquaintance = acquaintance(id, &log, &inbox, birth.pace)?;
-        let driver = Driver::new(Parts {
+        let driver = Driver::new(DriverParts {
             core,
             log,
             applied,
-            keep_behind: birth.keep_behind,
-            keep_behind_bytes: config.keep_behind_bytes.unwrap_or(u64::MAX),
+            retained_entries: birth.keep_behind,
+            retained_bytes: config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
             installed: Arc::clone(&installed),
-            voice: birth.voice,
-            numbers: Arc::clone(&acquaintance.numbers),
-            board,
-            heal: birth.heals.then_some(PACE),
+            node_tracer: birth.voice,
+            counters: Arc::clone(&acquaintance.counters),
+            status_cell: board,
+            repair_rate: birth.heals.then_some(PACE),
             policy,
         });
         let machine = Self {
@@ -214,7 +215,7 @@ impl Machine {
     }
 
     pub(super) fn applied(&self) -> Index {
-        self.applier.board.applied()
+        self.applier.status_cell.applied()
     }
 
     /// Up to where its state machine stands, or will once it has taken what a leader sent.
@@ -253,7 +254,7 @@ impl Machine {
 
     /// So much waits to be written that there should be a round before the next message.
     pub(super) fn is_pressed(&self) -> bool {
-        self.driver.is_pressed(self.config.unsaved_bytes_max)
+        self.driver.has_write_backlog(self.config.unsaved_bytes_max)
     }
 
     /// A message came.
@@ -286,9 +287,9 @@ impl Machine {
     }
 
     /// What an operator wants.
-    pub(super) fn order(&mut self, order: Order) -> Vec<Message> {
+    pub(super) fn order(&mut self, order: AdminRequest) -> Vec<Message> {
         let mut out = Output::default();
-        self.driver.order(order, &mut out);
+        self.driver.admin_request(order, &mut out);
         self.hand_out(out)
     }
 
@@ -319,12 +320,14 @@ impl Machine {
 
     fn hand_out(&mut self, out: Output) -> Vec<Message> {
         self.applies.extend(out.apply);
-        self.carries.extend(out.carry);
-        self.numbers.extend(out.numbers);
-        self.talk.asks.extend(out.asks);
+        self.carries.extend(out.transfer_tasks);
+        self.numbers.extend(out.counters);
+        self.talk.asks.extend(out.repair_requests);
         self.talk.states.extend(out.states);
         let process = |to| (to, self.talk.askers.get(&to).copied().unwrap_or(0));
-        self.talk.gives.extend(out.gives.into_iter().map(|(to, give)| (process(to), give)));
+        self.talk
+            .gives
+            .extend(out.repair_responses.into_iter().map(|(to, give)| (process(to), give)));
         out.send
     }
 
@@ -351,31 +354,31 @@ impl Machine {
     // ---- healing
 
     /// What it asks others for.
-    pub(super) fn take_asks(&mut self) -> Vec<(NodeId, Ask)> {
+    pub(super) fn take_asks(&mut self) -> Vec<(NodeId, RepairRequest)> {
         std::mem::take(&mut self.talk.asks)
     }
 
     /// Its answers to others.
-    pub(super) fn take_gives(&mut self) -> Vec<(Process, Give)> {
+    pub(super) fn take_gives(&mut self) -> Vec<(Process, RepairResponse)> {
         std::mem::take(&mut self.talk.gives)
     }
 
     /// Another node asks. What only the driver knows is answered in its next round.
-    pub(super) fn answer(&mut self, by: Process, ask: &Ask) {
+    pub(super) fn answer(&mut self, by: Process, ask: &RepairRequest) {
         let (from, life) = by;
         self.talk.askers.insert(from, life);
-        if matches!(ask, Ask::End { .. }) {
-            return self.inbox.report(Report::Asked { from, ask: ask.clone() });
+        if matches!(ask, RepairRequest::End { .. }) {
+            return self.inbox.report(Report::RepairRequest { from, ask: ask.clone() });
         }
         let (log, config) = (self.driver.log(), &self.config);
         let (entries, chunk) = (config.append_bytes_max, config.snapshot_chunk_bytes);
-        let give = Giver::new(log.reader(), log.snapshots(), entries, chunk).answer(ask);
+        let give = RepairServer::new(log.reader(), log.snapshots(), entries, chunk).answer(ask);
         self.talk.gives.push((by, give));
     }
 
     /// Another node answered.
-    pub(super) fn take(&mut self, from: NodeId, give: Give) {
-        self.inbox.report(Report::Given { from, give });
+    pub(super) fn take(&mut self, from: NodeId, give: RepairResponse) {
+        self.inbox.report(Report::RepairResponse { from, give });
     }
 
     // ---- the other threads
@@ -416,7 +419,7 @@ impl Machine {
                 let Some(picture) = self.photos.pop_front() else { return false };
                 let written = applier::write_snapshot(&self.log().snapshots(), &picture);
                 if let Ok(mark) = written {
-                    self.inbox.report(Report::Taken(mark));
+                    self.inbox.report(Report::SnapshotTaken(mark));
                 }
                 self.busy.store(false, Ordering::Release);
                 true
@@ -442,11 +445,22 @@ fn photographer(
     every_bytes: u64,
     config: &Config,
     policy: Policy,
-) -> (Photographer, Receiver<Picture>) {
+) -> (SnapshotTrigger, Receiver<SnapshotJob>) {
     let (views, taken) = channel();
     let (busy, every_entries) = (Arc::default(), config.snapshot_every_entries);
     let (since, entries, size_factor) = (0, 0, policy.snapshot_size_factor);
-    (Photographer { views, busy, every_bytes, size_factor, since, every_entries, entries }, taken)
+    (
+        SnapshotTrigger {
+            jobs: views,
+            busy,
+            every_bytes,
+            size_factor,
+            bytes_since_snapshot: since,
+            every_entries,
+            entries_since_snapshot: entries,
+        },
+        taken,
+    )
 }
 
 /// What the transport of a node knows of itself and of others. Its peers are not its own choice
@@ -455,21 +469,21 @@ fn acquaintance(
     id: NodeId,
     log: &Log,
     inbox: &Arc<Inbox>,
-    pace: Pace,
-) -> Result<Acquaintance, Error> {
+    pace: CounterConfig,
+) -> Result<Handshaker, Error> {
     let (news, alarm) = (Arc::clone(inbox), Arc::clone(inbox));
-    Ok(Acquaintance {
-        knows_all: true,
+    Ok(Handshaker {
+        knows_all_members: true,
         cluster: CLUSTER,
         id,
         log_id: log.log_id(),
         incarnation: log.incarnation(),
         peers: Mutex::new(BTreeSet::new()),
-        seen: Mutex::new(boot::seen(log)?),
-        met: Box::new(move |peer, log_id, incarnation| {
-            news.report(Report::Met { peer, log_id, incarnation });
+        seen_peers: Mutex::new(boot::seen_peers(log)?),
+        on_peer_seen: Box::new(move |peer, log_id, incarnation| {
+            news.report(Report::PeerSeen { peer, log_id, incarnation });
         }),
-        disowned: Box::new(move |by| alarm.report(Report::Disowned { by })),
-        numbers: Arc::new(Numbers::of(log, pace)?),
+        on_rejected: Box::new(move |by| alarm.report(Report::RejectedByPeer { by })),
+        counters: Arc::new(RollbackCounters::of(log, pace)?),
     })
 }

@@ -15,7 +15,7 @@ use super::{Micros, network::chance, plan::Kind, stage::Stage};
 use crate::{
     call::Call,
     core::{Change, Membership, Slot},
-    driver::orders::Order,
+    driver::admin::AdminRequest,
     member::Member,
     message::NodeId,
 };
@@ -214,7 +214,7 @@ fn change(stage: &mut Stage, leader: NodeId, now: &Membership, change: Change) -
     let Some(machine) = stage.machine(leader) else { return false };
     let before = machine.core().last_id();
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = machine.order(Order::ForceChange(change, call));
+    let sent = machine.order(AdminRequest::ForceChange(change, call));
     let taken = machine.core().last_id() != before;
     stage.ordered(leader, sent);
     taken
@@ -225,7 +225,7 @@ fn transfer(stage: &mut Stage, leader: NodeId, to: Option<NodeId>) -> bool {
     stage.trace.note(stage.now(), &words, || format!("operator asks node {leader}: lead, {to:?}"));
     let Some(machine) = stage.machine(leader) else { return false };
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = machine.order(Order::Transfer(to, call));
+    let sent = machine.order(AdminRequest::Transfer(to, call));
     let taken = machine.core().transferring().is_some();
     stage.ordered(leader, sent);
     taken

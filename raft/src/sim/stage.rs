@@ -52,7 +52,7 @@ use crate::{
     config::{Config, Policy},
     core::Membership,
     message::{Body, Message, NodeId},
-    numbers::Pace,
+    rollback::CounterConfig,
     state_machine::StateMachine,
     trace::{self, Tracer, What},
 };
@@ -155,11 +155,11 @@ impl Setting {
         }
     }
 
-    fn pace(&self, seed: u64) -> Pace {
-        Pace {
+    fn pace(&self, seed: u64) -> CounterConfig {
+        CounterConfig {
             ticks: self.numbers_every,
             seed,
-            tells_early: self.numbers_bug == Some(NumbersBug::ToldEarly),
+            sends_before_durable: self.numbers_bug == Some(NumbersBug::ToldEarly),
             raises_all: self.numbers_bug == Some(NumbersBug::RaisedForAll),
         }
     }

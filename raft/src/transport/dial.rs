@@ -10,8 +10,8 @@ use std::{
 
 use super::{
     HELLO_TIMEOUT, Purpose, Security, Socket, WRITE_TIMEOUT, Wire,
-    handshake::{Acquaintance, Greeted},
-    place::Place,
+    endpoint::Endpoint,
+    handshake::{Handshaker, PeerInfo},
     route::Route,
 };
 use crate::message::NodeId;
@@ -21,30 +21,30 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// What is needed to reach a peer.
 #[derive(Clone)]
 pub(super) struct Dialler {
-    pub(super) acquaintance: Arc<Acquaintance>,
+    pub(super) handshaker: Arc<Handshaker>,
     pub(super) peer: NodeId,
     pub(super) route: Arc<Route>,
     pub(super) purpose: Purpose,
     pub(super) security: Option<Arc<dyn Security>>,
     /// Addresses beyond loopback are allowed.
-    pub(super) far: bool,
+    pub(super) allow_remote: bool,
 }
 
 /// A connection to the peer.
-pub(super) struct Reached {
+pub(super) struct Connection {
     pub(super) wire: Box<dyn Wire>,
     pub(super) address: SocketAddr,
-    pub(super) peer: Greeted,
-    place: Place,
+    pub(super) peer: PeerInfo,
+    endpoint: Endpoint,
     /// The route's generation when the connection was opened.
     generation: u64,
 }
 
 impl Dialler {
     /// Tries one place after the other until the peer answers.
-    pub(super) fn dial(&self) -> io::Result<Reached> {
+    pub(super) fn dial(&self) -> io::Result<Connection> {
         let mut failures: Vec<(String, io::Error)> = Vec::new();
-        for place in self.route.places() {
+        for place in self.route.endpoints() {
             let addresses = place.addresses();
             if addresses.is_empty() {
                 failures.push((place.to_string(), io::Error::other("the name leads nowhere")));
@@ -52,9 +52,9 @@ impl Dialler {
             for address in addresses {
                 match self.connect(address) {
                     Ok((wire, peer)) => {
-                        self.route.found(place.clone(), address);
+                        self.route.record_success(place.clone(), address);
                         let generation = self.route.generation();
-                        return Ok(Reached { wire, address, peer, place, generation });
+                        return Ok(Connection { wire, address, peer, endpoint: place, generation });
                     }
                     Err(error) => failures.push((address.to_string(), error)),
                 }
@@ -72,27 +72,27 @@ impl Dialler {
     }
 
     /// Whether the peer, as it runs now, has not left the connection.
-    pub(super) fn stands(&self, open: &mut Reached) -> bool {
+    pub(super) fn is_current(&self, open: &mut Connection) -> bool {
         // One that was started again has said so by its own connection; this one may have
         // ended without a word, as when a machine loses its power.
-        self.acquaintance.is_the_same(self.peer, open.peer.incarnation)
-            && self.route.has(&open.place)
+        self.handshaker.is_same_incarnation(self.peer, open.peer.incarnation)
+            && self.route.has(&open.endpoint)
             && self.route.generation() == open.generation
-            && !open.wire.socket().has_ended()
+            && !open.wire.socket().is_closed()
     }
 
-    fn connect(&self, address: SocketAddr) -> io::Result<(Box<dyn Wire>, Greeted)> {
-        if !self.far && !address.ip().is_loopback() {
+    fn connect(&self, address: SocketAddr) -> io::Result<(Box<dyn Wire>, PeerInfo)> {
+        if !self.allow_remote && !address.ip().is_loopback() {
             return Err(io::Error::other("it is beyond loopback, and nothing is encrypted"));
         }
         let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
         let socket = Socket::new(stream, HELLO_TIMEOUT)?;
         let mut wire: Box<dyn Wire> = match &self.security {
-            Some(security) => security.connect(socket, self.peer, self.acquaintance.cluster)?,
+            Some(security) => security.connect(socket, self.peer, self.handshaker.cluster)?,
             None => Box::new(socket),
         };
-        let greeted = self.acquaintance.introduce(&mut wire, self.peer, self.purpose)?;
-        wire.socket().settle(WRITE_TIMEOUT)?;
+        let greeted = self.handshaker.initiate(&mut wire, self.peer, self.purpose)?;
+        wire.socket().finish_handshake(WRITE_TIMEOUT)?;
         Ok((wire, greeted))
     }
 }

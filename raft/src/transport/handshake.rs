@@ -13,13 +13,13 @@
 //! Version 0.1.0 speaks version 3 and ends a connection that begins with another. It does not look
 //! at the verdict of whoever connects, as long as it is one that it knows. So every node connects
 //! with version 3, and one that speaks version 4 says [`SPEAKS_4`] in place of a verdict. If the
-//! other does too it answers with version 4. Both then exchange greetings (see `greeting`), and may
-//! give each other notices (see `notice`) and what the other lacks (see `healing`). After the hellos
+//! other does too it answers with version 4. Both then exchange greetings (see `counter_exchange`), and may
+//! give each other notices (see `notice`) and what the other lacks (see `repair`). After the hellos
 //! the two versions are the same otherwise.
 //!
 //! A node whose disk was wiped or put back to an older copy has forgotten promises that it made.
 //! After a wipe its log id differs, and peers that knew it refuse it. An older copy is found by the
-//! numbers that peers remember: see `numbers`. Nodes of version 3 know none. Of them the incarnation
+//! numbers that peers remember: see `rollback`. Nodes of version 3 know none. Of them the incarnation
 //! is compared, which grows each time the log is opened. What peers know outlives their process.
 //! The node that is found out gives up for good: else peers that come later and never knew it would
 //! let it in.
@@ -35,14 +35,14 @@ use hardlog::LogId;
 use super::{
     Purpose, Wire,
     frame::bad,
-    healing::{Answer, Take},
     notice::Notice,
+    repair::{RequestHandler, ResponseHandler},
 };
 use crate::{
-    heal::{Give, Given},
     member::Member,
     message::NodeId,
-    numbers::{Greeting, Numbers},
+    repair::{RepairData, RepairResponse},
+    rollback::{CounterExchange, RollbackCounters},
 };
 
 /// Version of hello, frames and codec.
@@ -52,7 +52,7 @@ pub const VERSION: u16 = 4;
 pub(crate) const VERSION_3: u16 = 3;
 
 /// What stands in place of a verdict where a node connects that speaks version 4.
-pub(super) const SPEAKS_4: Verdict = Verdict::Certificate;
+pub(super) const SUPPORTS_V4: Verdict = Verdict::Certificate;
 
 const MAGIC: &[u8; 6] = b"hlraft";
 const LEN: usize = 62;
@@ -222,76 +222,76 @@ impl PassingHello {
         if u16::from_le_bytes([self.bytes[6], self.bytes[7]]) < VERSION {
             return Ok(());
         }
-        to.write_all(&Greeting::read(from)?.encode())
+        to.write_all(&CounterExchange::read(from)?.encode())
     }
 }
 
 /// What is remembered of peers from earlier runs, whom to tell of what is new, and what each peer is
 /// told of this node.
-pub(crate) struct Past {
-    pub(crate) seen: BTreeMap<NodeId, (LogId, u64)>,
-    pub(crate) met: Box<dyn Fn(NodeId, LogId, u64) + Send + Sync>,
+pub(crate) struct PeerContext {
+    pub(crate) seen_peers: BTreeMap<NodeId, (LogId, u64)>,
+    pub(crate) on_peer_seen: Box<dyn Fn(NodeId, LogId, u64) + Send + Sync>,
     /// A peer says that this node forgot what it promised.
-    pub(crate) disowned: Box<dyn Fn(NodeId) + Send + Sync>,
+    pub(crate) on_rejected: Box<dyn Fn(NodeId) + Send + Sync>,
     /// A peer gives notice of something.
-    pub(crate) told: Box<dyn Fn(NodeId, Notice) + Send + Sync>,
+    pub(crate) on_notice: Box<dyn Fn(NodeId, Notice) + Send + Sync>,
     /// What this node gives to a peer that lacks something.
-    pub(crate) answer: Answer,
+    pub(crate) on_repair_request: RequestHandler,
     /// A peer answered to what this node lacks.
-    pub(crate) take: Take,
+    pub(crate) on_repair_response: ResponseHandler,
     /// Nodes that this one does not know may be newer members. Only one that takes no messages lets
     /// them in.
-    pub(crate) knows_all: bool,
+    pub(crate) knows_all_members: bool,
     /// Where this node is to be reached, if it knows.
-    pub(crate) place: Option<Member>,
+    pub(crate) own_member: Option<Member>,
     /// By which peers tell whether this disk is the one that they knew.
-    pub(crate) numbers: Arc<Numbers>,
+    pub(crate) counters: Arc<RollbackCounters>,
 }
 
-impl Default for Past {
+impl Default for PeerContext {
     fn default() -> Self {
         let (met, disowned) = (Box::new(|_, _, _| {}), Box::new(|_| {}));
         let (told, numbers) = (Box::new(|_, _| {}), Arc::default());
-        let answer = Box::new(|_, _| Give { commit: 0, given: Given::Nothing });
+        let answer = Box::new(|_, _| RepairResponse { commit: 0, given: RepairData::Nothing });
         let take = Arc::new(|_, _| {});
         Self {
-            seen: BTreeMap::new(),
-            met,
-            disowned,
-            told,
-            answer,
-            take,
-            knows_all: true,
-            place: None,
-            numbers,
+            seen_peers: BTreeMap::new(),
+            on_peer_seen: met,
+            on_rejected: disowned,
+            on_notice: told,
+            on_repair_request: answer,
+            on_repair_response: take,
+            knows_all_members: true,
+            own_member: None,
+            counters: numbers,
         }
     }
 }
 
 /// What the answer to a hello showed of a peer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Greeted {
+pub(super) struct PeerInfo {
     pub(super) incarnation: u64,
-    pub(super) speaks_4: bool,
+    pub(super) supports_v4: bool,
 }
 
 /// Who this node is, and what it remembers of its peers.
-pub(crate) struct Acquaintance {
+pub(crate) struct Handshaker {
     pub(crate) cluster: u64,
     pub(crate) id: NodeId,
     pub(crate) log_id: LogId,
     pub(crate) incarnation: u64,
     /// Whether nobody else is a member.
-    pub(crate) knows_all: bool,
+    pub(crate) knows_all_members: bool,
     /// Those it talks to.
     pub(crate) peers: Mutex<BTreeSet<NodeId>>,
-    pub(crate) seen: Mutex<BTreeMap<NodeId, (LogId, u64)>>,
-    pub(crate) met: Box<dyn Fn(NodeId, LogId, u64) + Send + Sync>,
-    pub(crate) disowned: Box<dyn Fn(NodeId) + Send + Sync>,
-    pub(crate) numbers: Arc<Numbers>,
+    pub(crate) seen_peers: Mutex<BTreeMap<NodeId, (LogId, u64)>>,
+    pub(crate) on_peer_seen: Box<dyn Fn(NodeId, LogId, u64) + Send + Sync>,
+    pub(crate) on_rejected: Box<dyn Fn(NodeId) + Send + Sync>,
+    pub(crate) counters: Arc<RollbackCounters>,
 }
 
-impl Acquaintance {
+impl Handshaker {
     /// What this node says to `to`; both speak `version`.
     pub(crate) fn hello(
         &self,
@@ -307,7 +307,7 @@ impl Acquaintance {
 
     /// Whether the other side may talk to this node. Remembers it, if so. The version is the one
     /// that both speak.
-    pub(crate) fn judge(&self, hello: &Hello) -> Verdict {
+    pub(crate) fn check_hello(&self, hello: &Hello) -> Verdict {
         if hello.cluster != self.cluster {
             return Verdict::Cluster;
         }
@@ -317,14 +317,14 @@ impl Acquaintance {
         // What a thread that panicked left there is whole: it is written in one piece.
         let is_peer =
             self.peers.lock().unwrap_or_else(PoisonError::into_inner).contains(&hello.from);
-        if !is_peer && self.knows_all {
+        if !is_peer && self.knows_all_members {
             return Verdict::Stranger;
         }
         let now = (hello.log_id, hello.incarnation);
         // A copy that was started elsewhere by mistake raises the incarnation, and the node itself
         // would be refused. Its numbers do not have that flaw, once it has told any.
-        let by_numbers = hello.version >= VERSION && self.numbers.knows(hello.from);
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_numbers = hello.version >= VERSION && self.counters.knows(hello.from);
+        let mut seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
         match seen.get(&hello.from) {
             Some((log_id, _)) if *log_id != hello.log_id => return Verdict::Log,
             Some((_, incarnation)) if *incarnation > hello.incarnation && !by_numbers => {
@@ -336,38 +336,38 @@ impl Acquaintance {
         seen.insert(hello.from, now);
         if hello.version >= VERSION {
             // Before its incarnation is written down: from now on that counts no more.
-            self.numbers.hear(hello.from, 0);
+            self.counters.on_peer_counter(hello.from, 0);
         }
-        (self.met)(hello.from, hello.log_id, hello.incarnation);
+        (self.on_peer_seen)(hello.from, hello.log_id, hello.incarnation);
         Verdict::Welcome
     }
 
     /// Whether a peer is known to run still as it did under `incarnation`, or nothing is known.
-    pub(super) fn is_the_same(&self, peer: NodeId, incarnation: u64) -> bool {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn is_same_incarnation(&self, peer: NodeId, incarnation: u64) -> bool {
+        let seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
         seen.get(&peer).is_none_or(|(_, now)| *now <= incarnation)
     }
 
     /// Whether a node of that number was met that has another log.
     fn is_another(&self, hello: &Hello) -> bool {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
         seen.get(&hello.from).is_some_and(|(log_id, _)| *log_id != hello.log_id)
     }
 
     /// Says hello on a fresh connection to `to`, and hears it out.
-    pub(super) fn introduce(
+    pub(super) fn initiate(
         &self,
         stream: &mut Box<dyn Wire>,
         to: NodeId,
         purpose: Purpose,
-    ) -> io::Result<Greeted> {
-        self.hello(VERSION_3, to, purpose, SPEAKS_4).write(stream)?;
+    ) -> io::Result<PeerInfo> {
+        self.hello(VERSION_3, to, purpose, SUPPORTS_V4).write(stream)?;
         let reply = Hello::read(stream)?;
         // An address may have gone to a node of another cluster, with the same numbers even. What
         // that one says of this node's past means nothing.
         let disowns = matches!(reply.verdict, Verdict::Log | Verdict::Incarnation);
         if reply.from == to && disowns && !self.is_another(&reply) {
-            (self.disowned)(to);
+            (self.on_rejected)(to);
         }
         if reply.verdict != Verdict::Welcome {
             return Err(bad(format!("node {to} refuses this node: {}", reply.verdict.text())));
@@ -375,25 +375,25 @@ impl Acquaintance {
         if reply.from != to {
             return Err(bad(format!("node {} answers where node {to} was meant", reply.from)));
         }
-        refusal(self.judge(&reply), to)?;
+        refusal(self.check_hello(&reply), to)?;
         let speaks_4 = reply.version >= VERSION;
         if speaks_4 {
             self.greet(stream, to)?;
         } else {
-            self.numbers.answered(to);
+            self.counters.mark_answered(to);
         }
-        Ok(Greeted { incarnation: reply.incarnation, speaks_4 })
+        Ok(PeerInfo { incarnation: reply.incarnation, supports_v4: speaks_4 })
     }
 
     /// Hears the hello of a fresh connection and answers it. Returns it with the version that both
     /// speak.
-    pub(super) fn receive(&self, stream: &mut Box<dyn Wire>) -> io::Result<Hello> {
+    pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<Hello> {
         let said = Hello::read(stream)?;
-        let version = if said.verdict == SPEAKS_4 { VERSION } else { VERSION_3 };
+        let version = if said.verdict == SUPPORTS_V4 { VERSION } else { VERSION_3 };
         let hello = Hello { version, ..said };
         // First, so that nobody is remembered under a name that is not shown to be its own.
         let verdict = match stream.is(hello.from, self.cluster) {
-            true => self.judge(&hello),
+            true => self.check_hello(&hello),
             false => Verdict::Certificate,
         };
         self.hello(version, hello.from, hello.purpose, verdict).write(stream)?;
@@ -406,11 +406,11 @@ impl Acquaintance {
 
     /// Both sides tell what they heard from each other. An error if this node forgot what it told.
     fn greet(&self, stream: &mut Box<dyn Wire>, peer: NodeId) -> io::Result<()> {
-        stream.write_all(&self.numbers.greeting(peer).encode())?;
-        if self.numbers.compare(peer, Greeting::read(stream)?) {
+        stream.write_all(&self.counters.exchange_for(peer).encode())?;
+        if self.counters.compare(peer, CounterExchange::read(stream)?) {
             return Ok(());
         }
-        (self.disowned)(peer);
+        (self.on_rejected)(peer);
         Err(bad(format!("node {peer} knows a newer state of this node's disk")))
     }
 }
@@ -426,23 +426,29 @@ fn refusal(verdict: Verdict, peer: NodeId) -> io::Result<()> {
 mod tests {
     use super::{super::Lane, *};
 
-    fn node(id: NodeId, incarnation: u64) -> Acquaintance {
+    fn node(id: NodeId, incarnation: u64) -> Handshaker {
         let peers = (1..=3).filter(|peer| *peer != id).collect();
-        let Past { seen, met, disowned, numbers, .. } = Past::default();
+        let PeerContext {
+            seen_peers: seen,
+            on_peer_seen: met,
+            on_rejected: disowned,
+            counters: numbers,
+            ..
+        } = PeerContext::default();
         let log_id = LogId([u8::try_from(id).unwrap(); 16]);
         let (peers, seen) = (Mutex::new(peers), Mutex::new(seen));
         let (cluster, knows_all) = (7, true);
-        Acquaintance {
+        Handshaker {
             cluster,
             id,
             log_id,
             incarnation,
-            knows_all,
+            knows_all_members: knows_all,
             peers,
-            seen,
-            met,
-            disowned,
-            numbers,
+            seen_peers: seen,
+            on_peer_seen: met,
+            on_rejected: disowned,
+            counters: numbers,
         }
     }
 
@@ -464,7 +470,7 @@ mod tests {
         let judge = |edit: &dyn Fn(&mut Hello)| {
             let mut hello = node(2, 5).hello(VERSION_3, 1, Lane::Control, Verdict::Welcome);
             edit(&mut hello);
-            one.judge(&hello)
+            one.check_hello(&hello)
         };
         assert_eq!(judge(&|_| {}), Verdict::Welcome);
         assert_eq!(judge(&|hello| hello.incarnation = 6), Verdict::Welcome, "it was restarted");

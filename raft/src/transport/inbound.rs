@@ -22,11 +22,11 @@ use std::{
 use super::{
     Deliver, HELLO_TIMEOUT, Purpose, Refusals, Routes, Security, Socket, WRITE_TIMEOUT, Wire,
     frame,
-    guard::Guard,
-    handshake::{Acquaintance, Hello},
-    healing::{self, Answer},
+    handshake::{Handshaker, Hello},
     notice::{self, Notice},
     probe,
+    repair::{self, RequestHandler},
+    validate::MessageValidator,
 };
 use crate::{
     codec::{Bincode, Codec},
@@ -36,15 +36,15 @@ use crate::{
 };
 
 /// Connections that have not said hello yet.
-pub(super) const STRANGERS_MAX: usize = 32;
+pub(super) const PENDING_HANDSHAKES_MAX: usize = 32;
 const READ_BUFFER: usize = 64 << 10;
 
 pub(super) struct Inbound {
-    acquaintance: Arc<Acquaintance>,
+    handshaker: Arc<Handshaker>,
     message_bytes_max: u32,
     hooks: Hooks,
     security: Option<Arc<dyn Security>>,
-    voice: Voice,
+    node_tracer: Voice,
     stopped: AtomicBool,
     connections: Mutex<Connections>,
     refusals: Mutex<Refusals>,
@@ -53,8 +53,8 @@ pub(super) struct Inbound {
 /// Whom to tell of what comes in.
 pub(super) struct Hooks {
     pub(super) deliver: Deliver,
-    pub(super) told: Box<dyn Fn(NodeId, Notice) + Send + Sync>,
-    pub(super) answer: Answer,
+    pub(super) on_notice: Box<dyn Fn(NodeId, Notice) + Send + Sync>,
+    pub(super) on_repair_request: RequestHandler,
     /// A peer that connects is there: whoever waits to reach it need not wait any longer.
     pub(super) routes: Arc<Routes>,
 }
@@ -71,18 +71,18 @@ struct Connections {
 
 impl Inbound {
     pub(super) fn new(
-        acquaintance: Arc<Acquaintance>,
+        acquaintance: Arc<Handshaker>,
         message_bytes_max: u32,
         hooks: Hooks,
         security: Option<Arc<dyn Security>>,
         voice: Voice,
     ) -> Self {
         Self {
-            acquaintance,
+            handshaker: acquaintance,
             message_bytes_max,
             hooks,
             security,
-            voice,
+            node_tracer: voice,
             stopped: AtomicBool::new(false),
             connections: Mutex::default(),
             refusals: Mutex::default(),
@@ -129,7 +129,7 @@ impl Inbound {
     }
 
     /// Ends the connections of a peer that is one no more.
-    pub(super) fn dismiss(&self, peer: NodeId) {
+    pub(super) fn disconnect_peer(&self, peer: NodeId) {
         for ((of, _), (_, socket)) in &self.connections().open {
             if *of == peer {
                 let _gone = socket.shutdown(Shutdown::Both);
@@ -140,7 +140,7 @@ impl Inbound {
     /// Takes note of a fresh connection; its number.
     fn meet(&self, stream: &TcpStream) -> io::Result<u64> {
         let mut connections = self.connections();
-        if connections.strangers.len() >= STRANGERS_MAX
+        if connections.strangers.len() >= PENDING_HANDSHAKES_MAX
             && let Some((_, oldest)) = connections.strangers.pop_front()
         {
             let _gone = oldest.shutdown(Shutdown::Both);
@@ -221,7 +221,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     inbound.part(number);
     let (hello, mut wire) = introduced.inspect_err(|error| inbound.refuse(None, error))?;
     let key = (hello.from, hello.purpose);
-    wire.socket().settle(WRITE_TIMEOUT)?;
+    wire.socket().finish_handshake(WRITE_TIMEOUT)?;
     if !inbound.register(key, number, wire.socket().handle()?) {
         return Ok(());
     }
@@ -232,8 +232,8 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     }
     let ended = match hello.purpose {
         Purpose::Messages(_) => receive(inbound, &hello, wire, &meter),
-        Purpose::Healing => healing::serve(wire, inbound.message_bytes_max, |ask| {
-            (!inbound.is_stopped()).then(|| (inbound.hooks.answer)(hello.from, ask))
+        Purpose::Repair => repair::serve(wire, inbound.message_bytes_max, |ask| {
+            (!inbound.is_stopped()).then(|| (inbound.hooks.on_repair_request)(hello.from, ask))
         }),
     };
     if inbound.forget(key, number) && hello.purpose == Purpose::CONTROL {
@@ -254,7 +254,7 @@ fn introduction(inbound: &Inbound, stream: TcpStream) -> io::Result<(Hello, Box<
         Some(security) => security.accept(socket)?,
         None => Box::new(socket),
     };
-    let hello = inbound.acquaintance.receive(&mut wire)?;
+    let hello = inbound.handshaker.accept(&mut wire)?;
     Ok((hello, wire))
 }
 
@@ -266,31 +266,31 @@ fn receive(
 ) -> io::Result<()> {
     let codec = Bincode::new(u64::from(inbound.message_bytes_max));
     let mut stream = BufReader::with_capacity(READ_BUFFER, wire);
-    let mut guard = Guard::default();
+    let mut guard = MessageValidator::default();
     let mut body = Vec::new();
     while let Some(number) = frame::read(&mut stream, &mut body, inbound.message_bytes_max)? {
         meter.bytes.increment((frame::HEAD_LEN + body.len()) as u64);
         if number == notice::NUMBER {
             match Notice::decode(&body) {
                 Some(Notice::Number(number)) => {
-                    inbound.acquaintance.numbers.hear(peer.from, number);
+                    inbound.handshaker.counters.on_peer_counter(peer.from, number);
                 }
                 Some(Notice::Probe) => probe::answer(stream.get_mut().as_mut()),
-                Some(notice) => (inbound.hooks.told)(peer.from, notice),
+                Some(notice) => (inbound.hooks.on_notice)(peer.from, notice),
                 None => {}
             }
             continue;
         }
         let message = codec.decode(&body).map_err(|error| frame::bad(error.to_string()))?;
-        if message.from != peer.from || message.to != inbound.acquaintance.id {
+        if message.from != peer.from || message.to != inbound.handshaker.id {
             return Err(frame::bad(format!(
                 "node {} sent a message of node {}",
                 peer.from, message.from
             )));
         }
-        guard.look(&message).map_err(|why| frame::bad(why.to_string()))?;
+        guard.check(&message).map_err(|why| frame::bad(why.to_string()))?;
         let m = || trace::message_id(peer.from, peer.incarnation, number);
-        inbound.voice.note(|| trace::received(m(), &message));
+        inbound.node_tracer.note(|| trace::received(m(), &message));
         if inbound.is_stopped() || !(inbound.hooks.deliver)(message) {
             return Ok(());
         }

@@ -9,7 +9,7 @@
 //!
 //! Each pair of nodes has three lanes in each direction, each a connection of its own, so that a
 //! heartbeat or a vote never waits behind entries, nor entries behind a snapshot. A node that lacks
-//! something asks over one more: see `healing`.
+//! something asks over one more: see `repair`.
 //! A message may be lost at any time and nothing here repeats it: Raft does. Messages of one lane
 //! do not overtake each other while a connection lasts.
 //!
@@ -17,23 +17,23 @@
 //! Without [`Settings::security`] there is neither encryption nor authentication, and addresses
 //! beyond loopback are refused unless [`Settings::insecure`] says otherwise.
 
+mod counter_exchange;
 mod dial;
+mod endpoint;
 mod frame;
-mod greeting;
-mod guard;
 mod handshake;
-mod healing;
 mod inbound;
 mod notice;
 mod outbound;
 mod outbox;
-mod place;
 mod probe;
+mod repair;
 mod route;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "tls")]
 mod tls;
+mod validate;
 mod wire;
 
 use std::{
@@ -58,27 +58,27 @@ pub(crate) use self::handshake::{VERSION_3, Verdict};
 pub use self::tls::{Tls, TlsError};
 use self::{
     dial::Dialler,
-    healing::{Asking, Questions},
     inbound::{Hooks, Inbound},
-    outbox::{Bounds, Losses, Numbered, Outbox},
+    outbox::{Bounds, LossReporter, Numbered, Outbox},
+    repair::{RequestSender, RequestWorker},
     route::{Route, Routes},
+};
+pub(crate) use self::{
+    endpoint::{Endpoint, Host},
+    handshake::{Handshaker, PeerContext},
+    notice::Notice,
 };
 pub use self::{
     handshake::VERSION,
     wire::{Security, Socket, Wire},
 };
-pub(crate) use self::{
-    handshake::{Acquaintance, Past},
-    notice::Notice,
-    place::{Host, Place},
-};
 pub use crate::codec::{Bincode, Codec, CodecError};
 use crate::{
-    heal::{Ask, Give},
     member::Member,
     message::{Body, Message, NodeId},
     metrics::Outgoing,
-    numbers::Greeting,
+    repair::{RepairRequest, RepairResponse},
+    rollback::CounterExchange,
     trace::{self, Tracer},
 };
 
@@ -131,7 +131,7 @@ impl Lane {
 pub(crate) enum Purpose {
     Messages(Lane),
     /// Only between nodes that speak version 4.
-    Healing,
+    Repair,
 }
 
 impl Purpose {
@@ -140,13 +140,13 @@ impl Purpose {
     fn byte(self) -> u8 {
         match self {
             Self::Messages(lane) => lane as u8,
-            Self::Healing => 3,
+            Self::Repair => 3,
         }
     }
 
     fn of(byte: u8) -> Option<Self> {
         let lanes = Lane::ALL.into_iter().map(Self::Messages);
-        lanes.chain([Self::Healing]).find(|purpose| purpose.byte() == byte)
+        lanes.chain([Self::Repair]).find(|purpose| purpose.byte() == byte)
     }
 }
 
@@ -209,13 +209,13 @@ pub(crate) type Deliver = Arc<dyn Fn(Message) -> bool + Send + Sync>;
 pub struct Transport {
     settings: Settings,
     /// Where this node is to be reached.
-    place: Option<Member>,
-    acquaintance: Arc<Acquaintance>,
+    own_member: Option<Member>,
+    handshaker: Arc<Handshaker>,
     routes: Arc<Routes>,
     outboxes: BTreeMap<(NodeId, Lane), Arc<Outbox>>,
     /// To those who were asked for something.
-    questions: BTreeMap<NodeId, Questions>,
-    take: healing::Take,
+    repair_senders: BTreeMap<NodeId, RequestSender>,
+    on_repair_response: repair::ResponseHandler,
     /// Messages sent.
     number: AtomicU64,
     inbound: Arc<Inbound>,
@@ -230,15 +230,15 @@ impl Transport {
     /// `InvalidInput` for an address beyond loopback without [`Settings::security`] or
     /// [`Settings::insecure`]; whatever the system says about the listener or threads.
     pub fn start(settings: &Settings, listener: TcpListener, deliver: Deliver) -> io::Result<Self> {
-        Self::start_after(settings, listener, deliver, Past::default())
+        Self::start_with_context(settings, listener, deliver, PeerContext::default())
     }
 
     /// As [`Transport::start`], for a node that remembers its peers.
-    pub(crate) fn start_after(
+    pub(crate) fn start_with_context(
         settings: &Settings,
         listener: TcpListener,
         deliver: Deliver,
-        past: Past,
+        past: PeerContext,
     ) -> io::Result<Self> {
         let local = listener.local_addr()?;
         let others = settings.peers.iter().filter(|(id, _)| **id != settings.id);
@@ -247,34 +247,39 @@ impl Transport {
             let why = format!("{address} is not a loopback address, and nothing is encrypted");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
-        let acquaintance = Arc::new(Acquaintance {
+        let acquaintance = Arc::new(Handshaker {
             cluster: settings.cluster,
             id: settings.id,
             log_id: settings.log_id,
             incarnation: settings.incarnation,
-            knows_all: past.knows_all,
+            knows_all_members: past.knows_all_members,
             peers: Mutex::default(),
-            seen: Mutex::new(past.seen),
-            met: past.met,
-            disowned: past.disowned,
-            numbers: past.numbers,
+            seen_peers: Mutex::new(past.seen_peers),
+            on_peer_seen: past.on_peer_seen,
+            on_rejected: past.on_rejected,
+            counters: past.counters,
         });
         let routes = Arc::new(Routes::default());
         let inbound = Inbound::new(
             Arc::clone(&acquaintance),
             settings.message_bytes_max,
-            Hooks { deliver, told: past.told, answer: past.answer, routes: Arc::clone(&routes) },
+            Hooks {
+                deliver,
+                on_notice: past.on_notice,
+                on_repair_request: past.on_repair_request,
+                routes: Arc::clone(&routes),
+            },
             settings.security.clone(),
             settings.tracer.of(settings.id),
         );
         let mut transport = Self {
             settings: settings.clone(),
-            place: past.place,
-            acquaintance,
+            own_member: past.own_member,
+            handshaker: acquaintance,
             routes,
             outboxes: BTreeMap::new(),
-            questions: BTreeMap::new(),
-            take: past.take,
+            repair_senders: BTreeMap::new(),
+            on_repair_response: past.on_repair_response,
             number: AtomicU64::new(0),
             inbound: Arc::new(inbound),
             threads: Vec::new(),
@@ -291,23 +296,26 @@ impl Transport {
     /// # Errors
     /// If there is no thread for a connection.
     pub fn set_peers(&mut self, peers: &BTreeMap<NodeId, SocketAddr>) -> io::Result<()> {
-        let places = peers.iter().map(|(id, address)| (*id, vec![Place::At(*address)]));
-        self.set_places(&places.collect())
+        let places = peers.iter().map(|(id, address)| (*id, vec![Endpoint::At(*address)]));
+        self.set_endpoints(&places.collect())
     }
 
     /// As [`Transport::set_peers`], where each may be in several places.
-    pub(crate) fn set_places(&mut self, peers: &BTreeMap<NodeId, Vec<Place>>) -> io::Result<()> {
+    pub(crate) fn set_endpoints(
+        &mut self,
+        peers: &BTreeMap<NodeId, Vec<Endpoint>>,
+    ) -> io::Result<()> {
         let mut peers = peers.clone();
         peers.remove(&self.settings.id);
         peers.retain(|id, places| {
             // A peer without a known address may still connect and announce one.
             let unknown = places.is_empty();
             places.retain(|place| match place {
-                Place::At(address) if !self.settings.allows(address) => {
+                Endpoint::At(address) if !self.settings.allows(address) => {
                     tracing::error!(peer = id, %address, "beyond loopback, and nothing is encrypted");
                     false
                 }
-                Place::At(_) | Place::Named(_) => true,
+                Endpoint::At(_) | Endpoint::Named(_) => true,
             });
             unknown || !places.is_empty()
         });
@@ -321,7 +329,7 @@ impl Transport {
             match known {
                 Some(route) => route.set(&places),
                 None => {
-                    self.acquaintance_peers().insert(id);
+                    self.handshaker_peers().insert(id);
                     self.link(id, places)?;
                 }
             }
@@ -330,12 +338,12 @@ impl Transport {
     }
 
     /// Where a peer answered last.
-    pub(crate) fn reached(&self, peer: NodeId) -> Option<SocketAddr> {
-        self.routes.lock().get(&peer)?.reached()
+    pub(crate) fn last_address(&self, peer: NodeId) -> Option<SocketAddr> {
+        self.routes.lock().get(&peer)?.last_address()
     }
 
     /// Gives a peer notice of something, if it understands that. Never waits; it may get lost.
-    pub(crate) fn tell(&self, peer: NodeId, notice: Notice) {
+    pub(crate) fn send_notice(&self, peer: NodeId, notice: Notice) {
         if let Some(outbox) = self.outboxes.get(&(peer, Lane::Control)) {
             outbox.notice(notice);
         }
@@ -343,50 +351,54 @@ impl Transport {
 
     /// Asks a peer for something. Never waits; what it gives, or that it gives nothing, is handed to
     /// the node.
-    pub(crate) fn ask(&mut self, peer: NodeId, ask: Ask) -> io::Result<()> {
+    pub(crate) fn send_repair_request(
+        &mut self,
+        peer: NodeId,
+        ask: RepairRequest,
+    ) -> io::Result<()> {
         let Some(route) = self.routes.lock().get(&peer).cloned() else { return Ok(()) };
-        if !self.questions.contains_key(&peer) {
-            let (questions, thread) = healing::spawn(Asking {
-                dialler: self.dialler(peer, route, Purpose::Healing),
-                take: Arc::clone(&self.take),
+        if !self.repair_senders.contains_key(&peer) {
+            let (questions, thread) = repair::spawn(RequestWorker {
+                dialler: self.dialler(peer, route, Purpose::Repair),
+                on_response: Arc::clone(&self.on_repair_response),
                 bytes_max: self.settings.message_bytes_max,
                 inbound: Arc::clone(&self.inbound),
             })?;
-            self.questions.insert(peer, questions);
+            self.repair_senders.insert(peer, questions);
             self.threads.push(thread);
         }
-        if let Some(questions) = self.questions.get(&peer) {
-            questions.ask(ask);
+        if let Some(questions) = self.repair_senders.get(&peer) {
+            questions.send(ask);
         }
         Ok(())
     }
 
     fn dialler(&self, peer: NodeId, route: Arc<Route>, purpose: Purpose) -> Dialler {
         Dialler {
-            acquaintance: Arc::clone(&self.acquaintance),
+            handshaker: Arc::clone(&self.handshaker),
             peer,
             route,
             purpose,
             security: self.settings.security.clone(),
-            far: self.settings.may_go_far(),
+            allow_remote: self.settings.may_go_far(),
         }
     }
 
-    fn acquaintance_peers(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.acquaintance.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn handshaker_peers(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.handshaker.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn part_from(&mut self, id: NodeId) {
-        self.acquaintance_peers().remove(&id);
-        self.inbound.dismiss(id);
+        self.handshaker_peers().remove(&id);
+        self.inbound.disconnect_peer(id);
         if let Some(route) = self.routes.lock().remove(&id) {
             route.close();
         }
         self.outboxes.retain(|(peer, _), _| *peer != id);
-        self.questions.remove(&id);
+        self.repair_senders.remove(&id);
     }
 
-    fn link(&mut self, peer: NodeId, places: Vec<Place>) -> io::Result<()> {
+    fn link(&mut self, peer: NodeId, places: Vec<Endpoint>) -> io::Result<()> {
         let outbox = |lane: Lane| {
             let bounds = lane.bounds(self.settings.outbox_bytes_max);
             (lane, Arc::new(Outbox::new(bounds, self.losses(peer))))
@@ -399,10 +411,10 @@ impl Transport {
             self.outboxes.insert((peer, lane), Arc::clone(&outbox));
             let link = outbound::Link {
                 dialler: self.dialler(peer, Arc::clone(&route), lane.into()),
-                lane,
+                channel: lane,
                 outbox,
                 codec: Bincode::new(u64::from(self.settings.message_bytes_max)),
-                place: self.place.clone(),
+                own_member: self.own_member.clone(),
             };
             self.threads.push(outbound::spawn(link)?);
         }
@@ -410,10 +422,10 @@ impl Transport {
     }
 
     /// What is told of messages that do not get to a peer.
-    fn losses(&self, peer: NodeId) -> Losses {
+    fn losses(&self, peer: NodeId) -> LossReporter {
         let Settings { id, incarnation, ref tracer, .. } = self.settings;
         let meter = Outgoing::to(peer);
-        Losses { voice: tracer.of(id), from: id, incarnation, to: peer, meter }
+        LossReporter { node_tracer: tracer.of(id), from: id, incarnation, to: peer, metrics: meter }
     }
 
     /// Hands a message over. Never waits; whether it arrives is not known.
@@ -425,7 +437,7 @@ impl Transport {
         tracer.note(id, || trace::sent(m(), &message));
         match self.outboxes.get(&(message.to, lane)) {
             Some(outbox) => outbox.push(Numbered { number, message }),
-            None => self.losses(message.to).of(number, "nobody knows where it is"),
+            None => self.losses(message.to).record(number, "nobody knows where it is"),
         }
     }
 
@@ -444,7 +456,7 @@ impl Transport {
     /// Ends all connections and threads. What waits is not sent.
     pub fn shutdown(&mut self) {
         self.outboxes.values().for_each(|outbox| outbox.close());
-        self.questions.clear();
+        self.repair_senders.clear();
         self.inbound.stop();
         for thread in self.acceptor.take().into_iter().chain(self.threads.drain(..)) {
             if thread.join().is_err() {
@@ -463,27 +475,29 @@ pub fn fuzz(data: &[u8]) {
     const BYTES_MAX: u32 = 1 << 16;
     let codec = Bincode::new(u64::from(BYTES_MAX));
     let _refused = handshake::Hello::read(&mut &data[..]);
-    let _refused = Greeting::read(&mut &data[..]);
+    let _refused = CounterExchange::read(&mut &data[..]);
     if let Some(notice) = Notice::decode(data) {
         assert_eq!(notice.encode().as_deref(), Some(data), "one notice in two forms");
     }
-    if let Some(ask) = Ask::decode(data) {
+    if let Some(ask) = RepairRequest::decode(data) {
         assert_eq!(ask.encode().as_deref(), Some(data), "one question in two forms");
     }
-    if let Some(give) = Give::decode(data, u64::from(BYTES_MAX)) {
+    if let Some(give) = RepairResponse::decode(data, u64::from(BYTES_MAX)) {
         let bytes = give.encode(u64::from(BYTES_MAX));
         assert_eq!(bytes.as_deref(), Some(data), "one answer in two forms");
-        let _either = Ask::Between { from: 1, anchor: EntryId::new(9, 9) }.is_answered_by(&give);
-        let _either = Ask::Snapshot { reaches: 1, id: None, offset: 0 }.is_answered_by(&give);
+        let _either =
+            RepairRequest::Between { from: 1, anchor: EntryId::new(9, 9) }.is_answered_by(&give);
+        let _either =
+            RepairRequest::Snapshot { reaches: 1, id: None, offset: 0 }.is_answered_by(&give);
     }
-    let mut guard = guard::Guard::default();
+    let mut guard = validate::MessageValidator::default();
     let mut look = |body: &[u8]| {
         let Ok(message) = codec.decode(body) else { return };
         let mut again = Vec::new();
         assert!(codec.encode(&message, &mut again).is_ok(), "decoded, and too large to encode");
         assert_eq!(again, body, "one message in two forms");
-        if guard.look(&message).is_ok() {
-            assert!(message.term < guard::NUMBER_MAX);
+        if guard.check(&message).is_ok() {
+            assert!(message.term < validate::NUMBER_MAX);
         }
     };
     look(data);

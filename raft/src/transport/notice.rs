@@ -30,7 +30,7 @@ pub(crate) enum Notice {
     Reached(SocketAddr),
     /// The members that the sender, which leads, does not hear.
     Silent(Vec<NodeId>),
-    /// The sender's new number for the receiver: see `numbers`. A lost one is made up for by the
+    /// The sender's new number for the receiver: see `rollback`. A lost one is made up for by the
     /// greeting of the next connection.
     Number(u64),
     /// The sender's log position and election state: see `core::peer_state`.

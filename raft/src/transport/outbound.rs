@@ -15,16 +15,16 @@ use std::{
 
 use super::{
     Lane,
-    dial::{Dialler, Reached},
+    dial::{Connection, Dialler},
     frame,
     notice::{self, Notice},
-    outbox::{Load, Numbered, Outbox},
+    outbox::{Numbered, Outbox, SendBatch},
     probe::Prober,
 };
 use crate::{
     codec::{Bincode, Codec},
     member::Member,
-    numbers::Connected,
+    rollback::Connected,
 };
 
 const RETRY_MIN: Duration = Duration::from_millis(20);
@@ -34,15 +34,15 @@ const GATHER_BYTES: usize = 256 << 10;
 
 pub(super) struct Link {
     pub(super) dialler: Dialler,
-    pub(super) lane: Lane,
+    pub(super) channel: Lane,
     pub(super) outbox: Arc<Outbox>,
     pub(super) codec: Bincode,
     /// Where this node is to be reached.
-    pub(super) place: Option<Member>,
+    pub(super) own_member: Option<Member>,
 }
 
 pub(super) fn spawn(link: Link) -> io::Result<JoinHandle<()>> {
-    let name = format!("to-{}-{:?}", link.dialler.peer, link.lane).to_lowercase();
+    let name = format!("to-{}-{:?}", link.dialler.peer, link.channel).to_lowercase();
     let line = Line { link, open: None, buffer: Vec::new() };
     thread::Builder::new().name(name).spawn(move || run(line))
 }
@@ -51,7 +51,7 @@ fn run(mut line: Line) {
     let (mut retry, mut told) = (RETRY_MIN, false);
     // The control lane stands also while there is nothing to say: each node remembers every other
     // then, and one that comes back without its disk is known to all.
-    let always = line.link.lane == Lane::Control;
+    let always = line.link.channel == Lane::Control;
     if always {
         line.link.outbox.wake();
     }
@@ -65,7 +65,7 @@ fn run(mut line: Line) {
         link.outbox.lost(count, &numbers);
         // Once for each time that the peer goes away, and not where it only starts again.
         if !told && retry == RETRY_MAX {
-            tracing::info!(peer = link.dialler.peer, lane = ?link.lane, %error, "not reachable");
+            tracing::info!(peer = link.dialler.peer, lane = ?link.channel, %error, "not reachable");
             told = true;
         }
         if !link.outbox.pause(retry) {
@@ -87,20 +87,21 @@ struct Line {
 }
 
 struct Open {
-    to: Reached,
+    to: Connection,
     prober: Prober,
     /// The peer can be told numbers over this connection.
     _connected: Option<Connected>,
 }
 
 impl Line {
-    fn carry(&mut self, load: Load) -> io::Result<()> {
+    fn carry(&mut self, load: SendBatch) -> io::Result<()> {
         self.buffer.clear();
-        let Load { messages, notices } = load;
-        if !self.stands() && (self.link.lane == Lane::Control || !messages.is_empty()) {
+        let SendBatch { messages, notices } = load;
+        if !self.stands() && (self.link.channel == Lane::Control || !messages.is_empty()) {
             self.connect()?;
         }
-        let probed = |open: &&mut Open| open.to.peer.speaks_4 && self.link.lane == Lane::Control;
+        let probed =
+            |open: &&mut Open| open.to.peer.supports_v4 && self.link.channel == Lane::Control;
         if self.open.as_mut().filter(probed).is_some_and(|open| open.prober.start_probe()) {
             // Written alone, so that it is never retried on a connection that expects no answer.
             self.append_notice(&Notice::Probe);
@@ -134,7 +135,7 @@ impl Line {
             tracing::info!(peer = dialler.peer, "peer connection timed out; reconnecting");
             dialler.route.invalidate_connections();
         }
-        let stands = probed.is_ok() && dialler.stands(&mut open.to);
+        let stands = probed.is_ok() && dialler.is_current(&mut open.to);
         if !stands {
             self.open = None;
         }
@@ -144,8 +145,8 @@ impl Line {
     fn connect(&mut self) -> io::Result<()> {
         let dialler = &self.link.dialler;
         let to = dialler.dial()?;
-        let tells = to.peer.speaks_4 && self.link.lane == Lane::Control;
-        let _connected = tells.then(|| dialler.acquaintance.numbers.connected(dialler.peer));
+        let tells = to.peer.supports_v4 && self.link.channel == Lane::Control;
+        let _connected = tells.then(|| dialler.handshaker.counters.connected(dialler.peer));
         let address = to.address;
         self.open = Some(Open { to, prober: Prober::default(), _connected });
         self.greet(address)
@@ -153,12 +154,12 @@ impl Line {
 
     /// The first thing that a peer is told: where it was found, and where this node is to be found.
     fn greet(&mut self, address: SocketAddr) -> io::Result<()> {
-        if self.link.lane != Lane::Control {
+        if self.link.channel != Lane::Control {
             return Ok(());
         }
         let before = std::mem::take(&mut self.buffer);
         self.append_notice(&Notice::Reached(address));
-        if let Some(place) = self.link.place.clone() {
+        if let Some(place) = self.link.own_member.clone() {
             self.append_notice(&Notice::Place(place));
         }
         let greeted = self.put();
@@ -167,7 +168,7 @@ impl Line {
     }
 
     fn append_notice(&mut self, notice: &Notice) {
-        if !self.open.as_ref().is_some_and(|open| open.to.peer.speaks_4) {
+        if !self.open.as_ref().is_some_and(|open| open.to.peer.supports_v4) {
             return;
         }
         let Some(bytes) = notice.encode() else { return };

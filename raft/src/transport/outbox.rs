@@ -25,18 +25,18 @@ pub(super) struct Numbered {
 
 /// Tells of messages that did not get to a peer.
 #[derive(Clone, Debug)]
-pub(super) struct Losses {
-    pub(super) voice: Voice,
+pub(super) struct LossReporter {
+    pub(super) node_tracer: Voice,
     pub(super) from: NodeId,
     pub(super) incarnation: u64,
     pub(super) to: NodeId,
-    pub(super) meter: Outgoing,
+    pub(super) metrics: Outgoing,
 }
 
-impl Losses {
-    pub(super) fn of(&self, number: u64, why: &'static str) {
+impl LossReporter {
+    pub(super) fn record(&self, number: u64, why: &'static str) {
         let m = || trace::message_id(self.from, self.incarnation, number);
-        self.voice.note(|| What::Lost { m: m(), to: self.to, why: why.into() });
+        self.node_tracer.note(|| What::Lost { m: m(), to: self.to, why: why.into() });
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Bounds {
 #[derive(Debug)]
 pub(super) struct Outbox {
     bounds: Bounds,
-    losses: Losses,
+    losses: LossReporter,
     queue: Mutex<Queue>,
     changed: Condvar,
 }
@@ -69,13 +69,13 @@ struct Queue {
 
 /// What there was to send; nothing if there is only news of the peer.
 #[derive(Debug, Default)]
-pub(super) struct Load {
+pub(super) struct SendBatch {
     pub(super) messages: VecDeque<Numbered>,
     pub(super) notices: Vec<Notice>,
 }
 
 impl Outbox {
-    pub(super) fn new(bounds: Bounds, losses: Losses) -> Self {
+    pub(super) fn new(bounds: Bounds, losses: LossReporter) -> Self {
         Self { bounds, losses, queue: Mutex::default(), changed: Condvar::new() }
     }
 
@@ -94,8 +94,8 @@ impl Outbox {
             let Some(oldest) = queue.messages.pop_front() else { break };
             queue.bytes -= oldest.message.weight();
             queue.dropped += 1;
-            self.losses.meter.failures.increment(1);
-            self.losses.of(oldest.number, "queue full");
+            self.losses.metrics.failures.increment(1);
+            self.losses.record(oldest.number, "queue full");
         }
         drop(queue);
         self.changed.notify_one();
@@ -113,7 +113,7 @@ impl Outbox {
     }
 
     /// Waits for something to send, or news of the peer; none once the outbox is closed.
-    pub(super) fn take(&self) -> Option<Load> {
+    pub(super) fn take(&self) -> Option<SendBatch> {
         let idle = |queue: &mut Queue| {
             let nothing = queue.messages.is_empty() && queue.notices.is_empty();
             nothing && !queue.woken && !queue.closed
@@ -125,7 +125,7 @@ impl Outbox {
         }
         (queue.bytes, queue.woken) = (0, false);
         let notices = std::mem::take(&mut queue.notices).into_values().collect();
-        Some(Load { messages: std::mem::take(&mut queue.messages), notices })
+        Some(SendBatch { messages: std::mem::take(&mut queue.messages), notices })
     }
 
     /// Waits for `time`, whatever is to be sent, but no longer than until there is news of the peer;
@@ -138,7 +138,7 @@ impl Outbox {
 
     /// The numbers of messages, if anybody wants to be told of those that are lost.
     pub(super) fn numbers(&self, messages: &VecDeque<Numbered>) -> Vec<u64> {
-        match self.losses.voice.is_on() {
+        match self.losses.node_tracer.is_on() {
             true => messages.iter().map(|message| message.number).collect(),
             false => Vec::new(),
         }
@@ -146,14 +146,14 @@ impl Outbox {
 
     /// Bytes went out to the peer.
     pub(super) fn sent(&self, bytes: usize) {
-        self.losses.meter.bytes.increment(bytes as u64);
+        self.losses.metrics.bytes.increment(bytes as u64);
     }
 
     /// So many were taken and did not get through, as far as is known here; which, if anybody wants
     /// to be told.
     pub(super) fn lost(&self, count: usize, numbers: &[u64]) {
-        self.losses.meter.failures.increment(count as u64);
-        numbers.iter().for_each(|number| self.losses.of(*number, "connection lost"));
+        self.losses.metrics.failures.increment(count as u64);
+        numbers.iter().for_each(|number| self.losses.record(*number, "connection lost"));
     }
 
     /// Messages that were dropped because too many waited.
@@ -182,7 +182,8 @@ mod tests {
 
     fn outbox() -> Outbox {
         let (voice, meter) = (Tracer::off().of(1), Outgoing::to(2));
-        let losses = Losses { voice, from: 1, incarnation: 1, to: 2, meter };
+        let losses =
+            LossReporter { node_tracer: voice, from: 1, incarnation: 1, to: 2, metrics: meter };
         Outbox::new(Bounds { messages: 3, bytes: 1000 }, losses)
     }
 

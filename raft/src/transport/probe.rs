@@ -48,7 +48,7 @@ impl Prober {
         }
         if wire.socket().has_input()? {
             // Only part of a TLS record may have arrived.
-            wire.socket().expect_within(TIMEOUT)?;
+            wire.socket().set_response_timeout(TIMEOUT)?;
             wire.read_exact(&mut [0])?;
             (self.outstanding, self.supported) = (false, true);
         }

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::{outbox::Outbox, place::Place};
+use super::{endpoint::Endpoint, outbox::Outbox};
 use crate::message::NodeId;
 
 /// The ways to all peers.
@@ -39,15 +39,18 @@ pub(super) struct Route {
 #[derive(Debug)]
 struct Ways {
     /// The most likely one first.
-    places: Vec<Place>,
-    answered: Option<(Place, SocketAddr)>,
+    endpoints: Vec<Endpoint>,
+    answered: Option<(Endpoint, SocketAddr)>,
     /// Connections of an earlier generation are presumed dead.
     generation: u64,
 }
 
 impl Route {
-    pub(super) fn new(places: Vec<Place>, outboxes: Vec<Arc<Outbox>>) -> Self {
-        Self { ways: Mutex::new(Ways { places, answered: None, generation: 0 }), outboxes }
+    pub(super) fn new(places: Vec<Endpoint>, outboxes: Vec<Arc<Outbox>>) -> Self {
+        Self {
+            ways: Mutex::new(Ways { endpoints: places, answered: None, generation: 0 }),
+            outboxes,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Ways> {
@@ -56,28 +59,28 @@ impl Route {
     }
 
     /// From now on it may be there and nowhere else.
-    pub(super) fn set(&self, places: &[Place]) {
+    pub(super) fn set(&self, places: &[Endpoint]) {
         let mut ways = self.lock();
-        if ways.places == places {
+        if ways.endpoints == places {
             return;
         }
-        ways.places = places.to_vec();
+        ways.endpoints = places.to_vec();
         ways.answered.take_if(|(place, _)| !places.contains(place));
         drop(ways);
         self.wake();
     }
 
     /// The places to try, in this order.
-    pub(super) fn places(&self) -> Vec<Place> {
+    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         let ways = self.lock();
         let last = ways.answered.as_ref().map(|(place, _)| place);
-        let others = ways.places.iter().filter(|place| Some(*place) != last);
+        let others = ways.endpoints.iter().filter(|place| Some(*place) != last);
         last.into_iter().chain(others).cloned().collect()
     }
 
     /// Whether it may still be there.
-    pub(super) fn has(&self, place: &Place) -> bool {
-        self.lock().places.contains(place)
+    pub(super) fn has(&self, place: &Endpoint) -> bool {
+        self.lock().endpoints.contains(place)
     }
 
     pub(super) fn generation(&self) -> u64 {
@@ -90,12 +93,12 @@ impl Route {
     }
 
     /// It answered there.
-    pub(super) fn found(&self, place: Place, address: SocketAddr) {
+    pub(super) fn record_success(&self, place: Endpoint, address: SocketAddr) {
         self.lock().answered = Some((place, address));
     }
 
     /// Where it answered last.
-    pub(super) fn reached(&self) -> Option<SocketAddr> {
+    pub(super) fn last_address(&self) -> Option<SocketAddr> {
         self.lock().answered.as_ref().map(|(_, address)| *address)
     }
 

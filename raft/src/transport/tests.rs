@@ -13,9 +13,9 @@ use super::*;
 use crate::trace::Tracer;
 
 mod dead;
-mod healing;
 mod hostile;
 mod reach;
+mod repair;
 #[cfg(feature = "tls")]
 mod tls;
 mod version_3;
@@ -200,9 +200,9 @@ fn nodes_meet_before_they_have_anything_to_say() {
             let told = sender.lock().unwrap().send((id, peer, incarnation));
             told.unwrap();
         };
-        let past = Past { met: Box::new(tell), ..Past::default() };
+        let past = PeerContext { on_peer_seen: Box::new(tell), ..PeerContext::default() };
         let deliver: Deliver = Arc::new(|_| true);
-        let started = Transport::start_after(&settings(id, &peers), listener, deliver, past);
+        let started = Transport::start_with_context(&settings(id, &peers), listener, deliver, past);
         transports.push(started.unwrap());
     }
     let mut both = [met.recv_timeout(WAIT).unwrap(), met.recv_timeout(WAIT).unwrap()];

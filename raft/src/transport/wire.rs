@@ -49,7 +49,7 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Everything that is read and written must be done within `within`, until [`Socket::settle`].
+    /// Everything that is read and written must be done within `within`, until [`Socket::finish_handshake`].
     pub(super) fn new(stream: TcpStream, within: Duration) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         Ok(Self { stream, deadline: Some(Instant::now() + within) })
@@ -57,7 +57,7 @@ impl Socket {
 
     /// The other end is known: it may be silent as long as it likes, but a write must not take
     /// longer than `write`.
-    pub(super) fn settle(&mut self, write: Duration) -> io::Result<()> {
+    pub(super) fn finish_handshake(&mut self, write: Duration) -> io::Result<()> {
         self.deadline = None;
         #[cfg(target_os = "linux")]
         if let Err(error) =
@@ -71,7 +71,7 @@ impl Socket {
     }
 
     /// The other end owes answers, each within this time.
-    pub(super) fn expect_within(&self, time: Duration) -> io::Result<()> {
+    pub(super) fn set_response_timeout(&self, time: Duration) -> io::Result<()> {
         self.stream.set_read_timeout(Some(time))
     }
 
@@ -82,7 +82,7 @@ impl Socket {
 
     /// Whether the other end has closed the connection: there is an end to be read then, or an error.
     /// For a connection on which the other end says nothing any more.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.has_input().is_err()
     }
 

@@ -217,7 +217,7 @@ impl Net {
             let node = self.node(id);
             let lacks = node.log.0.borrow().lacks();
             let applied = node.applied.last().map_or(node.log.0.borrow().prev.index, Entry::index);
-            node.core.lacks(&lacks, applied);
+            node.core.set_faulty_entries(&lacks, applied);
         }
     }
 

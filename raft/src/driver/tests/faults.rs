@@ -15,7 +15,7 @@ use crate::{
     Error, ProposeError, RoleName, boot,
     message::{AppendReply, Body},
     node::start,
-    work::Report,
+    tasks::Report,
 };
 
 fn led() -> (Rig, u64) {
@@ -183,7 +183,10 @@ fn a_snapshot_that_was_being_written_while_a_newer_one_was_installed_is_not_mark
     let installed = machine.driver.log().snapshot_mark().expect("a snapshot was installed");
     assert!(machine.driver.log().first_log_index() > 20, "nothing was installed");
     let late = SnapshotMark { id: EntryId::new(3, 1), ..installed };
-    machine.driver.report(Report::Taken(late), &mut Output::default()).expect("it is taken");
+    machine
+        .driver
+        .report(Report::SnapshotTaken(late), &mut Output::default())
+        .expect("it is taken");
     rig.rounds(2);
     let marked = rig.machine(follower).driver.log().snapshot_mark().expect("a mark");
     assert!(marked.id.index >= installed.id.index, "{marked:?} is older than {installed:?}");
@@ -205,9 +208,9 @@ fn a_node_does_not_begin_on_entries_that_are_not_durable() {
     killed.set_capacity(Some(0));
     let (log, report) = Log::open_on(Arc::new(killed.clone()), options()).expect("to be read");
     assert!(report.read_only.is_some() && log.last_log_index() == Some(1), "{report}");
-    assert!(start::all_durable(&log).is_err(), "there is no room to make it durable");
+    assert!(start::sync_recovered(&log).is_err(), "there is no room to make it durable");
     killed.set_capacity(None);
-    start::all_durable(&log).expect("there is room now");
+    start::sync_recovered(&log).expect("there is room now");
     assert_eq!(log.durable(), log.written());
 }
 
@@ -328,8 +331,8 @@ fn after_a_start_nothing_is_promised_before_the_peers_had_their_say() {
         let (mut heartbeat, mut promise) = (None, None);
         for tick in 1..30 {
             if Some(tick) == answered_at {
-                let numbers = &rig.machine(follower).driver.renewal.numbers;
-                (1..=3).for_each(|peer| numbers.answered(peer));
+                let numbers = &rig.machine(follower).driver.rollback_guard.counters;
+                (1..=3).for_each(|peer| numbers.mark_answered(peer));
             }
             (1..=3).for_each(|id| rig.tick(id));
             (1..=3).for_each(|id| rig.sync(id));

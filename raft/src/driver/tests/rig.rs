@@ -17,23 +17,23 @@ use hardlog::{
     fs::sim::{Model, Rng, SimFs},
 };
 
-use super::super::{Driver, Output, Parts, orders::Order};
+use super::super::{Driver, DriverParts, Output, admin::AdminRequest};
 use crate::{
     Command, Config, Error, FrozenSnapshot, Policy, ProposeError, RoleName, StateMachine,
-    applier::{self, Applier, Photographer, Picture},
+    applier::{self, Applier, SnapshotJob, SnapshotTrigger},
     boot::Boot,
     call::Call,
     core::{Change, Core, Identity, Membership, PeerState},
-    courier::Courier,
-    heal::{Ask, Give, Given, Giver, Pace as HealPace},
     identity,
     inbox::Inbox,
     message::{Message, NodeId},
-    numbers::{Connected, Numbers, Pace},
-    status::{Board, Status},
+    repair::{RepairData, RepairRate, RepairRequest, RepairResponse, RepairServer},
+    rollback::{Connected, CounterConfig, RollbackCounters},
+    snapshot_transfer::SnapshotTransferWorker,
+    status::{Status, StatusCell},
+    tasks::{ApplyTask, Report},
     trace::Tracer,
     view::View,
-    work::{Apply, Report},
 };
 
 /// What was applied anywhere, by index. The same index never gets another command.
@@ -84,19 +84,19 @@ impl FrozenSnapshot for Frozen {
     }
 }
 
-type Views = Receiver<Picture>;
+type Views = Receiver<SnapshotJob>;
 
 /// One node without threads.
 pub(super) struct Machine {
     pub(super) disk: SimFs,
     pub(super) driver: Driver,
     applier: Applier<Witness>,
-    courier: Courier,
+    courier: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
     views: Views,
     busy: Arc<AtomicBool>,
-    applies: VecDeque<Apply>,
-    asks: Vec<(NodeId, Ask)>,
+    applies: VecDeque<ApplyTask>,
+    asks: Vec<(NodeId, RepairRequest)>,
     states: Vec<(NodeId, PeerState)>,
     /// Peers that it can ask.
     _connected: Vec<Connected>,
@@ -165,15 +165,15 @@ impl Rig {
         Log::open_on(Arc::new(disk.clone()), options).expect("a log").0
     }
 
-    fn photographer(&self, views: Sender<Picture>, busy: Arc<AtomicBool>) -> Photographer {
-        Photographer {
-            views,
+    fn photographer(&self, views: Sender<SnapshotJob>, busy: Arc<AtomicBool>) -> SnapshotTrigger {
+        SnapshotTrigger {
+            jobs: views,
             busy,
             every_bytes: self.snapshot_every_bytes,
             size_factor: self.policy.snapshot_size_factor,
-            since: 0,
+            bytes_since_snapshot: 0,
             every_entries: 0,
-            entries: 0,
+            entries_since_snapshot: 0,
         }
     }
 
@@ -183,50 +183,53 @@ impl Rig {
         identity::establish(&mut log, id, 7).expect("its own log");
         let first = Membership::of_voters((1..=self.size).collect());
         let mut witness = Witness { history: Arc::clone(&self.history), state: Vec::new() };
-        let boot = Boot::find(&mut witness, &mut log, &first).expect("a snapshot, if need be");
+        let boot = Boot::load(&mut witness, &mut log, &first).expect("a snapshot, if need be");
         let applied = boot.applied;
         let inbox = Arc::new(Inbox::new(1 << 30));
         let installed = Arc::default();
-        let board = Arc::new(Board::new(Status { applied, ..Status::new(id) }));
+        let board = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let (views_sender, views) = channel();
         let busy: Arc<AtomicBool> = Arc::default();
         let applier = Applier {
             machine: witness,
             reader: log.reader(),
             store: log.snapshots(),
-            board: Arc::clone(&board),
+            status_cell: Arc::clone(&board),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
-            photographer: self.photographer(views_sender, Arc::clone(&busy)),
+            snapshot_trigger: self.photographer(views_sender, Arc::clone(&busy)),
             configuration: boot.configuration.clone(),
-            voice: Tracer::off().of(id),
-            heals: self.heals,
+            node_tracer: Tracer::off().of(id),
+            repair_enabled: self.heals,
         };
         let chunk = self.config.snapshot_chunk_bytes;
-        let courier = Courier::new(log.snapshots(), Arc::clone(&inbox), chunk);
+        let courier = SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk);
         let seed = self.boots * 1000 + id;
         let identity = Identity { id, voters: (1..=self.size).collect(), seed };
         let core = boot.core(&log, identity, self.config.clone());
         let voice = Tracer::off().of(id);
-        let numbers = Arc::new(Numbers::of(&log, Pace::default()).expect("numbers"));
+        let numbers =
+            Arc::new(RollbackCounters::of(&log, CounterConfig::default()).expect("numbers"));
         if self.peers_answer {
-            (1..=self.size).for_each(|peer| numbers.answered(peer));
+            (1..=self.size).for_each(|peer| numbers.mark_answered(peer));
         }
         let others = (1..=self.size).filter(|peer| *peer != id);
         let connected = others.map(|peer| numbers.connected(peer)).collect();
-        let driver = Driver::new(Parts {
-            numbers,
+        let driver = Driver::new(DriverParts {
+            counters: numbers,
             policy: self.policy,
-            board,
-            heal: self.heals.then_some(HealPace { second: 5, bytes: 1 << 20 }),
+            status_cell: board,
+            repair_rate: self
+                .heals
+                .then_some(RepairRate { ticks_per_second: 5, bytes_per_second: 1 << 20 }),
             core,
             log,
             applied,
-            keep_behind: self.keep_behind,
-            keep_behind_bytes: self.config.keep_behind_bytes.unwrap_or(u64::MAX),
+            retained_entries: self.keep_behind,
+            retained_bytes: self.config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
             installed,
-            voice,
+            node_tracer: voice,
         });
         let machine = Machine {
             disk,
@@ -327,8 +330,8 @@ impl Rig {
         let before = machine.core().last_id();
         if machine.failed.is_none() {
             let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-            let order = Order::ForceChange(change.clone(), call);
-            machine.driver.order(order, &mut Output::default());
+            let order = AdminRequest::ForceChange(change.clone(), call);
+            machine.driver.admin_request(order, &mut Output::default());
         }
         let taken = self.machine(id).core().last_id() != before;
         self.pump(id);
@@ -339,7 +342,7 @@ impl Rig {
     pub(super) fn snapshot(&mut self, id: NodeId) {
         let machine = self.machine(id);
         let mut out = Output::default();
-        machine.driver.order(Order::Snapshot, &mut out);
+        machine.driver.admin_request(AdminRequest::Snapshot, &mut out);
         let sent = machine.carry_out(out);
         self.wire.extend(sent);
         self.pump(id);
@@ -349,7 +352,9 @@ impl Rig {
     pub(super) fn transfer(&mut self, id: NodeId, to: NodeId) -> bool {
         let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
         let machine = self.machine(id);
-        machine.driver.order(Order::Transfer(Some(to), call), &mut Output::default());
+        machine
+            .driver
+            .admin_request(AdminRequest::Transfer(Some(to), call), &mut Output::default());
         let begun = machine.core().transferring() == Some(to);
         self.pump(id);
         begun
@@ -380,10 +385,10 @@ impl Rig {
                     let give = self.machine(to).answer(id, &ask);
                     self.pump(to);
                     assert!(ask.is_answered_by(&give), "{give:?} to {ask:?}");
-                    if let Given::Entries { entries, .. } = &give.given {
+                    if let RepairData::Entries { entries, .. } = &give.given {
                         self.given.extend(entries.iter().map(|entry| (id, entry.id)));
                     }
-                    self.machine(id).inbox.report(Report::Given { from: to, give });
+                    self.machine(id).inbox.report(Report::RepairResponse { from: to, give });
                     self.pump(id);
                 }
             }
@@ -421,7 +426,7 @@ impl Rig {
                 core.term(),
                 core.last_id(),
                 core.commit(),
-                machine.applier.board.applied(),
+                machine.applier.status_cell.applied(),
                 log.first_log_index(),
                 machine.failed
             );
@@ -435,7 +440,7 @@ impl Rig {
         let last = live.iter().map(|machine| machine.core().last_id()).max();
         live.iter().all(|machine| {
             Some(machine.core().last_id()) == last
-                && machine.applier.board.applied() == machine.core().last_id().index
+                && machine.applier.status_cell.applied() == machine.core().last_id().index
         })
     }
 
@@ -467,14 +472,14 @@ impl Machine {
         self.driver.core()
     }
 
-    fn answer(&mut self, from: NodeId, ask: &Ask) -> Give {
-        if !matches!(ask, Ask::End { .. }) {
+    fn answer(&mut self, from: NodeId, ask: &RepairRequest) -> RepairResponse {
+        if !matches!(ask, RepairRequest::End { .. }) {
             let log = self.driver.log();
-            return Giver::new(log.reader(), log.snapshots(), 1 << 20, 64).answer(ask);
+            return RepairServer::new(log.reader(), log.snapshots(), 1 << 20, 64).answer(ask);
         }
         let (mut out, ask) = (Output::default(), ask.clone());
-        self.driver.report(Report::Asked { from, ask }, &mut out).expect("no failure");
-        out.gives.remove(0).1
+        self.driver.report(Report::RepairRequest { from, ask }, &mut out).expect("no failure");
+        out.repair_responses.remove(0).1
     }
 
     /// Everything that can be done without time, network and disk. Returns what is to be sent.
@@ -490,7 +495,7 @@ impl Machine {
             if let Err(error) = self.driver.pump(&mut out) {
                 self.failed = Some(error);
             }
-            let idle = out.send.is_empty() && out.apply.is_empty() && out.carry.is_empty();
+            let idle = out.send.is_empty() && out.apply.is_empty() && out.transfer_tasks.is_empty();
             sent.extend(self.carry_out(out));
             if idle {
                 break;
@@ -501,7 +506,7 @@ impl Machine {
 
     fn carry_out(&mut self, out: Output) -> Vec<Message> {
         self.applies.extend(out.apply);
-        self.asks.extend(out.asks);
+        self.asks.extend(out.repair_requests);
         self.states.extend(out.states);
         while let Some(job) = self.applies.pop_front() {
             match self.applier.work(job) {
@@ -513,13 +518,13 @@ impl Machine {
                 Err(error) => self.inbox.report(Report::Failed(error)),
             }
         }
-        for job in out.carry {
+        for job in out.transfer_tasks {
             self.courier.work(job);
         }
         for picture in self.views.try_iter() {
             let store = self.driver.log().snapshots();
             if let Ok(mark) = applier::write_snapshot(&store, &picture) {
-                self.inbox.report(Report::Taken(mark));
+                self.inbox.report(Report::SnapshotTaken(mark));
             }
             self.busy.store(false, Ordering::Release);
         }

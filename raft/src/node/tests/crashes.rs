@@ -4,7 +4,7 @@ use std::{fs, net::TcpListener, path::Path, time::Duration};
 
 use super::{
     cluster::{Cluster, Journal, propose, until},
-    heal::rot,
+    repair::rot,
 };
 use crate::{Config, Error, Healing, Node, NodeConfig, NodeId, ProposeError, Standing};
 

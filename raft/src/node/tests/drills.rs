@@ -7,8 +7,8 @@ use hardlog::{Batch, Log, hard_state::slots::RELOCATED_SLOT};
 
 use super::{
     cluster::{Cluster, until},
-    heal::{rot_snapshots, with_snapshots},
     membership::change,
+    repair::{rot_snapshots, with_snapshots},
 };
 use crate::{Change, Configuration, Member, NodeId, boot};
 

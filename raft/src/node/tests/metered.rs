@@ -15,7 +15,7 @@ use metrics::{
 
 use super::{
     cluster::{Cluster, until},
-    heal,
+    repair,
 };
 use crate::{Config, metrics::NAMES};
 
@@ -120,7 +120,7 @@ fn a_cluster_that_lives_says_something_by_every_name_and_by_no_other() {
     cluster.revive(behind);
     cluster.write("y");
     cluster.agree();
-    drop(heal::healed());
+    drop(repair::healed());
     let expected: BTreeSet<_> = NAMES.iter().map(|(name, ..)| (*name).to_owned()).collect();
     // Those that say nothing as long as all is well.
     let quiet = [

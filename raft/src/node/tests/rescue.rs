@@ -26,7 +26,7 @@ fn one_node_goes_on_where_the_others_are_lost_and_new_ones_join_it() {
 
     // It may have forgotten votes too, as one of the others had noticed.
     let mut log = open(&cluster, 1);
-    boot::doubt_vote(&mut log).unwrap();
+    boot::mark_vote_in_doubt(&mut log).unwrap();
     log.save_meta(DISOWNED_SLOT, Class::Promise, &3_u64.to_le_bytes()).unwrap();
     let term = log.hard_state().term;
     let rescue = Rescue::of(&log).unwrap();

@@ -19,7 +19,7 @@ use hardlog::{
 
 use super::{
     cluster::{Cluster, Journal, SEGMENT, read, until},
-    heal::{rot, rot_snapshots},
+    repair::{rot, rot_snapshots},
 };
 use crate::{
     Node, NodeConfig, boot, identity,

@@ -12,7 +12,7 @@ use super::Play;
 use crate::{
     call::Call,
     core::{Change, Refused},
-    driver::orders::Order,
+    driver::admin::AdminRequest,
     message::NodeId,
     sim::{
         Micros, lock,
@@ -207,7 +207,7 @@ impl Play {
         let call = Call::new(&Arc::default(), move |answer| {
             let _too_late = sender.send(answer);
         });
-        let sent = self.stage.machine(leader)?.order(Order::Change(change, call));
+        let sent = self.stage.machine(leader)?.order(AdminRequest::Change(change, call));
         self.stage.ordered(leader, sent);
         self.pass(3 * SECOND / 2);
         Some(answers.try_recv().ok()?.ok()?.map(|_index| ()))
@@ -215,7 +215,7 @@ impl Play {
 
     pub(super) fn end_grace(&mut self, id: NodeId) {
         if let Some(machine) = self.stage.machine(id) {
-            let sent = machine.order(Order::EndGrace(Call::new(&Arc::default(), |_| {})));
+            let sent = machine.order(AdminRequest::EndGrace(Call::new(&Arc::default(), |_| {})));
             self.stage.ordered(id, sent);
         }
     }

@@ -12,7 +12,7 @@ use crate::{
     boot,
     membership::Configuration,
     message::NodeId,
-    numbers::{Numbers, Pace},
+    rollback::{CounterConfig, RollbackCounters},
     sim::{
         copy::Nobody,
         machine::{Birth, Machine},
@@ -43,7 +43,7 @@ impl Stage {
         };
         let own = machine.log().log_id();
         let seen =
-            |log: &Log| boot::seen(log).is_ok_and(|s| s.get(&id).is_some_and(|s| s.0 == own));
+            |log: &Log| boot::seen_peers(log).is_ok_and(|s| s.get(&id).is_some_and(|s| s.0 == own));
         let known_by = self.who_knows(id, |_, log| seen(log));
         let disk = SimFs::new(self.rng.next_u64());
         self.replace_disk(id, disk, known_by, "wiped")
@@ -94,14 +94,15 @@ impl Stage {
         let Ok((log, _)) = Log::open_on(Arc::new(copy.kill_image()), options) else {
             return BTreeSet::new();
         };
-        let (Ok(()), Ok(old)) = (log.sync(), Numbers::of(&log, Pace::default())) else {
+        let (Ok(()), Ok(old)) = (log.sync(), RollbackCounters::of(&log, CounterConfig::default()))
+        else {
             return BTreeSet::new();
         };
         self.who_knows(id, |other, log| {
-            let numbers = Numbers::of(log, Pace::default());
-            let heard = numbers.map_or(0, |numbers| numbers.greeting(id).heard);
+            let numbers = RollbackCounters::of(log, CounterConfig::default());
+            let heard = numbers.map_or(0, |numbers| numbers.exchange_for(id).heard);
             let both_speak = !self.seats[&id].is_old && !self.seats[&other].is_old;
-            both_speak && heard > old.greeting(other).own
+            both_speak && heard > old.exchange_for(other).own
         })
     }
 
@@ -168,14 +169,14 @@ impl Stage {
             if shake_hands(&beside.acquaintance, &machine.acquaintance, VERSION).is_some() {
                 return; // It is told that the node is newer, and stops.
             }
-            connected.push(beside.acquaintance.numbers.connected(*other));
+            connected.push(beside.acquaintance.counters.connected(*other));
         }
         for _ in 0..BESIDE_TICKS {
             let _unheard = (beside.tick(), beside.round());
             beside.sync();
             for (to, number) in beside.take_numbers() {
                 if let Some(machine) = self.seats.get(&to).and_then(|seat| seat.machine.as_ref()) {
-                    machine.acquaintance.numbers.hear(id, number);
+                    machine.acquaintance.counters.on_peer_counter(id, number);
                 }
             }
         }

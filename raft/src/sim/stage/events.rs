@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use super::{Seat, Stage};
 use crate::{
     core::PeerState,
-    heal::{Ask, Give},
     message::{Message, NodeId},
+    repair::{RepairRequest, RepairResponse},
     sim::{
         Micros,
         machine::{Machine, Process, Worker},
@@ -32,9 +32,9 @@ pub(super) enum Event {
     /// A tick of a node that takes no part yet.
     Nurse(NodeId, u64),
     /// A process asks a node for something.
-    Ask(Process, NodeId, Box<Ask>),
+    Ask(Process, NodeId, Box<RepairRequest>),
     /// A node gives it.
-    Give(NodeId, Process, Box<Give>),
+    Give(NodeId, Process, Box<RepairResponse>),
     /// The state of a process reaches a node.
     State(Process, NodeId, Box<PeerState>),
 }

@@ -8,8 +8,8 @@ use hardlog::EntryId;
 use super::{PatientBug, Stage, events::Event};
 use crate::{
     config::Mutation,
-    heal::{Ask, Give},
     message::NodeId,
+    repair::{RepairRequest, RepairResponse},
     sim::{
         machine::Process,
         network::{between, chance},
@@ -18,7 +18,7 @@ use crate::{
 
 impl Stage {
     /// A node asks others.
-    pub(super) fn ask(&mut self, id: NodeId, asks: Vec<(NodeId, Ask)>) {
+    pub(super) fn ask(&mut self, id: NodeId, asks: Vec<(NodeId, RepairRequest)>) {
         let Some(life) = self.seats.get(&id).map(|seat| seat.life) else { return };
         for (to, ask) in asks {
             self.trace.note(self.now, &[id, to, 25], || format!("{id} asks {to}: {ask:?}"));
@@ -39,7 +39,7 @@ impl Stage {
     }
 
     /// A question is there.
-    pub(super) fn asked(&mut self, by: Process, id: NodeId, ask: &Ask) {
+    pub(super) fn asked(&mut self, by: Process, id: NodeId, ask: &RepairRequest) {
         let is_let_in = self.is_patient(by.0) || self.are_acquainted(by, id);
         if !is_let_in || !self.are_linked(by.0, id) {
             return;
@@ -51,12 +51,12 @@ impl Stage {
         let log = machine.log();
         let own = |id: &mut EntryId| *id = log.id_at(id.index).unwrap_or(*id);
         match &mut ask {
-            Ask::Between { anchor, .. } if any_stretch => {
+            RepairRequest::Between { anchor, .. } if any_stretch => {
                 // As far as it goes.
                 anchor.index = anchor.index.min(log.next_log_index().saturating_sub(1));
                 own(anchor);
             }
-            Ask::Entries(wanted) if any_entry => wanted.iter_mut().for_each(|wanted| {
+            RepairRequest::Entries(wanted) if any_entry => wanted.iter_mut().for_each(|wanted| {
                 own(&mut wanted.id);
                 wanted.checksum = None;
             }),
@@ -67,7 +67,7 @@ impl Stage {
     }
 
     /// A node answers others.
-    pub(super) fn give(&mut self, id: NodeId, gives: Vec<(Process, Give)>) {
+    pub(super) fn give(&mut self, id: NodeId, gives: Vec<(Process, RepairResponse)>) {
         for (to, give) in gives {
             if let Some(at) = self.heals_at(id, to.0) {
                 self.plan(at, Event::Give(id, to, Box::new(give)));
@@ -76,7 +76,7 @@ impl Stage {
     }
 
     /// An answer is there.
-    pub(super) fn given(&mut self, from: NodeId, (id, life): Process, give: Give) {
+    pub(super) fn given(&mut self, from: NodeId, (id, life): Process, give: RepairResponse) {
         self.trace.note(self.now, &[from, id, 30], || format!("{from} gives {id}: {give:?}"));
         let there = self.seats.get(&id).is_some_and(|seat| seat.life == life && !seat.paused);
         if there && self.is_patient(id) {

@@ -50,7 +50,7 @@ impl Stage {
         let Some(seat) = self.seats.get_mut(&id).filter(|seat| seat.forgetful) else { return };
         let settled = seat.machine.as_ref().filter(|machine| !machine.wants_sync());
         let settled = settled.filter(|_| !self.setting.forgets_losses);
-        if settled.is_some_and(|machine| boot::lost_end(machine.log()).is_none()) {
+        if settled.is_some_and(|machine| boot::tail_lost_term(machine.log()).is_none()) {
             seat.forgetful = false;
             self.checks.lost_end(id, None);
         }
@@ -60,7 +60,7 @@ impl Stage {
 /// A planted bug: the log says nothing of the loss any more.
 pub(super) fn forget(disk: &SimFs, options: &Options) {
     if let Ok((mut log, _)) = Log::open_on(Arc::new(disk.clone()), options.clone()) {
-        let (slot, _) = boot::without_end(0);
+        let (slot, _) = boot::tail_lost_slot(0);
         let _gone = log.save_meta(slot, Class::Promise, &[]).and_then(|_| log.close());
     }
 }
@@ -80,7 +80,7 @@ pub(super) fn truncate(disk: &SimFs, options: &Options, from: Index) -> Option<L
 fn cut_off(disk: &SimFs, options: &Options, from: Index) -> Option<Term> {
     let mut log = truncate(disk, options, from)?;
     let term = log.hard_state().term;
-    for (slot, value) in boot::after_mend(Some(term)) {
+    for (slot, value) in boot::slots_after_repair(Some(term)) {
         log.save_meta(slot, Class::Promise, &value).ok()?;
     }
     log.close().ok()?;

@@ -10,7 +10,7 @@ use super::{Seat, Stage};
 use crate::{
     message::NodeId,
     sim::{lock, watch::breach},
-    transport::{Acquaintance, Lane, VERSION, VERSION_3, Verdict},
+    transport::{Handshaker, Lane, VERSION, VERSION_3, Verdict},
 };
 
 /// A node that turned out to be another than it was, who noticed, and why.
@@ -21,30 +21,26 @@ pub(super) struct Stranger {
 }
 
 /// `one` connects to `other`: hellos, judgement and greetings as on a real connection.
-pub(super) fn shake_hands(
-    one: &Acquaintance,
-    other: &Acquaintance,
-    version: u16,
-) -> Option<Stranger> {
+pub(super) fn shake_hands(one: &Handshaker, other: &Handshaker, version: u16) -> Option<Stranger> {
     for (known, stranger) in [(one, other.id), (other, one.id)] {
         lock(&known.peers).insert(stranger);
     }
     // Who connects speaks first, and is not answered if it is refused.
     for (hearer, speaker) in [(other, one), (one, other)] {
         let hello = speaker.hello(version, hearer.id, Lane::Control, Verdict::Welcome);
-        let verdict = hearer.judge(&hello);
+        let verdict = hearer.check_hello(&hello);
         if verdict != Verdict::Welcome {
             return Some(Stranger { who: speaker.id, by: hearer.id, verdict });
         }
     }
     if version < VERSION {
-        one.numbers.answered(other.id);
-        other.numbers.answered(one.id);
+        one.counters.mark_answered(other.id);
+        other.counters.mark_answered(one.id);
         return None;
     }
-    let (said, answer) = (one.numbers.greeting(other.id), other.numbers.greeting(one.id));
+    let (said, answer) = (one.counters.exchange_for(other.id), other.counters.exchange_for(one.id));
     let forgot = |who: NodeId, by: NodeId| Stranger { who, by, verdict: Verdict::Incarnation };
-    let sound = (one.numbers.compare(other.id, answer), other.numbers.compare(one.id, said));
+    let sound = (one.counters.compare(other.id, answer), other.counters.compare(one.id, said));
     match sound {
         (true, true) => None,
         (false, _) => Some(forgot(one.id, other.id)),
@@ -84,7 +80,7 @@ impl Stage {
         let (one, other) = (&one.acquaintance, &other.acquaintance);
         let refused = shake_hands(one, other, version);
         let welcome = refused.is_none() || !self.setting.identity_checks;
-        let connected = (one.numbers.connected(to), other.numbers.connected(from));
+        let connected = (one.counters.connected(to), other.counters.connected(from));
         let other_life = b.life;
         let both = [(to, (from, life), connected.1), (from, (to, other_life), connected.0)];
         for (id, key, connected) in both {
@@ -98,7 +94,7 @@ impl Stage {
         if let Some(Stranger { who, by, verdict }) = refused.filter(|_| !welcome) {
             // It hears that at the latest when it connects itself.
             let machine = self.seats.get(&who).and_then(|seat| seat.machine.as_ref());
-            machine.into_iter().for_each(|machine| (machine.acquaintance.disowned)(by));
+            machine.into_iter().for_each(|machine| (machine.acquaintance.on_rejected)(by));
             self.is_refused(who, verdict);
         }
         if self.setting.identity_checks && welcome {
@@ -114,7 +110,7 @@ impl Stage {
         if self.are_linked(from, to) && self.are_acquainted((from, life), to) {
             let hearer = self.seats.get(&to).filter(|seat| !seat.paused);
             if let Some(machine) = hearer.and_then(|seat| seat.machine.as_ref()) {
-                machine.acquaintance.numbers.hear(from, number);
+                machine.acquaintance.counters.on_peer_counter(from, number);
             }
         }
     }

@@ -17,8 +17,8 @@ use hardlog::{
 use super::{PatientBug, Stage, events::Event};
 use crate::{
     boot,
-    heal::{Asker, Errand, Give, Mending},
     message::NodeId,
+    repair::{LogRepair, RepairClient, RepairGoal, RepairResponse},
     sim::{
         machine::PACE,
         watch::{End, breach},
@@ -38,8 +38,8 @@ const END_BYTES: u64 = 4096;
 /// A node whose log does not open, and what it has got so far.
 pub(in crate::sim) struct Bed {
     patient: Box<Patient>,
-    progress: Mending,
-    asker: Asker,
+    progress: LogRepair,
+    asker: RepairClient,
 }
 
 impl Stage {
@@ -83,7 +83,7 @@ impl Stage {
         seat.torn = Some(aside.clone());
         match examine(&seat.disk, &aside, &self.setting.options) {
             Ok(Examined::Patient(patient)) => {
-                let (progress, asker) = (Mending::default(), Asker::new(PACE));
+                let (progress, asker) = (LogRepair::default(), RepairClient::new(PACE));
                 seat.life += 1;
                 seat.bed = Some(Bed { patient, progress, asker });
                 let life = seat.life;
@@ -93,7 +93,7 @@ impl Stage {
             // It was mended before it ended.
             Ok(opened) => {
                 let lost = match &opened {
-                    Examined::Open(log, _) => boot::lost_end(log),
+                    Examined::Open(log, _) => boot::tail_lost_term(log),
                     _ => None,
                 };
                 (seat.torn, seat.forgetful) = (None, lost.is_some());
@@ -130,9 +130,13 @@ impl Stage {
         let peers: BTreeSet<NodeId> = self.ids().into_iter().filter(gives).collect();
         let Some(bed) = self.seats.get_mut(&id).and_then(|seat| seat.bed.as_mut()) else { return };
         let Some(want) = bed.patient.wants() else { return self.mended(id) };
-        match bed.progress.ask(&want) {
+        match bed.progress.next_request(&want) {
             Ok(ask) => {
-                let questions = bed.asker.ask(&peers, &[], &[Errand { ask, only: None }]);
+                let questions = bed.asker.next_requests(
+                    &peers,
+                    &[],
+                    &[RepairGoal { request: ask, only_peer: None }],
+                );
                 self.ask(id, questions);
             }
             Err(error) => self.judge(breach(23, format!("node {id}: {error}"))),
@@ -140,14 +144,14 @@ impl Stage {
     }
 
     /// A patient gets an answer.
-    pub(super) fn treated(&mut self, id: NodeId, from: NodeId, give: Give) {
+    pub(super) fn treated(&mut self, id: NodeId, from: NodeId, give: RepairResponse) {
         let Some(seat) = self.seats.get_mut(&id) else { return };
         let Some(bed) = &mut seat.bed else { return };
-        let Some((ask, mut give)) = bed.asker.answered(from, give) else { return };
+        let Some((ask, mut give)) = bed.asker.on_response(from, give) else { return };
         if self.setting.patient_bug == Some(PatientBug::UncommittedCut) {
             give.commit = Index::MAX;
         }
-        if let Err(error) = bed.progress.take(&mut bed.patient, (from, &ask, give)) {
+        if let Err(error) = bed.progress.on_response(&mut bed.patient, (from, &ask, give)) {
             if !seat.disk_had_faults() && seat.cut_at.is_none() {
                 let text = format!("node {id} cannot take an answer to {ask:?}: {error}");
                 return self.judge(breach(23, text));
@@ -162,17 +166,17 @@ impl Stage {
         let Some(seat) = self.seats.get_mut(&id) else { return };
         let Some(Bed { patient, progress, .. }) = seat.bed.take() else { return };
         let lost = patient.lost_end().then(|| patient.hard_state().term);
-        let mut slots = boot::after_mend(lost);
+        let mut slots = boot::slots_after_repair(lost);
         if self.setting.patient_bug == Some(PatientBug::SlotsBelieved) {
-            slots = lost.map(boot::without_end).into_iter().collect();
+            slots = lost.map(boot::tail_lost_slot).into_iter().collect();
         }
         match patient.mend(&slots) {
-            Ok((log, _)) if !progress.stands_in(&log) => {
+            Ok((log, _)) if !progress.is_applied_to(&log) => {
                 self.judge(breach(23, format!("the log of node {id} is not what the others gave")));
             }
             Ok((log, _)) => {
                 // It may have lost its end before, too.
-                let lost = boot::lost_end(&log);
+                let lost = boot::tail_lost_term(&log);
                 drop(log);
                 (seat.torn, seat.forgetful, seat.knows_loss) = (None, lost.is_some(), false);
                 self.trace.note(self.now, &[29, id], || format!("the log of node {id} is mended"));

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     error::Error,
     message::{Message, NodeId},
-    numbers::Connected,
+    rollback::Connected,
     sim::{
         Micros,
         machine::{Birth, Machine, Worker},

@@ -61,12 +61,12 @@ fn a_connection_whose_packets_are_dropped_ends_without_probes() {
     let server = listener();
     let stream = TcpStream::connect(server.local_addr().unwrap()).unwrap();
     let mut socket = Socket::new(stream, WAIT).unwrap();
-    socket.settle(WAIT).unwrap();
+    socket.finish_handshake(WAIT).unwrap();
     let peer = server.accept().unwrap().0;
     let drop_all = [socket2::SockFilter::new(BPF_RET, 0, 0, 0)];
     socket2::SockRef::from(&peer).attach_filter(&drop_all).unwrap();
     socket.write_all(b"lost").unwrap();
-    socket.expect_within(3 * WAIT).unwrap();
+    socket.set_response_timeout(3 * WAIT).unwrap();
     // The read timeout would give WouldBlock.
     assert_eq!(socket.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::TimedOut);
 }

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use super::{
     super::{
-        guard::{Guard, Implausible, NUMBER_MAX},
         handshake::{Hello, VERSION_3, Verdict},
-        inbound::STRANGERS_MAX,
+        inbound::PENDING_HANDSHAKES_MAX,
+        validate::{InvalidMessage, MessageValidator, NUMBER_MAX},
     },
     *,
 };
@@ -127,7 +127,7 @@ fn a_leader_whose_term_goes_back_ends_the_connection() {
 fn a_peer_that_says_nothing_or_half_of_it_keeps_nobody_out() {
     let scene = scene();
     // More of them than there is room for, and each holds on as long as it can.
-    let idle: Vec<TcpStream> = (0..3 * STRANGERS_MAX)
+    let idle: Vec<TcpStream> = (0..3 * PENDING_HANDSHAKES_MAX)
         .map(|_| {
             let mut stream = TcpStream::connect(scene.address).unwrap();
             stream.write_all(b"hlraft").unwrap();
@@ -290,11 +290,11 @@ fn indexes_that_go_back_or_reach_too_far_end_the_connection() {
     scene.is_unharmed();
 }
 
-fn look(bodies: impl IntoIterator<Item = (u64, Body)>) -> Result<(), Implausible> {
-    let mut guard = Guard::default();
+fn look(bodies: impl IntoIterator<Item = (u64, Body)>) -> Result<(), InvalidMessage> {
+    let mut guard = MessageValidator::default();
     bodies
         .into_iter()
-        .try_for_each(|(term, body)| guard.look(&Message { from: 1, to: 2, term, body }))
+        .try_for_each(|(term, body)| guard.check(&Message { from: 1, to: 2, term, body }))
 }
 
 fn entries(ids: &[(u64, u64)]) -> Vec<Entry> {
@@ -324,17 +324,17 @@ fn what_correct_nodes_say_is_plausible() {
 #[test]
 fn what_no_correct_node_says_is_told_apart() {
     let (term, index) = (1, 9);
-    assert!(matches!(look([(6, after((8, 5), &[(10, 5)], 0))]), Err(Implausible::Gap { .. })));
+    assert!(matches!(look([(6, after((8, 5), &[(10, 5)], 0))]), Err(InvalidMessage::Gap { .. })));
     let sinks = after((8, 5), &[(9, 6), (10, 5)], 0);
-    assert!(matches!(look([(6, sinks)]), Err(Implausible::TermOfEntry { .. })));
+    assert!(matches!(look([(6, sinks)]), Err(InvalidMessage::TermOfEntry { .. })));
     assert_eq!(
         look([(6, after((8, 5), &[(9, term)], 0))]),
-        Err(Implausible::TermOfEntry { index, term, before: 5 })
+        Err(InvalidMessage::TermOfEntry { index, term, before: 5 })
     );
     let later = after((8, 5), &[(9, 7)], 0);
-    assert!(matches!(look([(6, later)]), Err(Implausible::LaterThanLeader { .. })));
+    assert!(matches!(look([(6, later)]), Err(InvalidMessage::LaterThanLeader { .. })));
     let went_back = [(6, after((8, 5), &[], 4)), (6, after((8, 5), &[], 3))];
-    assert_eq!(look(went_back), Err(Implausible::CommitWentBack { before: 4, now: 3 }));
+    assert_eq!(look(went_back), Err(InvalidMessage::CommitWentBack { before: 4, now: 3 }));
     for number in [NUMBER_MAX, u64::MAX] {
         let last = EntryId::new(number, 1);
         let round = 0;
@@ -349,7 +349,7 @@ fn what_no_correct_node_says_is_told_apart() {
         ];
         for body in bodies {
             let said = format!("{body:?}");
-            assert!(matches!(look([(3, body)]), Err(Implausible::Number { .. })), "{said}");
+            assert!(matches!(look([(3, body)]), Err(InvalidMessage::Number { .. })), "{said}");
         }
         assert!(look([(number, Body::VoteReply { granted: true })]).is_err());
     }

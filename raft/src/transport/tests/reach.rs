@@ -71,11 +71,15 @@ fn peers_tell_each_other_where_they_are_and_where_they_were_found() {
     let sender = Mutex::new(sender);
     let told_of = move |from, notice| drop(sender.lock().unwrap().send((from, notice)));
     let own = Member::at(at_b);
-    let past = Past { told: Box::new(told_of), place: Some(own), ..Past::default() };
+    let past = PeerContext {
+        on_notice: Box::new(told_of),
+        own_member: Some(own),
+        ..PeerContext::default()
+    };
     let deliver: Deliver = Arc::new(|_| true);
-    let two = Transport::start_after(&settings(2, &peers), b, deliver, past).unwrap();
+    let two = Transport::start_with_context(&settings(2, &peers), b, deliver, past).unwrap();
     assert_eq!(told.recv_timeout(WAIT).unwrap(), (1, Notice::Reached(at_b)));
-    one.tell(2, Notice::Silent(vec![3]));
+    one.send_notice(2, Notice::Silent(vec![3]));
     assert_eq!(told.recv_timeout(WAIT).unwrap(), (1, Notice::Silent(vec![3])));
     drop(two);
 }
@@ -92,18 +96,18 @@ fn a_stranger_at_an_old_address_is_passed_over_and_cannot_disown_anybody() {
     let answering = std::thread::spawn(move || answer(&old, &stranger, Verdict::Log));
     let disowned = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&disowned);
-    let past = Past {
-        seen: BTreeMap::from([(2, (settings(2, &peers).log_id, 1))]),
-        disowned: Box::new(move |_| told.store(true, Ordering::SeqCst)),
-        ..Past::default()
+    let past = PeerContext {
+        seen_peers: BTreeMap::from([(2, (settings(2, &peers).log_id, 1))]),
+        on_rejected: Box::new(move |_| told.store(true, Ordering::SeqCst)),
+        ..PeerContext::default()
     };
     let alone = settings(1, &BTreeMap::from([(1, own)]));
-    let mut one = Transport::start_after(&alone, a, Arc::new(|_| true), past).unwrap();
-    let places = vec![Place::At(at_old), Place::At(at_b)];
-    one.set_places(&BTreeMap::from([(2, places)])).unwrap();
+    let mut one = Transport::start_with_context(&alone, a, Arc::new(|_| true), past).unwrap();
+    let places = vec![Endpoint::At(at_old), Endpoint::At(at_b)];
+    one.set_endpoints(&BTreeMap::from([(2, places)])).unwrap();
     one.send(heartbeat(1, 2, 1));
     assert_eq!(at_two.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));
-    assert_eq!(one.reached(2), Some(at_b));
+    assert_eq!(one.last_address(2), Some(at_b));
     answering.join().unwrap();
     assert!(!disowned.load(Ordering::SeqCst));
     drop(two);
@@ -118,17 +122,17 @@ fn a_name_that_leads_elsewhere_is_followed_and_one_that_hangs_holds_nobody_else_
     let (mut one, _at_one) = start(&settings(1, &BTreeMap::from([(1, own)])), a);
     let leads_to = Arc::new(Mutex::new(at_b));
     let names = Arc::clone(&leads_to);
-    let two = Host::found_by("two:1".into(), move || Ok(vec![*names.lock().unwrap()]));
+    let two = Host::with_resolver("two:1".into(), move || Ok(vec![*names.lock().unwrap()]));
     let (gate, hangs) = channel::<()>();
     let hangs = Mutex::new(hangs);
-    let three = Host::found_by("three:1".into(), move || {
+    let three = Host::with_resolver("three:1".into(), move || {
         let _opened = hangs.lock().unwrap().recv();
         Ok(vec![at_c])
     });
     let (mut first, at_first) = start(&settings(2, &peers), b);
     let (third, at_third) = start(&settings(3, &peers), c);
-    let named = |host: &Host| vec![Place::Named(host.clone())];
-    one.set_places(&BTreeMap::from([(2, named(&two)), (3, named(&three))])).unwrap();
+    let named = |host: &Host| vec![Endpoint::Named(host.clone())];
+    one.set_endpoints(&BTreeMap::from([(2, named(&two)), (3, named(&three))])).unwrap();
     one.send(heartbeat(1, 2, 1));
     assert_eq!(at_first.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));
     first.shutdown();

@@ -1,7 +1,7 @@
 //! Nodes of version 0.1.0, which speak version 3: with bytes that one of them sent.
 
 use super::{
-    super::handshake::{Hello, SPEAKS_4, VERSION_3, Verdict},
+    super::handshake::{Hello, SUPPORTS_V4, VERSION_3, Verdict},
     *,
 };
 
@@ -55,10 +55,10 @@ fn a_node_of_version_0_1_0_is_told_nothing_that_it_does_not_know() {
     patient(&stream);
     let hello = Hello::read(&mut stream).unwrap();
     // It ends a connection of another version, and knows verdicts up to 6.
-    assert_eq!((hello.version, hello.verdict), (VERSION_3, SPEAKS_4));
+    assert_eq!((hello.version, hello.verdict), (VERSION_3, SUPPORTS_V4));
     assert!(hello.verdict as u8 <= 6);
     stream.write_all(&bytes(HELLO)).unwrap();
-    one.tell(2, Notice::Number(7));
+    one.send_notice(2, Notice::Number(7));
     let mut frame = [0; 16];
     let asked =
         Message { from: 1, to: 2, term: 1, body: Body::PreVote { last: EntryId::default() } };

@@ -4,7 +4,7 @@
 //! their range, entries that do not follow each other, a leader whose term goes back. Each of these
 //! would cost more care in the core than here, where the connection can simply be ended.
 //!
-//! Above: `inbound`, one [`Guard`] for each connection. Below: nothing, a function of its arguments.
+//! Above: `inbound`, one [`MessageValidator`] for each connection. Below: nothing, a function of its arguments.
 //!
 //! Only what Raft rules out for messages of one lane, in order, is refused. A reply of an older
 //! term is not: it may have waited for the disk while the term rose. Nor is a `prev` that goes
@@ -22,14 +22,14 @@ pub(super) const NUMBER_MAX: u64 = TERM_MAX + 1;
 
 /// Remembers of one connection what may not go back.
 #[derive(Debug, Default)]
-pub(super) struct Guard {
+pub(super) struct MessageValidator {
     /// The term of the last message that only a leader sends, and that leader's commit index.
     led: Option<(Term, Index)>,
 }
 
 /// Why a connection is ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Implausible {
+pub(super) enum InvalidMessage {
     #[error("{what} {number} is impossibly high")]
     Number { what: &'static str, number: u64 },
     #[error("entry {found} where {expected} would follow")]
@@ -46,9 +46,9 @@ pub(super) enum Implausible {
     Chunk { offset: u64, len: usize, of: u64 },
 }
 
-impl Guard {
+impl MessageValidator {
     /// Looks at the next message of the connection.
-    pub(super) fn look(&mut self, message: &Message) -> Result<(), Implausible> {
+    pub(super) fn check(&mut self, message: &Message) -> Result<(), InvalidMessage> {
         number("term", message.term)?;
         match &message.body {
             Body::PreVote { last } | Body::Vote { last, .. } => id(*last)?,
@@ -73,11 +73,11 @@ impl Guard {
 
     /// A leader's messages leave in the order in which they are made: its term never goes back, and
     /// within a term neither does what it says is committed.
-    fn leads(&mut self, message: &Message) -> Result<(), Implausible> {
+    fn leads(&mut self, message: &Message) -> Result<(), InvalidMessage> {
         let now = message.term;
         let (before, commit) = self.led.unwrap_or((now, 0));
         if now < before {
-            return Err(Implausible::TermWentBack { before, now });
+            return Err(InvalidMessage::TermWentBack { before, now });
         }
         let commit = if now == before { commit } else { 0 };
         let said = match &message.body {
@@ -86,45 +86,45 @@ impl Guard {
             _ => commit,
         };
         if said < commit {
-            return Err(Implausible::CommitWentBack { before: commit, now: said });
+            return Err(InvalidMessage::CommitWentBack { before: commit, now: said });
         }
         self.led = Some((now, said));
         Ok(())
     }
 }
 
-fn number(what: &'static str, number: u64) -> Result<(), Implausible> {
-    if number < NUMBER_MAX { Ok(()) } else { Err(Implausible::Number { what, number }) }
+fn number(what: &'static str, number: u64) -> Result<(), InvalidMessage> {
+    if number < NUMBER_MAX { Ok(()) } else { Err(InvalidMessage::Number { what, number }) }
 }
 
-fn id(id: EntryId) -> Result<(), Implausible> {
+fn id(id: EntryId) -> Result<(), InvalidMessage> {
     number("index", id.index)?;
     number("term", id.term)
 }
 
-fn follows(leader: Term, prev: EntryId, entries: &[Entry]) -> Result<(), Implausible> {
+fn follows(leader: Term, prev: EntryId, entries: &[Entry]) -> Result<(), InvalidMessage> {
     id(prev)?;
     let mut before = prev;
     for entry in entries {
         let EntryId { index, term, .. } = entry.id;
         let expected = before.index + 1;
         if index != expected {
-            return Err(Implausible::Gap { expected, found: index });
+            return Err(InvalidMessage::Gap { expected, found: index });
         }
         if term < before.term {
-            return Err(Implausible::TermOfEntry { index, term, before: before.term });
+            return Err(InvalidMessage::TermOfEntry { index, term, before: before.term });
         }
         before = entry.id;
         number("index", index)?;
     }
     if before.term > leader {
         let EntryId { index, term, .. } = before;
-        return Err(Implausible::LaterThanLeader { index, term, leader });
+        return Err(InvalidMessage::LaterThanLeader { index, term, leader });
     }
     Ok(())
 }
 
-fn answer(reply: AppendReply) -> Result<(), Implausible> {
+fn answer(reply: AppendReply) -> Result<(), InvalidMessage> {
     match reply {
         AppendReply::Accepted { matched } => number("index", matched),
         AppendReply::Rejected { prev, conflict_term, conflict_index } => {
@@ -135,18 +135,18 @@ fn answer(reply: AppendReply) -> Result<(), Implausible> {
     }
 }
 
-fn piece(leader: Term, chunk: &SnapshotChunk) -> Result<(), Implausible> {
+fn piece(leader: Term, chunk: &SnapshotChunk) -> Result<(), InvalidMessage> {
     let SnapshotChunk { offer, offset, data } = chunk;
     id(offer.id)?;
     number("length", offer.len)?;
     if offer.id.term > leader {
         let EntryId { index, term, .. } = offer.id;
-        return Err(Implausible::LaterThanLeader { index, term, leader });
+        return Err(InvalidMessage::LaterThanLeader { index, term, leader });
     }
     let end = offset.checked_add(data.len() as u64);
     if end.is_none_or(|end| end > offer.len) {
         let (offset, len, of) = (*offset, data.len(), offer.len);
-        return Err(Implausible::Chunk { offset, len, of });
+        return Err(InvalidMessage::Chunk { offset, len, of });
     }
     Ok(())
 }

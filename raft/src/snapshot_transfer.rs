@@ -22,10 +22,10 @@ use crate::{
     boot::configuration_of,
     inbox::Inbox,
     message::{NodeId, SnapshotChunk},
-    work::{Carry, Report},
+    tasks::{Report, TransferTask},
 };
 
-pub(crate) struct Courier {
+pub(crate) struct SnapshotTransferWorker {
     store: SnapshotStore,
     inbox: Arc<Inbox>,
     chunk_bytes: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Courier {
     complete: Option<(SnapshotOffer, SnapshotMark)>,
 }
 
-impl Courier {
+impl SnapshotTransferWorker {
     pub(crate) fn new(store: SnapshotStore, inbox: Arc<Inbox>, chunk_bytes: u64) -> Self {
         let chunk_bytes = usize::try_from(chunk_bytes).unwrap_or(usize::MAX);
         Self {
@@ -49,19 +49,19 @@ impl Courier {
     }
 
     /// Works until the driver ends.
-    pub(crate) fn run(mut self, jobs: &Receiver<Carry>) {
+    pub(crate) fn run(mut self, jobs: &Receiver<TransferTask>) {
         while let Ok(job) = jobs.recv() {
             self.work(job);
         }
     }
 
     /// Does one job.
-    pub(crate) fn work(&mut self, job: Carry) {
+    pub(crate) fn work(&mut self, job: TransferTask) {
         match job {
-            Carry::Offer { to, id } => self.offer(to, id),
-            Carry::Piece { to, id, offset } => self.piece(to, id, offset),
-            Carry::Forget { to } => drop(self.sending.remove(&to)),
-            Carry::Received { from, chunk } => self.received(from, &chunk),
+            TransferTask::Offer { to, id } => self.offer(to, id),
+            TransferTask::SendChunk { to, id, offset } => self.piece(to, id, offset),
+            TransferTask::Close { to } => drop(self.sending.remove(&to)),
+            TransferTask::Received { from, chunk } => self.received(from, &chunk),
         }
     }
 
@@ -77,7 +77,7 @@ impl Courier {
         }
         let Some(snapshot) = self.sending.get(&to) else { return };
         let chunk = SnapshotChunk { offer: snapshot.offer(), offset: 0, data: Bytes::new() };
-        self.inbox.report(Report::Piece { to, chunk });
+        self.inbox.report(Report::ChunkRead { to, chunk });
     }
 
     fn piece(&mut self, to: NodeId, id: EntryId, offset: u64) {
@@ -91,7 +91,7 @@ impl Courier {
                 data.truncate(read);
                 let offer = snapshot.offer();
                 let chunk = SnapshotChunk { offer, offset, data: data.into() };
-                self.inbox.report(Report::Piece { to, chunk });
+                self.inbox.report(Report::ChunkRead { to, chunk });
             }
             Err(error) => self.unreadable(to, &error),
         }
@@ -100,7 +100,7 @@ impl Courier {
     fn unreadable(&mut self, to: NodeId, error: &LogError) {
         tracing::error!(to, %error, "a snapshot cannot be sent");
         self.sending.remove(&to);
-        self.inbox.report(Report::Unreadable { to });
+        self.inbox.report(Report::SnapshotUnreadable { to });
     }
 
     // ---- receiving
@@ -114,15 +114,17 @@ impl Courier {
         if let Some((offer, mark)) = &self.complete
             && *offer == chunk.offer
         {
-            self.inbox.report(Report::Complete { from, mark: *mark, configuration });
+            self.inbox.report(Report::SnapshotReceived { from, mark: *mark, configuration });
             return;
         }
         match self.store_chunk(chunk) {
-            Ok(Some(mark)) => self.inbox.report(Report::Complete { from, mark, configuration }),
+            Ok(Some(mark)) => {
+                self.inbox.report(Report::SnapshotReceived { from, mark, configuration })
+            }
             Ok(None) => {
                 let offset = self.receiving.as_ref().map_or(0, SnapshotReceiver::accepted);
                 let id = chunk.offer.id;
-                self.inbox.report(Report::Stored { from, id, offset });
+                self.inbox.report(Report::ChunkStored { from, id, offset });
             }
             Err(error) => {
                 // The leader offers it again after a while, and it begins anew.

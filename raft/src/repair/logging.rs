@@ -7,7 +7,7 @@ use hardlog::Index;
 use crate::message::NodeId;
 
 /// The node lacks `count` entries, the first and the last of which are these.
-pub(crate) fn lacks(
+pub(crate) fn faulty_entries(
     id: NodeId,
     count: u64,
     (first, last): (Index, Index),
@@ -21,12 +21,17 @@ pub(crate) fn lacks(
 }
 
 /// Its snapshot is missing or bad.
-pub(crate) fn lacks_snapshot(id: NodeId) -> String {
+pub(crate) fn faulty_snapshot(id: NodeId) -> String {
     format!("node {id} lacks its snapshot; asking the others")
 }
 
 /// It lacks nothing any more.
-pub(crate) fn whole(id: NodeId, took: Duration, entries: u64, givers: &BTreeSet<NodeId>) -> String {
+pub(crate) fn repaired(
+    id: NodeId,
+    took: Duration,
+    entries: u64,
+    givers: &BTreeSet<NodeId>,
+) -> String {
     let seconds = took.as_secs_f64();
     let entries = match entries {
         0 => return format!("node {id} is whole after {seconds:.1} s"),
@@ -54,16 +59,16 @@ mod tests {
     fn one_line_says_what_is_lacking_and_one_that_nothing_is() {
         let others = BTreeSet::from([1, 3]);
         let text = "node 2 lacks 3 entries (200..202); asking nodes 1 and 3";
-        assert_eq!(lacks(2, 3, (200, 202), &others), text);
+        assert_eq!(faulty_entries(2, 3, (200, 202), &others), text);
         assert_eq!(
-            lacks(2, 1, (5, 5), &BTreeSet::new()),
+            faulty_entries(2, 1, (5, 5), &BTreeSet::new()),
             "node 2 lacks entry 5; asking the others"
         );
         let took = Duration::from_millis(810);
         let text = "node 2 is whole after 0.8 s: 3 entries from node 3";
-        assert_eq!(whole(2, took, 3, &BTreeSet::from([3])), text);
-        assert_eq!(whole(2, took, 0, &others), "node 2 is whole after 0.8 s");
+        assert_eq!(repaired(2, took, 3, &BTreeSet::from([3])), text);
+        assert_eq!(repaired(2, took, 0, &others), "node 2 is whole after 0.8 s");
         let three = BTreeSet::from([1, 2, 3]);
-        assert!(whole(4, took, 9, &three).ends_with("9 entries from nodes 1, 2 and 3"));
+        assert!(repaired(4, took, 9, &three).ends_with("9 entries from nodes 1, 2 and 3"));
     }
 }

@@ -17,14 +17,14 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Where a node may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Endpoint {
     /// There.
     At(SocketAddr),
     /// Wherever the name leads at the moment.
     Named(Host),
 }
 
-impl Place {
+impl Endpoint {
     /// The addresses to try; none where a name leads nowhere.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         match self {
@@ -34,7 +34,7 @@ impl Place {
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::At(address) => address.fmt(f),
@@ -66,11 +66,11 @@ impl Host {
     pub(crate) fn new(name: &str, port: u16) -> Self {
         let host = name.to_owned();
         let look_up = move || Ok((host.as_str(), port).to_socket_addrs()?.collect());
-        Self::found_by(format!("{name}:{port}"), look_up)
+        Self::with_resolver(format!("{name}:{port}"), look_up)
     }
 
     /// With another way to look it up.
-    pub(super) fn found_by(
+    pub(super) fn with_resolver(
         name: String,
         look_up: impl Fn() -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
     ) -> Self {
@@ -135,8 +135,9 @@ mod tests {
     fn a_name_is_looked_up_each_time_and_keeps_what_it_had_while_nobody_knows_it() {
         let (sender, answers) = channel::<io::Result<Vec<SocketAddr>>>();
         let answers = Mutex::new(answers);
-        let host = Host::found_by("h:1".into(), move || answers.lock().unwrap().recv().unwrap());
-        let place = Place::Named(host);
+        let host =
+            Host::with_resolver("h:1".into(), move || answers.lock().unwrap().recv().unwrap());
+        let place = Endpoint::Named(host);
         let at = |port: u16| vec![SocketAddr::from(([127, 0, 0, 1], port))];
         for (answer, expected) in [
             (Err(io::ErrorKind::NotFound.into()), vec![]),

@@ -22,7 +22,7 @@ use crate::{
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Forgotten {
+pub(super) struct LostTail {
     /// The term that the node had reached when its log lost its end.
     since: Option<Term>,
     /// Where the log of the leader of a term ended when it was asked.
@@ -31,45 +31,45 @@ pub(super) struct Forgotten {
 
 impl<L: LogView> Core<L> {
     /// The log lost its end, in this term; None where that is made up for.
-    pub(crate) fn forget(&mut self, since: Option<Term>) {
-        self.forgotten = Forgotten { since, end: None };
+    pub(crate) fn set_tail_lost(&mut self, since: Option<Term>) {
+        self.lost_tail = LostTail { since, end: None };
     }
 
     /// The term in which the log lost its end, while the node is forgetful.
-    pub(crate) fn forgot_in(&self) -> Option<Term> {
-        self.forgotten.since
+    pub(crate) fn tail_lost_term(&self) -> Option<Term> {
+        self.lost_tail.since
     }
 
     /// The leader of `term` has said that its log ends at `last`.
-    pub(crate) fn leader_ends_at(&mut self, term: Term, last: Index) {
+    pub(crate) fn on_leader_last_index(&mut self, term: Term, last: Index) {
         if term == self.term {
-            self.forgotten.end = Some((term, last));
+            self.lost_tail.end = Some((term, last));
             self.record_leader_last(last);
         }
     }
 
     /// This log equals that of the leader up to `matched`.
-    pub(super) fn has_matched(&mut self, matched: Index) {
+    pub(super) fn on_log_matched(&mut self, matched: Index) {
         self.record_match(matched);
         let whole =
-            self.forgotten.end.is_some_and(|(term, end)| term == self.term && matched >= end);
+            self.lost_tail.end.is_some_and(|(term, end)| term == self.term && matched >= end);
         if whole {
-            self.forget(None);
+            self.set_tail_lost(None);
         }
     }
 
     /// Up to where the log is what this node acknowledged. A lost end may have replaced entries that stand in
     /// the log of a forgetful node, so there only what is committed counts.
-    pub(crate) fn surely_held(&self) -> Index {
-        match self.forgotten.since {
+    pub(crate) fn trusted_index(&self) -> Index {
+        match self.lost_tail.since {
             Some(_) => self.commit,
             None => self.verified_index().unwrap_or(self.log.last_index()),
         }
     }
 
     /// The entry that makes a forgetful node the only voter, if it is not committed.
-    pub(super) fn leaves_it_alone(&self) -> Option<Index> {
-        self.forgotten.since?;
+    pub(super) fn uncommitted_sole_voter_entry(&self) -> Option<Index> {
+        self.lost_tail.since?;
         let index = self.configurations.newest().index;
         (self.voters().is_empty() && index > self.commit).then_some(index)
     }
@@ -77,17 +77,22 @@ impl<L: LogView> Core<L> {
     /// Whether this node may vote for somebody whose log ends at `last`.
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
         let blind = self.config.has(Mutation::VoteAfterLoss);
-        let knows = self.forgotten.since.is_none_or(|since| last.term > since || blind);
+        let knows = self.lost_tail.since.is_none_or(|since| last.term > since || blind);
         knows && self.is_up_to_date(last)
     }
 
     /// A forgetful node asks the leader of `term` where its log ends; it surely holds everything up to `last`.
     /// From now on it counts for what it acknowledges anew. None if this node does not lead that term.
-    pub(crate) fn end_of_log(&mut self, from: NodeId, term: Term, last: Index) -> Option<Index> {
+    pub(crate) fn answer_last_index_request(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        last: Index,
+    ) -> Option<Index> {
         let (end, commit) = (self.log.last_id(), self.commit);
         let Role::Leader(leader) = &mut self.role else { return None };
         let peer = leader.peers.get_mut(&from).filter(|_| term == self.term)?;
-        peer.holds_no_more_than(last);
+        peer.cap_matched(last);
         // Its answer says whether it has everything, also if nothing new comes.
         self.send(from, Body::Append { prev: end, entries: Vec::new(), commit });
         Some(end.index)

@@ -1,7 +1,7 @@
-//! Raises the numbers by which peers know this node's disk (see `numbers`), and keeps back what binds
+//! Raises the numbers by which peers know this node's disk (see `rollback`), and keeps back what binds
 //! the node until the peers had a chance to say that the disk was put back.
 //!
-//! Above: the round of the driver. Below: [`Numbers`], which the connections share.
+//! Above: the round of the driver. Below: [`RollbackCounters`], which the connections share.
 //!
 //! Numbers go with the next batch of a save, where there is one, and are told once it is durable. A
 //! node that nobody has asked for anything since its start raises none: a copy that was started
@@ -16,12 +16,12 @@ use crate::{
     core::RoleName,
     membership::Membership,
     message::{AppendReply, Body, Message, NodeId},
-    numbers::Numbers,
+    rollback::RollbackCounters,
 };
 
 #[derive(Debug)]
-pub(super) struct Renewal {
-    pub(super) numbers: Arc<Numbers>,
+pub(super) struct RollbackGuard {
+    pub(super) counters: Arc<RollbackCounters>,
     /// Ticks since the start.
     ticks: u32,
     /// The tick of the last raise.
@@ -57,11 +57,11 @@ fn binds(body: &Body) -> bool {
     }
 }
 
-impl Renewal {
+impl RollbackGuard {
     /// `found` is what the log was opened with, if that is not known to be durable.
-    pub(super) fn new(numbers: Arc<Numbers>, found: Option<Ticket>) -> Self {
+    pub(super) fn new(numbers: Arc<RollbackCounters>, found: Option<Ticket>) -> Self {
         Self {
-            numbers,
+            counters: numbers,
             ticks: 0,
             raised_at: None,
             written: found,
@@ -82,7 +82,7 @@ impl Renewal {
     }
 
     /// The slot's new value, if it is to go with the next batch. `saves` if that holds a save.
-    pub(super) fn due(
+    pub(super) fn slot_update(
         &mut self,
         saves: bool,
         role: RoleName,
@@ -90,15 +90,15 @@ impl Renewal {
     ) -> Option<Bytes> {
         self.takes_part |= role == RoleName::Leader;
         if saves {
-            self.numbers.promised();
+            self.counters.mark_raise_due();
         }
-        let every = self.numbers.pace.ticks;
+        let every = self.counters.config.ticks;
         let rested = self.raised_at.is_none_or(|at| self.ticks - at >= every);
         // One raise at a time: what is told must be in a batch that is durable.
-        if self.takes_part && rested && self.written.is_none() && self.numbers.raise() {
+        if self.takes_part && rested && self.written.is_none() && self.counters.raise() {
             self.raised_at = Some(self.ticks);
         }
-        let value = self.numbers.unsaved(membership);
+        let value = self.counters.unsaved(membership);
         self.pending = value.is_some();
         value
     }
@@ -107,7 +107,7 @@ impl Renewal {
     pub(super) fn written(&mut self, ticket: Ticket) -> bool {
         let held = std::mem::take(&mut self.pending);
         if held {
-            self.numbers.saved();
+            self.counters.saved();
             self.written = Some(ticket);
         }
         held
@@ -116,9 +116,9 @@ impl Renewal {
     /// The log is durable up to here. Returns the new numbers and who is to hear them.
     pub(super) fn durable(&mut self, durable: Ticket) -> Vec<(NodeId, u64)> {
         match self.written {
-            Some(ticket) if ticket <= durable || self.numbers.pace.tells_early => {
+            Some(ticket) if ticket <= durable || self.counters.config.sends_before_durable => {
                 self.written = None;
-                self.numbers.durable()
+                self.counters.durable()
             }
             _ => Vec::new(),
         }
@@ -126,18 +126,18 @@ impl Renewal {
 
     /// Whether the node may say what binds it: once each of `peers` had its say since the start, or
     /// `patience` ticks after it. Nobody campaigns sooner, so a peer that is away delays little.
-    pub(super) fn may_promise(
+    pub(super) fn may_send_replies(
         &mut self,
         peers: impl Iterator<Item = NodeId>,
         patience: u32,
     ) -> bool {
         self.is_known =
-            self.is_known || self.ticks >= patience || self.numbers.have_answered(peers);
+            self.is_known || self.ticks >= patience || self.counters.have_answered(peers);
         self.is_known
     }
 
-    /// The last result of [`Renewal::may_promise`].
-    pub(super) fn is_known(&self) -> bool {
+    /// The last result of [`RollbackGuard::may_send_replies`].
+    pub(super) fn is_verified(&self) -> bool {
         self.is_known
     }
 
@@ -152,7 +152,7 @@ impl Renewal {
     }
 
     /// What was kept and may leave now.
-    pub(super) fn take_kept(&mut self) -> Vec<Message> {
+    pub(super) fn take_withheld(&mut self) -> Vec<Message> {
         if self.is_known { std::mem::take(&mut self.kept) } else { Vec::new() }
     }
 }

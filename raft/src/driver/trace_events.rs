@@ -30,20 +30,20 @@ impl Unsynced {
 impl Driver {
     /// Passes on what the core noted.
     #[inline]
-    pub(super) fn tell(&mut self) {
-        if self.voice.is_on() {
-            self.core.take_notes().into_iter().for_each(|what| self.voice.note(|| what));
+    pub(super) fn trace_core_events(&mut self) {
+        if self.node_tracer.is_on() {
+            self.core.take_notes().into_iter().for_each(|what| self.node_tracer.note(|| what));
         }
     }
 
-    pub(super) fn tell_snapshot(&self, what: &'static str, id: EntryId) {
+    pub(super) fn trace_snapshot(&self, what: &'static str, id: EntryId) {
         let (index, term) = (id.index, id.term);
-        self.voice.note(|| What::Snapshot { what: what.into(), index, term });
+        self.node_tracer.note(|| What::Snapshot { what: what.into(), index, term });
     }
 
     /// What is to be told of the next batch once the log took it.
-    pub(super) fn told(&self, save: Option<&Save>) -> Vec<What> {
-        if !self.voice.is_on() {
+    pub(super) fn write_events(&self, save: Option<&Save>) -> Vec<What> {
+        if !self.node_tracer.is_on() {
             return Vec::new();
         }
         let mut told = Vec::new();
@@ -68,23 +68,23 @@ impl Driver {
     }
 
     /// The log took it.
-    pub(super) fn tell_written(&mut self, told: Vec<What>, ticket: Ticket) {
+    pub(super) fn trace_written(&mut self, told: Vec<What>, ticket: Ticket) {
         self.unsynced.count += 1;
-        self.unsynced.batches.push_back((ticket, self.voice.now()));
-        told.into_iter().for_each(|what| self.voice.note(|| what));
+        self.unsynced.batches.push_back((ticket, self.node_tracer.now()));
+        told.into_iter().for_each(|what| self.node_tracer.note(|| what));
         let segment = self.log.incarnation();
         if segment != self.unsynced.segment {
             self.unsynced.segment = segment;
-            self.voice.note(|| What::Rotate { segment });
+            self.node_tracer.note(|| What::Rotate { segment });
         }
     }
 
     /// The log's watermark may have risen.
-    pub(super) fn tell_synced(&mut self) {
+    pub(super) fn trace_synced(&mut self) {
         let durable = self.syncer.durable();
         let done = self.unsynced.batches.partition_point(|(ticket, _)| *ticket <= durable);
         let Some((_, oldest)) = self.unsynced.batches.drain(..done).next() else { return };
-        let us = self.voice.now().saturating_sub(oldest);
-        self.voice.note(|| What::Sync { us });
+        let us = self.node_tracer.now().saturating_sub(oldest);
+        self.node_tracer.note(|| What::Sync { us });
     }
 }

@@ -36,7 +36,7 @@ const STEP_MAX: u32 = 1 << 16;
 
 /// What two nodes tell each other of their numbers when a connection begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Greeting {
+pub(crate) struct CounterExchange {
     /// The highest number that the sender has heard from the receiver.
     pub(crate) heard: u64,
     /// The sender's own number for the receiver.
@@ -45,21 +45,21 @@ pub(crate) struct Greeting {
 
 /// How numbers are raised.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct CounterConfig {
     /// Ticks between two raises.
     pub(crate) ticks: u32,
     /// Seed of the steps.
     pub(crate) seed: u64,
     /// A planted bug: a number is told before it is durable.
-    pub(crate) tells_early: bool,
+    pub(crate) sends_before_durable: bool,
     /// A planted bug: the numbers of peers that are away are raised too.
     pub(crate) raises_all: bool,
 }
 
 /// The numbers of a node. Its own thread changes them, its connections compare them.
 #[derive(Debug)]
-pub(crate) struct Numbers {
-    pub(crate) pace: Pace,
+pub(crate) struct RollbackCounters {
+    pub(crate) config: CounterConfig,
     /// Whether the node may promise anything.
     promises: bool,
     state: Mutex<State>,
@@ -93,30 +93,34 @@ struct Row {
     heard: u64,
 }
 
-impl Default for Numbers {
+impl Default for RollbackCounters {
     fn default() -> Self {
-        Self::new(Pace::default(), BTreeMap::new(), 0, false)
+        Self::new(CounterConfig::default(), BTreeMap::new(), 0, false)
     }
 }
 
-impl Numbers {
+impl RollbackCounters {
     /// Those that the log holds.
-    pub(crate) fn of(log: &Log, pace: Pace) -> Result<Self, Error> {
+    pub(crate) fn of(log: &Log, pace: CounterConfig) -> Result<Self, Error> {
         Self::from_slot(&log.meta(SLOT).unwrap_or_default(), pace, log.durable() < log.written())
     }
 
     /// Those of the slot's value. `in_doubt`: it is not known to be durable.
-    pub(crate) fn from_slot(bytes: &[u8], pace: Pace, in_doubt: bool) -> Result<Self, Error> {
+    pub(crate) fn from_slot(
+        bytes: &[u8],
+        pace: CounterConfig,
+        in_doubt: bool,
+    ) -> Result<Self, Error> {
         let (floor, rows) = decode(bytes).ok_or(Error::Configuration)?;
         Ok(Self::new(pace, rows, floor, in_doubt))
     }
 
     /// Those of a node that promises nothing any more: it need not know how old its disk is.
-    pub(crate) fn without_promises(self) -> Self {
+    pub(crate) fn without_rollback_check(self) -> Self {
         Self { promises: false, ..self }
     }
 
-    fn new(pace: Pace, rows: BTreeMap<NodeId, Row>, floor: u64, in_doubt: bool) -> Self {
+    fn new(pace: CounterConfig, rows: BTreeMap<NodeId, Row>, floor: u64, in_doubt: bool) -> Self {
         let state = State {
             rows,
             floor,
@@ -130,7 +134,7 @@ impl Numbers {
             answered: BTreeSet::new(),
             steps: Rng::new(pace.seed),
         };
-        Self { pace, promises: true, state: Mutex::new(state) }
+        Self { config: pace, promises: true, state: Mutex::new(state) }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -146,17 +150,17 @@ impl Numbers {
     }
 
     /// What a peer is told when a connection begins.
-    pub(crate) fn greeting(&self, peer: NodeId) -> Greeting {
+    pub(crate) fn exchange_for(&self, peer: NodeId) -> CounterExchange {
         let state = self.lock();
         // The floor may have risen a moment ago, and need not be durable.
         let sure = !state.in_doubt && state.own(peer) > state.floor;
         let own = if sure { state.own(peer) } else { 0 };
-        Greeting { heard: state.rows.get(&peer).map_or(0, |row| row.heard), own }
+        CounterExchange { heard: state.rows.get(&peer).map_or(0, |row| row.heard), own }
     }
 
     /// What the peer said of its own. False if it has heard a higher number than this node knows:
     /// the disk of this node was put back to an older copy.
-    pub(crate) fn compare(&self, peer: NodeId, said: Greeting) -> bool {
+    pub(crate) fn compare(&self, peer: NodeId, said: CounterExchange) -> bool {
         let state = self.lock();
         // A copy may hold, and tell, what this disk is still writing.
         let newest = state.raised.get(&peer).copied().unwrap_or_else(|| state.own(peer));
@@ -164,13 +168,13 @@ impl Numbers {
         if said.heard > newest && self.promises {
             return false;
         }
-        self.hear(peer, said.own);
-        self.answered(peer);
+        self.on_peer_counter(peer, said.own);
+        self.mark_answered(peer);
         true
     }
 
     /// The peer told a number.
-    pub(crate) fn hear(&self, peer: NodeId, number: u64) {
+    pub(crate) fn on_peer_counter(&self, peer: NodeId, number: u64) {
         let mut state = self.lock();
         let known = state.rows.contains_key(&peer);
         let own = state.floor;
@@ -182,7 +186,7 @@ impl Numbers {
     }
 
     /// The peer has had its say since this node started.
-    pub(crate) fn answered(&self, peer: NodeId) {
+    pub(crate) fn mark_answered(&self, peer: NodeId) {
         self.lock().answered.insert(peer);
     }
 
@@ -193,7 +197,7 @@ impl Numbers {
     }
 
     /// Peers that are connected and speak version 4.
-    pub(crate) fn speakers(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn connected_peers(&self) -> BTreeSet<NodeId> {
         self.lock().connected.keys().copied().collect()
     }
 
@@ -206,7 +210,7 @@ impl Numbers {
     }
 
     /// The log is about to hold something that others may rest on: everybody is due a higher number.
-    pub(crate) fn promised(&self) {
+    pub(crate) fn mark_raise_due(&self) {
         self.lock().current.clear();
     }
 
@@ -221,7 +225,7 @@ impl Numbers {
         if peers.is_empty() {
             return false;
         }
-        if self.pace.raises_all {
+        if self.config.raises_all {
             peers = state.rows.keys().copied().collect();
         }
         for peer in peers {
@@ -316,7 +320,7 @@ fn decode(bytes: &[u8]) -> Option<(u64, BTreeMap<NodeId, Row>)> {
 /// While it lives the peer can be told numbers.
 #[derive(Debug)]
 pub(crate) struct Connected {
-    numbers: Arc<Numbers>,
+    numbers: Arc<RollbackCounters>,
     peer: NodeId,
 }
 
@@ -338,12 +342,12 @@ mod tests {
     use super::*;
 
     /// As after a start with what the log holds.
-    fn restarted(value: &Bytes) -> Arc<Numbers> {
+    fn restarted(value: &Bytes) -> Arc<RollbackCounters> {
         let (floor, rows) = decode(value).unwrap();
-        Arc::new(Numbers::new(Pace::default(), rows, floor, false))
+        Arc::new(RollbackCounters::new(CounterConfig::default(), rows, floor, false))
     }
 
-    fn save(numbers: &Numbers) -> Bytes {
+    fn save(numbers: &RollbackCounters) -> Bytes {
         let value = numbers.unsaved(&Membership::default()).expect("something new");
         numbers.saved();
         assert_eq!(numbers.unsaved(&Membership::default()), None);
@@ -352,26 +356,26 @@ mod tests {
 
     #[test]
     fn a_number_counts_once_it_is_durable_and_only_for_peers_that_are_there() {
-        let numbers = Arc::new(Numbers::default());
+        let numbers = Arc::new(RollbackCounters::default());
         assert!(!numbers.raise(), "nobody is there");
         for peer in [2, 3] {
-            assert!(numbers.compare(peer, Greeting::default()));
+            assert!(numbers.compare(peer, CounterExchange::default()));
         }
         let old = save(&numbers);
         let second = numbers.connected(2);
         assert!(numbers.raise());
         let new = save(&numbers);
-        assert_eq!(numbers.greeting(2).own, 0, "it is not durable");
+        assert_eq!(numbers.exchange_for(2).own, 0, "it is not durable");
         assert!(!numbers.raise(), "one at a time");
         let told = numbers.durable();
         let [(2, number)] = told[..] else { panic!("{told:?}") };
-        assert_eq!(numbers.greeting(2).own, number);
+        assert_eq!(numbers.exchange_for(2).own, number);
         assert!(!numbers.raise(), "nothing was promised since");
-        numbers.promised();
+        numbers.mark_raise_due();
         drop(second);
         assert!(!numbers.raise(), "nobody is there any more");
         let (before, after) = (restarted(&old), restarted(&new));
-        let heard = |heard| Greeting { heard, own: 0 };
+        let heard = |heard| CounterExchange { heard, own: 0 };
         assert!(after.compare(2, heard(number)) && !after.compare(2, heard(number + 1)));
         assert!(!before.compare(2, heard(number)), "this disk was put back");
         assert!(before.compare(3, heard(0)), "who knows nothing newer accuses nobody");
@@ -379,12 +383,12 @@ mod tests {
 
     #[test]
     fn peers_that_do_not_fit_are_known_by_the_highest_number_of_them_all() {
-        let numbers = Arc::new(Numbers::default());
+        let numbers = Arc::new(RollbackCounters::default());
         let all: Vec<_> = (1..=300).collect();
         let connected: Vec<_> = all
             .iter()
             .map(|peer| {
-                numbers.hear(*peer, 7);
+                numbers.on_peer_counter(*peer, 7);
                 numbers.connected(*peer)
             })
             .collect();
@@ -395,7 +399,7 @@ mod tests {
         assert!(value.len() <= 4096, "{} bytes", value.len());
         let restarted = restarted(&value);
         for (peer, heard) in told {
-            assert!(restarted.compare(peer, Greeting { heard, own: 0 }), "node {peer}");
+            assert!(restarted.compare(peer, CounterExchange { heard, own: 0 }), "node {peer}");
         }
         drop(connected);
     }

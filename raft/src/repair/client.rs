@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::{EntryId, Lack};
 
-use super::{Ask, ENTRIES_MAX, Give, Given};
+use super::{ENTRIES_MAX, RepairData, RepairRequest, RepairResponse};
 use crate::message::NodeId;
 
 /// So many seconds after its question a peer that says nothing is asked again.
@@ -22,24 +22,24 @@ const SILENT_SECONDS: u64 = 10;
 
 /// How fast is healed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct RepairRate {
     /// Ticks of a second.
-    pub(crate) second: u64,
+    pub(crate) ticks_per_second: u64,
     /// Bytes in a second.
-    pub(crate) bytes: u64,
+    pub(crate) bytes_per_second: u64,
 }
 
 /// Something else than single entries that is wanted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Errand {
-    pub(crate) ask: Ask,
+pub(crate) struct RepairGoal {
+    pub(crate) request: RepairRequest,
     /// Nobody else knows.
-    pub(crate) only: Option<NodeId>,
+    pub(crate) only_peer: Option<NodeId>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Asker {
-    pace: Pace,
+pub(crate) struct RepairClient {
+    pace: RepairRate,
     now: u64,
     /// Bytes that may be asked for now. Below 0 after answers that were larger.
     allowance: i64,
@@ -53,56 +53,58 @@ pub(crate) struct Asker {
 
 #[derive(Debug, Default)]
 struct Peer {
-    open: Option<(Ask, u64)>,
+    open: Option<(RepairRequest, u64)>,
     /// What it did not give, and until when that is believed.
-    refused: BTreeMap<Thing, u64>,
+    refused: BTreeMap<Subject, u64>,
 }
 
 /// What a question is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Thing {
+enum Subject {
     Entry(EntryId),
     Stretch,
     Snapshot,
     End,
 }
 
-impl Asker {
-    pub(crate) fn new(pace: Pace) -> Self {
+impl RepairClient {
+    pub(crate) fn new(pace: RepairRate) -> Self {
         let (peers, waits_for, sender) = Default::default();
         Self { pace, now: 0, allowance: 0, peers, last: 0, waits_for, sender }
     }
 
     pub(crate) fn tick(&mut self) {
         self.now += 1;
-        let bytes = i64::try_from(self.pace.bytes).unwrap_or(i64::MAX / 2);
-        let more = bytes / i64::try_from(self.pace.second).unwrap_or(1).max(1);
+        let bytes = i64::try_from(self.pace.bytes_per_second).unwrap_or(i64::MAX / 2);
+        let more = bytes / i64::try_from(self.pace.ticks_per_second).unwrap_or(1).max(1);
         self.allowance = self.allowance.saturating_add(more.max(1)).min(bytes);
     }
 
     /// The questions that are to be asked now. `peers` are those that can be asked, `lacks` is in the
     /// order of indexes.
-    pub(crate) fn ask(
+    pub(crate) fn next_requests(
         &mut self,
         peers: &BTreeSet<NodeId>,
         lacks: &[Lack],
-        errands: &[Errand],
-    ) -> Vec<(NodeId, Ask)> {
+        errands: &[RepairGoal],
+    ) -> Vec<(NodeId, RepairRequest)> {
         let now = self.now;
         self.peers.retain(|id, _| peers.contains(id));
         for id in peers {
             let peer = self.peers.entry(*id).or_default();
             peer.refused.retain(|_, until| *until > now);
-            peer.open.take_if(|(_, since)| now - *since >= self.pace.second * SILENT_SECONDS);
+            peer.open
+                .take_if(|(_, since)| now - *since >= self.pace.ticks_per_second * SILENT_SECONDS);
         }
-        let fresh =
-            |(ask, since): &(Ask, u64)| (now - since < self.pace.second).then(|| things(ask));
+        let fresh = |(ask, since): &(RepairRequest, u64)| {
+            (now - since < self.pace.ticks_per_second).then(|| things(ask))
+        };
         let open = self.peers.values().filter_map(|peer| peer.open.as_ref());
-        let mut asked: BTreeSet<Thing> = open.filter_map(fresh).flatten().collect();
+        let mut asked: BTreeSet<Subject> = open.filter_map(fresh).flatten().collect();
         let sender = self.sender.and_then(|id| Some((id, self.peers.get(&id)?)));
         let sends = |(_, peer): &(NodeId, &Peer)| {
             let late = peer.open.as_ref().is_some_and(|open| fresh(open).is_none());
-            !late && !peer.refused.contains_key(&Thing::Snapshot)
+            !late && !peer.refused.contains_key(&Subject::Snapshot)
         };
         self.sender = sender.filter(sends).map(|(id, _)| id);
         let mut questions = Vec::new();
@@ -115,22 +117,22 @@ impl Asker {
                 break;
             }
             let is_due =
-                |thing: &Thing| !asked.contains(thing) && !peer.refused.contains_key(thing);
+                |thing: &Subject| !asked.contains(thing) && !peer.refused.contains_key(thing);
             let errand = errands.iter().find(|errand| {
-                let only = match errand.ask {
-                    Ask::Snapshot { id: Some(_), .. } => errand.only.or(self.sender),
-                    _ => errand.only,
+                let only = match errand.request {
+                    RepairRequest::Snapshot { id: Some(_), .. } => errand.only_peer.or(self.sender),
+                    _ => errand.only_peer,
                 };
-                only.is_none_or(|only| only == id) && things(&errand.ask).iter().all(is_due)
+                only.is_none_or(|only| only == id) && things(&errand.request).iter().all(is_due)
             });
             let ask = match errand {
-                Some(errand) => errand.ask.clone(),
+                Some(errand) => errand.request.clone(),
                 None => {
-                    let due = lacks.iter().filter(|wanted| is_due(&Thing::Entry(wanted.id)));
-                    Ask::Entries(due.take(ENTRIES_MAX).copied().collect())
+                    let due = lacks.iter().filter(|wanted| is_due(&Subject::Entry(wanted.id)));
+                    RepairRequest::Entries(due.take(ENTRIES_MAX).copied().collect())
                 }
             };
-            if ask == Ask::Entries(Vec::new()) {
+            if ask == RepairRequest::Entries(Vec::new()) {
                 continue;
             }
             asked.extend(things(&ask));
@@ -139,7 +141,7 @@ impl Asker {
             questions.push((id, ask));
         }
         let refused = |wanted: &&Lack| {
-            let thing = Thing::Entry(wanted.id);
+            let thing = Subject::Entry(wanted.id);
             self.peers.values().all(|peer| peer.refused.contains_key(&thing))
         };
         // Whoever refused nothing may have all of it. There may be many thousands.
@@ -150,30 +152,36 @@ impl Asker {
     }
 
     /// What a peer answered to its open question, and that question; none if it has none any more. Whoever
-    /// calls this has seen that the answer fits the question: [`Ask::is_answered_by`].
-    pub(crate) fn answered(&mut self, from: NodeId, give: Give) -> Option<(Ask, Give)> {
+    /// calls this has seen that the answer fits the question: [`RepairRequest::is_answered_by`].
+    pub(crate) fn on_response(
+        &mut self,
+        from: NodeId,
+        give: RepairResponse,
+    ) -> Option<(RepairRequest, RepairResponse)> {
         let peer = self.peers.get_mut(&from)?;
         let (ask, _) = peer.open.take()?;
         let weight = i64::try_from(give.weight()).unwrap_or(i64::MAX);
         self.allowance = self.allowance.saturating_sub(weight);
-        let refused: Vec<Thing> = match &give.given {
-            Given::Entries { entries, without } if matches!(ask, Ask::Entries(_)) => {
+        let refused: Vec<Subject> = match &give.given {
+            RepairData::Entries { entries, without }
+                if matches!(ask, RepairRequest::Entries(_)) =>
+            {
                 let nothing = entries.is_empty() && without.is_empty();
                 let without: BTreeSet<_> = without.iter().map(|(index, _)| *index).collect();
-                let is_without = |thing: &Thing| match thing {
-                    Thing::Entry(id) => nothing || without.contains(&id.index),
+                let is_without = |thing: &Subject| match thing {
+                    Subject::Entry(id) => nothing || without.contains(&id.index),
                     _ => false,
                 };
                 things(&ask).into_iter().filter(is_without).collect()
             }
-            Given::Entries { entries, .. } if !entries.is_empty() => Vec::new(),
-            Given::Entries { .. } | Given::Nothing => things(&ask),
-            Given::Snapshot(_) | Given::End { .. } => Vec::new(),
+            RepairData::Entries { entries, .. } if !entries.is_empty() => Vec::new(),
+            RepairData::Entries { .. } | RepairData::Nothing => things(&ask),
+            RepairData::Snapshot(_) | RepairData::End { .. } => Vec::new(),
         };
-        if matches!(give.given, Given::Snapshot(_)) {
+        if matches!(give.given, RepairData::Snapshot(_)) {
             self.sender = Some(from);
         }
-        let until = self.now + self.pace.second;
+        let until = self.now + self.pace.ticks_per_second;
         peer.refused.extend(refused.into_iter().map(|thing| (thing, until)));
         Some((ask, give))
     }
@@ -184,12 +192,14 @@ impl Asker {
     }
 }
 
-fn things(ask: &Ask) -> Vec<Thing> {
+fn things(ask: &RepairRequest) -> Vec<Subject> {
     match ask {
-        Ask::Entries(wanted) => wanted.iter().map(|wanted| Thing::Entry(wanted.id)).collect(),
-        Ask::Between { .. } => vec![Thing::Stretch],
-        Ask::Snapshot { .. } => vec![Thing::Snapshot],
-        Ask::End { .. } => vec![Thing::End],
+        RepairRequest::Entries(wanted) => {
+            wanted.iter().map(|wanted| Subject::Entry(wanted.id)).collect()
+        }
+        RepairRequest::Between { .. } => vec![Subject::Stretch],
+        RepairRequest::Snapshot { .. } => vec![Subject::Snapshot],
+        RepairRequest::End { .. } => vec![Subject::End],
     }
 }
 
@@ -198,13 +208,14 @@ mod tests {
     use bytes::Bytes;
     use hardlog::{Entry, Index, SnapshotOffer};
 
-    use super::{super::Why, *};
+    use super::{super::Unavailable, *};
     use crate::message::SnapshotChunk;
 
     const SECOND: u64 = 10;
 
-    fn asker() -> Asker {
-        let mut asker = Asker::new(Pace { second: SECOND, bytes: 1000 });
+    fn asker() -> RepairClient {
+        let mut asker =
+            RepairClient::new(RepairRate { ticks_per_second: SECOND, bytes_per_second: 1000 });
         asker.tick();
         asker
     }
@@ -214,47 +225,57 @@ mod tests {
         indexes.into_iter().map(wanted).collect()
     }
 
-    fn entries(entries: Vec<Entry>, without: Vec<(Index, Why)>) -> Give {
-        Give { commit: 0, given: Given::Entries { entries, without } }
+    fn entries(entries: Vec<Entry>, without: Vec<(Index, Unavailable)>) -> RepairResponse {
+        RepairResponse { commit: 0, given: RepairData::Entries { entries, without } }
     }
 
-    fn wait(asker: &mut Asker, ticks: u64) {
+    fn wait(asker: &mut RepairClient, ticks: u64) {
         (0..ticks).for_each(|_| asker.tick());
     }
 
     #[test]
     fn the_next_peer_is_asked_after_a_second_or_a_refusal() {
         let (peers, lacks) = (BTreeSet::from([2, 3]), lacks([5, 7]));
-        let all = Ask::Entries(lacks.clone());
+        let all = RepairRequest::Entries(lacks.clone());
         let mut asker = asker();
-        assert_eq!(asker.ask(&peers, &lacks, &[]), [(2, all.clone())]);
+        assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(2, all.clone())]);
         wait(&mut asker, SECOND - 1);
-        assert_eq!(asker.ask(&peers, &lacks, &[]), []);
+        assert_eq!(asker.next_requests(&peers, &lacks, &[]), []);
         wait(&mut asker, 1);
-        assert_eq!(asker.ask(&peers, &lacks, &[]), [(3, all.clone())]);
+        assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(3, all.clone())]);
         // Node 3 has only the second one; node 2 may still answer.
-        let given = entries(vec![Entry::new(7, 1, "b")], vec![(5, Why::Damaged)]);
-        assert_eq!(asker.answered(3, given.clone()), Some((all, given.clone())));
-        assert_eq!(asker.answered(3, given), None, "nothing is open");
-        assert_eq!((asker.ask(&peers, &lacks[..1], &[]), asker.waits_for()), (vec![], None));
-        assert!(asker.answered(2, entries(vec![], vec![(5, Why::Never)])).is_some());
-        assert_eq!(asker.ask(&peers, &lacks[..1], &[]), []);
+        let given = entries(vec![Entry::new(7, 1, "b")], vec![(5, Unavailable::Damaged)]);
+        assert_eq!(asker.on_response(3, given.clone()), Some((all, given.clone())));
+        assert_eq!(asker.on_response(3, given), None, "nothing is open");
+        assert_eq!(
+            (asker.next_requests(&peers, &lacks[..1], &[]), asker.waits_for()),
+            (vec![], None)
+        );
+        assert!(asker.on_response(2, entries(vec![], vec![(5, Unavailable::Never)])).is_some());
+        assert_eq!(asker.next_requests(&peers, &lacks[..1], &[]), []);
         assert_eq!(asker.waits_for(), Some(EntryId::new(5, 1)), "nobody has it");
         wait(&mut asker, SECOND);
-        assert_eq!(asker.ask(&peers, &lacks[..1], &[]).len(), 1, "somebody may have it now");
+        assert_eq!(
+            asker.next_requests(&peers, &lacks[..1], &[]).len(),
+            1,
+            "somebody may have it now"
+        );
     }
 
     #[test]
     fn many_entries_are_asked_of_all_at_once_and_silence_is_not_for_ever() {
         let (peers, lacks) = (BTreeSet::from([2, 3]), lacks(1..=300));
         let mut asker = asker();
-        let half = |range: std::ops::Range<usize>| Ask::Entries(lacks[range].to_vec());
-        assert_eq!(asker.ask(&peers, &lacks, &[]), [(2, half(0..256)), (3, half(256..300))]);
+        let half = |range: std::ops::Range<usize>| RepairRequest::Entries(lacks[range].to_vec());
+        assert_eq!(
+            asker.next_requests(&peers, &lacks, &[]),
+            [(2, half(0..256)), (3, half(256..300))]
+        );
         // Node 2 went away and came back.
-        assert_eq!(asker.ask(&BTreeSet::from([3]), &lacks, &[]), []);
-        assert_eq!(asker.ask(&peers, &lacks, &[]), [(2, half(0..256))]);
+        assert_eq!(asker.next_requests(&BTreeSet::from([3]), &lacks, &[]), []);
+        assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(2, half(0..256))]);
         wait(&mut asker, SECOND * SILENT_SECONDS);
-        assert_eq!(asker.ask(&peers, &lacks, &[]).len(), 2);
+        assert_eq!(asker.next_requests(&peers, &lacks, &[]).len(), 2);
     }
 
     #[test]
@@ -262,9 +283,11 @@ mod tests {
         let (peers, lacks) = (BTreeSet::from([2]), lacks(1..=9));
         let (mut asker, mut bytes, ticks) = (asker(), 0, 50 * SECOND);
         for _ in 0..ticks {
-            if let [(2, Ask::Entries(wanted))] = &asker.ask(&peers, &lacks, &[])[..] {
+            if let [(2, RepairRequest::Entries(wanted))] =
+                &asker.next_requests(&peers, &lacks, &[])[..]
+            {
                 bytes += 300;
-                asker.answered(
+                asker.on_response(
                     2,
                     entries(vec![Entry::new(wanted[0].id.index, 1, vec![0; 300])], vec![]),
                 );
@@ -281,42 +304,50 @@ mod tests {
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: None };
         let piece = |offset| {
             let chunk = SnapshotChunk { offer: offer.clone(), offset, data: vec![0].into() };
-            Give { commit: 9, given: Given::Snapshot(chunk) }
+            RepairResponse { commit: 9, given: RepairData::Snapshot(chunk) }
         };
-        let errand =
-            |id, offset| Errand { ask: Ask::Snapshot { reaches: 1, id, offset }, only: None };
+        let errand = |id, offset| RepairGoal {
+            request: RepairRequest::Snapshot { reaches: 1, id, offset },
+            only_peer: None,
+        };
         let mut asker = asker();
-        let first = asker.ask(&peers, &[], &[errand(None, 0)]);
-        assert_eq!(first, [(2, errand(None, 0).ask)]);
+        let first = asker.next_requests(&peers, &[], &[errand(None, 0)]);
+        assert_eq!(first, [(2, errand(None, 0).request)]);
         for offset in 0..5 {
-            assert!(asker.answered(2, piece(offset)).is_some());
+            assert!(asker.on_response(2, piece(offset)).is_some());
             let next = errand(Some(id), offset + 1);
             assert_eq!(
-                asker.ask(&peers, &[], std::slice::from_ref(&next)),
-                [(2, next.ask.clone())]
+                asker.next_requests(&peers, &[], std::slice::from_ref(&next)),
+                [(2, next.request.clone())]
             );
         }
         wait(&mut asker, SECOND);
         let next = errand(Some(id), 5);
-        assert_eq!(asker.ask(&peers, &[], std::slice::from_ref(&next)), [(3, next.ask.clone())]);
+        assert_eq!(
+            asker.next_requests(&peers, &[], std::slice::from_ref(&next)),
+            [(3, next.request.clone())]
+        );
     }
 
     #[test]
     fn an_errand_goes_first_and_only_to_who_knows() {
         let (peers, lacks) = (BTreeSet::from([2, 3]), lacks([5]));
-        let end = Errand { ask: Ask::End { term: 4, last: 9 }, only: Some(3) };
+        let end =
+            RepairGoal { request: RepairRequest::End { term: 4, last: 9 }, only_peer: Some(3) };
         let mut asker = asker();
         let errands = [end.clone()];
-        let both = [(2, Ask::Entries(lacks.clone())), (3, end.ask)];
-        assert_eq!(asker.ask(&peers, &lacks, &errands), both);
-        asker.answered(3, Give { commit: 0, given: Given::Nothing });
-        assert_eq!(asker.ask(&peers, &lacks, &errands), [], "it does not lead");
-        let stretch =
-            Errand { ask: Ask::Between { from: 1, anchor: EntryId::new(9, 1) }, only: None };
-        asker.answered(2, entries(vec![], vec![(5, Why::Never)]));
+        let both = [(2, RepairRequest::Entries(lacks.clone())), (3, end.request)];
+        assert_eq!(asker.next_requests(&peers, &lacks, &errands), both);
+        asker.on_response(3, RepairResponse { commit: 0, given: RepairData::Nothing });
+        assert_eq!(asker.next_requests(&peers, &lacks, &errands), [], "it does not lead");
+        let stretch = RepairGoal {
+            request: RepairRequest::Between { from: 1, anchor: EntryId::new(9, 1) },
+            only_peer: None,
+        };
+        asker.on_response(2, entries(vec![], vec![(5, Unavailable::Never)]));
         assert_eq!(
-            asker.ask(&peers, &[], std::slice::from_ref(&stretch)),
-            [(2, stretch.ask.clone())]
+            asker.next_requests(&peers, &[], std::slice::from_ref(&stretch)),
+            [(2, stretch.request.clone())]
         );
     }
 }

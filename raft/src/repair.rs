@@ -12,15 +12,17 @@
 //! are equal on all nodes, so it does not matter who gives them, nor whether they were ever
 //! committed.
 
-mod asker;
-mod giver;
-mod mending;
+mod client;
+mod log_repair;
+pub(crate) mod logging;
 mod message;
-pub(crate) mod said;
+mod server;
 
 pub(crate) use self::{
-    asker::{Asker, Errand, Pace},
-    giver::Giver,
-    mending::{Mending, store},
-    message::{ASK_BYTES_MAX, Ask, ENTRIES_MAX, Give, Given, Why},
+    client::{RepairClient, RepairGoal, RepairRate},
+    log_repair::{LogRepair, store_chunk},
+    message::{
+        ENTRIES_MAX, REQUEST_BYTES_MAX, RepairData, RepairRequest, RepairResponse, Unavailable,
+    },
+    server::RepairServer,
 };

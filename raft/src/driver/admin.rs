@@ -20,50 +20,50 @@ use crate::{
 const CHECK_TIMEOUTS: u32 = 2;
 
 /// Who waits for an order, and may be refused by the core.
-pub(crate) type Answer<T> = Call<Result<T, Refused>>;
+pub(crate) type AdminCall<T> = Call<Result<T, Refused>>;
 
 /// Something to be done, and who waits for it.
-pub(crate) enum Order {
+pub(crate) enum AdminRequest {
     /// Change the membership; the answer is the index of the entry.
-    Change(Change, Answer<Index>),
+    Change(Change, AdminCall<Index>),
     /// Hand the leadership over; the answer is who leads, or was to.
-    Transfer(Option<NodeId>, Answer<NodeId>),
+    Transfer(Option<NodeId>, AdminCall<NodeId>),
     /// Take a snapshot now.
     Snapshot,
     /// Change the membership even if that leaves no live majority.
-    ForceChange(Change, Answer<Index>),
+    ForceChange(Change, AdminCall<Index>),
     /// End the `maybe_lost` grace period; the answer is whether an election was being delayed.
-    EndGrace(Answer<bool>),
+    EndGrace(AdminCall<bool>),
 }
 
 /// Orders that are being carried out.
 #[derive(Default)]
-pub(super) struct Orders {
+pub(super) struct PendingAdmin {
     checking: Option<CheckedChange>,
-    changes: Vec<(EntryId, Answer<Index>)>,
+    changes: Vec<(EntryId, AdminCall<Index>)>,
     /// The term that is to end, who is to take over, who waits.
-    transfer: Option<(Term, NodeId, Answer<NodeId>)>,
+    transfer: Option<(Term, NodeId, AdminCall<NodeId>)>,
 }
 
 /// A change that waits for responses from a majority of the new voters.
 struct CheckedChange {
     change: Change,
-    call: Answer<Index>,
+    call: AdminCall<Index>,
     /// The commit index when the change was requested. A voter without it cannot help to commit.
     commit: Index,
     ticks: u32,
 }
 
 impl Driver {
-    pub(super) fn check_and_change(&mut self, change: Change, call: Answer<Index>) {
-        if self.orders.checking.is_some() {
+    pub(super) fn check_and_change(&mut self, change: Change, call: AdminCall<Index>) {
+        if self.admin.checking.is_some() {
             return call.answer(Ok(Err(Refused::ChangeUnderWay)));
         }
         self.check(CheckedChange { change, call, commit: self.core.commit(), ticks: 0 });
     }
 
-    pub(super) fn tick_orders(&mut self) {
-        if let Some(pending) = self.orders.checking.take() {
+    pub(super) fn tick_admin(&mut self) {
+        if let Some(pending) = self.admin.checking.take() {
             self.check(CheckedChange { ticks: pending.ticks + 1, ..pending });
         }
     }
@@ -74,7 +74,7 @@ impl Driver {
         match self.missing_voter(&pending) {
             Ok(None) => self.change(&pending.change, pending.call),
             Ok(Some(_)) if pending.ticks < ticks_max.saturating_add(self.core.sync_allowance()) => {
-                self.orders.checking = Some(pending);
+                self.admin.checking = Some(pending);
             }
             Ok(Some(id)) => pending.call.answer(Ok(Err(Refused::NotCaughtUp(id)))),
             Err(refused) => pending.call.answer(Ok(Err(refused))),
@@ -95,7 +95,7 @@ impl Driver {
         Ok(next.voters().iter().chain(next.outgoing().iter()).find(|id| !is_live(*id)))
     }
 
-    pub(super) fn end_grace(&mut self, call: Answer<bool>) {
+    pub(super) fn end_grace(&mut self, call: AdminCall<bool>) {
         let ended = self.core.end_grace();
         if ended {
             tracing::warn!(
@@ -120,11 +120,11 @@ impl Driver {
         );
     }
 
-    pub(super) fn change(&mut self, change: &Change, mut call: Answer<Index>) {
+    pub(super) fn change(&mut self, change: &Change, mut call: AdminCall<Index>) {
         match self.core.propose_membership(change) {
             Ok(id) => {
-                call.may_happen();
-                self.orders.changes.push((id, call));
+                call.mark_outcome_unknown();
+                self.admin.changes.push((id, call));
             }
             Err(refused) => call.answer(Ok(Err(refused))),
         }
@@ -132,7 +132,7 @@ impl Driver {
 
     /// Whether an order is waiting for the configuration entry at `index`.
     pub(crate) fn is_requested(&self, index: Index) -> bool {
-        self.orders.changes.iter().any(|(id, _)| id.index == index)
+        self.admin.changes.iter().any(|(id, _)| id.index == index)
     }
 
     /// Changes the membership if that can be done now. Nobody waits for it.
@@ -140,37 +140,41 @@ impl Driver {
         let _later = self.core.propose_membership(change);
     }
 
-    pub(super) fn hand_over(&mut self, to: Option<NodeId>, mut call: Answer<NodeId>) {
+    pub(super) fn start_leader_transfer(
+        &mut self,
+        to: Option<NodeId>,
+        mut call: AdminCall<NodeId>,
+    ) {
         match self.core.transfer_leadership(to) {
-            Ok(_) if self.orders.transfer.is_some() => call.answer(Ok(Err(Refused::Transferring))),
+            Ok(_) if self.admin.transfer.is_some() => call.answer(Ok(Err(Refused::Transferring))),
             Ok(to) => {
-                call.may_happen();
-                self.orders.transfer = Some((self.core.term(), to, call));
+                call.mark_outcome_unknown();
+                self.admin.transfer = Some((self.core.term(), to, call));
             }
             Err(refused) => call.answer(Ok(Err(refused))),
         }
     }
 
     /// Answers those whose order is carried out, or can no longer be.
-    pub(super) fn answer_orders(&mut self) {
+    pub(super) fn answer_admin_requests(&mut self) {
         let (commit, term) = (self.core.commit(), self.core.term());
         let leads = self.core.role() == RoleName::Leader;
-        let changes = std::mem::take(&mut self.orders.changes);
+        let changes = std::mem::take(&mut self.admin.changes);
         for (id, call) in changes {
             let committed = id.index <= commit;
             if committed && self.core.term_at(id.index) == Slot::Present(id.term) {
                 call.answer(Ok(Ok(id.index)));
             } else if !committed && leads && id.term == term {
-                self.orders.changes.push((id, call));
+                self.admin.changes.push((id, call));
             } // Else it is dropped, which says that the outcome is not known.
         }
-        let Some((of, to, call)) = self.orders.transfer.take() else { return };
+        let Some((of, to, call)) = self.admin.transfer.take() else { return };
         if !leads || term != of {
             call.answer(Ok(Ok(self.core.leader().unwrap_or(to))));
         } else if self.core.transferring().is_none() {
             call.answer(Ok(Err(Refused::GivenUp)));
         } else {
-            self.orders.transfer = Some((of, to, call));
+            self.admin.transfer = Some((of, to, call));
         }
     }
 }

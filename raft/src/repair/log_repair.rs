@@ -10,7 +10,7 @@ use hardlog::{
     repair::{Patient, Want},
 };
 
-use super::{Ask, Give, Given, Why};
+use super::{RepairData, RepairRequest, RepairResponse, Unavailable};
 use crate::{
     error::Error,
     message::{NodeId, SnapshotChunk},
@@ -18,10 +18,10 @@ use crate::{
 
 /// How far the fetching is.
 #[derive(Debug, Default)]
-pub(crate) struct Mending {
+pub(crate) struct LogRepair {
     /// Entries that came, and from whom.
     pub(crate) entries: u64,
-    pub(crate) givers: BTreeSet<NodeId>,
+    pub(crate) sources: BTreeSet<NodeId>,
     /// The first and the last of those that follow each other in one term.
     runs: Vec<(EntryId, Index)>,
     /// The members have trimmed what is wanted from this entry on: a snapshot is to cover it, and to reach
@@ -35,65 +35,67 @@ pub(crate) struct Mending {
     snapshot: Option<SnapshotReceiver>,
 }
 
-impl Mending {
+impl LogRepair {
     /// The question for what is wanted.
-    pub(crate) fn ask(&self, want: &Want) -> Result<Ask, Error> {
+    pub(crate) fn next_request(&self, want: &Want) -> Result<RepairRequest, Error> {
         if let Some((from, anchor)) = self.joint {
-            return Ok(Ask::Between { from, anchor });
+            return Ok(RepairRequest::Between { from, anchor });
         }
         let piece = |reaches| {
             let (id, offset) =
                 self.snapshot.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
-            Ask::Snapshot { reaches, id, offset: offset.unwrap_or(0) }
+            RepairRequest::Snapshot { reaches, id, offset: offset.unwrap_or(0) }
         };
         let covers = |index| self.trimmed.filter(|(from, _)| *from == index).map(|(_, to)| to);
         Ok(match *want {
             Want::Between { from, anchor } => match covers(from) {
                 Some(reaches) => piece(reaches),
-                None => Ask::Between { from, anchor },
+                None => RepairRequest::Between { from, anchor },
             },
             Want::Entry(lack) if covers(lack.id.index).is_some() => piece(lack.id.index),
-            Want::Entry(lack) => Ask::Entries(vec![lack]),
+            Want::Entry(lack) => RepairRequest::Entries(vec![lack]),
             Want::Snapshot { reaches } => piece(reaches),
             _ => return Err(Error::NotMended(format!("{want:?} is not known here"))),
         })
     }
 
     /// Takes the answer to a question.
-    pub(crate) fn take(
+    pub(crate) fn on_response(
         &mut self,
         patient: &mut Patient,
-        (from, ask, give): (NodeId, &Ask, Give),
+        (from, ask, give): (NodeId, &RepairRequest, RepairResponse),
     ) -> hardlog::Result<()> {
         self.note_voucher(ask, &give);
         // Another member was faster. What the anchor of that time vouched for may be replaced by now.
-        let is_late = |want| self.ask(&want).ok().as_ref() != Some(ask);
+        let is_late = |want| self.next_request(&want).ok().as_ref() != Some(ask);
         if patient.wants().is_none_or(is_late) {
             return Ok(());
         }
         let joint = self.joint.take();
         match give.given {
-            Given::Entries { without, .. } if joint.is_some() => {
+            RepairData::Entries { without, .. } if joint.is_some() => {
                 let is_joined = joint.is_some_and(|(end, anchor)| self.is_vouched(end, anchor));
                 if !is_joined {
                     self.trimmed = None; // Somebody may have the entries after all.
                     self.heed(patient, ask, &without, give.commit)?;
                 }
             }
-            Given::Entries { entries, .. } if !entries.is_empty() => {
+            RepairData::Entries { entries, .. } if !entries.is_empty() => {
                 match patient.take(&entries) {
                     Ok(()) => {
                         self.entries += entries.len() as u64;
                         entries.iter().for_each(|entry| self.note(entry.id));
-                        self.givers.insert(from);
+                        self.sources.insert(from);
                     }
                     // Another member may know better.
                     Err(error @ LogError::Invalid(_)) => tracing::warn!(from, %error, "not taken"),
                     Err(error) => return Err(error),
                 }
             }
-            Given::Entries { without, .. } => self.heed(patient, ask, &without, give.commit)?,
-            Given::Snapshot(chunk) => {
+            RepairData::Entries { without, .. } => {
+                self.heed(patient, ask, &without, give.commit)?
+            }
+            RepairData::Snapshot(chunk) => {
                 let end = chunk.offer.id.index;
                 let goes_on =
                     self.snapshot.as_ref().map(SnapshotReceiver::offer) == Some(&chunk.offer);
@@ -104,20 +106,22 @@ impl Mending {
                     return Ok(());
                 }
                 let begin = |offer| patient.receive(offer);
-                if let Some(whole) = store(&mut self.snapshot, &chunk, begin)? {
+                if let Some(whole) = store_chunk(&mut self.snapshot, &chunk, begin)? {
                     patient.install(whole)?;
                     self.trimmed = None;
-                    self.givers.insert(from);
+                    self.sources.insert(from);
                 }
             }
             // The others may have a newer snapshot by now, or the entries after all.
-            Given::Nothing | Given::End { .. } => (self.snapshot, self.trimmed) = (None, None),
+            RepairData::Nothing | RepairData::End { .. } => {
+                (self.snapshot, self.trimmed) = (None, None)
+            }
         }
         Ok(())
     }
 
     /// Whether a mended log holds what was given, and nothing that it replaced.
-    pub(crate) fn stands_in(&self, log: &Log) -> bool {
+    pub(crate) fn is_applied_to(&self, log: &Log) -> bool {
         let first = log.first_log_index();
         let holds = |(id, last): &(EntryId, Index)| {
             (id.index.max(first)..=*last)
@@ -134,8 +138,9 @@ impl Mending {
     }
 
     /// Who gives what stands before an anchor, or says why not, holds the anchor.
-    fn note_voucher(&mut self, ask: &Ask, give: &Give) {
-        let (Ask::Between { anchor, .. }, Given::Entries { entries, without }) = (ask, &give.given)
+    fn note_voucher(&mut self, ask: &RepairRequest, give: &RepairResponse) {
+        let (RepairRequest::Between { anchor, .. }, RepairData::Entries { entries, without }) =
+            (ask, &give.given)
         else {
             return;
         };
@@ -155,24 +160,26 @@ impl Mending {
     fn heed(
         &mut self,
         patient: &mut Patient,
-        ask: &Ask,
-        without: &[(Index, Why)],
+        ask: &RepairRequest,
+        without: &[(Index, Unavailable)],
         commit: Index,
     ) -> hardlog::Result<()> {
         let (from, known) = match ask {
-            Ask::Between { from, anchor } => (*from, *anchor),
-            Ask::Entries(wanted) if let [lack] = wanted[..] => (lack.id.index, lack.id),
+            RepairRequest::Between { from, anchor } => (*from, *anchor),
+            RepairRequest::Entries(wanted) if let [lack] = wanted[..] => (lack.id.index, lack.id),
             _ => return Ok(()),
         };
         for (index, why) in without {
             match *why {
                 // Only a committed entry proves that the one which is known here was replaced.
-                Why::Other(id) if *index == known.index && id != known && commit >= *index => {
+                Unavailable::Other(id)
+                    if *index == known.index && id != known && commit >= *index =>
+                {
                     patient.replace(id)?;
                     self.runs.clear();
                     (self.snapshot, self.trimmed) = (None, None);
                 }
-                Why::Trimmed(Some(_)) => self.trimmed = Some((from, *index)),
+                Unavailable::Trimmed(Some(_)) => self.trimmed = Some((from, *index)),
                 _ => {}
             }
         }
@@ -181,7 +188,7 @@ impl Mending {
 }
 
 /// Stores what a piece adds to the snapshot that is being received; that one once all is there.
-pub(crate) fn store(
+pub(crate) fn store_chunk(
     open: &mut Option<SnapshotReceiver>,
     chunk: &SnapshotChunk,
     begin: impl FnOnce(SnapshotOffer) -> hardlog::Result<SnapshotReceiver>,
@@ -246,49 +253,51 @@ mod tests {
         }
     }
 
-    fn between(from: Index, anchor: Index) -> Ask {
-        Ask::Between { from, anchor: EntryId::new(anchor, 1) }
+    fn between(from: Index, anchor: Index) -> RepairRequest {
+        RepairRequest::Between { from, anchor: EntryId::new(anchor, 1) }
     }
 
-    fn without(index: Index, why: Why) -> Given {
-        Given::Entries { entries: Vec::new(), without: vec![(index, why)] }
+    fn without(index: Index, why: Unavailable) -> RepairData {
+        RepairData::Entries { entries: Vec::new(), without: vec![(index, why)] }
     }
 
-    fn piece(index: Index) -> Given {
+    fn piece(index: Index) -> RepairData {
         let (id, data) = (EntryId::new(index, 2), Bytes::from_static(b"half"));
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 8, crc: None };
-        Given::Snapshot(SnapshotChunk { offer, offset: 0, data })
+        RepairData::Snapshot(SnapshotChunk { offer, offset: 0, data })
     }
 
     struct Course {
         patient: Patient,
-        mending: Mending,
+        mending: LogRepair,
     }
 
     impl Course {
         /// All members have trimmed what stood in the first gap, and offer a snapshot that ends at `index`.
         fn offered(dir: &tempfile::TempDir, index: Index) -> Self {
-            let mut course = Self { patient: patient(dir), mending: Mending::default() };
-            let trimmed = Why::Trimmed(Some(EntryId::new(index, 2)));
+            let mut course = Self { patient: patient(dir), mending: LogRepair::default() };
+            let trimmed = Unavailable::Trimmed(Some(EntryId::new(index, 2)));
             assert_eq!(course.answer(4, without(4, trimmed)), between(4, 6));
             let ask = course.answer(COMMIT, piece(index));
-            assert_eq!(ask, Ask::Snapshot { reaches: 4, id: None, offset: 0 });
+            assert_eq!(ask, RepairRequest::Snapshot { reaches: 4, id: None, offset: 0 });
             course
         }
 
-        fn ask(&self) -> Ask {
-            self.mending.ask(&self.patient.wants().unwrap()).unwrap()
+        fn ask(&self) -> RepairRequest {
+            self.mending.next_request(&self.patient.wants().unwrap()).unwrap()
         }
 
         /// Answers the question that is open, and returns it.
-        fn answer(&mut self, commit: Index, given: Given) -> Ask {
+        fn answer(&mut self, commit: Index, given: RepairData) -> RepairRequest {
             let ask = self.ask();
             self.late(&ask, commit, given);
             ask
         }
 
-        fn late(&mut self, ask: &Ask, commit: Index, given: Given) {
-            self.mending.take(&mut self.patient, (2, ask, Give { commit, given })).unwrap();
+        fn late(&mut self, ask: &RepairRequest, commit: Index, given: RepairData) {
+            self.mending
+                .on_response(&mut self.patient, (2, ask, RepairResponse { commit, given }))
+                .unwrap();
         }
     }
 
@@ -298,13 +307,13 @@ mod tests {
         let mut course = Course::offered(&dir, 9);
         assert_eq!(course.ask(), between(9, 11), "does 11 follow the snapshot?");
         // A member that holds 11, and knows that 9 is committed.
-        course.answer(9, without(9, Why::Trimmed(Some(EntryId::new(9, 2)))));
+        course.answer(9, without(9, Unavailable::Trimmed(Some(EntryId::new(9, 2)))));
         assert_eq!(
             course.answer(COMMIT, piece(9)),
-            Ask::Snapshot { reaches: 4, id: None, offset: 0 }
+            RepairRequest::Snapshot { reaches: 4, id: None, offset: 0 }
         );
         let id = Some(EntryId::new(9, 2));
-        assert_eq!(course.ask(), Ask::Snapshot { reaches: 4, id, offset: 4 });
+        assert_eq!(course.ask(), RepairRequest::Snapshot { reaches: 4, id, offset: 4 });
     }
 
     #[test]
@@ -312,11 +321,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let other = EntryId::new(11, 2);
         let mut course = Course::offered(&dir, 9);
-        course.answer(10, without(11, Why::Other(other)));
+        course.answer(10, without(11, Unavailable::Other(other)));
         assert_eq!(course.ask(), between(4, 6), "from the beginning");
         let mut course = Course::offered(&tempfile::tempdir().unwrap(), 10);
-        assert_eq!(course.answer(11, without(11, Why::Other(other))), between(10, 11));
-        assert_eq!(course.ask(), Ask::Between { from: 2, anchor: other });
+        assert_eq!(course.answer(11, without(11, Unavailable::Other(other))), between(10, 11));
+        assert_eq!(course.ask(), RepairRequest::Between { from: 2, anchor: other });
     }
 
     #[test]
@@ -324,21 +333,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut course = Course::offered(&dir, 5);
         assert_eq!(course.ask(), between(5, 6), "it knew only 4 to be committed");
-        course.answer(5, without(5, Why::Trimmed(None)));
+        course.answer(5, without(5, Unavailable::Trimmed(None)));
         course.answer(COMMIT, piece(5));
-        assert!(matches!(course.ask(), Ask::Snapshot { offset: 4, .. }));
+        assert!(matches!(course.ask(), RepairRequest::Snapshot { offset: 4, .. }));
     }
 
     #[test]
     fn an_answer_that_comes_late_vouches_only_for_its_own_anchor() {
         let dir = tempfile::tempdir().unwrap();
-        let mut course = Course { patient: patient(&dir), mending: Mending::default() };
+        let mut course = Course { patient: patient(&dir), mending: LogRepair::default() };
         let entries = [4, 5].map(|index| Entry::new(index, 1, vec![7; 5000])).to_vec();
-        let given = Given::Entries { entries, without: Vec::new() };
+        let given = RepairData::Entries { entries, without: Vec::new() };
         let first = course.answer(COMMIT, given.clone());
         assert_eq!((first, course.ask()), (between(4, 6), between(9, 11)));
         course.late(&between(4, 6), COMMIT, given);
-        course.late(&between(4, 6), COMMIT, without(4, Why::Trimmed(Some(EntryId::new(9, 2)))));
+        course.late(
+            &between(4, 6),
+            COMMIT,
+            without(4, Unavailable::Trimmed(Some(EntryId::new(9, 2)))),
+        );
         assert_eq!((course.mending.entries, course.ask()), (2, between(9, 11)));
         assert!(!course.mending.is_vouched(9, EntryId::new(11, 1)));
     }

@@ -14,7 +14,7 @@ use crate::{
 
 /// What was noted and not taken yet.
 #[derive(Debug)]
-pub(super) struct Notes {
+pub(super) struct EventBuffer {
     list: Vec<What>,
     /// The part that was noted last.
     part: Part,
@@ -25,15 +25,15 @@ pub(super) const LEADER_ALIVE: &str = "a leader is alive";
 pub(super) const ABSTAINS: &str = "it lost entries and has not caught up";
 pub(super) const DEFERRED: &str = "it may have lost entries and waits for the other voters";
 pub(super) const OLDER_TERM: &str = "older term";
-pub(super) const LOG_BEHIND: &str = "its log is behind";
+pub(super) const LOG_OUTDATED: &str = "its log is behind";
 
 impl<L: LogView> Core<L> {
     /// From now on notes are kept, beginning with how things stand. They must be taken.
     pub fn keep_notes(&mut self) {
-        self.notes = Some(Notes { list: Vec::new(), part: self.part() });
-        self.note_members();
-        self.note_commit();
-        self.note_role("it starts");
+        self.events = Some(EventBuffer { list: Vec::new(), part: self.part() });
+        self.record_membership();
+        self.record_commit();
+        self.record_role("it starts");
     }
 
     fn part(&self) -> Part {
@@ -42,22 +42,22 @@ impl<L: LogView> Core<L> {
 
     /// What happened since the last time, in order.
     pub fn take_notes(&mut self) -> Vec<What> {
-        self.notes.as_mut().map(|notes| std::mem::take(&mut notes.list)).unwrap_or_default()
+        self.events.as_mut().map(|notes| std::mem::take(&mut notes.list)).unwrap_or_default()
     }
 
     #[inline]
-    pub(super) fn note(&mut self, what: impl FnOnce(&Self) -> What) {
-        if self.notes.is_some() {
+    pub(super) fn record_event(&mut self, what: impl FnOnce(&Self) -> What) {
+        if self.events.is_some() {
             let (part, what) = (self.part(), what(self));
-            if let Some(notes) = &mut self.notes {
+            if let Some(notes) = &mut self.events {
                 notes.part = if matches!(what, What::Role { .. }) { part } else { notes.part };
                 notes.list.push(what);
             }
         }
     }
 
-    pub(super) fn note_role(&mut self, why: &'static str) {
-        self.note(|core| What::Role {
+    pub(super) fn record_role(&mut self, why: &'static str) {
+        self.record_event(|core| What::Role {
             term: core.term,
             role: core.part(),
             leader: core.leader,
@@ -65,26 +65,26 @@ impl<L: LogView> Core<L> {
         });
     }
 
-    pub(super) fn note_commit(&mut self) {
+    pub(super) fn record_commit(&mut self) {
         if self.commit == 0 {
             return;
         }
-        self.note(|core| What::Commit {
+        self.record_event(|core| What::Commit {
             index: core.commit,
             term: core.log.term_at(core.commit).present().unwrap_or(0),
         });
     }
 
-    pub(super) fn note_members(&mut self) {
-        self.note(|core| What::members(core.configurations.newest()));
+    pub(super) fn record_membership(&mut self) {
+        self.record_event(|core| What::members(core.configurations.newest()));
         // Whether a follower is a learner stands in the membership.
-        if self.notes.as_ref().is_some_and(|notes| notes.part != self.part()) {
-            self.note_role("the membership changed");
+        if self.events.as_ref().is_some_and(|notes| notes.part != self.part()) {
+            self.record_role("the membership changed");
         }
     }
 
-    pub(super) fn note_asking(&mut self, pre: bool) {
-        self.note(|core| What::AskVote {
+    pub(super) fn record_vote_request(&mut self, pre: bool) {
+        self.record_event(|core| What::AskVote {
             term: core.term + u64::from(pre),
             pre,
             last_index: core.log.last_id().index,
@@ -94,13 +94,13 @@ impl<L: LogView> Core<L> {
 
     /// Somebody asked for this node's vote in a term, or whether it would get it; refused if there
     /// is a reason.
-    pub(super) fn note_vote(
+    pub(super) fn record_vote(
         &mut self,
         candidate: NodeId,
         (term, pre): (Term, bool),
         refused: Option<&'static str>,
     ) {
-        self.note(|_| What::Vote {
+        self.record_event(|_| What::Vote {
             term,
             candidate,
             granted: refused.is_none(),
@@ -110,12 +110,12 @@ impl<L: LogView> Core<L> {
     }
 
     /// The same, where the message is not even looked at further.
-    pub(super) fn note_ignored_vote(&mut self, message: &Message, why: &'static str) {
+    pub(super) fn record_ignored_vote(&mut self, message: &Message, why: &'static str) {
         let pre = match message.body {
             Body::Vote { .. } => false,
             Body::PreVote { .. } => true,
             _ => return,
         };
-        self.note_vote(message.from, (message.term, pre), Some(why));
+        self.record_vote(message.from, (message.term, pre), Some(why));
     }
 }

@@ -4,12 +4,12 @@ use hardlog::{
     Entry, EntryId, Error as LogError, Index, Lack, LogReader, SnapshotReader, SnapshotStore,
 };
 
-use super::{Ask, Give, Given, Why};
+use super::{RepairData, RepairRequest, RepairResponse, Unavailable};
 use crate::message::SnapshotChunk;
 
 /// Reads what others ask for. Reading may take long: it is for a thread that may wait.
 #[derive(Debug)]
-pub(crate) struct Giver {
+pub(crate) struct RepairServer {
     log: LogReader,
     snapshots: SnapshotStore,
     /// Bytes of entries in one answer, unless a single one is larger.
@@ -20,7 +20,7 @@ pub(crate) struct Giver {
     open: Option<SnapshotReader>,
 }
 
-impl Giver {
+impl RepairServer {
     pub(crate) fn new(
         log: LogReader,
         snapshots: SnapshotStore,
@@ -30,26 +30,26 @@ impl Giver {
         Self { log, snapshots, entries_bytes, chunk_bytes, open: None }
     }
 
-    /// The answer. To `Ask::End` it is [`Given::Nothing`]: only a leader knows more, and its driver
+    /// The answer. To `Ask::End` it is [`RepairData::Nothing`]: only a leader knows more, and its driver
     /// answers that.
-    pub(crate) fn answer(&mut self, ask: &Ask) -> Give {
+    pub(crate) fn answer(&mut self, ask: &RepairRequest) -> RepairResponse {
         // Read first: what is committed by now is still so when the rest is read.
         let commit = self.log.hard_state().commit;
         let given = match ask {
-            Ask::Entries(wanted) => self.entries(wanted),
-            Ask::Between { from, anchor } => self.between(*from, *anchor),
-            Ask::Snapshot { reaches, id, offset } => self
+            RepairRequest::Entries(wanted) => self.entries(wanted),
+            RepairRequest::Between { from, anchor } => self.between(*from, *anchor),
+            RepairRequest::Snapshot { reaches, id, offset } => self
                 .piece(*reaches, *id, *offset)
                 .inspect_err(|error| tracing::warn!(%error, "a snapshot cannot be given"))
                 .ok()
                 .flatten()
-                .map_or(Given::Nothing, Given::Snapshot),
-            Ask::End { .. } => Given::Nothing,
+                .map_or(RepairData::Nothing, RepairData::Snapshot),
+            RepairRequest::End { .. } => RepairData::Nothing,
         };
-        Give { commit, given }
+        RepairResponse { commit, given }
     }
 
-    fn entries(&self, wanted: &[Lack]) -> Given {
+    fn entries(&self, wanted: &[Lack]) -> RepairData {
         let (mut entries, mut without, mut room) = (Vec::new(), Vec::new(), self.entries_bytes);
         for wanted in wanted {
             match self.entry(wanted) {
@@ -64,10 +64,10 @@ impl Giver {
                 Err(why) => without.push((wanted.id.index, why)),
             }
         }
-        Given::Entries { entries, without }
+        RepairData::Entries { entries, without }
     }
 
-    fn between(&self, from: Index, anchor: EntryId) -> Given {
+    fn between(&self, from: Index, anchor: EntryId) -> RepairData {
         let (mut entries, mut without) = (Vec::new(), Vec::new());
         // The anchor vouches for the log as it is now, and not for what may come in its place meanwhile.
         let log = self.log.entries(from..anchor.index, self.entries_bytes);
@@ -82,34 +82,34 @@ impl Giver {
                     }
                 }
             }
-            Ok(other) => without.push((anchor.index, Why::Other(other))),
+            Ok(other) => without.push((anchor.index, Unavailable::Other(other))),
             Err(why) => without.push((anchor.index, why)),
         }
-        Given::Entries { entries, without }
+        RepairData::Entries { entries, without }
     }
 
-    fn entry(&self, wanted: &Lack) -> Result<Entry, Why> {
+    fn entry(&self, wanted: &Lack) -> Result<Entry, Unavailable> {
         let id = self.id_at(wanted.id.index)?;
         if id != wanted.id {
-            return Err(Why::Other(id));
+            return Err(Unavailable::Other(id));
         }
         let entry = self.log.at(id.index).map_err(|error| self.why(&error))?;
         // The log may have changed meanwhile; or two nodes disagree about the bytes of one id.
-        if wanted.fits(&entry) { Ok(entry) } else { Err(Why::Damaged) }
+        if wanted.fits(&entry) { Ok(entry) } else { Err(Unavailable::Damaged) }
     }
 
-    fn id_at(&self, index: Index) -> Result<EntryId, Why> {
+    fn id_at(&self, index: Index) -> Result<EntryId, Unavailable> {
         self.log.id_at(index).map_err(|error| self.why(&error))
     }
 
-    fn why(&self, error: &LogError) -> Why {
+    fn why(&self, error: &LogError) -> Unavailable {
         match error {
-            LogError::BeyondEnd { .. } => Why::Never,
+            LogError::BeyondEnd { .. } => Unavailable::Never,
             LogError::Trimmed { index, .. } => {
                 let mark = self.log.snapshot_mark().filter(|mark| mark.id.index >= *index);
-                Why::Trimmed(mark.map(|mark| mark.id))
+                Unavailable::Trimmed(mark.map(|mark| mark.id))
             }
-            _ => Why::Damaged,
+            _ => Unavailable::Damaged,
         }
     }
 
@@ -162,8 +162,8 @@ mod tests {
         log
     }
 
-    fn giver(log: &Log) -> Giver {
-        Giver::new(log.reader(), log.snapshots(), 20, 4)
+    fn giver(log: &Log) -> RepairServer {
+        RepairServer::new(log.reader(), log.snapshots(), 20, 4)
     }
 
     fn snapshot(log: &mut Log, index: Index) -> SnapshotMark {
@@ -175,8 +175,8 @@ mod tests {
         mark
     }
 
-    fn indexes(give: &Give) -> (Vec<Index>, Vec<(Index, Why)>) {
-        let Given::Entries { entries, without } = &give.given else { panic!("{give:?}") };
+    fn indexes(give: &RepairResponse) -> (Vec<Index>, Vec<(Index, Unavailable)>) {
+        let RepairData::Entries { entries, without } = &give.given else { panic!("{give:?}") };
         (entries.iter().map(|entry| entry.id.index).collect(), without.clone())
     }
 
@@ -186,7 +186,7 @@ mod tests {
         let mut log = log(&dir);
         let mark = snapshot(&mut log, 2);
         let wanted = |index, term, checksum| Lack::new(EntryId::new(index, term), checksum);
-        let ask = Ask::Entries(vec![
+        let ask = RepairRequest::Entries(vec![
             wanted(1, 1, None),
             wanted(3, 1, Some(crc32fast::hash(b"entry 3"))),
             wanted(4, 1, Some(7)),
@@ -198,14 +198,14 @@ mod tests {
         let give = giver(&log).answer(&ask);
         assert!(ask.is_answered_by(&give));
         let without = [
-            (1, Why::Trimmed(Some(mark.id))),
-            (4, Why::Damaged),
-            (5, Why::Other(EntryId::new(5, 1))),
+            (1, Unavailable::Trimmed(Some(mark.id))),
+            (4, Unavailable::Damaged),
+            (5, Unavailable::Other(EntryId::new(5, 1))),
         ];
         // Of 7 and 12 nothing is said: there was no room for 7.
         assert_eq!(indexes(&give), (vec![3, 6], without.to_vec()));
-        let rest = Ask::Entries(vec![wanted(7, 1, None), wanted(12, 1, None)]);
-        assert_eq!(indexes(&giver(&log).answer(&rest)), (vec![7], vec![(12, Why::Never)]));
+        let rest = RepairRequest::Entries(vec![wanted(7, 1, None), wanted(12, 1, None)]);
+        assert_eq!(indexes(&giver(&log).answer(&rest)), (vec![7], vec![(12, Unavailable::Never)]));
     }
 
     #[test]
@@ -213,16 +213,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = log(&dir);
         let between = |from, anchor| {
-            let ask = Ask::Between { from, anchor };
+            let ask = RepairRequest::Between { from, anchor };
             let give = giver(&log).answer(&ask);
             assert!(ask.is_answered_by(&give), "{give:?}");
             indexes(&give)
         };
         assert_eq!(between(6, EntryId::new(9, 1)), (vec![6, 7], vec![]), "the rest has no room");
         assert_eq!(between(8, EntryId::new(9, 1)), (vec![8], vec![]));
-        let other = Why::Other(EntryId::new(9, 1));
+        let other = Unavailable::Other(EntryId::new(9, 1));
         assert_eq!(between(8, EntryId::new(9, 2)), (vec![], vec![(9, other)]));
-        assert_eq!(between(8, EntryId::new(10, 1)), (vec![], vec![(10, Why::Never)]));
+        assert_eq!(between(8, EntryId::new(10, 1)), (vec![], vec![(10, Unavailable::Never)]));
     }
 
     #[test]
@@ -233,10 +233,10 @@ mod tests {
         let mut giver = giver(&log);
         let (mut id, mut bytes) = (None, Vec::new());
         while bytes.len() < 10 {
-            let ask = Ask::Snapshot { reaches: 4, id, offset: bytes.len() as u64 };
+            let ask = RepairRequest::Snapshot { reaches: 4, id, offset: bytes.len() as u64 };
             let give = giver.answer(&ask);
             assert!(ask.is_answered_by(&give), "{give:?}");
-            let Given::Snapshot(chunk) = give.given else { panic!("{give:?}") };
+            let RepairData::Snapshot(chunk) = give.given else { panic!("{give:?}") };
             assert_eq!(chunk.offer.id, mark.id);
             assert!((1..=4).contains(&chunk.data.len()));
             id = Some(mark.id);
@@ -244,11 +244,11 @@ mod tests {
         }
         assert_eq!(bytes, b"0123456789");
         for ask in [
-            Ask::Snapshot { reaches: 6, id: None, offset: 0 },
-            Ask::Snapshot { reaches: 4, id, offset: 11 },
-            Ask::Snapshot { reaches: 4, id: Some(EntryId::new(4, 1)), offset: 0 },
+            RepairRequest::Snapshot { reaches: 6, id: None, offset: 0 },
+            RepairRequest::Snapshot { reaches: 4, id, offset: 11 },
+            RepairRequest::Snapshot { reaches: 4, id: Some(EntryId::new(4, 1)), offset: 0 },
         ] {
-            assert_eq!(giver.answer(&ask).given, Given::Nothing, "{ask:?}");
+            assert_eq!(giver.answer(&ask).given, RepairData::Nothing, "{ask:?}");
         }
     }
 }

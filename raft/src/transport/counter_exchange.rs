@@ -1,4 +1,4 @@
-//! What two nodes of version 4 tell each other after their hellos: see `numbers`.
+//! What two nodes of version 4 tell each other after their hellos: see `rollback`.
 //!
 //! ```text
 //!  0     2     6       14    22
@@ -10,7 +10,7 @@
 use std::io::{self, Read};
 
 use super::frame::bad;
-use crate::numbers::Greeting;
+use crate::rollback::CounterExchange;
 
 const HEAD_LEN: usize = 6;
 const KNOWN_LEN: u16 = 16;
@@ -18,7 +18,7 @@ const GREETING_LEN: usize = HEAD_LEN + KNOWN_LEN as usize;
 /// Bytes that a newer node may send.
 const LEN_MAX: u16 = 1024;
 
-impl Greeting {
+impl CounterExchange {
     pub(super) fn encode(self) -> [u8; GREETING_LEN] {
         let mut bytes = [0; GREETING_LEN];
         bytes[..2].copy_from_slice(&KNOWN_LEN.to_le_bytes());
@@ -55,27 +55,27 @@ mod tests {
 
     #[test]
     fn a_greeting_comes_back_and_each_flipped_bit_and_each_cut_is_an_error() {
-        let greeting = Greeting { heard: 5, own: u64::MAX };
+        let greeting = CounterExchange { heard: 5, own: u64::MAX };
         let bytes = greeting.encode();
-        assert_eq!(Greeting::read(&mut &bytes[..]).unwrap(), greeting);
+        assert_eq!(CounterExchange::read(&mut &bytes[..]).unwrap(), greeting);
         for bit in 0..bytes.len() * 8 {
             let mut bytes = bytes;
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(Greeting::read(&mut &bytes[..]).is_err(), "bit {bit}");
+            assert!(CounterExchange::read(&mut &bytes[..]).is_err(), "bit {bit}");
         }
         for len in 0..bytes.len() {
-            assert!(Greeting::read(&mut &bytes[..len]).is_err(), "{len} bytes");
+            assert!(CounterExchange::read(&mut &bytes[..len]).is_err(), "{len} bytes");
         }
     }
 
     #[test]
     fn what_a_newer_node_says_besides_is_passed_over() {
-        let mut body = Greeting { heard: 5, own: 6 }.encode()[HEAD_LEN..].to_vec();
+        let mut body = CounterExchange { heard: 5, own: 6 }.encode()[HEAD_LEN..].to_vec();
         body.extend([9; 7]);
         let crc = crc32fast::hash(&body).to_le_bytes();
         let bytes = [&[23, 0][..], &crc, &body, b"next"].concat();
         let mut from = &bytes[..];
-        assert_eq!(Greeting::read(&mut from).unwrap(), Greeting { heard: 5, own: 6 });
+        assert_eq!(CounterExchange::read(&mut from).unwrap(), CounterExchange { heard: 5, own: 6 });
         assert_eq!(from, b"next");
     }
 }

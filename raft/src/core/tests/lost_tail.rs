@@ -17,7 +17,7 @@ fn net() -> Net {
         disk.hard_state = HardState { term: 2, vote: Some(2), commit: 1 };
         net.start(id, disk);
     }
-    net.core(1).forget(Some(2));
+    net.core(1).set_tail_lost(Some(2));
     net
 }
 
@@ -35,7 +35,7 @@ fn it_votes_only_for_a_log_of_a_later_term_than_the_loss() {
     assert!(!votes(&mut net(), 3, (9, 2)), "and so may this one");
     assert!(votes(&mut net(), 4, (3, 3)));
     let mut net = net();
-    net.core(1).forget(None);
+    net.core(1).set_tail_lost(None);
     assert!(votes(&mut net, 3, (1, 1)));
 }
 
@@ -55,16 +55,20 @@ fn it_is_whole_once_it_holds_the_leaders_log_up_to_where_that_ended() {
     let mut net = net();
     net.elect(2);
     let term = net.core(2).term();
-    net.core(1).forget(Some(term));
+    net.core(1).set_tail_lost(Some(term));
     net.tick(10);
-    assert_eq!(net.core(1).forgot_in(), Some(term), "nobody said where the leader's log ends");
+    assert_eq!(net.core(1).tail_lost_term(), Some(term), "nobody said where the leader's log ends");
     let last = net.core(1).last_id().index;
-    assert_eq!(net.core(2).end_of_log(1, term - 1, last), None, "it does not lead that term");
-    assert_eq!(net.core(3).end_of_log(1, term, last), None, "it leads nobody");
-    let end = net.core(2).end_of_log(1, term, last).expect("it leads");
-    net.core(1).leader_ends_at(term, end);
+    assert_eq!(
+        net.core(2).answer_last_index_request(1, term - 1, last),
+        None,
+        "it does not lead that term"
+    );
+    assert_eq!(net.core(3).answer_last_index_request(1, term, last), None, "it leads nobody");
+    let end = net.core(2).answer_last_index_request(1, term, last).expect("it leads");
+    net.core(1).on_leader_last_index(term, end);
     net.settle();
-    assert_eq!(net.core(1).forgot_in(), None, "also though nothing new came");
+    assert_eq!(net.core(1).tail_lost_term(), None, "also though nothing new came");
     net.core(2).transfer_leadership(Some(1)).expect("a voter");
     net.settle();
     assert_eq!(net.core(1).role(), RoleName::Leader);
@@ -80,7 +84,7 @@ fn a_leader_counts_it_only_for_what_it_holds_still() {
     let end = net.core(2).last_id().index;
     assert_eq!(net.core(2).followers().expect("it leads")[&1].matched, end);
     let term = net.core(2).term();
-    assert_eq!(net.core(2).end_of_log(1, term, 1), Some(end));
+    assert_eq!(net.core(2).answer_last_index_request(1, term, 1), Some(end));
     assert_eq!(net.core(2).followers().expect("it leads")[&1].matched, 1);
     net.settle();
     assert_eq!(net.core(2).followers().expect("it leads")[&1].matched, end);
@@ -89,10 +93,10 @@ fn a_leader_counts_it_only_for_what_it_holds_still() {
 #[test]
 fn it_does_not_lead_though_it_knows_of_no_other_voter() {
     let mut net = Net::new(1, Config::production(), 1);
-    net.core(1).forget(Some(1));
+    net.core(1).set_tail_lost(Some(1));
     net.tick(300);
     assert_eq!(net.leaders().len(), 0, "the entry that added others may be what it lost");
-    net.core(1).forget(None);
+    net.core(1).set_tail_lost(None);
     net.tick(60);
     assert_eq!(net.leaders().len(), 1);
 }
@@ -114,20 +118,20 @@ fn it_commits_nothing_that_what_it_lost_had_replaced() {
         let mut disk = memory(&[1, 1]);
         disk.hard_state = HardState { term, vote: Some(2), commit: 1 };
         net.start(1, disk);
-        net.core(1).forget(Some(term));
+        net.core(1).set_tail_lost(Some(term));
         net.core(1).step(says(2, 1, term, Body::Heartbeat { commit: end, round: 0 }));
         assert_eq!(net.core(1).commit(), 1, "its entry 2 is not the leader's");
         net.tick(20);
         if asks {
-            let last = net.core(1).surely_held();
-            let end = net.core(2).end_of_log(1, term, last).expect("it leads");
-            net.core(1).leader_ends_at(term, end);
+            let last = net.core(1).trusted_index();
+            let end = net.core(2).answer_last_index_request(1, term, last).expect("it leads");
+            net.core(1).on_leader_last_index(term, end);
         }
         net.propose(2, "x");
         net.tick(20);
         assert_eq!(net.terms(1), net.terms(2));
         assert_eq!(net.core(1).commit(), end + 1);
-        assert_eq!(net.core(1).forgot_in(), (!asks).then_some(term));
+        assert_eq!(net.core(1).tail_lost_term(), (!asks).then_some(term));
     }
 }
 
@@ -138,13 +142,13 @@ fn a_leader_does_not_leave_it_alone_before_it_is_whole() {
     net.propose(2, "x");
     net.settle();
     let term = net.core(2).term();
-    net.core(1).forget(Some(term));
+    net.core(1).set_tail_lost(Some(term));
     net.core(2).propose_membership(&Change::Remove { id: 2 }).expect("it leads");
     net.tick(20);
     assert_eq!(net.leaders(), [(2, term)], "its removal is not committed");
     let last = net.core(1).last_id().index;
-    let end = net.core(2).end_of_log(1, term, last).expect("it leads");
-    net.core(1).leader_ends_at(term, end);
+    let end = net.core(2).answer_last_index_request(1, term, last).expect("it leads");
+    net.core(1).on_leader_last_index(term, end);
     net.tick(100);
     assert!(matches!(net.leaders()[..], [(1, _)]), "{:?}", net.leaders());
     assert_eq!(net.commands(1), ["x"]);

@@ -1,7 +1,7 @@
 //! A node that takes no part yet: it fetches what it cannot start without, and gives what it has.
 //!
 //! Above: `start`, which has it run on the node's own thread. Below: a transport that drops every
-//! message, and the [`Asker`]. To the others such a node is silent, as if it were down. Its clients
+//! message, and the [`RepairClient`]. To the others such a node is silent, as if it were down. Its clients
 //! are told that nobody is known to lead.
 
 use std::{
@@ -14,64 +14,66 @@ use hardlog::{
     Batch, EntryId, Error as LogError, HardState, Index, Log, SnapshotMark, SnapshotReceiver,
 };
 
-use super::{Desk, Handle};
+use super::{Handle, RepairService};
 use crate::{
     boot::{self, configuration_of},
     error::Error,
-    heal::{Ask, Asker, Errand, Give, Given, said, store},
     identity,
     inbox::Input,
     membership::Configuration,
     message::NodeId,
     metrics,
-    numbers::Numbers,
+    repair::{
+        RepairClient, RepairData, RepairGoal, RepairRequest, RepairResponse, logging, store_chunk,
+    },
+    rollback::RollbackCounters,
+    tasks::Report,
     transport::Transport,
-    work::Report,
 };
 
 /// If nobody has given anything for so long, only nodes that are down can have it.
 const IN_VAIN: Duration = Duration::from_secs(5);
 
 /// The part of such a node that others see.
-pub(super) struct Ward {
+pub(super) struct RecoveryMode {
     pub(super) handle: Handle,
     pub(super) transport: Transport,
-    pub(super) numbers: Arc<Numbers>,
-    pub(super) desk: Arc<Desk>,
-    pub(super) asker: Asker,
+    pub(super) counters: Arc<RollbackCounters>,
+    pub(super) repair_service: Arc<RepairService>,
+    pub(super) client: RepairClient,
     pub(super) tick: Duration,
-    pub(super) begun: Instant,
+    pub(super) started: Instant,
     /// It never takes part again, whatever peers say of it.
     pub(super) retired: bool,
     /// The first entry that is wanted now.
-    pub(super) first: Index,
+    pub(super) first_missing: Index,
     /// When somebody last gave something.
-    pub(super) given: Instant,
+    pub(super) last_progress: Instant,
 }
 
-impl Ward {
+impl RecoveryMode {
     pub(super) fn id(&self) -> NodeId {
         self.handle.status().id
     }
 
     /// Those who can be asked.
-    pub(super) fn others(&self) -> BTreeSet<NodeId> {
-        self.numbers.speakers()
+    pub(super) fn peers(&self) -> BTreeSet<NodeId> {
+        self.counters.connected_peers()
     }
 
     /// Shows how much is lacking, and from where on.
-    pub(super) fn lacks(&mut self, count: u64, first: Index) {
-        self.first = first;
-        self.handle.board.update(|status| status.lacks = count);
+    pub(super) fn publish_missing(&mut self, count: u64, first: Index) {
+        self.first_missing = first;
+        self.handle.status_cell.update(|status| status.lacks = count);
     }
 
     fn came_round(&self) {
-        let board = &self.handle.board;
-        board.came_round(false);
-        let waits = if self.retired { Duration::ZERO } else { self.begun.elapsed() };
-        metrics::lacks(board.read().lacks, waits);
-        let in_vain = self.first > 0 && self.given.elapsed() > IN_VAIN;
-        board.update(|status| status.waits_for = in_vain.then_some(self.first));
+        let board = &self.handle.status_cell;
+        board.record_iteration(false);
+        let waits = if self.retired { Duration::ZERO } else { self.started.elapsed() };
+        metrics::set_faulty_entries(board.read().lacks, waits);
+        let in_vain = self.first_missing > 0 && self.last_progress.elapsed() > IN_VAIN;
+        board.update(|status| status.waits_for = in_vain.then_some(self.first_missing));
     }
 
     /// Gives what the node has, until it is to end.
@@ -101,45 +103,50 @@ impl Ward {
     pub(super) fn fetch_snapshot(&mut self, log: &mut Log) -> Result<bool, Error> {
         let (id, begun) = (self.id(), Instant::now());
         let reaches = log.first_log_index().saturating_sub(1);
-        tracing::info!("{}", said::lacks_snapshot(id));
-        self.lacks(0, reaches.max(1));
+        tracing::info!("{}", logging::faulty_snapshot(id));
+        self.publish_missing(0, reaches.max(1));
         let mut open: Option<SnapshotReceiver> = None;
         loop {
             let (known, offset) =
                 open.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
-            let ask = Ask::Snapshot { reaches, id: known, offset: offset.unwrap_or(0) };
-            let answer = self.ask(ask).inspect_err(|error| {
+            let ask = RepairRequest::Snapshot { reaches, id: known, offset: offset.unwrap_or(0) };
+            let answer = self.request(ask).inspect_err(|error| {
                 if let Error::Disowned { by } = error {
-                    identity::disown(log, *by);
+                    identity::mark_rejected(log, *by);
                 }
             });
             let Some((from, _, give)) = answer? else { return Ok(false) };
-            let Given::Snapshot(chunk) = give.given else {
+            let RepairData::Snapshot(chunk) = give.given else {
                 open = None; // The others may have a newer one by now.
                 continue;
             };
             // Before a byte is stored: without it the snapshot is of no use.
             let configuration = configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
             let begin = |offer| log.snapshots().receive(offer);
-            let whole = store(&mut open, &chunk, begin).map_err(Error::Log)?;
+            let whole = store_chunk(&mut open, &chunk, begin).map_err(Error::Log)?;
             let Some(whole) = whole else { continue };
             // DURABILITY: the file is synced and has its name before the log marks it.
             let mark = whole.commit().map_err(Error::Log)?;
             adopt(log, mark, configuration).map_err(Error::Log)?;
             let givers = BTreeSet::from([from]);
-            tracing::info!("{}", said::whole(id, begun.elapsed(), 0, &givers));
+            tracing::info!("{}", logging::repaired(id, begun.elapsed(), 0, &givers));
             return Ok(true);
         }
     }
 
     /// Asks one member after the other until one answers this question or an earlier one; none if the node
     /// is to end before.
-    pub(super) fn ask(&mut self, ask: Ask) -> Result<Option<(NodeId, Ask, Give)>, Error> {
-        let errands = [Errand { ask, only: None }];
+    pub(super) fn request(
+        &mut self,
+        ask: RepairRequest,
+    ) -> Result<Option<(NodeId, RepairRequest, RepairResponse)>, Error> {
+        let errands = [RepairGoal { request: ask, only_peer: None }];
         let mut next_tick = Instant::now() + self.tick;
         loop {
-            for (peer, ask) in self.asker.ask(&self.numbers.speakers(), &[], &errands) {
-                self.transport.ask(peer, ask).map_err(Error::Thread)?;
+            for (peer, ask) in
+                self.client.next_requests(&self.counters.connected_peers(), &[], &errands)
+            {
+                self.transport.send_repair_request(peer, ask).map_err(Error::Thread)?;
             }
             let input = self.handle.inbox.take(next_tick, false);
             if input.closed {
@@ -147,36 +154,42 @@ impl Ward {
             }
             while Instant::now() >= next_tick {
                 next_tick += self.tick;
-                self.asker.tick();
+                self.client.tick();
                 self.came_round();
             }
             if let Some((from, ask, give)) = self.hear(input)? {
                 let is_empty = match &give.given {
-                    Given::Entries { entries, .. } => entries.is_empty(),
-                    given => *given == Given::Nothing,
+                    RepairData::Entries { entries, .. } => entries.is_empty(),
+                    given => *given == RepairData::Nothing,
                 };
                 if !is_empty {
-                    self.given = Instant::now();
+                    self.last_progress = Instant::now();
                 }
                 return Ok(Some((from, ask, give)));
             }
         }
     }
 
-    fn hear(&mut self, mut input: Input) -> Result<Option<(NodeId, Ask, Give)>, Error> {
+    fn hear(
+        &mut self,
+        mut input: Input,
+    ) -> Result<Option<(NodeId, RepairRequest, RepairResponse)>, Error> {
         input.redirect(None);
         self.handle.inbox.take_requests().redirect(None);
         let mut answer = None;
         for report in input.reports {
             match report {
-                Report::Given { from, give } => {
-                    let found = self.asker.answered(from, give);
+                Report::RepairResponse { from, give } => {
+                    let found = self.client.on_response(from, give);
                     answer = found.map(|(ask, give)| (from, ask, give)).or(answer);
                 }
-                Report::Asked { from, .. } => {
-                    self.desk.settle(from, Give { commit: 0, given: Given::Nothing });
+                Report::RepairRequest { from, .. } => {
+                    self.repair_service
+                        .complete(from, RepairResponse { commit: 0, given: RepairData::Nothing });
                 }
-                Report::Disowned { by } if !self.retired => return Err(Error::Disowned { by }),
+                Report::RejectedByPeer { by } if !self.retired => {
+                    return Err(Error::Disowned { by });
+                }
                 Report::Failed(error) => return Err(error),
                 _ => {}
             }

@@ -1,4 +1,4 @@
-//! The connection for healing: one node asks, the other gives. What is said stands in `heal`.
+//! The connection for healing: one node asks, the other gives. What is said stands in `crate::repair`.
 //!
 //! ```text
 //!   node ── ask ──▶ thread of this peer ── question ──▶ thread of the connection ─▶ disk
@@ -22,13 +22,13 @@ use std::{
 
 use super::{
     Wire,
-    dial::{Dialler, Reached},
+    dial::{Connection, Dialler},
     frame,
     inbound::Inbound,
 };
 use crate::{
-    heal::{ASK_BYTES_MAX, Ask, Give, Given},
     message::NodeId,
+    repair::{REQUEST_BYTES_MAX, RepairData, RepairRequest, RepairResponse},
 };
 
 /// Whoever is silent for so long gives no answer.
@@ -37,15 +37,15 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(10);
 
 /// What becomes of an answer.
-pub(crate) type Take = Arc<dyn Fn(NodeId, Give) + Send + Sync>;
+pub(crate) type ResponseHandler = Arc<dyn Fn(NodeId, RepairResponse) + Send + Sync>;
 
 /// What a node answers to a question. May wait for the disk.
-pub(crate) type Answer = Box<dyn Fn(NodeId, Ask) -> Give + Send + Sync>;
+pub(crate) type RequestHandler = Box<dyn Fn(NodeId, RepairRequest) -> RepairResponse + Send + Sync>;
 
 /// The way to a peer that is asked.
 #[derive(Debug)]
-pub(super) struct Questions {
-    open: SyncSender<Ask>,
+pub(super) struct RequestSender {
+    open: SyncSender<RepairRequest>,
     line: Arc<Mutex<Line>>,
 }
 
@@ -61,16 +61,16 @@ fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
     line.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Questions {
+impl RequestSender {
     /// Hands a question over. Never waits: one that finds another before it is not asked.
-    pub(super) fn ask(&self, ask: Ask) {
+    pub(super) fn send(&self, ask: RepairRequest) {
         if self.open.try_send(ask).is_err() {
             tracing::debug!("a question finds another before it");
         }
     }
 }
 
-impl Drop for Questions {
+impl Drop for RequestSender {
     fn drop(&mut self) {
         let mut line = lock(&self.line);
         line.closed = true;
@@ -81,27 +81,27 @@ impl Drop for Questions {
 }
 
 /// Asks one peer.
-pub(super) struct Asking {
+pub(super) struct RequestWorker {
     pub(super) dialler: Dialler,
-    pub(super) take: Take,
+    pub(super) on_response: ResponseHandler,
     /// Bytes of an answer.
     pub(super) bytes_max: u32,
     /// Counts connections that are ended for what the peer said.
     pub(super) inbound: Arc<Inbound>,
 }
 
-pub(super) fn spawn(asking: Asking) -> io::Result<(Questions, JoinHandle<()>)> {
+pub(super) fn spawn(asking: RequestWorker) -> io::Result<(RequestSender, JoinHandle<()>)> {
     let (open, questions) = sync_channel(1);
     let line = Arc::<Mutex<Line>>::default();
     let of_thread = Arc::clone(&line);
     let name = format!("heal-{}", asking.dialler.peer);
     let run = move || asking.run(&questions, &of_thread);
     let thread = thread::Builder::new().name(name).spawn(run)?;
-    Ok((Questions { open, line }, thread))
+    Ok((RequestSender { open, line }, thread))
 }
 
-impl Asking {
-    fn run(self, questions: &Receiver<Ask>, line: &Mutex<Line>) {
+impl RequestWorker {
+    fn run(self, questions: &Receiver<RepairRequest>, line: &Mutex<Line>) {
         let (mut open, mut number) = (None, 0);
         loop {
             let ask = match questions.recv_timeout(IDLE) {
@@ -120,25 +120,25 @@ impl Asking {
                     io::ErrorKind::InvalidData => self.inbound.refuse(Some(peer), &error),
                     _ => tracing::debug!(peer, %error, "a question has no answer"),
                 }
-                Give { commit: 0, given: Given::Nothing }
+                RepairResponse { commit: 0, given: RepairData::Nothing }
             });
             if lock(line).closed {
                 return;
             }
-            (self.take)(peer, give);
+            (self.on_response)(peer, give);
         }
     }
 
     fn exchange(
         &self,
-        open: &mut Option<Reached>,
+        open: &mut Option<Connection>,
         line: &Mutex<Line>,
-        (number, ask): (u64, &Ask),
-    ) -> io::Result<Give> {
-        if !open.as_mut().is_some_and(|open| self.dialler.stands(open)) {
+        (number, ask): (u64, &RepairRequest),
+    ) -> io::Result<RepairResponse> {
+        if !open.as_mut().is_some_and(|open| self.dialler.is_current(open)) {
             *open = Some(self.connect(line)?);
         }
-        let Some(Reached { wire, .. }) = open else {
+        let Some(Connection { wire, .. }) = open else {
             return Err(io::ErrorKind::NotConnected.into());
         };
         write(wire, number, &ask.encode().ok_or(io::ErrorKind::InvalidInput)?)?;
@@ -150,18 +150,18 @@ impl Asking {
             }
             Some(_) => {}
         }
-        let give = Give::decode(&body, u64::from(self.bytes_max));
+        let give = RepairResponse::decode(&body, u64::from(self.bytes_max));
         let give = give.filter(|give| ask.is_answered_by(give));
         give.ok_or_else(|| frame::bad("an answer that does not fit its question".to_owned()))
     }
 
-    fn connect(&self, line: &Mutex<Line>) -> io::Result<Reached> {
+    fn connect(&self, line: &Mutex<Line>) -> io::Result<Connection> {
         let mut reached = self.dialler.dial()?;
-        if !reached.peer.speaks_4 {
+        if !reached.peer.supports_v4 {
             return Err(io::Error::other("the peer is of a version that heals nobody"));
         }
         let socket = reached.wire.socket();
-        socket.expect_within(ANSWER_TIMEOUT)?;
+        socket.set_response_timeout(ANSWER_TIMEOUT)?;
         let mut line = lock(line);
         if line.closed {
             return Err(io::ErrorKind::NotConnected.into());
@@ -185,14 +185,14 @@ fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::Result<()> 
 pub(super) fn serve(
     mut wire: Box<dyn Wire>,
     bytes_max: u32,
-    mut answer: impl FnMut(Ask) -> Option<Give>,
+    mut answer: impl FnMut(RepairRequest) -> Option<RepairResponse>,
 ) -> io::Result<()> {
     let mut body = Vec::new();
-    while let Some(number) = frame::read(&mut wire, &mut body, ASK_BYTES_MAX)? {
-        let ask = Ask::decode(&body);
+    while let Some(number) = frame::read(&mut wire, &mut body, REQUEST_BYTES_MAX)? {
+        let ask = RepairRequest::decode(&body);
         let ask = ask.ok_or_else(|| frame::bad("a question that nobody asks".to_owned()))?;
         let Some(give) = answer(ask) else { return Ok(()) };
-        let nothing = Give { commit: give.commit, given: Given::Nothing };
+        let nothing = RepairResponse { commit: give.commit, given: RepairData::Nothing };
         let bytes = give.encode(u64::from(bytes_max)).or_else(|| {
             tracing::warn!("an answer is too large for a message");
             nothing.encode(u64::from(bytes_max))

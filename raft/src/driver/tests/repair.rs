@@ -8,7 +8,7 @@ use hardlog::{
         Dir, Fs,
         sim::{Model, Rng, SimFs},
     },
-    repair::{self, ApplyOptions, Ask},
+    repair::{self, ApplyOptions, RepairRequest},
 };
 
 use super::rig::Rig;
@@ -136,8 +136,8 @@ fn an_entry_that_nobody_has_is_waited_for_and_given_up_by_nobody() {
     rig.rounds(300);
     assert_eq!(rig.leader(), None);
     for id in [1, 2] {
-        let (lacks, condition) = (lacks(&mut rig, id), rig.machine(id).driver.condition());
-        assert_eq!((condition.lacks, condition.range), (1, Some((lacks[0], lacks[0]))));
+        let (lacks, condition) = (lacks(&mut rig, id), rig.machine(id).driver.repair_status());
+        assert_eq!((condition.faulty_count, condition.range), (1, Some((lacks[0], lacks[0]))));
     }
     rig.cut.clear();
     rig.settle("and on");
@@ -152,16 +152,19 @@ fn a_node_that_lost_its_end_is_whole_after_a_word_of_the_leader() {
     let disk = rig.machine(id).disk.kill_image();
     let mut log = open(&disk);
     let term = log.hard_state().term;
-    let (slot, value) = boot::without_end(term);
+    let (slot, value) = boot::tail_lost_slot(term);
     log.save_meta(slot, Class::Promise, &value).expect("it is written");
     log.sync().expect("it is durable");
     drop(log);
     rig.restart(id, disk);
-    assert!(rig.machine(id).driver.condition().forgetful);
+    assert!(rig.machine(id).driver.repair_status().tail_lost);
     rig.rounds(60);
-    assert!(!rig.machine(id).driver.condition().forgetful, "in the same term, with nothing new");
+    assert!(
+        !rig.machine(id).driver.repair_status().tail_lost,
+        "in the same term, with nothing new"
+    );
     rig.rounds(3);
-    assert_eq!(boot::lost_end(rig.machine(id).driver.log()), None, "and for good");
+    assert_eq!(boot::tail_lost_term(rig.machine(id).driver.log()), None, "and for good");
     assert_eq!(rig.machine(leader).core().role(), RoleName::Leader);
 }
 
@@ -172,22 +175,22 @@ fn a_power_cut_leaves_no_log_that_lacks_its_end_and_does_not_say_so() {
     let disk = rig.machine(id).disk.kill_image();
     let last = open(&disk).last_log_index().expect("an entry");
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
-    let ask = Ask { keep_to: Some(last - 3), ..Ask::default() };
+    let ask = RepairRequest { keep_to: Some(last - 3), ..RepairRequest::default() };
     let accept = Some(last - 2..=last);
     repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() }).expect("a cut");
     let mut log = open(&disk);
-    let (slot, value) = boot::without_end(log.hard_state().term);
+    let (slot, value) = boot::tail_lost_slot(log.hard_state().term);
     log.save_meta(slot, Class::Promise, &value).expect("it is written");
     log.close().expect("it is durable");
     rig.restart(id, disk);
     let mut rng = Rng::new(7);
-    while boot::lost_end(rig.machine(id).driver.log()).is_some() {
+    while boot::tail_lost_term(rig.machine(id).driver.log()).is_some() {
         rig.round();
         let images = rig.machine(id).disk.crash_images(Model::Strict, 60, &mut rng);
         for image in images.filter(|image| image.harmed.is_none()) {
             let log = open(&image.fs);
             let is_whole = log.last_log_index() >= Some(last);
-            assert!(is_whole || boot::lost_end(&log).is_some(), "{:?}", log.last_log_index());
+            assert!(is_whole || boot::tail_lost_term(&log).is_some(), "{:?}", log.last_log_index());
         }
     }
 }
@@ -204,7 +207,7 @@ fn a_power_cut_after_a_mend_leaves_the_members_that_the_entries_name() {
     let mut log = open(&disk);
     let mut batch = Batch::new();
     boot::put_configurations(&mut batch, &[]); // As of before the damage.
-    for (slot, value) in boot::after_mend(None) {
+    for (slot, value) in boot::slots_after_repair(None) {
         batch.meta(slot, Class::Promise, value);
     }
     log.write(&batch).and_then(|_| log.sync()).expect("it is written");

@@ -10,22 +10,22 @@ use hardlog::{EntryId, Index, LogId, SnapshotMark, Term};
 use crate::{
     call::Call,
     error::Error,
-    heal::{Ask, Give},
     membership::Configuration,
     message::{NodeId, SnapshotChunk},
+    repair::{RepairRequest, RepairResponse},
 };
 
 /// A proposal that is in the log and whose caller waits.
-pub(crate) struct Waiting {
+pub(crate) struct PendingProposal {
     pub(crate) index: Index,
     pub(crate) term: Term,
     pub(crate) call: Call<Bytes>,
 }
 
 /// For the thread that owns the state machine.
-pub(crate) enum Apply {
+pub(crate) enum ApplyTask {
     /// Apply the entries up to here and answer those who wait for them.
-    Entries { to: Index, waiting: Vec<Waiting> },
+    Entries { to: Index, waiting: Vec<PendingProposal> },
     /// Everything that the reads need is applied by the jobs before this one.
     Reads(Vec<Call<()>>),
     /// Take a snapshot now, whether one is due or not.
@@ -35,13 +35,13 @@ pub(crate) enum Apply {
 }
 
 /// For the thread that moves snapshots between nodes.
-pub(crate) enum Carry {
+pub(crate) enum TransferTask {
     /// Begin to send the snapshot.
     Offer { to: NodeId, id: EntryId },
     /// Send the bytes from `offset` on.
-    Piece { to: NodeId, id: EntryId, offset: u64 },
+    SendChunk { to: NodeId, id: EntryId, offset: u64 },
     /// The transfer is over, one way or the other.
-    Forget { to: NodeId },
+    Close { to: NodeId },
     /// A leader sent this.
     Received { from: NodeId, chunk: SnapshotChunk },
 }
@@ -50,23 +50,23 @@ pub(crate) enum Carry {
 #[derive(Debug)]
 pub(crate) enum Report {
     /// A snapshot of this node's own state is complete on disk.
-    Taken(SnapshotMark),
+    SnapshotTaken(SnapshotMark),
     /// A piece of a snapshot is read and can be sent.
-    Piece { to: NodeId, chunk: SnapshotChunk },
+    ChunkRead { to: NodeId, chunk: SnapshotChunk },
     /// The snapshot cannot be read any more.
-    Unreadable { to: NodeId },
+    SnapshotUnreadable { to: NodeId },
     /// A piece was stored; the next one begins at `offset`.
-    Stored { from: NodeId, id: EntryId, offset: u64 },
+    ChunkStored { from: NodeId, id: EntryId, offset: u64 },
     /// A leader's snapshot is complete on disk, and not marked yet.
-    Complete { from: NodeId, mark: SnapshotMark, configuration: Configuration },
+    SnapshotReceived { from: NodeId, mark: SnapshotMark, configuration: Configuration },
     /// A peer said hello, and it is the node it was.
-    Met { peer: NodeId, log_id: LogId, incarnation: u64 },
+    PeerSeen { peer: NodeId, log_id: LogId, incarnation: u64 },
     /// A peer knows this node with another log, or with this one when it held more.
-    Disowned { by: NodeId },
+    RejectedByPeer { by: NodeId },
     /// Another node asks for something that only the driver knows.
-    Asked { from: NodeId, ask: Ask },
+    RepairRequest { from: NodeId, ask: RepairRequest },
     /// Another node answered what this one asked it for.
-    Given { from: NodeId, give: Give },
+    RepairResponse { from: NodeId, give: RepairResponse },
     /// The node cannot go on.
     Failed(Error),
 }

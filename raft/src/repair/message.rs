@@ -12,11 +12,11 @@ use crate::{
 /// Entries in one question.
 pub(crate) const ENTRIES_MAX: usize = 256;
 /// Bytes of a question at most.
-pub(crate) const ASK_BYTES_MAX: u32 = 16 << 10;
+pub(crate) const REQUEST_BYTES_MAX: u32 = 16 << 10;
 
 /// A question of a node that lacks something.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum RepairRequest {
     /// These entries, at most [`ENTRIES_MAX`], in the order of their indexes.
     Entries(Vec<Lack>),
     /// The entries from `from` on that stand before `anchor`. Only who holds the anchor may answer:
@@ -32,18 +32,18 @@ pub(crate) enum Ask {
 
 /// The answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Give {
+pub(crate) struct RepairResponse {
     /// Up to where the giver knows that its log is committed.
     pub(crate) commit: Index,
-    pub(crate) given: Given,
+    pub(crate) given: RepairData,
 }
 
 /// What is given.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Given {
+pub(crate) enum RepairData {
     /// Entries, in the order of their indexes, and why others are not among them. What is in neither
     /// had no room, and is to be asked for again.
-    Entries { entries: Vec<Entry>, without: Vec<(Index, Why)> },
+    Entries { entries: Vec<Entry>, without: Vec<(Index, Unavailable)> },
     /// A piece of a snapshot, which the offer in it names.
     Snapshot(SnapshotChunk),
     /// The last index of the log of that term's leader.
@@ -54,7 +54,7 @@ pub(crate) enum Given {
 
 /// Why an entry is not given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Why {
+pub(crate) enum Unavailable {
     /// Another one stands in its place.
     Other(EntryId),
     /// The giver's log ends before it.
@@ -65,14 +65,14 @@ pub(crate) enum Why {
     Trimmed(Option<EntryId>),
 }
 
-impl Ask {
+impl RepairRequest {
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
-        encode_small(self, ASK_BYTES_MAX.into())
+        encode_small(self, REQUEST_BYTES_MAX.into())
     }
 
     /// None for bytes that are no question which a correct node asks.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        decode_small(bytes, ASK_BYTES_MAX.into()).filter(Self::is_sane)
+        decode_small(bytes, REQUEST_BYTES_MAX.into()).filter(Self::is_sane)
     }
 
     fn is_sane(&self) -> bool {
@@ -90,15 +90,15 @@ impl Ask {
     }
 
     /// Whether this answers the question. Who says something else is no correct node.
-    pub(crate) fn is_answered_by(&self, give: &Give) -> bool {
+    pub(crate) fn is_answered_by(&self, give: &RepairResponse) -> bool {
         let answers = match (self, &give.given) {
-            (Self::Entries(wanted), Given::Entries { entries, without }) => {
+            (Self::Entries(wanted), RepairData::Entries { entries, without }) => {
                 let mut left = wanted.iter();
                 let given = entries.iter().all(|entry| left.any(|wanted| wanted.fits(entry)));
                 let asked = |index: Index| wanted.binary_search_by_key(&index, |w| w.id.index);
                 given && are_reasons(without, |index| asked(index).is_ok())
             }
-            (Self::Between { from, anchor }, Given::Entries { entries, without }) => {
+            (Self::Between { from, anchor }, RepairData::Entries { entries, without }) => {
                 let follows = (*from..anchor.index).zip(entries).all(|(at, e)| e.id.index == at);
                 let terms = entries.iter().map(|entry| entry.id.term);
                 follows
@@ -106,7 +106,7 @@ impl Ask {
                     && terms.chain([anchor.term]).is_sorted()
                     && are_reasons(without, |index| (*from..=anchor.index).contains(&index))
             }
-            (Self::Snapshot { reaches, id, offset }, Given::Snapshot(chunk)) => {
+            (Self::Snapshot { reaches, id, offset }, RepairData::Snapshot(chunk)) => {
                 let offer = &chunk.offer;
                 let end = chunk.offset.checked_add(chunk.data.len() as u64);
                 is_sane(offer.id)
@@ -114,17 +114,17 @@ impl Ask {
                     && chunk.offset == *offset
                     && end.is_some_and(|end| end <= offer.len)
             }
-            (Self::End { term, .. }, Given::End { term: of, last }) => {
+            (Self::End { term, .. }, RepairData::End { term: of, last }) => {
                 term == of && *last <= TERM_MAX
             }
-            (_, Given::Nothing) => true,
+            (_, RepairData::Nothing) => true,
             _ => false,
         };
         answers && give.commit <= TERM_MAX
     }
 }
 
-impl Give {
+impl RepairResponse {
     /// Its bytes, if they are within the limit.
     pub(crate) fn encode(&self, bytes_max: u64) -> Option<Vec<u8>> {
         encode_small(self, bytes_max)
@@ -137,17 +137,19 @@ impl Give {
     /// Bytes that it counts for in the rate of healing.
     pub(crate) fn weight(&self) -> u64 {
         match &self.given {
-            Given::Entries { entries, .. } => entries.iter().map(|e| e.payload.len() as u64).sum(),
-            Given::Snapshot(chunk) => chunk.data.len() as u64,
-            Given::End { .. } | Given::Nothing => 0,
+            RepairData::Entries { entries, .. } => {
+                entries.iter().map(|e| e.payload.len() as u64).sum()
+            }
+            RepairData::Snapshot(chunk) => chunk.data.len() as u64,
+            RepairData::End { .. } | RepairData::Nothing => 0,
         }
     }
 }
 
-fn are_reasons(without: &[(Index, Why)], asked: impl Fn(Index) -> bool) -> bool {
+fn are_reasons(without: &[(Index, Unavailable)], asked: impl Fn(Index) -> bool) -> bool {
     let ids = without.iter().filter_map(|(_, why)| match why {
-        Why::Other(id) | Why::Trimmed(Some(id)) => Some(*id),
-        Why::Never | Why::Damaged | Why::Trimmed(None) => None,
+        Unavailable::Other(id) | Unavailable::Trimmed(Some(id)) => Some(*id),
+        Unavailable::Never | Unavailable::Damaged | Unavailable::Trimmed(None) => None,
     });
     let rises = without.is_sorted_by(|a, b| a.0 < b.0);
     rises && without.iter().all(|(index, _)| asked(*index)) && ids.into_iter().all(is_sane)
@@ -170,44 +172,60 @@ mod tests {
         Lack::new(EntryId::new(index, 2), checksum)
     }
 
-    fn give(entries: Vec<Entry>, without: Vec<(Index, Why)>) -> Give {
-        Give { commit: 9, given: Given::Entries { entries, without } }
+    fn give(entries: Vec<Entry>, without: Vec<(Index, Unavailable)>) -> RepairResponse {
+        RepairResponse { commit: 9, given: RepairData::Entries { entries, without } }
     }
 
     #[test]
     fn questions_and_answers_come_back_and_keep_their_bytes() {
         let id = EntryId::new(7, 2);
         let asks = [
-            Ask::Entries(vec![wanted(5, "a"), Lack::new(id, None)]),
-            Ask::Between { from: 3, anchor: id },
-            Ask::Snapshot { reaches: 4, id: Some(id), offset: 5 },
-            Ask::End { term: 3, last: 9 },
+            RepairRequest::Entries(vec![wanted(5, "a"), Lack::new(id, None)]),
+            RepairRequest::Between { from: 3, anchor: id },
+            RepairRequest::Snapshot { reaches: 4, id: Some(id), offset: 5 },
+            RepairRequest::End { term: 3, last: 9 },
         ];
         for (kind, ask) in (0..).zip(asks) {
             let bytes = ask.encode().unwrap();
-            assert_eq!((bytes[0], Ask::decode(&bytes)), (kind, Some(ask)), "kinds keep numbers");
+            assert_eq!(
+                (bytes[0], RepairRequest::decode(&bytes)),
+                (kind, Some(ask)),
+                "kinds keep numbers"
+            );
         }
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: Some(4) };
         let chunk = SnapshotChunk { offer, offset: 4, data: Bytes::from_static(b"bytes") };
-        let reasons = [Why::Other(id), Why::Never, Why::Damaged, Why::Trimmed(Some(id))];
+        let reasons = [
+            Unavailable::Other(id),
+            Unavailable::Never,
+            Unavailable::Damaged,
+            Unavailable::Trimmed(Some(id)),
+        ];
         let gives = [
             give(vec![Entry::new(5, 2, "a")], (6..).zip(reasons).collect()).given,
-            Given::Snapshot(chunk),
-            Given::End { term: 3, last: 9 },
-            Given::Nothing,
+            RepairData::Snapshot(chunk),
+            RepairData::End { term: 3, last: 9 },
+            RepairData::Nothing,
         ];
         for (kind, given) in (0..).zip(gives) {
-            let give = Give { commit: 9, given };
+            let give = RepairResponse { commit: 9, given };
             let bytes = give.encode(1 << 10).unwrap();
-            assert_eq!((bytes[8], Give::decode(&bytes, 1 << 10)), (kind, Some(give.clone())));
+            assert_eq!(
+                (bytes[8], RepairResponse::decode(&bytes, 1 << 10)),
+                (kind, Some(give.clone()))
+            );
             assert_eq!(give.encode(bytes.len() as u64 - 1), None, "beyond the limit");
-            assert_eq!(Give::decode(&bytes, bytes.len() as u64 - 1), None, "beyond the limit");
+            assert_eq!(
+                RepairResponse::decode(&bytes, bytes.len() as u64 - 1),
+                None,
+                "beyond the limit"
+            );
         }
     }
 
     #[test]
     fn an_entry_that_is_lacking_keeps_its_bytes() {
-        let ask = Ask::Entries(vec![Lack::new(EntryId::new(7, 2), Some(0x0403_0201))]);
+        let ask = RepairRequest::Entries(vec![Lack::new(EntryId::new(7, 2), Some(0x0403_0201))]);
         let kind = [0; 4];
         let numbers = [1, 7, 2, 0].map(u64::to_le_bytes); // How many; index, term and tag.
         let bytes = [&kind, numbers.as_flattened(), &[1, 1, 2, 3, 4]].concat();
@@ -219,51 +237,55 @@ mod tests {
         let many = (1..=257).map(|index| Lack::new(EntryId::new(index, 1), None));
         let far = EntryId::new(u64::MAX, 1);
         for ask in [
-            Ask::Entries(many.collect()),
-            Ask::Entries(vec![wanted(5, "a"), wanted(5, "a")]),
-            Ask::Entries(vec![Lack::new(far, None)]),
-            Ask::Between { from: 7, anchor: EntryId::new(7, 1) },
-            Ask::Between { from: 7, anchor: far },
-            Ask::Snapshot { reaches: u64::MAX, id: None, offset: 0 },
-            Ask::End { term: u64::MAX, last: 0 },
+            RepairRequest::Entries(many.collect()),
+            RepairRequest::Entries(vec![wanted(5, "a"), wanted(5, "a")]),
+            RepairRequest::Entries(vec![Lack::new(far, None)]),
+            RepairRequest::Between { from: 7, anchor: EntryId::new(7, 1) },
+            RepairRequest::Between { from: 7, anchor: far },
+            RepairRequest::Snapshot { reaches: u64::MAX, id: None, offset: 0 },
+            RepairRequest::End { term: u64::MAX, last: 0 },
         ] {
-            assert_eq!(ask.encode().and_then(|bytes| Ask::decode(&bytes)), None, "{ask:?}");
+            assert_eq!(
+                ask.encode().and_then(|bytes| RepairRequest::decode(&bytes)),
+                None,
+                "{ask:?}"
+            );
         }
     }
 
     #[test]
     fn only_what_was_asked_for_is_an_answer() {
         let entry = |index, term, payload: &str| Entry::new(index, term, payload.to_owned());
-        let ask = Ask::Entries(vec![wanted(5, "a"), wanted(7, "b")]);
+        let ask = RepairRequest::Entries(vec![wanted(5, "a"), wanted(7, "b")]);
         for (answers, entries, without) in [
             (true, vec![], vec![]),
             (true, vec![entry(5, 2, "a"), entry(7, 2, "b")], vec![]),
-            (true, vec![entry(7, 2, "b")], vec![(5, Why::Damaged)]),
+            (true, vec![entry(7, 2, "b")], vec![(5, Unavailable::Damaged)]),
             (false, vec![entry(5, 2, "x")], vec![]),
             (false, vec![entry(5, 3, "a")], vec![]),
             (false, vec![entry(6, 2, "a")], vec![]),
             (false, vec![entry(7, 2, "b"), entry(5, 2, "a")], vec![]),
             (false, vec![entry(5, 2, "a"), entry(5, 2, "a")], vec![]),
-            (false, vec![], vec![(6, Why::Never)]),
-            (false, vec![], vec![(7, Why::Never), (5, Why::Never)]),
+            (false, vec![], vec![(6, Unavailable::Never)]),
+            (false, vec![], vec![(7, Unavailable::Never), (5, Unavailable::Never)]),
         ] {
             let give = give(entries, without);
             assert_eq!(ask.is_answered_by(&give), answers, "{give:?}");
         }
-        let ask = Ask::Between { from: 5, anchor: EntryId::new(7, 2) };
+        let ask = RepairRequest::Between { from: 5, anchor: EntryId::new(7, 2) };
         for (answers, entries, without) in [
             (true, vec![entry(5, 1, ""), entry(6, 2, "")], vec![]),
-            (true, vec![entry(5, 1, "")], vec![(6, Why::Damaged)]),
-            (true, vec![], vec![(7, Why::Other(EntryId::new(7, 1)))]),
+            (true, vec![entry(5, 1, "")], vec![(6, Unavailable::Damaged)]),
+            (true, vec![], vec![(7, Unavailable::Other(EntryId::new(7, 1)))]),
             (false, vec![entry(6, 2, "")], vec![]),
             (false, vec![entry(5, 2, ""), entry(6, 1, "")], vec![]),
             (false, vec![entry(5, 3, "")], vec![]),
             (false, vec![entry(5, 1, ""), entry(6, 1, ""), entry(7, 2, "")], vec![]),
-            (false, vec![], vec![(8, Why::Never)]),
+            (false, vec![], vec![(8, Unavailable::Never)]),
         ] {
             let give = give(entries, without);
             assert_eq!(ask.is_answered_by(&give), answers, "{give:?}");
         }
-        assert!(!Ask::End { term: 1, last: 1 }.is_answered_by(&give(vec![], vec![])));
+        assert!(!RepairRequest::End { term: 1, last: 1 }.is_answered_by(&give(vec![], vec![])));
     }
 }
