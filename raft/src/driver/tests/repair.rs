@@ -8,7 +8,7 @@ use hardlog::{
         Dir, Fs,
         sim::{Model, Rng, SimFs},
     },
-    repair::{self, ApplyOptions, RepairRequest},
+    repair::{self, ApplyOptions, Ask},
 };
 
 use super::rig::Rig;
@@ -175,7 +175,7 @@ fn a_power_cut_leaves_no_log_that_lacks_its_end_and_does_not_say_so() {
     let disk = rig.machine(id).disk.kill_image();
     let last = open(&disk).last_log_index().expect("an entry");
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
-    let ask = RepairRequest { keep_to: Some(last - 3), ..RepairRequest::default() };
+    let ask = Ask { keep_to: Some(last - 3), ..Ask::default() };
     let accept = Some(last - 2..=last);
     repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() }).expect("a cut");
     let mut log = open(&disk);

@@ -13,7 +13,7 @@ use hardlog::{
     fs::{Fs, disk::DiskFs},
     inspect::{self, DumpOptions, Row, VerifyOptions},
     layout::segment_name,
-    repair::{self, ApplyOptions, RepairRequest},
+    repair::{self, ApplyOptions, Ask},
 };
 
 use super::{
@@ -345,7 +345,7 @@ fn a_lone_voter_that_cannot_be_healed_names_the_way_out() {
         // What the tool does then. The learner has every entry.
         let (log, learner): (Arc<dyn Fs>, _) =
             (Arc::new(DiskFs::new(&dir)), DiskFs::new(cluster.dir(2)));
-        let ask = RepairRequest { replica: Some(&learner), ..RepairRequest::default() };
+        let ask = Ask { replica: Some(&learner), ..Ask::default() };
         let options = Options::new().segment_size(SEGMENT);
         repair::apply(&log, &ask, &ApplyOptions { options, ..ApplyOptions::default() }).unwrap();
         (1..=2).for_each(|id| cluster.revive(id));
