@@ -1,8 +1,8 @@
-//! `storage/examples/ack.rs` under a rig that knows nothing of the log but its lines: killed with
-//! SIGKILL at random instants, its last write torn, its files damaged or put back.
+//! Black-box tests of `storage/examples/ack.rs`, which prints a line for each acknowledged step.
+//! They kill it at random times, tear its last write, and corrupt or roll back its files.
 //!
-//! SIGKILL keeps the page cache, so this tests the program and the state machine of recovery, not
-//! power loss: that is the simulated disk's business.
+//! SIGKILL preserves the page cache, so these tests cover the program and the recovery logic. Power
+//! loss is tested on the simulated disk.
 
 mod groups;
 mod threads;
@@ -22,7 +22,7 @@ use hardlog::{
 };
 
 const ACK: &str = env!("CARGO_BIN_EXE_ack");
-/// How long the rounds of kills take, unless the machine is slow.
+/// How long to keep killing the program. A slow machine may need longer.
 const KILLING: Duration = Duration::from_secs(8);
 
 struct Rig {
@@ -52,7 +52,7 @@ impl Rig {
         assert!(output.status.success(), "{}", said(&output));
     }
 
-    /// Exit code of `ack check` on `dir`, and what it said.
+    /// Returns the exit code and the output of `ack check` on `dir`.
     fn check_in(&self, dir: &Path) -> (i32, String) {
         let mut command = Command::new(ACK);
         command.arg("check").arg(dir).arg("--acks").arg(&self.acks);
@@ -65,7 +65,7 @@ impl Rig {
         self.check_in(&self.dir)
     }
 
-    /// Checks a copy, so that the next run meets the directory as it is; returns the last step.
+    /// Checks a copy, so that the next run finds the directory unmodified. Returns the last step.
     fn holds(&self, when: &str) -> u64 {
         let copy = self.dir.with_extension("checked");
         let _ = fs::remove_dir_all(&copy);
@@ -81,7 +81,7 @@ impl Rig {
     }
 
     fn segments(&self) -> Vec<PathBuf> {
-        // A run that was killed early enough has not even made the directory.
+        // A run that was killed early may not have created the directory.
         let Ok(entries) = fs::read_dir(&self.dir) else { return Vec::new() };
         let paths = entries.map(|entry| entry.unwrap().path());
         let mut segments: Vec<PathBuf> =
@@ -90,7 +90,7 @@ impl Rig {
         segments
     }
 
-    /// Where the batches of a segment end: in a file that was used before, other bytes follow.
+    /// The end of valid data in a segment. In a recycled segment, stale data follows it.
     fn end_of(&self, path: &Path) -> Option<usize> {
         let fs = DiskFs::new(&self.dir);
         let report = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).ok()?;
@@ -105,8 +105,9 @@ fn said(output: &Output) -> String {
     said
 }
 
-/// Where in the newest segment the slot value of the last step stands, if that step comes after
-/// `acked`: from there on nothing was acknowledged. What the file was born with was synced.
+/// Returns the offset of the last step's slot value in the newest segment, if that step is after
+/// `acked`. No data from that offset on was acknowledged. The search starts at the initial synced
+/// length, because earlier bytes cannot be torn.
 fn unacknowledged(segment: &[u8], acked: u64, seed: u64) -> Option<usize> {
     let number = |at: usize| u64::from_le_bytes(segment[at..at + 8].try_into().unwrap());
     let born_end = usize::try_from(number(120)).unwrap();
@@ -115,8 +116,8 @@ fn unacknowledged(segment: &[u8], acked: u64, seed: u64) -> Option<usize> {
     (number(last) > acked).then_some(last)
 }
 
-/// Every other kill is followed by a torn write: zeros, or a shorter file, from inside the last
-/// batch on. Only that batch goes, and only if no line names it.
+/// Every second kill is followed by a torn write, which zeroes or truncates the file from within
+/// the last batch. Only an unacknowledged batch is torn.
 #[test]
 fn nothing_acknowledged_is_lost_by_kills_and_torn_writes() {
     let seed = 0x5EED_0FAC_CA11_0001;
@@ -128,7 +129,7 @@ fn nothing_acknowledged_is_lost_by_kills_and_torn_writes() {
     while begun.elapsed() < KILLING || !is_enough(torn) && begun.elapsed() < 10 * KILLING {
         let before = rig.lines();
         let mut child = rig.start(1_000_000, seed).spawn().unwrap();
-        // One in three dies at any instant, so also while it opens; the others once they work.
+        // One run in three may be killed during its open. The others first make some progress.
         let due = Instant::now() + Duration::from_secs(5);
         while rounds % 3 != 0 && rig.lines() < before + 5 && Instant::now() < due {
             sleep(Duration::from_millis(1));
@@ -136,7 +137,7 @@ fn nothing_acknowledged_is_lost_by_kills_and_torn_writes() {
         sleep(Duration::from_millis(rng.next_u64() % 100));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
-        assert!(output.status.code().is_none(), "it ended by itself: {}", said(&output));
+        assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
         let acked = step + (rig.lines() - before) as u64;
         if let Some(path) = rig.segments().pop().filter(|_| rounds % 2 == 1) {
             let end = rig.end_of(&path);
@@ -180,7 +181,7 @@ fn a_run_goes_on_where_the_log_ends_and_the_lines_name_every_kind_of_step() {
     }
     let once = Rig::new("at-once");
     once.run(400, 7);
-    assert_eq!(fs::read_to_string(&once.acks).unwrap(), lines, "one run or four, the same steps");
+    assert_eq!(fs::read_to_string(&once.acks).unwrap(), lines, "restarts changed the steps");
 }
 
 #[test]
@@ -211,7 +212,7 @@ fn what_was_put_back_to_an_older_copy_is_found_to_be_lost() {
     fs::rename(&copy, &rig.dir).unwrap();
     assert_eq!(rig.check().0, 1);
     fs::remove_dir_all(&rig.dir).unwrap();
-    assert_eq!(rig.check().0, 1, "all of it is lost");
+    assert_eq!(rig.check().0, 1, "a deleted log must fail the check");
 }
 
 #[test]
@@ -223,7 +224,7 @@ fn damage_of_what_was_durable_is_called_corrupt() {
         .find(|(_, end)| *end > 24 << 10)
         .unwrap();
     let mut bytes = fs::read(&path).unwrap();
-    // Behind State and long before the last marker; several heads lie in there.
+    // This range is after State and well before the last marker, and holds several batch headers.
     let middle = (8192 + end) / 2;
     let harmed = bytes[middle..middle + 3000].iter_mut().filter(|b| **b != 0);
     harmed.for_each(|b| *b ^= 0x55);
@@ -234,7 +235,7 @@ fn damage_of_what_was_durable_is_called_corrupt() {
     assert_eq!(output.status.code(), Some(10), "{}", self::said(&output));
 }
 
-/// The damage shows while the snapshot is read through `std::io::Read`, whose errors are others.
+/// The corruption is detected in `std::io::Read`, which cannot return a `hardlog::Error` directly.
 #[test]
 fn a_snapshot_that_has_rotted_is_called_corrupt() {
     let rig = Rig::new("snapshot");
@@ -282,7 +283,7 @@ fn a_failure_of_the_disk_or_of_the_listener_is_a_message_and_no_panic() {
     let output = Command::new(ACK).arg("run").arg(&rig.dir).output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", said(&output));
     rig.run(10, 1);
-    rig.holds("and it goes on");
+    rig.holds("after the failures");
 }
 
 fn copy_dir(from: &Path, to: &Path) {

@@ -1,4 +1,4 @@
-//! Every call failing once and from then on, and a disk that fills up.
+//! Fault injection at each file system call, and the behavior of a single log on a full disk.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ fn any_call_may_fail_once_or_from_then_on() {
     each_call_fails(Way::Plain);
 }
 
-/// The same where batches are kept back and written together, as beside a sync.
+/// Batches are buffered and written together, as they are while a sync is running.
 #[test]
 fn any_call_may_fail_while_batches_are_gathered() {
     each_call_fails(Way::Gathered);
 }
 
-/// The same where the files of trimmed segments are used again.
+/// Trimmed segments are recycled.
 #[test]
 fn any_call_may_fail_while_files_are_reused() {
     each_call_fails(Way::Reused);
@@ -60,10 +60,10 @@ fn each_call_fails(way: Way) {
         }
     }
     println!(
-        "{calls} calls: {struck} runs struck, {errors} told, {poisoned} poisoned, {judged} judged"
+        "{calls} calls: {struck} runs hit, {errors} failed, {poisoned} poisoned, {judged} checked"
     );
     let shown: Vec<&String> = broken.iter().take(20).collect();
-    assert!(broken.is_empty(), "{} runs are wrong: {shown:#?}", broken.len());
+    assert!(broken.is_empty(), "{} runs failed: {shown:#?}", broken.len());
     assert!(struck > calls * 5 && errors > calls && poisoned > 20, "{struck} {errors} {poisoned}");
 }
 
@@ -73,21 +73,21 @@ fn appended(log: &mut Log, len: usize) -> hardlog::Result<()> {
     log.sync()
 }
 
-/// Segments large enough that their reserve holds a vote and a trim, each with its marker.
+/// Uses segments whose reserved space holds a vote and a trim, each with its marker.
 fn roomy() -> Options {
     options().segment_size(128 << 10)
 }
 
-/// A log on a disk without a page left: entries 1.. until the append that did not fit.
+/// Returns a log that was appended to until the disk was full.
 fn full() -> (SimFs, Log) {
     let fs = SimFs::new(5);
     let mut log = Log::create_on(Arc::new(fs.clone()), roomy()).unwrap();
     fs.set_capacity(Some(512 << 10));
     loop {
         match appended(&mut log, 3000) {
-            Ok(()) => assert!(log.next_log_index() < 1000, "512 KiB are never full"),
+            Ok(()) => assert!(log.next_log_index() < 1000, "the disk never filled up"),
             Err(Error::Full { .. }) => return (fs, log),
-            Err(e) => panic!("a full disk is called {e}"),
+            Err(e) => panic!("expected Error::Full, got {e}"),
         }
     }
 }
@@ -98,8 +98,8 @@ fn all_there(log: &Log) {
     }
 }
 
-/// Once the recent batches in memory held on to versions of the log from before the trim, those to the
-/// removed files, and a trim on a full disk brought no room.
+/// Regression test: the batch cache kept old versions alive, which kept deleted files open, so a
+/// trim on a full disk freed no space.
 #[test]
 fn a_full_disk_leaves_the_log_readable_able_to_vote_and_to_trim() {
     let (fs, mut log) = full();
@@ -113,7 +113,7 @@ fn a_full_disk_leaves_the_log_readable_able_to_vote_and_to_trim() {
     let last = log.last_log_index().unwrap();
     log.trim_prefix(last).unwrap();
     log.reclaim().unwrap();
-    // The trim has freed whole segments: that is room.
+    // The trim freed whole segments, so appends succeed again.
     appended(&mut log, 3000).unwrap();
     drop(log);
     let (log, report) = Log::open_on(Arc::new(fs), roomy()).unwrap();
@@ -136,8 +136,8 @@ fn appends_go_on_in_the_same_process_once_there_is_room() {
     assert_eq!(log.next_log_index(), before + 1);
 }
 
-/// The log has filled its disk, and the node is started again: a trim needed a new segment, and there was
-/// no room for one, so the log never got room again.
+/// Regression test: after a restart on a full disk, a trim needed a new segment for which there was
+/// no space, so the log could never free any.
 #[test]
 fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
     let (fs, log) = full();
@@ -145,14 +145,17 @@ fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
     drop(log);
     fs.set_capacity(Some(fs.used()));
     let mut vote = HardState::default();
-    // More than the space that is kept for votes would take, were it not made anew.
+    // These votes would exhaust the reserved space if it were not replenished.
     for term in 2..60 {
         let (mut log, report) = Log::open_on(Arc::new(fs.clone()), roomy()).unwrap();
         assert_eq!((report.read_only, log.hard_state()), (None, vote));
         vote = HardState { term, vote: Some(3), commit: 0 };
         log.save_hard_state(vote).unwrap();
         log.sync().unwrap();
-        assert!(matches!(appended(&mut log, 3000), Err(Error::Full { .. })), "no room for entries");
+        assert!(
+            matches!(appended(&mut log, 3000), Err(Error::Full { .. })),
+            "the disk must be full"
+        );
         all_there(&log);
     }
     let (mut log, _) = Log::open_on(Arc::new(fs.clone()), roomy()).unwrap();
@@ -166,7 +169,7 @@ fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
     all_there(&log);
 }
 
-/// One process that finds no majority while the disk is full.
+/// Models a node that keeps losing elections while its disk is full.
 #[test]
 fn a_full_disk_takes_many_votes_and_a_trim_after_them() {
     let (fs, mut log) = full();
@@ -184,7 +187,7 @@ fn a_full_disk_takes_many_votes_and_a_trim_after_them() {
     assert!(Log::open_on(Arc::new(fs), roomy()).unwrap().1.is_clean());
 }
 
-/// Such a log was written by a version that keeps no space for itself, or somebody has removed it.
+/// The ballast is missing if an older version wrote the log, or if another program deleted it.
 #[test]
 fn a_log_opens_for_reading_without_any_space_and_goes_on_once_there_is_room() {
     let (fs, log) = full();
@@ -200,9 +203,9 @@ fn a_log_opens_for_reading_without_any_space_and_goes_on_once_there_is_room() {
     assert_eq!(log.next_log_index(), next);
     all_there(&log);
     let vote = HardState { term: 2, vote: Some(3), commit: 0 };
-    assert!(matches!(log.save_hard_state(vote), Err(Error::Full { .. })), "nowhere to put it");
+    assert!(matches!(log.save_hard_state(vote), Err(Error::Full { .. })), "no space to vote");
     assert!(matches!(log.trim_prefix(5), Err(Error::Full { .. })));
-    assert_eq!(log.hard_state().vote, None, "and nobody is told otherwise");
+    assert_eq!(log.hard_state().vote, None, "a failed vote must not be visible");
     all_there(&log);
     fs.set_capacity(None);
     log.save_hard_state(vote).unwrap();
@@ -213,14 +216,14 @@ fn a_log_opens_for_reading_without_any_space_and_goes_on_once_there_is_room() {
     assert_eq!((log.hard_state(), log.next_log_index()), (vote, next + 1));
 }
 
-/// A log of a version that keeps no space for itself: its index files are room enough.
+/// Without ballast, as in a log from an older version, deleting index files frees enough space.
 #[test]
 fn index_files_make_room_for_a_trim_on_a_full_disk() {
     let (fs, log) = full();
     let next = log.next_log_index();
     drop(log);
     fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
-    // As many as a log of ten segments has, each as large as that of a large segment.
+    // Enlarge the index files to the size that they have for large segments.
     for name in fs.names(Dir::Root).iter().filter(|name| name.ends_with(".idx")) {
         fs.write_file(Dir::Root, name, &[0; 32 << 10]);
     }

@@ -1,9 +1,9 @@
-//! What was written once is read for ever: `tests/fixtures/v1/` holds directories of format 1, each
-//! with its expected dump, which the engine and a reader in Python must both give.
+//! Checks that released on-disk formats stay readable. Each directory in `tests/fixtures/v1/` has
+//! an expected dump, which both the engine and an independent reader must produce.
 //!
-//! The reader (`tests/fixtures/reader.py`) was written from storage/FORMAT.md alone, and also reads
-//! what the engine writes today. New fixtures are added, old ones never change:
-//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes those that are missing.
+//! That reader, `tests/fixtures/reader.py`, was written from `docs/format.md` alone. It must also
+//! read what the engine writes today. Fixtures are added but never changed: `cargo test -p
+//! hardlog-tests make_fixtures -- --ignored` writes the missing ones.
 
 mod groups;
 
@@ -23,12 +23,12 @@ use hardlog::{
 
 const READER_LINES: usize = 225;
 
-/// Where the fixtures of a kind are.
+/// The directory that holds the fixtures of a kind.
 fn fixtures(kind: &str) -> PathBuf {
     hardlog_tests::repository().join("tests/fixtures").join(kind)
 }
 
-/// All fixtures of a kind, by name; `makers` write today's.
+/// Lists the fixtures of a kind by name. There must be at least as many as `makers`.
 fn kept(kind: &str, makers: &[Maker]) -> Vec<(String, PathBuf)> {
     let mut found: Vec<(String, PathBuf)> = fs::read_dir(fixtures(kind))
         .unwrap()
@@ -48,8 +48,7 @@ fn the_engine_reads_every_fixture_as_it_was_written() {
     }
 }
 
-/// A log goes from one machine to another: to this one's disk, and to where pages are larger than those
-/// for which it was written.
+/// A log can be moved to another machine, including one with larger blocks than it was written for.
 #[test]
 fn a_log_says_the_same_on_every_system() {
     for (name, path) in kept("v1", &MAKERS) {
@@ -144,7 +143,7 @@ fn load(from: &Path) -> SimFs {
     let sim = SimFs::new(0);
     sim.make_dirs().unwrap();
     for dir in DIRS {
-        // An empty directory is not kept by git.
+        // Git does not store empty directories.
         let Ok(entries) = fs::read_dir(from.join(dir.name())) else { continue };
         for path in entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_file()) {
             let name = path.file_name().unwrap().to_str().unwrap();
@@ -154,12 +153,12 @@ fn load(from: &Path) -> SimFs {
     sim
 }
 
-/// What the engine reads, line by line as the reader prints it.
+/// Dumps a copy of the log in the output format of the Python reader.
 fn dump(sim: &SimFs) -> String {
     dump_of(Arc::new(sim.kill_image()))
 }
 
-/// The same of a log that is changed by the open.
+/// Like [`dump`], but opens `fs` itself, which modifies it.
 fn dump_of(fs: Arc<dyn Fs>) -> String {
     let (log, report) = match Log::open_on(fs, options().on_damage(OnDamage::Faulty)) {
         Ok(opened) => opened,
@@ -181,7 +180,7 @@ fn shown(id: &EntryId) -> String {
     format!("{} {} {}", id.index, id.term, id.tag)
 }
 
-/// File and offset.
+/// Formats the file name and offset.
 fn place(damage: &Damage) -> String {
     format!("{} {}", damage.file.file_name().unwrap().to_str().unwrap(), damage.offset)
 }
@@ -192,7 +191,7 @@ fn end(report: &RecoveryReport) -> String {
     format!("end {name} {x} row {}", report.row.unwrap() as u8)
 }
 
-/// Window, promises, slots and mark.
+/// Formats the index range, hard state, slots and snapshot mark.
 fn about(log: &Log) -> Vec<String> {
     let hs = log.hard_state();
     let mut lines = vec![
@@ -221,7 +220,7 @@ fn entries(log: &Log) -> Vec<String> {
     (log.first_log_index()..log.next_log_index()).map(line).collect()
 }
 
-// ---- the makers
+// ---- fixture generators
 
 type Maker = (&'static str, fn() -> SimFs);
 
@@ -237,7 +236,7 @@ const MAKERS: [Maker; 14] = [
     ("missing-marker", missing_marker),
     ("rotten-payload", rotten_payload),
     ("rotten-head", rotten_head),
-    // The fixture of this name was written before there were end marks.
+    // The stored fixture of this name predates end marks.
     ("reused-file", reused_file),
     ("end-mark", reused_file),
     ("end-mark-without-sum", unread_file),
@@ -253,7 +252,7 @@ fn created(seed: u64) -> (SimFs, Log) {
     (sim, log)
 }
 
-/// `len` bytes that begin with the index, so that they can be found in a file.
+/// Returns an entry with a `len`-byte payload that includes its index, so that [`find`] finds it.
 fn entry(index: u64, term: u64, len: usize) -> Entry {
     let text = format!("entry {index} of term {term};");
     let payload: Vec<u8> = text.bytes().cycle().take(len).collect();
@@ -277,7 +276,7 @@ fn find(sim: &SimFs, wanted: &Entry) -> (String, u64) {
     (newest.clone(), at as u64)
 }
 
-/// From the head of a batch to the payload of its only entry.
+/// The distance from the start of a single-entry batch to its payload.
 const TO_PAYLOAD: u64 = 40 + 16 + 32 + 8;
 
 fn empty() -> SimFs {
@@ -351,7 +350,7 @@ fn trimmed_past_the_end() -> SimFs {
     sim
 }
 
-/// Entries 1 to 10 are durable, 12 lost a sector of its payload, 13 is whole and does not count.
+/// Entries 1 to 10 are durable. Entry 12 lost a sector, and the intact entry 13 is dropped with it.
 fn torn_tail() -> SimFs {
     let (sim, mut log) = created(6);
     append(&mut log, 1..11, 1, 100);
@@ -365,7 +364,7 @@ fn torn_tail() -> SimFs {
     killed
 }
 
-/// The same, opened twice: batches are written again, and what was lost is still said.
+/// The torn log after two opens: unproven batches were copied, and `maybe_lost` is still set.
 fn reopened() -> SimFs {
     let sim = torn_tail();
     let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options()).unwrap();
@@ -378,7 +377,7 @@ fn reopened() -> SimFs {
     killed
 }
 
-/// A vote behind a torn batch: the batch does not count, the vote does.
+/// A vote follows a torn batch. Recovery drops the batch but keeps the vote.
 fn promise_beyond_the_end() -> SimFs {
     let (sim, mut log) = created(7);
     append(&mut log, 1..4, 1, 100);
@@ -392,7 +391,7 @@ fn promise_beyond_the_end() -> SimFs {
     killed
 }
 
-/// The marker behind a vote turned to zeros, and a later batch states the vote durable.
+/// The marker after a vote is zeroed, and a later batch records the vote as durable.
 fn missing_marker() -> SimFs {
     let (sim, mut log) = created(8);
     append(&mut log, 1..2, 1, 100);
@@ -426,12 +425,12 @@ fn rotten_head() -> SimFs {
     sim
 }
 
-/// Killed while the active segment stood in a file full of batches of an older one, a vote among them.
+/// Killed while the active segment was a recycled file, with stale batches that include a vote.
 fn reused_file() -> SimFs {
     used_again(true)
 }
 
-/// The same, before anybody had read the old batches.
+/// Like [`reused_file`], but the stale pages have no checksums yet.
 fn unread_file() -> SimFs {
     used_again(false)
 }
@@ -453,6 +452,6 @@ fn used_again(summed: bool) -> SimFs {
     let (name, _) = find(&sim, &entry(42, 3, 500));
     let bytes = sim.read_file(Dir::Root, &name).unwrap();
     assert!(hardlog_tests::evidence::is_used_file(&bytes));
-    assert!(bytes.windows(18).any(|window| window == b"entry 8 of term 1;"), "old bytes");
+    assert!(bytes.windows(18).any(|window| window == b"entry 8 of term 1;"), "no stale data");
     sim
 }

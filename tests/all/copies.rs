@@ -1,5 +1,5 @@
-//! Backups and recovered logs, cut off anywhere (`hardlog_tests::copies`), and repairs without one of
-//! their syncs: each must be missed by somebody, or its comment says why it is not needed.
+//! Interrupts backups, recoveries and repairs at each call (`hardlog_tests::copies`). Negative
+//! controls omit one sync at a time, and must then find a failure.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use hardlog_tests::{
     repair::cut_off,
 };
 
-/// A closed log of several segments, with a snapshot that it counts on.
+/// A closed log with several segments and a marked snapshot.
 fn several_segments() -> SimFs {
     let fs = SimFs::new(21);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -33,7 +33,7 @@ fn several_segments() -> SimFs {
     fs
 }
 
-/// The same with a bad snapshot beside the good one, which a recovery sets aside.
+/// Adds a corrupt snapshot file, which a recovery quarantines.
 fn with_something_bad() -> SimFs {
     let fs = several_segments();
     fs.write_file(Dir::Snapshots, &hardlog::layout::snapshot_name(2, 2), &[1; 300]);
@@ -46,7 +46,7 @@ fn lazy(skip: Skip) -> impl Fn(&SimFs) -> Lazy {
 
 fn told(what: &str, seen: Seen) {
     let Seen { cuts, states, whole, refused } = seen;
-    println!("{what}: cut off at {cuts} calls, {states} states: {whole} whole, {refused} refused");
+    println!("{what}: {cuts} interruptions, {states} states: {whole} complete, {refused} rejected");
     assert!(whole > 20 && refused > 100, "{what}: {seen:?}");
 }
 
@@ -63,7 +63,7 @@ fn a_backup_that_is_cut_off_never_passes_for_a_shorter_log() {
     ] {
         let missed = backup_cut_off(&from, &lazy(skip));
         println!("backup without {skip:?}: {missed:?}");
-        assert!(missed.is_err(), "nobody misses {skip:?}");
+        assert!(missed.is_err(), "no failure without {skip:?}");
     }
 }
 
@@ -80,7 +80,7 @@ fn a_recovery_that_is_cut_off_is_refused_or_whole() {
     ] {
         let missed = recover_cut_off(&from, &lazy(skip));
         println!("recover without {skip:?}: {missed:?}");
-        assert!(missed.is_err(), "nobody misses {skip:?}");
+        assert!(missed.is_err(), "no failure without {skip:?}");
     }
 }
 
@@ -89,7 +89,7 @@ fn rotten(specimen: &Specimen) -> Harm {
     Harm::Bit(segment, specimen.find(segment, &[13; 300]).unwrap(), 3)
 }
 
-/// The newest snapshot is bad; the log does not count on it yet.
+/// Corrupts the newest snapshot, which is not marked yet.
 fn bad_snapshot(specimen: &Specimen) -> Harm {
     let snapshot = specimen.files().iter().rposition(|(_, name)| name.ends_with(".snap")).unwrap();
     Harm::Bit(snapshot, 500, 2)
@@ -108,14 +108,14 @@ fn no_sync_of_a_repair_can_be_left_out() {
     ] {
         let missed = cut_off(&specimen, &harm, None, &lazy(skip));
         println!("repair without {skip:?}: {missed:?}");
-        assert!(missed.is_err(), "nobody misses {skip:?}");
+        assert!(missed.is_err(), "no failure without {skip:?}");
     }
     let specimen = Specimen::with_another_snapshot().unwrap();
     let harm = bad_snapshot(&specimen);
     cut_off(&specimen, &harm, None, &lazy(Skip::Nothing)).unwrap();
     let missed = cut_off(&specimen, &harm, None, &lazy(Skip::Names(Dir::Snapshots, 0)));
-    println!("repair without the names of snapshots: {missed:?}");
-    assert!(missed.is_err(), "nobody misses the names of snapshots");
+    println!("repair without the sync of snapshots/: {missed:?}");
+    assert!(missed.is_err(), "no failure without the sync of snapshots/");
 }
 
 #[test]
@@ -126,9 +126,9 @@ fn the_backup_before_a_repair_is_there_before_anything_goes() {
     println!("{states} states of a log and its backup");
     assert!(states > 100, "{states}");
     let missed = backed_up(&specimen, &harm, &lazy(Skip::File("copy-", "")));
-    assert!(missed.is_err(), "nobody misses the sync of the copies");
+    assert!(missed.is_err(), "no failure without the sync of the copies");
     let from = several_segments();
-    told("backup before surgery", surgery_cut_off(&from, &lazy(Skip::Nothing)).unwrap());
+    told("backup before truncation", surgery_cut_off(&from, &lazy(Skip::Nothing)).unwrap());
     for skip in [
         Skip::File("copy-", ""),
         Skip::Names(Dir::Root, 0),
@@ -136,7 +136,7 @@ fn the_backup_before_a_repair_is_there_before_anything_goes() {
         Skip::Names(Dir::Snapshots, 0),
     ] {
         let missed = surgery_cut_off(&from, &lazy(skip));
-        println!("backup before surgery without {skip:?}: {missed:?}");
-        assert!(missed.is_err(), "nobody misses {skip:?}");
+        println!("backup before truncation without {skip:?}: {missed:?}");
+        assert!(missed.is_err(), "no failure without {skip:?}");
     }
 }

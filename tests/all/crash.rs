@@ -1,7 +1,8 @@
-//! The crash campaign (`hardlog_tests::crash`): every crash state of short histories.
+//! Runs the crash test (`hardlog_tests::crash`) in each engine configuration.
 //!
-//! Without more it looks at 30,000 states. `HARDLOG_STATES=N` and `HARDLOG_SEED=S` make it longer or another one; for hours of it, run
-//! `cargo run -p hardlog-tests --release --bin campaign -- --states N --seed S`.
+//! `HARDLOG_STATES=N` sets the number of states (30,000 by default) and `HARDLOG_SEED=S` the seed.
+//! For a long search, run `cargo run -p hardlog-tests --release --bin campaign -- --states N --seed
+//! S`.
 
 use hardlog::fs::SyncPoint;
 use hardlog_tests::crash::{
@@ -9,7 +10,7 @@ use hardlog_tests::crash::{
     search::{Campaign, Result, table, tell},
 };
 
-/// How many states the campaigns look at, and from which seed on.
+/// The number of states to check, and the seed.
 fn length() -> (u64, u64) {
     (env("HARDLOG_STATES", 30_000), env("HARDLOG_SEED", 1))
 }
@@ -31,17 +32,17 @@ fn every_crash_state_of_short_histories_keeps_every_promise() {
     println!("{shown}");
     assert!(result.found.is_none(), "{shown}");
     assert!(result.tally.states >= states, "{shown}");
-    // A campaign that never saw these rows has looked at nothing that matters.
+    // Make sure that the search reached the important verdicts.
     for row in ["row 4, clean end", "row 5, unproven", "kill -9 and cut: row 4, clean end"] {
         assert!(result.tally.rows.get(row).is_some_and(|count| *count > 300), "{row}: {shown}");
     }
     for reason in ["a batch's head", "a payload", "the State batch"] {
         let seen = |row: &String| row.starts_with("refused") && row.contains(reason);
-        assert!(result.tally.rows.keys().any(seen), "no refusal over {reason}: {shown}");
+        assert!(result.tally.rows.keys().any(seen), "no open failed because of {reason}: {shown}");
     }
 }
 
-/// What many threads write while one of them syncs goes to the file in one piece.
+/// Batches that threads write during a sync are buffered and reach the file in one write.
 #[test]
 fn batches_that_were_written_together_keep_every_promise() {
     let (states, seed) = length();
@@ -57,7 +58,7 @@ fn batches_that_were_written_together_keep_every_promise() {
     }
 }
 
-/// Where a directory once had other groups, the log that is left keeps every promise as a log of its own does.
+/// After all other groups are removed, the default log has the guarantees of a single log.
 #[test]
 fn a_log_that_was_one_of_many_keeps_every_promise() {
     let (states, seed) = length();
@@ -73,7 +74,7 @@ fn a_log_that_was_one_of_many_keeps_every_promise() {
     }
 }
 
-/// Files of trimmed segments that are written again: each history begins in one full of old batches.
+/// Each history starts in a recycled segment that is full of stale batches.
 #[test]
 fn files_that_were_used_before_keep_every_promise() {
     let (states, seed) = length();
@@ -88,13 +89,13 @@ fn files_that_were_used_before_keep_every_promise() {
     for row in ["row 4, clean end", "row 5, unproven", "kill -9 and cut: row 4, clean end"] {
         assert!(count(row) > 100, "{row}: {shown}");
     }
-    // A kill leaves a clean end, but for one in the middle of a write or after a failed one.
+    // SIGKILL leaves a clean end, except during a write or after a failed one.
     let (clean, unproven) = (count("kill -9: row 4, clean end"), count("kill -9: row 5, unproven"));
     assert!(clean > 50 && clean > 3 * unproven, "{shown}");
 }
 
-/// The way out of a full disk may be cut off anywhere: each state it leaves opens without a free page,
-/// votes and can be trimmed.
+/// Recovery from a full disk can be interrupted at any call. Each resulting state must open without
+/// free space.
 #[test]
 fn a_full_disk_is_no_dead_end_in_any_crash_state() {
     for (history, carry) in [("eeD", true), ("LeD", false)] {
@@ -105,13 +106,13 @@ fn a_full_disk_is_no_dead_end_in_any_crash_state() {
     }
 }
 
-/// What a failed writeback touched is one block of the file system, and all of it may be garbage: what
-/// was promised before, and everything in front of P, lies in others.
+/// A failed writeback may destroy a whole file system block. Earlier hard state, and all data
+/// before the sealed length, must be stored in other blocks.
 #[test]
 fn a_harmed_block_takes_no_promise_and_nothing_before_p() {
     let (states, seed) = length();
     let states = states / 40;
-    // Linux on ARM has pages of 4, 16 or 64 KiB, macOS of 16; a block is a page at least.
+    // Linux on ARM has pages of 4, 16 or 64 KiB, and macOS of 16 KiB. A block is at least a page.
     for block in [4 << 10, 16 << 10, 64 << 10] {
         let base = Opts { block: Some((block, block)), seed, ..Opts::default() };
         let letters = "evMbsfFWSirk".to_owned();
@@ -123,8 +124,8 @@ fn a_harmed_block_takes_no_promise_and_nothing_before_p() {
     }
 }
 
-/// The second promise and its marker stand in one block, and a write behind them fails. A log that is
-/// told of smaller blocks than there are forgets the promise: the first half is the control.
+/// A write fails after a second hard state change. As a negative control, the file system first
+/// reports too small a block size: the change and its marker then share a block, and are lost.
 #[test]
 fn where_blocks_are_large_a_promise_has_its_own() {
     for history in ["vsvsef", "MsMsbf"] {
@@ -133,13 +134,13 @@ fn where_blocks_are_large_a_promise_has_its_own() {
             explore(history, &Opts { every: true, limit: 60, block, ..Opts::default() })
         };
         let broken = look(4096).found.map(|found| found.broken).unwrap_or_default();
-        assert!(broken.contains("forgotten"), "{history}: nobody misses it: {broken}");
+        assert!(broken.contains("forgotten"), "{history}: the control lost nothing: {broken}");
         let found = look(8192).found;
         assert!(found.is_none(), "{history}: {found:?}");
     }
 }
 
-/// Which letters show what a sync is for, and how long a history must be.
+/// For each sync, the operations and the history length that show why it is needed.
 const CONTROLS: [(SyncPoint, &str, usize); 7] = [
     (SyncPoint::Batches, "es", 2),
     (SyncPoint::Seal, "er", 2),
@@ -150,12 +151,12 @@ const CONTROLS: [(SyncPoint, &str, usize); 7] = [
     (SyncPoint::SnapshotName, "eT", 3),
 ];
 
-/// The two that a short history cannot show: a file must have become superfluous first. The marker
-/// is missed only where the batch with the trim rots.
+/// These two syncs need longer histories, because a segment must become obsolete first. The
+/// marker's sync matters only if the batch with the trim is corrupted.
 const LONGER_CONTROLS: [(SyncPoint, &str); 2] =
     [(SyncPoint::Trim, "eereT"), (SyncPoint::TrimMarker, "eereT")];
 
-/// Each sync left out, one at a time: a crash must lose something, and with the sync it must not.
+/// Omits each sync in turn. A crash must lose data without the sync, and none with it.
 #[test]
 fn no_sync_can_be_left_out() {
     for point in SyncPoint::ALL {
@@ -180,26 +181,26 @@ fn no_sync_can_be_left_out() {
         };
         let without = campaign(Some(point)).run();
         println!("without {point:?}:\n{}", shown(&without));
-        assert!(without.found.is_some(), "nobody misses {point:?}: {}", table(&without));
+        assert!(without.found.is_some(), "no failure without {point:?}: {}", table(&without));
         let with = campaign(None).run();
         assert!(with.found.is_none(), "{}", shown(&with));
     }
 }
 
-/// `history` loses something without the sync, and nothing with it.
+/// Checks that `history` loses data without the sync, and none with it.
 fn missed_in(history: &str, point: SyncPoint, opts: &Opts) {
     let look = |omit| explore(history, &Opts { omit, ..opts.clone() });
     let without = look(Some(point));
     println!("without {point:?}, {history}: {:?}", without.found);
-    assert!(without.found.is_some(), "nobody misses {point:?} in {history}");
+    assert!(without.found.is_some(), "no failure without {point:?} in {history}");
     let with = look(None);
     assert!(with.found.is_none(), "{history}: {:?}", with.found);
 }
 
-/// Histories that once broke the engine, each with every crash state on its way.
+/// Histories that found bugs in the engine.
 ///
-/// - `gSCf`: a failed sync harms the page behind P of a segment; an iterator that read ahead over P
-///   ran into an unreadable sector and reported an error for an entry before P that was sound.
+/// - `gSCf`: a failed sync damages the page after a segment's sealed length. An iterator read ahead
+///   into the unreadable sector, and reported an error for an intact earlier entry.
 const ONCE_BROKE: [&str; 1] = ["gSCf"];
 
 #[test]

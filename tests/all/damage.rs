@@ -1,7 +1,7 @@
-//! Damage of every kind to a small log: the table of `tests/OUTCOMES.md`, made again.
+//! Opens a small log after every kind of damage. `docs/testing.md` explains the outcomes.
 //!
-//! With `HARDLOG_EVERY_BIT=1` each bit is flipped; otherwise every other one, and one of each byte in
-//! blocks that hold nothing.
+//! `HARDLOG_EVERY_BIT=1` flips every bit. By default the test flips every second bit, and at most
+//! one bit per byte in blocks that are all zeros.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ fn check(table: &Table, what: &str) {
     assert!(table.bad.is_empty(), "{what}\n{table}");
 }
 
-/// What may come of each kind of damage; which of it does is in `tests/OUTCOMES.md`.
+/// The set of outcomes that occurred.
 fn seen(table: &Table) -> BTreeSet<Outcome> {
     table.counts.keys().map(|(_, outcome)| outcome.clone()).collect()
 }
@@ -40,7 +40,7 @@ fn no_damage_is_silent_and_none_is_a_panic() {
         Outcome::AsOnce,
     ];
     assert_eq!(seen(&refuse), BTreeSet::from(wanted), "{refuse}");
-    // The other mode differs only where a payload is damaged: a part of the bits and lengths tells.
+    // The other mode differs only for damaged payloads, so a sample is enough.
     let some = |harm: &&Harm| match harm {
         Harm::Bit(_, at, bit) => every || at % 8 == u64::from(*bit) && at % 3 == 0,
         Harm::Cut(_, len) => every || len % 16 == 0,

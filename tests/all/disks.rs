@@ -1,6 +1,6 @@
-//! Full disks with file systems of their own, on loop devices: what the simulated disk cannot know.
+//! Fills real file systems on loop devices, to cover behavior that the simulated disk lacks.
 //!
-//! Only root may mount; everybody else is told that nothing was tested.
+//! Mounting requires root. For other users these tests report that they were skipped.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ struct Mount {
 }
 
 impl Mount {
-    /// None, and a word to whoever runs the tests, where it cannot be made.
+    /// Returns `None`, and reports the test as skipped, if the file system cannot be mounted.
     fn new(test: &str, mkfs: &[&str], mebibytes: u64) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let (image, at) = (dir.path().join("image"), dir.path().join("disk"));
@@ -53,9 +53,9 @@ impl Drop for Mount {
     }
 }
 
-/// Takes every free block, as another program does whose files grow.
+/// Uses up all free space, as another program might.
 fn fill(at: &Path) {
-    let mut file = fs::File::create(at.join("of somebody else")).unwrap();
+    let mut file = fs::File::create(at.join("filler")).unwrap();
     for len in [1 << 20, 64 << 10, 4096, 512] {
         while file.write_all(&vec![7; len]).is_ok() {}
         let _ = file.sync_all();
@@ -72,18 +72,19 @@ fn append(log: &mut Log) -> hardlog::Result<()> {
     log.sync()
 }
 
-/// Until there is no room.
+/// Appends until the disk is full.
 fn append_all(log: &mut Log) {
     loop {
         match append(log) {
             Ok(()) => {}
             Err(Error::Full { .. }) => return,
-            Err(e) => panic!("a full disk is called {e}"),
+            Err(e) => panic!("expected Error::Full, got {e}"),
         }
     }
 }
 
-/// The log fills its disk, is closed, opened, votes and trims; then somebody else takes what is free.
+/// The log fills its disk and then votes across restarts, while another file takes the remaining
+/// space. A trim must then allow appends again.
 fn goes_on(test: &str, mkfs: &[&str], mebibytes: u64) {
     let Some(mount) = Mount::new(test, mkfs, mebibytes) else { return };
     let path = mount.path().join("log");
@@ -113,8 +114,8 @@ fn goes_on(test: &str, mkfs: &[&str], mebibytes: u64) {
     log.close().unwrap();
 }
 
-/// A failed reservation left a length that was no whole number of pages, as that of a file which
-/// somebody has cut: the next open said that everything may be lost.
+/// Regression test: a failed preallocation left a file length that was not a multiple of the page
+/// size. The next open took the file for truncated and reported that all entries might be lost.
 #[test]
 fn a_log_on_small_blocks_is_whole_after_its_disk_was_full() {
     goes_on("disks: ext4, 1 KiB", &["mkfs.ext4", "-q", "-F", "-b", "1024"], 24);
@@ -125,7 +126,7 @@ fn a_log_on_ext4_goes_on_after_its_disk_was_full() {
     goes_on("disks: ext4, 4 KiB", &["mkfs.ext4", "-q", "-F", "-b", "4096"], 24);
 }
 
-/// There each overwrite takes new space, but for files that are written in place.
+/// On btrfs each overwrite allocates space, unless copy-on-write is disabled for the file.
 #[test]
 fn a_log_on_btrfs_goes_on_after_its_disk_was_full() {
     goes_on("disks: btrfs", &["mkfs.btrfs", "-q", "-f"], 160);

@@ -1,7 +1,7 @@
-//! The fuzzing entry points over the kept corpora and over random changes of them, for a moment each:
-//! what `tests/fuzz/run.sh` does with coverage and for as long as one likes.
+//! Runs each fuzz target briefly on its stored corpus and on random mutations of it.
+//! `tests/fuzz/run.sh` runs a longer, coverage-guided search.
 //!
-//! An input that panics is left in the directory for temporary files of tests, and its name printed.
+//! An input that causes a panic is saved in `CARGO_TARGET_TMPDIR`, and its path is printed.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use hardlog::{fs::sim::Rng, fuzzing};
 
 const SEED: u64 = 0xF022_5EED;
 const MOMENT: Duration = Duration::from_secs(2);
-/// Inputs grow no longer than this, in bytes.
+/// The maximum length of an input in bytes.
 const LEN_MAX: usize = 64 << 10;
 
 #[test]
@@ -84,7 +84,8 @@ fn run(target: &str, entry: fn(&[u8]), bytes: &[u8], what: &str) {
     }
 }
 
-/// One to eight changes; half of them where the meaning is, behind the two headers of a segment.
+/// Applies one to eight mutations. Half of them skip the start of the input, which in a segment
+/// holds the two header pages.
 fn change(bytes: &[u8], other: &[u8], rng: &mut Rng) -> Vec<u8> {
     const VALUES: [u64; 8] = [0, 1, 8, 0x7FFF_FFFF, 0xFFFF_FFFF, u64::MAX - 1, u64::MAX, 1 << 63];
     let mut out = bytes.to_vec();
@@ -119,7 +120,7 @@ fn change(bytes: &[u8], other: &[u8], rng: &mut Rng) -> Vec<u8> {
         }
     }
     out.truncate(LEN_MAX);
-    // The last byte says whether checksums are made right first: mostly they should be.
+    // The last byte tells the target whether to fix the checksums first, which it usually should.
     if rng.below(4) > 0 {
         out.push(1);
     }

@@ -1,5 +1,5 @@
-//! Any call of the file system fails, once or from then on, while several groups are written, added, removed
-//! and carried. Once the fault is gone the directory opens, and each group has all that was durable.
+//! Injects a one-time or permanent fault at each file system call while groups are written, added,
+//! removed and rewritten. Afterwards the directory must open with all durable data.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,14 +12,14 @@ use hardlog_tests::{
     view::{Op, View, batch_of},
 };
 
-/// What a log may be after a restart: as of the last sync, or after any write since.
+/// The states that a log may have after a restart: as of the last sync, or of any later write.
 type Possible = Vec<View>;
 
 struct Rig {
     fs: SimFs,
     groups: Option<Groups>,
     logs: BTreeMap<u64, (Log, Possible)>,
-    /// Groups that the program was told nothing certain about: there may be one, or none.
+    /// Groups whose addition or removal failed, and which therefore may or may not exist.
     unsure: BTreeMap<u64, Possible>,
     errors: u64,
 }
@@ -32,7 +32,7 @@ impl Rig {
         Self { fs, groups, logs: BTreeMap::new(), unsure: BTreeMap::new(), errors: 0 }
     }
 
-    /// Notes an error, which must be one that a failing disk may cause.
+    /// Records an error, which must be one that a failing disk can cause.
     fn told<T>(&mut self, result: Result<T>) -> Option<T> {
         match result {
             Ok(done) => Some(done),
@@ -87,7 +87,7 @@ impl Rig {
         }
     }
 
-    /// Whether a group is there that was not removed, or was added, as far as the program knows.
+    /// Whether the group exists after a failed addition or removal. If so, tracks it again.
     fn is_there(&mut self, key: u64) -> bool {
         let Ok(log) = self.groups.as_ref().unwrap().get(key) else { return false };
         let possible = self.unsure.remove(&key).unwrap();
@@ -163,7 +163,7 @@ impl Rig {
         self.told(carried);
     }
 
-    /// The fault is gone, and the process starts again.
+    /// Clears the fault, restarts, and checks each group.
     fn afterwards(mut self) {
         self.fs.clear_faults();
         let wanted: BTreeMap<u64, Possible> =
@@ -180,11 +180,11 @@ impl Rig {
             })
             .collect();
         for (key, possible) in &wanted {
-            let found = found.get(key).unwrap_or_else(|| panic!("group {key} is gone"));
+            let found = found.get(key).unwrap_or_else(|| panic!("group {key} is missing"));
             assert!(possible.contains(found), "group {key} is {found:?}, not one of {possible:?}");
         }
         for (key, found) in found.iter().filter(|(key, _)| !wanted.contains_key(key)) {
-            let possible = self.unsure.get(key).unwrap_or_else(|| panic!("group {key} is back"));
+            let possible = self.unsure.get(key).unwrap_or_else(|| panic!("group {key} reappeared"));
             assert!(possible.contains(found), "group {key} is {found:?}, not one of {possible:?}");
         }
     }

@@ -1,7 +1,6 @@
-//! Directories of many groups (`hardlog_tests::groups`): crash states of random histories, and each damaged
-//! sector of what they leave.
+//! Checks crash states and damaged sectors of multi-group directories (`hardlog_tests::groups`).
 //!
-//! `HARDLOG_HISTORIES=N` has more histories cut off, and tells how many states that were.
+//! `HARDLOG_HISTORIES=N` sets the number of random histories whose crash states are checked.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use hardlog_tests::groups::Store;
 
 use super::crash::env;
 
-/// A history of so many steps, with power cuts in between.
+/// Runs a random history with two power cuts, and checks up to `watched` power-cut states per call.
 fn history(seed: u64, watched: usize) -> (Store, u64) {
     let mut store = Store::new(seed).unwrap();
     for round in 0..3 {
@@ -36,7 +35,7 @@ fn a_power_cut_leaves_all_groups_as_they_were_after_one_batch() {
     assert!(looked > 5_000, "{looked} states");
 }
 
-/// What was lost is named with a group that lost it, whichever sector it was.
+/// Whichever sector is damaged, each loss is reported for the group that it affects.
 #[test]
 fn no_damaged_sector_takes_anything_silently_from_any_group() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
@@ -45,7 +44,7 @@ fn no_damaged_sector_takes_anything_silently_from_any_group() {
         told.into_iter().for_each(|(told, count)| *counts.entry(told).or_default() += count);
     }
     println!("{counts:?}");
-    for told in ["corrupt", "refused", "unproven, and said to be", "all there"] {
+    for told in ["corrupt", "refused", "loss reported", "all intact"] {
         assert!(counts.get(told).is_some_and(|count| *count > 20), "{told}: {counts:?}");
     }
 }

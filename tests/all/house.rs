@@ -1,21 +1,20 @@
-//! House rules that no lint knows, checked over the text of the repository.
+//! Checks project conventions that no lint covers, by scanning the source files.
 //!
-//! Each rule is a function from files to complaints, and each has a test that shows it a file that
-//! breaks it.
+//! Each rule is a function from files to violations, and has a test with a file that violates it.
 
 mod rooms;
 
 use std::{fs, path::Path};
 
-/// A source file: its path from the repository's root, and its text.
+/// A source file, with its path relative to the repository root.
 struct Source {
     path: String,
     text: String,
 }
 
-/// Lines of a file, tests and all.
+/// The maximum number of lines in a file, including its tests.
 const LINES_MAX: usize = 600;
-/// A `DURABILITY:` comment stands at most this many lines above its sync.
+/// A `DURABILITY:` comment must start at most this many lines above its sync.
 const COMMENT_LINES: usize = 6;
 
 #[test]
@@ -91,7 +90,7 @@ fn walk(root: &Path, dir: &Path, found: &mut Vec<Source>) {
 }
 
 impl Source {
-    /// Whether the file is nothing but tests.
+    /// Whether the file holds only tests.
     fn is_test(&self) -> bool {
         let dirs_and_name: Vec<&str> = self.path.split('/').collect();
         dirs_and_name.iter().any(|part| ["tests", "tests.rs", "benches", "fuzz"].contains(part))
@@ -101,7 +100,7 @@ impl Source {
         self.path.starts_with("storage/src/") && !self.is_test()
     }
 
-    /// The lines of code: number from 1, and text without comments. Ends where the tests begin.
+    /// Returns the numbered lines without comments, up to the inline test module.
     fn code(&self) -> Vec<(usize, &str)> {
         let mut code = Vec::new();
         let mut lines = self.text.lines().enumerate().peekable();
@@ -129,11 +128,11 @@ impl Source {
 
 fn long(files: &[Source]) -> Vec<String> {
     let long = files.iter().filter(|file| file.text.lines().count() > LINES_MAX);
-    long.map(|file| file.complain(file.text.lines().count(), "a file this long is two files"))
+    long.map(|file| file.complain(file.text.lines().count(), "the file is too long; split it"))
         .collect()
 }
 
-/// Calls that pass a sync on to whoever has the comment.
+/// Receivers whose `sync` only delegates to a function that has the comment.
 const PASSED_ON: [&str; 5] = ["self", "self.wal", "self.log", "wal", "syncer()"];
 
 fn silent_syncs(files: &[Source]) -> Vec<String> {
@@ -160,8 +159,8 @@ fn silent_syncs(files: &[Source]) -> Vec<String> {
     complaints
 }
 
-/// What the files of the engine may not name. The numbers of errors are no call: the simulated disk
-/// needs them to fail like a real one.
+/// Finds uses of operating system APIs outside the disk modules. `Errno` is allowed in `fs/`,
+/// because the simulated disk needs it to fail as a real disk does.
 fn outside_fs(files: &[Source]) -> Vec<String> {
     let allowed = ["disk.rs", "disk/", "map.rs", "windows.rs", "windows/", "write_back.rs"];
     let allowed = allowed.map(|name| format!("storage/src/fs/{name}"));
@@ -211,7 +210,7 @@ fn impure(files: &[Source]) -> Vec<String> {
 }
 
 fn unfinished(files: &[Source]) -> Vec<String> {
-    // In pieces, so that this file does not contain them.
+    // Split up, so that this file does not violate the rule.
     let banned = [
         concat!("to", "do!("),
         concat!("unimple", "mented!("),
@@ -236,7 +235,7 @@ fn undocumented(files: &[Source]) -> Vec<String> {
     silent.map(|file| file.complain(1, "no module documentation")).collect()
 }
 
-/// Where code names one of these paths or words, also inside `use std::{…}`.
+/// Finds uses of the banned paths or words, including within `use std::{…}`.
 fn mentions(file: &Source, banned: &[&str]) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut inside_std = false;
@@ -253,7 +252,7 @@ fn mentions(file: &Source, banned: &[&str]) -> Vec<String> {
     complaints
 }
 
-/// Whether `line` has `word` with no letter, digit or underscore beside it.
+/// Whether `line` contains `word` as a whole identifier or path.
 fn has_word(line: &str, word: &str) -> bool {
     let part = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word).any(|(at, _)| {

@@ -1,8 +1,8 @@
-//! What a cron job, a backup tool or a file manager does in a log's directory, while the log is closed
-//! and while it is open: the log works on with everything that was in it, or an open refuses, names the
-//! file, and changes nothing.
+//! Checks what happens when a cron job, backup tool or file manager modifies a log's directory.
+//! Either the log keeps working with all its data, or the open fails, names the file, and modifies
+//! nothing.
 //!
-//! On a real disk, since it is about directories, handles and names. `running` has the open logs.
+//! These tests use a real file system. This file covers closed logs, and `running` open ones.
 
 mod running;
 
@@ -20,10 +20,10 @@ use std::{
 
 use hardlog::{Entry, EntryId, Error, HardState, Log, Options};
 
-/// The entries of the log, the first of which were trimmed.
+/// The log's index range. Earlier entries were trimmed.
 const FIRST: u64 = 31;
 const NEXT: u64 = 201;
-/// The snapshot that it counts on, and one that it keeps.
+/// The marked snapshot, and an older one that is retained.
 const MARKED: &str = "snapshots/00000000000000000060-0000000001.snap";
 const KEPT: &str = "snapshots/00000000000000000030-0000000001.snap";
 
@@ -50,7 +50,7 @@ fn snapshot(log: &mut Log, index: u64) {
     log.mark_snapshot(mark).unwrap();
 }
 
-/// All entries are there, and the snapshot that the log counts on.
+/// Checks that all entries and the marked snapshot are intact.
 fn whole(log: &Log, next: u64) {
     assert_eq!(log.next_log_index(), next);
     for index in log.first_log_index()..next {
@@ -59,13 +59,14 @@ fn whole(log: &Log, next: u64) {
     log.snapshots().verify(log.snapshot_mark().unwrap().id).unwrap();
 }
 
-/// A directory with a log in it, which is closed.
+/// A directory with a closed log.
 struct Place {
     home: tempfile::TempDir,
 }
 
 impl Place {
-    /// Several segments, two snapshots; and, in `trimmed/` beside it, the segments that a trim removed.
+    /// Creates several segments and two snapshots. Copies of the trimmed segments are in the
+    /// sibling directory `trimmed/`.
     fn new() -> Self {
         let place = Self { home: tempfile::tempdir().unwrap() };
         let mut log = Log::create(place.at(""), options()).unwrap();
@@ -153,7 +154,7 @@ fn packed(path: &Path) {
 
 type Deed = fn(&Place);
 
-/// What is survived by a closed log, and what its next open says of it.
+/// Changes that a closed log survives, with the text expected in the next recovery report.
 const SURVIVED: [(&str, Deed, &str); 12] = [
     ("tmp/ removed", |p| fs::remove_dir_all(p.at("tmp")).unwrap(), ""),
     ("quarantine/ removed", |p| fs::remove_dir_all(p.at("quarantine")).unwrap(), ""),
@@ -161,18 +162,18 @@ const SURVIVED: [(&str, Deed, &str); 12] = [
     (
         "an index file removed",
         |p| fs::remove_file(p.segment(1).with_extension("idx")).unwrap(),
-        "made again",
+        "rebuilt the index files",
     ),
     ("an older snapshot removed", |p| fs::remove_file(p.at(KEPT)).unwrap(), ""),
     ("snapshots/ moved and linked", |p| moved_and_linked(p, "snapshots"), ""),
     ("quarantine/ moved and linked", |p| moved_and_linked(p, "quarantine"), ""),
     (
-        "trimmed segments put back",
+        "trimmed segments restored",
         |p| copy_dir(&p.at("../trimmed"), &p.at("")),
         "leftovers removed: 0",
     ),
     (
-        "an older snapshot put back",
+        "an older snapshot restored",
         |p| assert!(fs::copy(p.at(KEPT), p.at(&KEPT.replace("30-", "20-"))).is_ok()),
         "",
     ),
@@ -201,7 +202,7 @@ const SURVIVED: [(&str, Deed, &str); 12] = [
     ),
 ];
 
-/// What file managers, editors and copying programs leave; `#` is the name of a segment.
+/// Files that file managers, editors and copy tools leave. `#` is replaced by a segment's name.
 const LEFT: [&str; 14] = [
     ".DS_Store",
     "._#",
@@ -219,7 +220,7 @@ const LEFT: [&str; 14] = [
     "snapshots/00000000000000000060-0000000001.snap.gz",
 ];
 
-/// What a closed log refuses, and the words that say which file and why.
+/// Changes that make the open fail, with the text expected in the error.
 const REFUSED: [(&str, Deed, &str); 11] = [
     ("a segment removed", |p| fs::remove_file(p.segment(2)).unwrap(), "a segment is missing"),
     (
@@ -237,9 +238,9 @@ const REFUSED: [(&str, Deed, &str); 11] = [
         |p| p.segments().iter().for_each(|n| fs::remove_file(p.at(n)).unwrap()),
         "a segment is missing",
     ),
-    ("a segment packed", |p| packed(&p.segment(2)), "a segment is missing"),
+    ("a segment compressed", |p| packed(&p.segment(2)), "a segment is missing"),
     ("the snapshot removed", |p| fs::remove_file(p.at(MARKED)).unwrap(), MARKED),
-    ("the snapshot packed", |p| packed(&p.at(MARKED)), MARKED),
+    ("the snapshot compressed", |p| packed(&p.at(MARKED)), MARKED),
     (
         "snapshots/ not mounted",
         |p| {
@@ -249,7 +250,7 @@ const REFUSED: [(&str, Deed, &str); 11] = [
         MARKED,
     ),
     (
-        "snapshots/ linked to nowhere",
+        "snapshots/ is a dangling symlink",
         |p| {
             fs::remove_dir_all(p.at("snapshots")).unwrap();
             symlink("nowhere", p.at("snapshots")).unwrap()
@@ -265,7 +266,7 @@ const REFUSED: [(&str, Deed, &str); 11] = [
         "put the segment itself there",
     ),
     (
-        "a segment of another log put beside them",
+        "a segment of another log added",
         |p| {
             let other = p.at("../other");
             let mut log = Log::create(&other, options()).unwrap();
@@ -279,7 +280,7 @@ const REFUSED: [(&str, Deed, &str); 11] = [
     ),
 ];
 
-/// The log has everything, and everything can be done with it.
+/// Checks that the log is complete, and can append, snapshot, trim and reopen.
 fn works_on(place: &Place, what: &str, said: &str) {
     let (mut log, report) =
         Log::open(place.at(""), options()).unwrap_or_else(|e| panic!("{what}: {e}"));
@@ -335,7 +336,7 @@ fn a_closed_log_refuses_by_name_what_it_cannot_do_without() {
     }
 }
 
-/// A service that finds no log and makes a new one would have forgotten its vote.
+/// A service that created a new log here would forget its vote.
 #[test]
 fn no_log_is_made_where_the_segments_of_one_were_packed() {
     let home = tempfile::tempdir().unwrap();
@@ -350,7 +351,7 @@ fn no_log_is_made_where_the_segments_of_one_were_packed() {
     }
 }
 
-/// Files of mode 0400, as from a read-only copy. The owner is somebody without root's rights.
+/// The files have mode 0400, as after a restore from a read-only copy, and their owner is not root.
 #[test]
 fn a_log_whose_files_came_back_read_only_opens_for_its_owner() {
     const NOBODY: u32 = 65534;
@@ -361,7 +362,7 @@ fn a_log_whose_files_came_back_read_only_opens_for_its_owner() {
     fs::set_permissions(home.path(), Permissions::from_mode(0o755)).unwrap();
     let is_root = fs::metadata(&theirs).unwrap().uid() == 0;
     if is_root && chown(&theirs, Some(NOBODY), Some(NOBODY)).is_err() {
-        return hardlog_tests::skipped("read-only files", "no other user here");
+        return hardlog_tests::skipped("read-only files", "cannot switch to another user");
     }
     let run = || {
         let mut command = Command::new(&ack);

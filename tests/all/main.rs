@@ -1,27 +1,29 @@
-//! Every test that is larger than one package, in one binary: linked once, run in parallel.
+//! The integration tests of the engine and the checks of the source tree. They share one binary, so
+//! that they link once and run in parallel. See `docs/testing.md`.
 //!
-//! | module | asks |
+//! | Module | Checks |
 //! |---|---|
-//! | `ack` | is nothing acknowledged lost by kills and torn writes, as a rig outside sees it? |
-//! | `compat` | is every format that was ever written still read, by a second reader too? |
-//! | `calls` | what does a log do when any one call of the file system fails, or all do from then on? |
-//! | `copies` | is a backup or a recovery that is cut off never taken for a shorter log, and is each sync of theirs missed? |
-//! | `crash` | what may a power cut, kill -9 or a rotten sector leave, and does the log keep its promises then? |
-//! | `disks` | does a log go on after its disk was full, on file systems of their own? |
-//! | `fuzz` | does anything that can stand on a disk make a panic, or more than its limits? |
-//! | `damage` | what comes of every flipped bit, every length, every lost block and file? |
-//! | `group_crashes` | what may a power cut or a rotten sector leave of many groups, and is each told of its loss? |
-//! | `group_calls` | Do groups keep their durable data if any one call fails? |
-//! | `house` | are the house rules kept that no lint knows? |
-//! | `housekeeping` | does a log survive what other programs remove, add or restore in its directory, or refuse by name? |
-//! | `combined` | Does the engine match a model when all features and faults are combined? |
-//! | `interactions` | Do the faults that randomized tests found stay fixed? |
-//! | `model` | does the executable model of the format hold, and does each of its rules matter? |
-//! | `released` | does a program that was written against the first release still compile and run? |
-//! | `repair` | does a repair drop exactly what its plan names, and can it be cut off anywhere? |
-//! | `replay` | do the model's histories hold on the engine, and do the two agree? |
+//! | `ack` | Acknowledged writes survive SIGKILL and torn writes |
+//! | `calls` | A single log survives a fault at any file system call, and a full disk |
+//! | `combined` | The engine matches a model when all features and faults are combined |
+//! | `compat` | The engine and an independent reader can read every released format |
+//! | `copies` | An interrupted backup or recovery never opens as a shorter log |
+//! | `crash` | The guarantees hold after a power cut, SIGKILL or corrupt sector |
+//! | `damage` | No flipped bit, truncation, or lost block or file returns wrong data |
+//! | `disks` | A log recovers from a full disk on real file systems |
+//! | `fuzz` | No input causes a panic or exceeds a limit |
+//! | `group_calls` | Groups keep their durable data after a fault at any call |
+//! | `group_crashes` | Groups recover to a common batch, and each reports its own loss |
+//! | `house` | The source follows the conventions that no lint covers |
+//! | `housekeeping` | A log survives or reports changes by other programs to its directory |
+//! | `interactions` | The faults that randomized tests found stay fixed |
+//! | `model` | The format model loses no data, and needs each of its rules |
+//! | `readme` | The README's example runs, and the manual's links are valid |
+//! | `released` | A program written for the first release still compiles and runs |
+//! | `repair` | A repair drops exactly what its plan names, and can be interrupted |
+//! | `replay` | The model's histories pass on the engine, and the two agree |
 //!
-//! A module per campaign; what they share is in the library beside it.
+//! Shared code is in the `hardlog_tests` library.
 
 #[cfg(test)]
 mod ack;

@@ -1,11 +1,11 @@
-//! The executable model of the format (`tests/model/`), run as a test.
+//! Runs the executable model of the on-disk format (`tests/model/`).
 //!
-//! `tests/model/run.sh` searches more of it in a minute, and `run.sh full` far more.
-//! Where there is no python3 each of these says so on standard error and passes.
+//! `tests/model/run.sh full` runs a much longer search. Without python3, these tests report on
+//! standard error that they were skipped.
 
 use std::process::{Command, Output};
 
-/// Runs the model; `None` where there is no python3.
+/// Runs the model, or returns `None` if python3 is missing.
 fn model(test: &str, args: &[&str]) -> Option<Output> {
     let script = hardlog_tests::repository().join("tests/model/model.py");
     match Command::new("python3").arg(script).args(args).output() {
@@ -22,8 +22,8 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
 
-/// Searches, and demands that at least `states_min` crash states were looked at: a model that looks
-/// at nothing finds nothing.
+/// Runs a search, which must check at least `states_min` crash states so that it cannot pass
+/// vacuously.
 fn holds(test: &str, args: &[&str], states_min: u64) {
     let Some(output) = model(test, args) else { return };
     let said = text(&output);
@@ -37,7 +37,7 @@ fn holds(test: &str, args: &[&str], states_min: u64) {
     assert!(states >= states_min, "only {states} states\n{said}");
 }
 
-/// Each rule removed in turn must break something, and the same history must hold with the rule.
+/// Removing any one rule must produce a failing history, which must pass with the rule.
 #[test]
 fn every_rule_of_the_format_is_needed() {
     let Some(output) = model("model --controls", &["--controls", "--jobs", "2"]) else { return };
@@ -56,7 +56,7 @@ fn histories_of_two_operations_survive_a_recovery_that_is_cut_off() {
     holds("model --nested", &["--nested", "--depth", "2"], 8_000);
 }
 
-/// A last segment in which little stands is replaced by the next one, which holds its batches again.
+/// An open replaces a nearly empty last segment with a successor that holds copies of its batches.
 #[test]
 fn histories_survive_where_an_open_replaces_the_last_segment() {
     holds("model --carry", &["--carry", "--nested", "--depth", "2", "--ops", "ebvsrTk"], 300);
@@ -73,21 +73,21 @@ fn histories_of_three_operations_survive_every_crash() {
     holds("model --depth 3", &["--depth", "3", "--ops", "ebvgsfGkirTR"], 25_000);
 }
 
-/// Files of trimmed segments that are written again: each history begins in one full of old batches.
+/// Each history starts in a recycled segment that is full of stale batches.
 #[test]
 fn files_that_are_used_again_survive_every_crash() {
     holds("model --reuse", &["--reuse", "--rot", "--nested", "--depth", "1"], 4_000);
     holds("model --reuse", &["--reuse", "--depth", "2", "--ops", "ebvgsfirTkohH"], 2_000);
 }
 
-/// The same while nobody has summed up the old pages yet.
+/// Covers recycled segments whose stale pages have no checksums yet.
 #[test]
 fn files_that_are_used_again_survive_without_a_sum() {
     let unsummed = ["--reuse", "--unsummed", "--rot", "--depth", "1"];
     holds("model --reuse --unsummed", &unsummed, 4_000);
 }
 
-/// Several groups in one log: created, removed, written together, and carried to newer files.
+/// Groups are created, removed, written together, and rewritten to newer segments.
 #[test]
 fn groups_survive_every_crash() {
     let letters = ["--groups", "--ops", "ebvsfrkADcj1"];
@@ -95,7 +95,7 @@ fn groups_survive_every_crash() {
     holds("model --groups", &[&letters[..], &["--depth", "1", "--rot"]].concat(), 800);
 }
 
-/// Histories that once broke it, each with everything at every step.
+/// Histories that found bugs in the format, with all checks at every step.
 #[test]
 fn the_histories_that_once_broke_it_hold() {
     for history in ["esiiek", "esipses", "gigs", "ereT", "ebus", "eele", "zzs", "eGk", "wes"] {

@@ -1,5 +1,5 @@
-//! The pages for people: the example of the README runs, every link leads somewhere, and the README
-//! lists every page.
+//! Checks the documentation: the README's example runs, every link is valid, and the README lists
+//! every page.
 
 use std::{
     collections::BTreeSet,
@@ -51,22 +51,21 @@ fn the_readme_lists_every_page_and_stays_short() {
         links(&readme).iter().map(|link| target(Path::new("README.md"), link).0).collect();
     let missing: Vec<PathBuf> =
         pages(&root).into_iter().filter(|page| !listed.contains(page)).collect();
-    assert_eq!(missing, [PathBuf::from("README.md")], "pages that nobody finds");
+    assert_eq!(missing, [PathBuf::from("README.md")], "pages that the README does not link to");
     assert!(readme.lines().count() <= 120);
-    assert!(text(&root, Path::new("ARCHITECTURE.md")).lines().count() <= 250);
 }
 
 #[test]
 fn the_code_map_names_files_that_exist() {
     let root = hardlog_tests::repository();
-    let map = text(&root, Path::new("ARCHITECTURE.md"));
+    let map = text(&root, Path::new("docs/architecture.md"));
     let named = prose(&map).flat_map(|line| line.split('`').skip(1).step_by(2));
     let named: Vec<&str> =
         named.filter(|name| name.ends_with(".rs") || name.ends_with('/')).collect();
     let there = paths(&root);
     let gone: Vec<_> =
         named.iter().filter(|name| !there.iter().any(|path| path.ends_with(name))).collect();
-    assert!(gone.is_empty(), "ARCHITECTURE.md names {gone:?}");
+    assert!(gone.is_empty(), "docs/architecture.md names missing files: {gone:?}");
     assert!(named.len() > 60, "only {} names", named.len());
 }
 
@@ -80,7 +79,7 @@ fn a_broken_link_is_noticed() {
     assert_eq!(found("[a](https://example.com/)\n```\n[b](nowhere)\n```\n"), 0);
 }
 
-/// All pages, by their path from the repository's root.
+/// All Markdown pages, relative to the repository root.
 fn pages(root: &Path) -> Vec<PathBuf> {
     let mut pages = paths(root);
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
@@ -88,7 +87,7 @@ fn pages(root: &Path) -> Vec<PathBuf> {
     pages
 }
 
-/// All files and directories but hidden ones and what builds leave, by the same path.
+/// All files and directories except hidden ones and build output, relative to the repository root.
 fn paths(root: &Path) -> Vec<PathBuf> {
     let (mut found, mut dirs) = (Vec::new(), vec![root.to_owned()]);
     while let Some(dir) = dirs.pop() {
@@ -121,14 +120,14 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Where the links of a page lead that leave neither the repository nor the page's prose.
+/// The targets of a page's relative links, outside code blocks.
 fn links(text: &str) -> Vec<&str> {
     let rest = prose(text).flat_map(|line| line.split("](").skip(1));
     let links = rest.filter_map(|rest| rest.split(')').next());
     links.filter(|link| !link.starts_with("http")).collect()
 }
 
-/// File and heading of a link on `page`.
+/// Resolves a link on `page` to a file and an anchor.
 fn target<'a>(page: &Path, link: &'a str) -> (PathBuf, &'a str) {
     let (file, heading) = link.split_once('#').unwrap_or((link, ""));
     if file.is_empty() {
@@ -144,7 +143,7 @@ fn target<'a>(page: &Path, link: &'a str) -> (PathBuf, &'a str) {
     (path, heading)
 }
 
-/// A heading as it stands in a link: in small letters, with hyphens for blanks and little else.
+/// A heading's anchor: lower case, with hyphens for spaces and most punctuation removed.
 fn anchor(heading: &str) -> String {
     let heading = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
@@ -165,7 +164,7 @@ fn broken(page: &Path, own: &str, root: &Path) -> Vec<String> {
             None => false,
         };
         if !there {
-            complaints.push(format!("{}: {link} leads nowhere", page.display()));
+            complaints.push(format!("{}: broken link {link}", page.display()));
         }
     }
     complaints

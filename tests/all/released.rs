@@ -1,7 +1,7 @@
-//! A program as it was written against the first release: it compiles and does what it did.
+//! Programs written against the first release, which must still compile and behave the same.
 //!
-//! Its text only grows. Where it no longer compiles, a user's program does not either: bring the old
-//! name back as an alias. (The directories of each release are in `compat`.)
+//! Only add to this code. If it stops compiling, so will users' programs: restore the old name as
+//! an alias. `compat` covers the on-disk formats of each release.
 
 use std::{
     collections::BTreeMap,
@@ -91,7 +91,7 @@ fn a_program_of_the_first_release_keeps_its_log() -> Result<()> {
     Ok(())
 }
 
-/// What a program asks that looks after logs.
+/// Uses the inspection and repair API.
 fn tools(dir: &Path) {
     use hardlog::{inspect, repair};
 

@@ -1,8 +1,8 @@
-//! Repairs, over every damage of the campaign: alone, and with a replica.
+//! Repairs every kind of damage, with and without a replica.
 //!
-//! With `HARDLOG_EVERY_BIT=1` each bit and each length; otherwise one bit of each second byte of blocks
-//! that hold something (of each seventh with a replica), a few of those that hold nothing, and a part
-//! of the lengths.
+//! `HARDLOG_EVERY_BIT=1` covers every bit and every file length. By default the tests flip one bit
+//! in every second byte of non-zero blocks (every seventh with a replica) and a few bits in
+//! all-zero blocks, and use a sample of the lengths.
 
 mod groups;
 
@@ -32,8 +32,8 @@ fn seen(table: &Table) -> BTreeSet<Came> {
     table.counts.keys().map(|(_, came)| *came).collect()
 }
 
-/// The damage of this run, and a part of it. What two files that changed names mean is for `damage`:
-/// two things are wrong then.
+/// Selects the damage to test. Swapped files are left to `damage`, because a swap damages two files
+/// at once.
 fn chosen(specimen: &Specimen, one_of: u64) -> Vec<Harm> {
     let every = std::env::var_os("HARDLOG_EVERY_BIT").is_some();
     let part = |harm: &Harm| match *harm {
@@ -74,10 +74,10 @@ fn a_replica_heals_what_is_lost() {
     let table = suffer(&specimen, &chosen(&specimen, 7), Some(&peer));
     check(&table, "with a replica");
     assert!(!seen(&table).contains(&Came::Hopeless), "{table}");
-    assert_eq!(table.named, 0, "nothing is lost where a replica has it: {table}");
+    assert_eq!(table.named, 0, "nothing may be lost with a replica: {table}");
 }
 
-/// One damage of each sort that a repair does something different about.
+/// One example of each kind of damage that needs different repair steps.
 fn sorts(specimen: &Specimen) -> Vec<(&'static str, Harm)> {
     let file = |end: &str, nth: usize| {
         let names = specimen.files().iter().enumerate();
@@ -88,8 +88,8 @@ fn sorts(specimen: &Specimen) -> Vec<(&'static str, Harm)> {
     let at = |file, needle: &[u8]| specimen.find(file, needle).unwrap();
     vec![
         ("a payload of a sealed segment", Harm::Bit(first, at(first, &[13; 300]), 3)),
-        ("a payload of the open segment", Harm::Bit(top, at(top, &[19; 20]), 0)),
-        ("a head of a sealed segment", Harm::Bit(second, at(second, &[15; 100]) - 60, 1)),
+        ("a payload of the active segment", Harm::Bit(top, at(top, &[19; 20]), 0)),
+        ("a batch header of a sealed segment", Harm::Bit(second, at(second, &[15; 100]) - 60, 1)),
         ("State of a sealed segment", Harm::Zero(second, 16)),
         ("one copy of a header", Harm::Zero(first, 0)),
         ("a sealed segment", Harm::Missing(second)),
@@ -101,7 +101,7 @@ fn sorts(specimen: &Specimen) -> Vec<(&'static str, Harm)> {
     ]
 }
 
-/// As [`sorts`], with what only a replica can heal.
+/// Like [`sorts`], plus damage that only a replica can repair.
 fn sorts_for_a_peer(specimen: &Specimen) -> Vec<(&'static str, Harm)> {
     let snapshot = specimen.files().iter().position(|(_, name)| name.ends_with(".snap")).unwrap();
     let mut all = sorts(specimen);
@@ -118,11 +118,11 @@ fn interrupted(peer: Option<&SimFs>, sorts: &[(&'static str, Harm)], specimen: &
     for (what, harm) in sorts {
         let (c, s) =
             cut_off(specimen, harm, peer, &linked).unwrap_or_else(|e| panic!("{what}: {e}"));
-        println!("{what:<32} cut off at {c:>3} calls, {s:>5} states after a crash");
-        assert!(c > 5, "{what}: a repair that does nothing is not cut off");
+        println!("{what:<32} interrupted at {c:>3} calls, {s:>5} states after a crash");
+        assert!(c > 5, "{what}: the repair made too few calls");
         (cuts, states) = (cuts + c, states + s);
     }
-    println!("cut off {cuts} times, {states} states after a crash, each repaired to the same end");
+    println!("{cuts} interruptions, {states} crash states, all repaired to the same result");
     states
 }
 
@@ -160,7 +160,8 @@ fn what_is_recovered_elsewhere_is_what_a_repair_in_place_keeps() {
     }
 }
 
-/// A log of 40 entries of term 2 in small segments, the last of them committed; `other` changes one.
+/// A log of 40 entries of term 2 in small segments, committed up to 39. `other` sets the term from
+/// a given index onward, and the payload byte at that index.
 fn peer_log(seed: u64, other: Option<(u64, u64, u8)>) -> SimFs {
     let fs = SimFs::new(seed);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -179,7 +180,7 @@ fn peer_log(seed: u64, other: Option<(u64, u64, u8)>) -> SimFs {
     fs
 }
 
-/// Entry 5 rots: it is the fifth payload of its bytes in the oldest segment.
+/// Corrupts the payload of entry 5 in the oldest segment.
 fn rotten() -> SimFs {
     let fs = peer_log(1, None);
     let name = fs.names(Dir::Root).into_iter().find(|name| name.ends_with(".wal")).unwrap();
@@ -200,7 +201,7 @@ fn a_replica_gives_back_what_rotted_and_one_that_conflicts_is_refused() {
     let after = view(&fs).unwrap();
     assert_eq!(after.entries.len(), 40);
     assert!(after.entries.iter().all(|(_, p)| p.as_deref() == Some(&[7_u8; 1500][..])));
-    // Another payload in the same place, another term behind it, another payload in a neighbour.
+    // Conflicts: a different payload or term at entry 5, a later term, or an earlier payload.
     for other in [(5, 2, 8), (6, 3, 7), (3, 2, 9), (5, 3, 7)] {
         let (fs, peer) = (rotten(), peer_log(3, Some(other)));
         let before = fs.digest();
@@ -249,7 +250,7 @@ fn rails_hold_back_what_was_not_read_or_not_accepted() {
     let locked = apply(&shared, &ask, &accepting(&planned));
     assert!(matches!(locked, Err(RepairError::Log(Error::Locked { .. }))), "{locked:?}");
     drop(held);
-    assert_eq!(fs.digest(), before, "a rail changes nothing");
+    assert_eq!(fs.digest(), before, "a refused repair must modify nothing");
     apply(&shared, &ask, &accepting(&planned)).unwrap();
     assert_eq!(view(&fs).unwrap().next(), 5);
 }
@@ -264,7 +265,7 @@ fn surgery_drops_exactly_the_end_or_the_front_that_was_named() {
         let after = view(&fs).unwrap();
         assert_eq!((after.first, after.next(), after.commit), (1, to + 1, to.min(39)));
         assert!(after.entries.iter().all(|(_, p)| p.as_deref() == Some(&[7_u8; 1500][..])));
-        assert_eq!(after.lost, Some(to + 1), "what was dropped is called lost");
+        assert_eq!(after.lost, Some(to + 1), "dropped entries must be reported");
     }
     for from in [2, 7, 20, 40] {
         let fs = peer_log(1, None);

@@ -1,4 +1,4 @@
-//! The model's histories on the engine: judged in every crash state, and compared with the model.
+//! Runs the model's histories on the engine, checks their crash states, and compares the two.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use hardlog::fs::{
 };
 use hardlog_tests::replay::{AFTER_POISON, Check, Did, LETTERS, World, explore, recover};
 
-/// Histories that once broke the model, or a rule of it.
+/// Histories that found bugs in the model or in the format's rules.
 const KNOWN: [&str; 27] = [
     "ek", "esk", "esefk", "esrv", "wes", "eswv", "ebgs", "abs", "ves", "avs", "vvs", "gigs", "eik",
     "esiiek", "ersT", "ereT", "eGk", "ebus", "esipses", "eele", "zzs", "esfek", "eMsrMGk",
@@ -40,7 +40,7 @@ fn random(count: usize, len: usize, seed: u64) -> Vec<String> {
     (0..count).map(|_| one()).collect()
 }
 
-/// Explores all of them on two threads; at least `states_min` states must have been judged.
+/// Checks all histories on two threads, and requires at least `states_min` checked states.
 fn hold(histories: &[String], check: Check, states_min: u64) {
     let half = histories.len() / 2;
     let run = |part: &[String]| part.iter().map(|history| judged(history, check)).sum::<u64>();
@@ -57,7 +57,7 @@ fn judged(history: &str, check: Check) -> u64 {
     let stats = explore(history, check);
     if let Some(found) = stats.found {
         panic!(
-            "history {history}, {check:?}\n  broken: {}\n  state: {}",
+            "history {history}, {check:?}\n  violation: {}\n  state: {}",
             found.broken, found.state
         );
     }
@@ -87,11 +87,11 @@ fn long_histories_hold_where_names_become_durable_in_order() {
     hold(&random(100, 9, seed), Check { every: true, seed, model, ..Check::default() }, 3_000);
 }
 
-/// Controls: with any one sync left out, a short history must lose something, and the same history
-/// must hold with it.
+/// Negative controls: with any one sync omitted, a short history must lose data. The same history
+/// must pass with the sync.
 #[test]
 fn each_sync_is_missed_when_it_is_left_out() {
-    // A name that comes back where nothing is reused does no harm; see `crash`.
+    // `LostName` matters only when segments are recycled, which `crash` covers.
     for point in SyncPoint::ALL.into_iter().filter(|point| *point != SyncPoint::LostName) {
         let history = match point {
             SyncPoint::Batches => "es",
@@ -101,7 +101,7 @@ fn each_sync_is_missed_when_it_is_left_out() {
             SyncPoint::Snapshot | SyncPoint::SnapshotName => "eesT",
             SyncPoint::Trim | SyncPoint::TrimMarker | SyncPoint::LostName => "eereT",
         };
-        // Without the marker a trim is lost only where its batch rots.
+        // Without the marker's sync, a trim is lost only if its batch is corrupted.
         let rot = point == SyncPoint::TrimMarker;
         let check = Check { every: true, rot, ..Check::default() };
         let stats = explore(history, Check { omitted: Some(point), ..check });
@@ -111,13 +111,13 @@ fn each_sync_is_missed_when_it_is_left_out() {
     }
 }
 
-/// After each operation the engine and the model make the same of the same history: the row of the
-/// verdict, window, terms, commit, mark, promises, slots, `maybe_lost`.
+/// After each operation, the engine and the model must recover the same verdict row, index range,
+/// terms, commit index, snapshot mark, hard state, slots and `maybe_lost`.
 ///
-/// Compared: the disk after kill -9 (all that was written) and after a power cut that takes all it
-/// can. Not compared: states between (sectors fall elsewhere in the two layouts; the ledger judges
-/// those), payloads (the ledger compares them with what was written), and `x`, whose outcome is
-/// drawn. `W` is left out by either where a segment is nearly full, which depends on the layout.
+/// They are compared after SIGKILL and after a power cut that loses all unsynced data. Partial
+/// losses are not compared, because the two layouts have different sector boundaries; the ledger
+/// checks those states and the payloads. `x` is excluded because its outcome is random. Either side
+/// skips `W` if its segment is nearly full, which depends on the layout.
 #[test]
 fn the_engine_and_the_model_agree_on_what_a_kill_and_a_full_loss_leave() {
     let letters: String = LETTERS.chars().filter(|letter| *letter != 'x').collect();
@@ -125,7 +125,7 @@ fn the_engine_and_the_model_agree_on_what_a_kill_and_a_full_loss_leave() {
     histories.extend(random(200, 8, 3).into_iter().filter(|h| !h.contains('x')));
     histories.extend(KNOWN.iter().map(|h| (*h).to_owned()).filter(|h| !h.contains('x')));
     let Some(said) = emitted(&histories) else { return };
-    assert!(said.len() > 1_000, "the model told only {} outcomes", said.len());
+    assert!(said.len() > 1_000, "the model emitted only {} outcomes", said.len());
 
     let (mut compared, mut differences) = (0, Vec::new());
     for history in &histories {
@@ -150,7 +150,7 @@ fn the_engine_and_the_model_agree_on_what_a_kill_and_a_full_loss_leave() {
     assert!(compared > 1_000, "only {compared} outcomes compared");
 }
 
-/// What the engine makes of each step of a history, by `history step image`.
+/// The engine's recovered state after each step, keyed by `history step image`.
 fn outcomes(history: &str) -> Vec<(String, String)> {
     let mut world = World::new(1, None);
     world.create().unwrap();
@@ -170,7 +170,7 @@ fn outcomes(history: &str) -> Vec<(String, String)> {
     rows
 }
 
-/// What `model.py --emit` says of the histories; `None` where there is no python3.
+/// The output of `model.py --emit` for the histories, or `None` if python3 is missing.
 fn emitted(histories: &[String]) -> Option<BTreeMap<String, String>> {
     let script = hardlog_tests::repository().join("tests/model/model.py");
     let child = Command::new("python3")

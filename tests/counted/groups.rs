@@ -1,13 +1,13 @@
-//! The same for many groups in one directory: what they share must cost as much as for one, and what each of
-//! them costs must stay small.
+//! Resource counts for multi-group directories. Groups must share writes and syncs, and the cost of
+//! each group must stay small.
 
 use allocation_counter::measure;
 use hardlog::{Batch, Entry, Groups, Log, Options, fs::sim::SimFs};
 use hardlog_tests::counting::{Calls, CountingFs};
 
-/// Bytes of memory that an idle group takes after an open.
+/// The memory limit in bytes for an idle group after an open.
 const IDLE_GROUP_MAX: i64 = 1300;
-/// Writes of an open, however many groups there are.
+/// The limit on the writes of an open, regardless of the number of groups.
 const OPEN_WRITES_MAX: u64 = 32;
 
 fn entry(log: &Log) -> Entry {
@@ -19,7 +19,7 @@ fn one_fdatasync_serves_all_groups() {
     let fs = CountingFs::new(SimFs::new(11));
     let groups = Groups::create_on(fs.fs.clone(), crate::options()).unwrap();
     let mut logs = groups.add_all(0..64).unwrap();
-    // The beginning of a file is prepared meanwhile.
+    // Warm up, so that the start of the segment is already zero-filled.
     for _ in 0..4 {
         logs.iter_mut().for_each(|log| _ = log.append(&[entry(log)]).unwrap());
         logs[0].sync().unwrap();
@@ -31,7 +31,7 @@ fn one_fdatasync_serves_all_groups() {
             log.syncer().wait(ticket).unwrap();
         }
     });
-    assert_eq!(calls, Calls { writes: 64, syncs: 1, ..Calls::default() }, "each on its own");
+    assert_eq!(calls, Calls { writes: 64, syncs: 1, ..Calls::default() }, "as separate batches");
 
     let batches: Vec<Batch> = logs
         .iter()

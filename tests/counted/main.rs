@@ -1,10 +1,9 @@
-//! Work that can be counted: calls to the system, and allocations of memory.
+//! Counts the system calls and allocations of each operation.
 //!
-//! Times move with the machine, counts do not: a change that makes an append two writes, or a read two
-//! allocations, fails here on any machine. The limits are what the engine needs today; who needs more
-//! says why where the limit is raised.
+//! Unlike timings, these counts are the same on every machine. The limits are what the engine needs
+//! today; if you raise one, explain why in its comment.
 //!
-//! A binary of its own, since the allocator that counts stands under everything in it.
+//! This is a separate test binary because it replaces the global allocator.
 
 mod groups;
 
@@ -21,15 +20,15 @@ use hardlog_tests::counting::{Calls, CountingFs};
 /// be closed, and one checks that it has not been deleted. Five write zeros, in steps of 64 KiB. Ten
 /// check the two standby files, which is the background worker's task if there is one.
 const ROTATION_MAX: u64 = 33;
-/// Reads of an open, for each sealed segment: header, State, and the index in two.
+/// An open's reads per sealed segment: the header, State, and two for the index file.
 const OPEN_READS_OF_SEGMENT: u64 = 4;
-/// Reads of an open besides: of the last segment, and whether it has an index.
+/// An open's other reads: the last segment, and the check for its index file.
 const OPEN_READS: u64 = 6;
-/// Reads of an index file, when an entry of its segment is looked for first.
+/// The reads that load an index file on the first lookup in its segment.
 const INDEX_READS: u64 = 2;
-/// Allocations of an append, however many entries it holds.
+/// The allocations of an append, regardless of the number of entries.
 const APPEND_ALLOCATIONS: u64 = 6;
-/// Allocations of an iterator over some thousand entries: its reads, and what they are kept in.
+/// The allocations of an iterator over a few thousand entries, for its read buffers.
 const SCAN_ALLOCATIONS: u64 = 8;
 
 fn options() -> Options {
@@ -48,7 +47,7 @@ fn append(log: &mut Log, count: u64) {
     log.append(&entries).expect("a healthy disk");
 }
 
-/// A log in use.
+/// Creates a log with some synced entries.
 fn in_use(fs: Arc<dyn Fs>) -> Log {
     let mut log = Log::create_on(fs, options()).expect("an empty disk");
     append(&mut log, 64);
@@ -65,8 +64,8 @@ fn counted() -> (CountingFs, Log) {
 #[test]
 fn an_append_is_one_write_and_a_sync_one_fdatasync() {
     let (fs, mut log) = counted();
-    // Large syncs reserve the segment's space, and soon after them a small one writes zeros to the rest of it:
-    // they are no measure.
+    // Warm up. Large syncs preallocate the segment, and a later small one zero-fills the rest of
+    // it, which would distort the counts.
     (0..4).for_each(|_| append(&mut log, 64));
     for _ in 0..20 {
         log.sync().unwrap();
@@ -87,7 +86,11 @@ fn an_append_is_one_write_and_a_sync_one_fdatasync() {
         log.sync().unwrap();
         log.sync().unwrap();
     });
-    assert_eq!(calls, Calls { writes: 64, syncs: 1, ..Calls::default() }, "a second has nothing");
+    assert_eq!(
+        calls,
+        Calls { writes: 64, syncs: 1, ..Calls::default() },
+        "the second sync is free"
+    );
 }
 
 #[test]
@@ -107,7 +110,7 @@ fn a_rotation_is_a_few_calls() {
     assert!(beyond <= rotations * ROTATION_MAX, "{beyond} calls in {rotations} rotations");
 }
 
-/// A log that was opened again, so that all its entries are sealed and none is in memory.
+/// Returns a reopened log, whose entries are all in sealed segments and not cached.
 fn sealed(batch: u64) -> (CountingFs, Log) {
     let (fs, mut log) = counted();
     (0..2000 / batch).for_each(|_| append(&mut log, batch));
@@ -153,7 +156,7 @@ fn the_allocations_of_a_write_do_not_grow_with_its_entries() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = in_use(Arc::new(DiskFs::new(dir.path().join("log"))));
     let payload = bytes::Bytes::from(vec![7; 256]);
-    // The first ones let tables grow.
+    // Warm up, so that internal tables have grown.
     (0..50).for_each(|_| append(&mut log, 1));
     let mut most = 0;
     for count in [1, 64, 256] {
@@ -183,7 +186,7 @@ fn a_read_allocates_its_payload_and_nothing_else() {
     let known = measure(|| drop(log.at(250).unwrap())).count_total;
     assert_eq!(known, 1, "by position");
     let scan = || assert!(log.entries(1..u64::MAX, u64::MAX).count() > 1900);
-    // The first one loads the rows of each segment.
+    // The first scan loads each segment's index.
     let first = measure(scan).count_total;
     assert!(first <= SCAN_ALLOCATIONS + 4 * 3, "{first}");
     let scan = measure(scan).count_total;

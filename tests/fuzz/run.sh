@@ -2,7 +2,7 @@
 # Fuzzes one target: tests/fuzz/run.sh TARGET [SECONDS]; targets: batch segment index
 # snapshot message directory.
 # Needs a C++ compiler and no nightly: libFuzzer's coverage comes from stable code generation flags.
-# What it finds stands in tests/fuzz/artifacts/; corpora in tests/fuzz/corpus/ are only read, new
+# Failing inputs are saved in tests/fuzz/artifacts/. tests/fuzz/corpus/ is only read, and new
 # inputs go to the target directory.
 set -euo pipefail
 cd "$(dirname "$0")"

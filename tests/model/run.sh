@@ -1,6 +1,6 @@
 #!/bin/sh
-# Searches the model: `run.sh` what the tests search (about 40 s on two cores), `run.sh full` far more
-# (about half an hour). Ends with an error at the first counter-example.
+# Searches the model. `run.sh` runs about as much as the tests do, and `run.sh full` takes about
+# half an hour. Exits with an error at the first counter-example.
 set -eu
 cd "$(dirname "$0")"
 jobs=${JOBS:-$(nproc 2>/dev/null || echo 2)}

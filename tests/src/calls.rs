@@ -1,10 +1,10 @@
-//! Every call to the file system failing once, and from then on, during a history that touches
-//! everything, its recoveries included.
+//! Injects a one-time or permanent fault at each file system call of a fixed history, which covers
+//! every kind of write and several recoveries.
 //!
-//! What must hold for each: no panic; every error is one of the typed ones; readers go on seeing what
-//! was written; and once the fault is gone nothing acknowledged is missing after a power cut or
-//! kill -9, as the [`Ledger`] of the crash campaign judges it. Where the fault was a full disk, the
-//! same log goes on as soon as there is room.
+//! In each run, nothing may panic, every error must be one that a failing disk can cause, and
+//! readers must still see what was written. After the fault is cleared, a power cut or SIGKILL must
+//! lose nothing that was acknowledged, as checked by the crash test's [`Ledger`]. If the fault was
+//! a full disk, the log must accept writes again without being reopened, unless it was poisoned.
 
 use std::{
     io::Write,
@@ -31,27 +31,27 @@ use crate::{
     view::{Op, View, batch_of},
 };
 
-/// What a run with one fault came to.
+/// The result of a run with one injected fault.
 #[derive(Debug, Default)]
 pub struct Run {
-    /// Calls that were struck.
+    /// The number of calls that the fault affected.
     pub struck: u64,
-    /// Errors that the caller was told of.
+    /// The number of errors returned to the caller.
     pub errors: u64,
-    /// Whether the log stopped until it was opened again.
+    /// Whether the log was poisoned.
     pub poisoned: bool,
-    /// Disks that were opened and judged at the end.
+    /// The number of crash images that were opened and checked at the end.
     pub judged: u64,
 }
 
-/// How the log is used.
+/// The engine configuration under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// As by one caller.
+    /// A single caller, with each batch written immediately.
     Plain,
-    /// Batches are kept back until a sync, as beside another one.
+    /// Batches are buffered until the next sync, as they are while another sync is running.
     Gathered,
-    /// Files of trimmed segments are used again, and that happens.
+    /// Trimmed segments are recycled, and the history writes to a recycled segment.
     Reused,
 }
 
@@ -65,10 +65,10 @@ struct Rig {
     run: Run,
 }
 
-/// How many calls the history makes when nothing fails.
+/// Returns the number of calls that the history makes without a fault.
 ///
 /// # Errors
-/// If something fails all the same.
+/// If the history fails anyway.
 pub fn count(way: Way) -> Result<u64, String> {
     let fs = SimFs::new(3);
     let mut rig = Rig::new(fs.clone(), way);
@@ -79,10 +79,10 @@ pub fn count(way: Way) -> Result<u64, String> {
     Ok(fs.calls())
 }
 
-/// Runs the history with one fault at call `n` of any kind.
+/// Runs the history with a fault at the `n`th call of any kind.
 ///
 /// # Errors
-/// What is wrong.
+/// A description of the violated guarantee.
 pub fn strike(n: u64, effect: Effect, lasting: bool, way: Way) -> Result<Run, String> {
     let fs = SimFs::new(3);
     fs.inject(Fault { when: When::Any(n), effect, lasting });
@@ -106,7 +106,7 @@ impl Rig {
         Self { fs, way, options, log: None, view, ledger, run }
     }
 
-    /// A bit of everything, with a rotation by filling, and three recoveries.
+    /// Performs every kind of write, including a rotation of a full segment and three recoveries.
     fn history(&mut self) -> Result<(), String> {
         self.create()?;
         self.append(1, 3, 20)?;
@@ -132,7 +132,7 @@ impl Rig {
         self.hard(3, None, 0)?;
         self.append(3, 1, 900)?;
         if self.way == Way::Reused {
-            // Files of an earlier process are not used again.
+            // Only segments that this process created are recycled.
             self.rotate()?;
         }
         self.install()?;
@@ -144,7 +144,7 @@ impl Rig {
         self.sync()
     }
 
-    /// Rotates until a file that was trimmed is the active one, and writes to it.
+    /// Rotates until a recycled segment is active, and writes to it.
     fn reuse(&mut self) -> Result<(), String> {
         if self.way != Way::Reused {
             return Ok(());
@@ -155,14 +155,14 @@ impl Rig {
         names.retain(|name| name.ends_with(".wal"));
         let newest = names.iter().max().and_then(|name| self.fs.read_file(Dir::Root, name));
         if self.fs.struck() == 0 && !newest.is_some_and(|bytes| is_used_file(&bytes)) {
-            return Err("no file was used again".to_owned());
+            return Err("no segment was recycled".to_owned());
         }
         self.append(2, 3, 300)?;
         self.write(&[Op::Meta(Class::Promise, Bytes::from_static(b"another"))])?;
         self.marker()
     }
 
-    // ---- each step: predict, do, note what the caller is told
+    // ---- Steps: each predicts its effect, runs, and records the result
 
     fn create(&mut self) -> Result<(), String> {
         match Log::create_on(Arc::new(self.fs.clone()), self.options.clone()) {
@@ -174,9 +174,9 @@ impl Rig {
                     Ok((log, _)) => self.rebase(log),
                     Err(Error::NotALog { .. }) => {
                         let log = Log::create_on(Arc::new(self.fs.clone()), self.options.clone());
-                        self.rebase(log.map_err(|e| format!("a second creation fails: {e}"))?)
+                        self.rebase(log.map_err(|e| format!("the second create failed: {e}"))?)
                     }
-                    Err(e) => Err(format!("after a creation that failed: {e}")),
+                    Err(e) => Err(format!("open failed after a failed create: {e}")),
                 }
             }
         }
@@ -208,13 +208,13 @@ impl Rig {
         }
     }
 
-    /// Entries of at least this term.
+    /// Appends entries whose term is at least `term`.
     fn append(&mut self, term: u64, count: u64, len: usize) -> Result<(), String> {
         let last = self.view.entries.last().map(|(id, _)| *id).or(self.view.prev);
         let term = term.max(last.map_or(0, |id| id.term));
         for index in self.view.next()..self.view.next() + count {
             if index != self.view.next() {
-                break; // one before it failed
+                break; // an earlier append failed
             }
             let fill = u8::try_from(index % 251).unwrap_or(0);
             self.write(&[Op::Entries(vec![Entry::new(index, term, vec![fill; len])])])?;
@@ -251,7 +251,7 @@ impl Rig {
                 }
                 Ok(())
             }
-            Ok(()) => Err("sync says Ok, and not everything is durable".to_owned()),
+            Ok(()) => Err("sync succeeded but left unsynced writes".to_owned()),
             Err(e) => {
                 self.told(&e)?;
                 self.readable()
@@ -291,7 +291,7 @@ impl Rig {
     fn snapshot(&mut self, id: EntryId) -> Result<Option<SnapshotMark>, String> {
         let Some(log) = &self.log else { return Ok(None) };
         let made = log.snapshots().begin(id, b"").and_then(|mut writer| {
-            // A writer that failed says so at commit.
+            // `commit` reports any write error.
             let _ = writer.write_all(&[5; 600]);
             writer.commit()
         });
@@ -316,7 +316,7 @@ impl Rig {
         self.reclaim()
     }
 
-    /// Ends the log, with or without a close, and opens it again; without the fault if it must.
+    /// Closes or drops the log and reopens it. If the open fails, clears the fault and retries.
     fn reopen(&mut self, close: bool) -> Result<(), String> {
         let Some(log) = self.log.take() else { return Ok(()) };
         if close {
@@ -329,7 +329,7 @@ impl Rig {
         match Log::open_on(Arc::new(self.fs.clone()), self.options.clone()) {
             Ok((log, report)) if report.read_only.is_none() => {
                 let found = self.fs.kill_image();
-                // Where reads are struck already, the disks at the end are judged instead.
+                // If the fault makes reads fail, leave the check to the crash images at the end.
                 let view = View::single(&log)?;
                 if view.refused() == 0 {
                     let scene = Scene { fault: None, sound: &found, found: &found };
@@ -338,7 +338,7 @@ impl Rig {
                 self.rebase(log)
             }
             Ok((log, _)) => {
-                // Handed out for reading: the writes that follow try again.
+                // The log opened read-only. The next write tries to make it writable.
                 self.run.errors += 1;
                 self.rebase(log)
             }
@@ -347,18 +347,19 @@ impl Rig {
                 self.fs.clear_faults();
                 let found = self.fs.kill_image();
                 let opened = Log::open_on(Arc::new(self.fs.clone()), self.options.clone());
-                let (log, report) = opened.map_err(|e| format!("opened without faults: {e}"))?;
+                let (log, report) =
+                    opened.map_err(|e| format!("open failed without a fault: {e}"))?;
                 self.judge(&log, &report, &found)?;
                 self.rebase(log)
             }
         }
     }
 
-    // ---- what must hold
+    // ---- Checks
 
     fn rebase(&mut self, log: Log) -> Result<(), String> {
         let seen = View::single(&log)?;
-        // Reads may be struck too: what cannot be read now matches anything later.
+        // Reads may fail too. A payload that is unreadable now matches any payload later.
         self.view = seen;
         let seq = log.durable().sequence();
         self.ledger.rebase(self.view.clone(), seq, log.syncer());
@@ -366,7 +367,7 @@ impl Rig {
         Ok(())
     }
 
-    /// The caller was told of an error: it must be one that he can act on.
+    /// Records an error, which must be one that a failing disk can cause.
     fn told(&mut self, e: &Error) -> Result<(), String> {
         self.run.errors += 1;
         match e {
@@ -375,11 +376,11 @@ impl Rig {
                 Ok(())
             }
             Error::Io { .. } | Error::Full { .. } => Ok(()),
-            other => Err(format!("an error of the wrong family: {other}")),
+            other => Err(format!("unexpected kind of error: {other}")),
         }
     }
 
-    /// Readers see what was written, whatever failed.
+    /// Checks that readers still see what was written after an error.
     fn readable(&self) -> Result<(), String> {
         let Some(log) = &self.log else { return Ok(()) };
         let seen = View::single(log)?;
@@ -404,7 +405,7 @@ impl Rig {
         }
     }
 
-    /// The fault is gone: nothing acknowledged is missing, and the log goes on.
+    /// Clears the fault, and checks that no acknowledged data is missing and that writes resume.
     fn afterwards(&mut self, effect: Effect) -> Result<(), String> {
         self.run.struck = self.fs.struck();
         self.fs.clear_faults();
@@ -415,7 +416,7 @@ impl Rig {
         for (fs, what) in killed.into_iter().chain(cut) {
             let found = fs.kill_image();
             let opened = Log::open_on(Arc::new(fs), self.options.clone());
-            let (log, report) = opened.map_err(|e| format!("{what}: open refuses: {e}"))?;
+            let (log, report) = opened.map_err(|e| format!("{what}: open failed: {e}"))?;
             self.judge(&log, &report, &found).map_err(|broken| format!("{what}: {broken}"))?;
             self.run.judged += 1;
         }
@@ -425,10 +426,10 @@ impl Rig {
         self.sync()?;
         let stopped = self.run.errors > errors;
         if stopped && full && !self.run.poisoned {
-            return Err("there is room again, and the log does not go on".to_owned());
+            return Err("writes still fail although space is available".to_owned());
         }
         if stopped && !self.run.poisoned {
-            return Err("the fault is gone, and the log fails without being poisoned".to_owned());
+            return Err("writes fail without a fault, but the log is not poisoned".to_owned());
         }
         if !stopped && self.view == before {
             return Err("nothing was appended".to_owned());
@@ -437,7 +438,7 @@ impl Rig {
         self.append(9, 1, 50)?;
         self.sync()?;
         if self.log.as_ref().is_some_and(|log| log.halted().is_some()) {
-            return Err("opened again, and halted".to_owned());
+            return Err("the log is halted after a reopen".to_owned());
         }
         Ok(())
     }

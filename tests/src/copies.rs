@@ -1,9 +1,9 @@
-//! What is copied (a backup, a log recovered into a new directory) and a crash in the middle: what
-//! stands there afterwards is whole, or is refused, and never passes for a shorter log.
+//! Interrupts backups and recoveries into a new directory. The partial copy must either be complete
+//! or fail to open; it must never open as a shorter log.
 //!
-//! Above: `all/copies.rs`, once as it is and once without each sync. Below: `lazy`, the engine.
-//! The target is cut off at each call that changes something and crashes in many ways; once the copy
-//! was reported as done, every crash must leave it whole.
+//! The target disk loses power at each modifying call, and a sample of its crash states is checked.
+//! Once the copy has been reported as done, every crash state must hold the complete log.
+//! `all/copies.rs` runs these checks with all syncs, and again with each sync omitted.
 
 use std::sync::Arc;
 
@@ -26,45 +26,45 @@ use crate::{
     view::View,
 };
 
-/// Crash states looked at after each cut.
+/// The number of crash states to check after each interruption.
 const STATES: usize = 24;
 
-/// What a campaign saw.
+/// Counts from one test run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
-    /// Calls at which it was cut off.
+    /// Calls at which the copy was interrupted.
     pub cuts: u64,
-    /// States after a crash.
+    /// Crash states checked.
     pub states: u64,
-    /// Of those: whole.
+    /// States that held the complete log.
     pub whole: u64,
-    /// Of those: refused, or no log at all.
+    /// States that failed to open or held no log.
     pub refused: u64,
 }
 
-/// A disk that may leave out a sync.
+/// Wraps a disk in a file system that may omit a sync.
 pub type Make<'a> = &'a dyn Fn(&SimFs) -> Lazy;
 
-/// Something that copies a log to a disk.
+/// An operation that copies a log to the given disk.
 type Copy<'a> = &'a dyn Fn(&Arc<dyn Fs>) -> Result<(), String>;
 
-/// Copies `from` with [`hardlog::backup`].
+/// Interrupts a [`hardlog::backup`] of `from` at each call.
 ///
 /// # Errors
-/// What passes for a log and is none, or is not there although it was said to be.
+/// If an incomplete copy opens, or a finished copy is incomplete after a crash.
 pub fn backup_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
-    let wanted = view(&from.kill_image())?.ok_or("the source is no log")?;
+    let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
     let copy =
         |to: &Arc<dyn Fs>| backup(from, &**to, &mut |_| {}).map(drop).map_err(|e| e.to_string());
     cut_off(&copy, make, &|image| same(image, &wanted))
 }
 
-/// Cuts the end off `from` as a repair does, which copies it first.
+/// Interrupts the backup that a repair takes before it truncates `from`.
 ///
 /// # Errors
-/// What passes for a log and is none, or is not there although it was said to be.
+/// If an incomplete copy opens, or a finished copy is incomplete after a crash.
 pub fn surgery_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
-    let wanted = view(&from.kill_image())?.ok_or("the source is no log")?;
+    let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
     let ask = Ask { keep_to: Some(wanted.next() - 2), ..Ask::default() };
     let planned = plan(from, &ask).map_err(|e| e.to_string())?;
     let copy = |to: &Arc<dyn Fs>| {
@@ -75,11 +75,11 @@ pub fn surgery_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
     cut_off(&copy, make, &|image| same(image, &wanted))
 }
 
-/// Recovers `from` into a new directory; then once more into what the crash left.
+/// Interrupts a recovery of `from` into a new directory, and retries it in each crash state.
 ///
 /// # Errors
-/// What passes for a log and is none, is not there although it was said to be, or cannot be begun
-/// again and is not refused either.
+/// If an incomplete copy opens, a finished copy is incomplete after a crash, or the retry neither
+/// succeeds nor reports that the destination is in use.
 pub fn recover_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
     let untouched = from.digest();
     let (ask, options) = (Ask::default(), options());
@@ -94,7 +94,7 @@ pub fn recover_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
         match recover(from, &again, &ask, &options) {
             Ok(done) if done.report.outcome() == Outcome::Clean => {}
             Err(RepairError::Refused(Refusal::PlaceTaken(_))) => {}
-            other => return Err(format!("begun again: {other:?}")),
+            other => return Err(format!("the retry failed: {other:?}")),
         }
         if !same(image, &wanted)? {
             return Ok(false);
@@ -105,7 +105,7 @@ pub fn recover_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
             let was = from.read_file(Dir::Root, name);
             bytes(name) != was.or_else(|| from.read_file(Dir::Snapshots, name))
         });
-        lost.map_or(Ok(true), |name| Err(format!("{name} is not kept: {kept:?}")))
+        lost.map_or(Ok(true), |name| Err(format!("{name} is not in quarantine: {kept:?}")))
     };
     let seen = cut_off(&copy, make, &look)?;
     if from.digest() == untouched { Ok(seen) } else { Err("the source was changed".to_owned()) }
@@ -124,7 +124,7 @@ fn cut_off(
         to.cut_at(cut);
         let copied = copy(&(Arc::new(make(&to)) as Arc<dyn Fs>));
         if copied.is_ok() != (cut == ended) {
-            return Err(format!("cut off at call {cut}: {copied:?}"));
+            return Err(format!("unexpected result when interrupted at call {cut}: {copied:?}"));
         }
         seen.cuts += 1;
         let mut rng = Rng::new(cut);
@@ -133,7 +133,7 @@ fn cut_off(
             seen.states += 1;
             let whole = look(&image).map_err(|e| format!("call {cut} of {ended}: {e}"))?;
             if cut == ended && !whole {
-                return Err("it was said to be done, and after a crash it is not".to_owned());
+                return Err("a finished copy is incomplete after a crash".to_owned());
             }
             *(if whole { &mut seen.whole } else { &mut seen.refused }) += 1;
         }
@@ -141,21 +141,21 @@ fn cut_off(
     Ok(seen)
 }
 
-/// Everything that an open shows; None where it refuses or there is no log.
+/// Returns the log's contents, or `None` if it is corrupt or absent.
 fn view(fs: &SimFs) -> Result<Option<View>, String> {
     match Log::open_on(Arc::new(fs.kill_image()), options()) {
-        // A snapshot that does not check is refused where it is opened.
+        // A corrupt snapshot is detected when it is read, not when the log is opened.
         Ok((log, _)) => match log.snapshot_mark().map(|mark| log.snapshots().verify(mark.id)) {
             Some(Err(Error::Corrupt(_))) => Ok(None),
             Some(Err(e)) => Err(e.to_string()),
             Some(Ok(_)) | None => View::of(&log).map(Some),
         },
         Err(Error::Corrupt(_) | Error::NotALog { .. }) => Ok(None),
-        Err(e) => Err(format!("refused as something else: {e}")),
+        Err(e) => Err(format!("unexpected kind of error: {e}")),
     }
 }
 
-/// Whether the log is there, which must be the one that is wanted then.
+/// Returns whether `image` holds a usable log, and fails if that log differs from `wanted`.
 fn same(image: &SimFs, wanted: &View) -> Result<bool, String> {
     let Some(found) = view(image)? else { return Ok(false) };
     let of = |view: &View| (view.first, view.prev, view.slot.clone(), view.vows.clone());
@@ -166,15 +166,14 @@ fn same(image: &SimFs, wanted: &View) -> Result<bool, String> {
     {
         return Ok(true);
     }
-    Err(format!("passes for a log: {} instead of {}", found.brief(), wanted.brief()))
+    Err(format!("an incomplete copy opened: {} instead of {}", found.brief(), wanted.brief()))
 }
 
-/// Repairs with a backup, cuts the repair off at each call, and looks whether each file of the log is,
-/// as it was, in the log's directory or in the backup, whatever a crash of both disks leaves.
-/// Returns how many states that were.
+/// Interrupts a repair with a backup at each call, and crashes both disks. Each original file must
+/// survive unmodified in the log directory or in the backup. Returns the number of states checked.
 ///
 /// # Errors
-/// Which file is in neither.
+/// Names a file that is in neither place.
 pub fn backed_up(specimen: &Specimen, harm: &Harm, make: Make<'_>) -> Result<u64, String> {
     let mut states = 0;
     let (mut cut, mut over) = (specimen.harmed(harm).ops(), false);

@@ -1,14 +1,14 @@
-//! Every crash state of short histories, opened and judged.
+//! The crash test: opens and checks the crash states of short histories of operations.
 //!
-//! ```text
-//!   history "esT" ─▶ World runs it on a simulated disk ─▶ after each call that changes the disk:
-//!      every state a power cut may leave · the page cache after kill -9 · one rotten sector
-//!      ─▶ Log::open ─▶ Ledger::judge ─▶ opened again: the same
-//! ```
+//! A history is a string such as `esT`, with one letter per operation. It runs on a simulated disk.
+//! After each call that modifies the disk, the test builds the states that a power cut, a SIGKILL
+//! or one corrupt sector could leave. It opens each state, checks the result against what the
+//! caller was told, and checks that a second open gives the same result.
 //!
-//! [`world`] has the operations (the letters of `tests/model/model.py`), [`ledger`] what the caller
-//! was told and what must hold, [`explore`] looks at the states of one history, [`search`] goes
-//! through all short histories and random longer ones, and shortens the one that fails.
+//! - [`world`] implements the operations. Most letters match those of `tests/model/model.py`.
+//! - [`ledger`] records what was written and acknowledged, and checks each recovery.
+//! - [`explore`] checks the crash states of one history.
+//! - [`search`] runs all short histories and random longer ones, and shrinks a failing one.
 
 pub mod explore;
 pub mod ledger;

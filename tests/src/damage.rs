@@ -1,10 +1,10 @@
-//! Every bit, every length, every block of a small log damaged, one at a time: what comes of it.
+//! Damages each bit, length, block and file of a small log in turn, and classifies the outcome.
 //!
-//! The log has all kinds of records in two sealed segments and an open one, and a snapshot. It was
-//! synced and not closed, so its last batch is acknowledged and not yet proven: damage to it may be
-//! called unproven, never be silent. Each damaged directory is opened with both kinds of
-//! [`OnDamage`], read back whole, and what it shows is compared with what was written. Where entries
-//! are faulty they are refilled, and then nothing may be missing any more.
+//! The log has every kind of record in two sealed segments and an active one, and a snapshot. It
+//! was synced but not closed, so its last batch is acknowledged but not proven durable. Damage to
+//! that batch may be reported as an unproven end, but must not go unreported. Each damaged copy is
+//! opened with both [`OnDamage`] modes, read back and compared with the original. Faulty entries
+//! are refilled, after which nothing may be missing.
 
 use std::{
     collections::BTreeMap,
@@ -35,60 +35,60 @@ const PAGE: u64 = 4096;
 /// A file of the log.
 pub type Name = (Dir, String);
 
-/// One way to damage a log.
+/// One way to damage a log. The first field is an index into the log's list of files.
 #[derive(Clone, Debug)]
 pub enum Harm {
     /// One bit of a byte is flipped.
     Bit(usize, u64, u32),
-    /// A file is cut to a length.
+    /// A file is truncated to a length.
     Cut(usize, u64),
     /// A block of 512 bytes is zeroed.
     Zero(usize, u64),
-    /// A block is copied over the one behind it.
+    /// A block is copied over the next one.
     Repeat(usize, u64),
     /// A file is missing.
     Missing(usize),
-    /// Two files have changed names.
+    /// Two files are swapped.
     Swap(usize, usize),
-    /// A file is an older copy of itself.
+    /// A file is replaced by an older copy of itself.
     Old(usize, usize),
-    /// Both copies of a segment's header are gone.
+    /// Both copies of a segment's header are zeroed.
     Headless(usize),
 }
 
 impl Harm {
-    /// What kind of damage it is.
+    /// The label of this kind of damage in the results.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Bit(..) => "bit flipped",
-            Self::Cut(..) => "file cut",
+            Self::Cut(..) => "file truncated",
             Self::Zero(..) => "block zeroed",
             Self::Repeat(..) => "block repeated",
             Self::Missing(_) => "file missing",
             Self::Swap(..) => "two files swapped",
             Self::Old(..) => "older copy of a file",
-            Self::Headless(_) => "both headers gone",
+            Self::Headless(_) => "both headers zeroed",
         }
     }
 }
 
-/// What came of it.
+/// The outcome of opening a damaged log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// Everything is there.
+    /// All data is intact.
     Equal,
-    /// Open refuses; nothing was changed.
+    /// The open reports corruption and modifies nothing.
     Refused,
-    /// The end is missing, and the report says so with an index that is low enough.
+    /// The end is missing, and `maybe_lost` covers it.
     Unproven,
-    /// Open succeeds; the damaged entries are named and not handed out.
+    /// The open succeeds, and reading a damaged entry returns an error.
     EntryRefused,
-    /// The log is whole; the damaged snapshot is refused.
+    /// The log is intact, and reading the damaged snapshot returns an error.
     SnapshotRefused,
-    /// What no log can see: the last file stands as it once stood, as a whole.
+    /// The last segment is identical to an earlier version of itself, which is undetectable.
     AsOnce,
-    /// Something is missing or wrong, and nobody says so.
+    /// Data is missing or wrong without any report.
     Silent,
     /// A panic.
     Panic,
@@ -97,12 +97,12 @@ pub enum Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Equal => "opened, everything there",
-            Self::Refused => "refused as corrupt",
-            Self::Unproven => "opened, unproven tail reported",
-            Self::EntryRefused => "opened, entry refused at read",
-            Self::SnapshotRefused => "opened, snapshot refused",
-            Self::AsOnce => "opened as the last file once stood",
+            Self::Equal => "opened, all data intact",
+            Self::Refused => "rejected as corrupt",
+            Self::Unproven => "opened, unproven end reported",
+            Self::EntryRefused => "opened, entry read failed",
+            Self::SnapshotRefused => "opened, snapshot read failed",
+            Self::AsOnce => "opened, last segment rolled back",
             Self::Silent => "SILENT",
             Self::Panic => "PANIC",
         })
@@ -112,9 +112,9 @@ impl fmt::Display for Outcome {
 /// Outcomes by kind of damage.
 #[derive(Debug, Default)]
 pub struct Table {
-    /// How often each.
+    /// The count of each outcome.
     pub counts: BTreeMap<(&'static str, Outcome), u64>,
-    /// The first of those that must not be.
+    /// Descriptions of the first failures.
     pub bad: Vec<String>,
 }
 
@@ -131,15 +131,15 @@ impl fmt::Display for Table {
 pub struct Specimen {
     fs: SimFs,
     files: Vec<Name>,
-    /// All states it went through, the last one is what everything is compared with.
+    /// The state after each batch. The last one is the expected state.
     states: Vec<View>,
     /// Older copies of its files.
     copies: Vec<Vec<Bytes>>,
-    /// Its files as they are.
+    /// The current contents of its files.
     contents: Vec<Vec<u8>>,
 }
 
-/// Writes the specimen, one batch at a time.
+/// Writes the sample log, one batch at a time.
 struct Scribe {
     fs: SimFs,
     log: Log,
@@ -174,7 +174,7 @@ impl Scribe {
 
     fn snapshot(&self, id: EntryId) -> hardlog::Result<SnapshotMark> {
         let mut writer = self.log.snapshots().begin(id, b"about it")?;
-        // A writer that failed says so at commit.
+        // `commit` reports any write error.
         let _ = writer.write_all(&[7; 900]);
         writer.commit()
     }
@@ -189,18 +189,18 @@ impl Specimen {
         Self::seeded(9)
     }
 
-    /// The same log with other random numbers: what a peer has.
+    /// The same entries with a different log id and salts, as on a peer.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// If the log cannot be written.
     pub fn seeded(seed: u64) -> hardlog::Result<Self> {
         Self::written(seed, false)
     }
 
-    /// The same log with a second, newer snapshot on which it does not count yet.
+    /// The same log with a newer snapshot that has not been marked yet.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// If the log cannot be written.
     pub fn with_another_snapshot() -> hardlog::Result<Self> {
         Self::written(9, true)
     }
@@ -268,7 +268,7 @@ impl Specimen {
         self.contents[file][block..].iter().take(BLOCK).all(|byte| *byte == 0)
     }
 
-    /// Where `needle` stands in a file.
+    /// The offset of `needle` in a file.
     #[must_use]
     pub fn find(&self, file: usize, needle: &[u8]) -> Option<u64> {
         let bytes = &self.contents[file];
@@ -280,10 +280,10 @@ impl Specimen {
         self.fs.read_file(*dir, name).unwrap_or_default()
     }
 
-    /// What was written.
+    /// The contents of the undamaged log.
     #[must_use]
     pub fn whole(&self) -> &View {
-        self.states.last().expect("a specimen has states")
+        self.states.last().expect("the sample log has states")
     }
 
     /// The log without damage.
@@ -292,15 +292,15 @@ impl Specimen {
         self.fs.kill_image()
     }
 
-    /// The open segment.
+    /// The index of the active segment in [`Self::files`].
     #[must_use]
     pub fn last(&self) -> usize {
         let wal = |(_, name): &Name| name.ends_with(".wal");
         self.files.iter().rposition(wal).unwrap_or(0)
     }
 
-    /// All ways to damage it; of the bits of a block that holds nothing, `every` bit or one of each
-    /// byte.
+    /// Lists all ways to damage the log. Unless `every` is set, only one bit per byte is flipped in
+    /// blocks that are all zeros.
     #[must_use]
     pub fn harms(&self, every: bool) -> Vec<Harm> {
         let mut harms = Vec::new();
@@ -327,7 +327,7 @@ impl Specimen {
         harms
     }
 
-    /// The log as it is after the damage.
+    /// Returns a copy of the log with the damage applied.
     #[must_use]
     pub fn harmed(&self, harm: &Harm) -> SimFs {
         let fs = self.fs.kill_image();
@@ -355,7 +355,7 @@ impl Specimen {
         fs
     }
 
-    /// Damages it in each of `harms`, on all processors.
+    /// Opens a damaged copy for each of `harms`, in parallel, and counts the outcomes.
     #[must_use]
     pub fn suffer(&self, harms: &[Harm], on_damage: OnDamage) -> Table {
         let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
@@ -387,12 +387,14 @@ impl Specimen {
         let tried = catch_unwind(AssertUnwindSafe(|| {
             match Log::open_on(Arc::new(fs.clone()), options().on_damage(on_damage)) {
                 Ok((log, report)) => self.opened(harm, log, &report),
-                // Nothing but LOCK may be touched by an open that refuses.
+                // A failed open may modify nothing but the LOCK file.
                 Err(Error::Corrupt(_)) if fs.digest() == before => {
                     (Outcome::Refused, String::new())
                 }
-                Err(Error::Corrupt(e)) => (Outcome::Silent, format!("refused and changed: {e}")),
-                Err(e) => (Outcome::Silent, format!("refused as something else: {e}")),
+                Err(Error::Corrupt(e)) => {
+                    (Outcome::Silent, format!("a failed open modified files: {e}"))
+                }
+                Err(e) => (Outcome::Silent, format!("unexpected kind of error: {e}")),
             }
         }));
         tried.unwrap_or_else(|panic| (Outcome::Panic, message(&*panic)))
@@ -422,7 +424,7 @@ impl Specimen {
             };
         }
         let Some(at) = self.states.iter().rposition(|state| view.shows(state)) else {
-            return (Outcome::Silent, format!("a state that never was: {said}"));
+            return (Outcome::Silent, format!("recovered a state that was never written: {said}"));
         };
         let low = (self.states[at].commit + 1).max(view.first);
         if report.verdict == Some(Verdict::Unproven) && report.maybe_lost.is_some_and(|l| l <= low)
@@ -439,7 +441,7 @@ impl Specimen {
     }
 }
 
-/// Refills what is faulty, where the log says that it is: then nothing is missing.
+/// Refills the entries that the log reports as faulty, and checks that it is then complete.
 fn heal(log: &mut Log, view: &View, whole: &View) -> Result<(), String> {
     let faulty = view.entries.iter().zip(&whole.entries).filter(|((_, bytes), _)| bytes.is_none());
     for ((id, _), (_, bytes)) in faulty {
@@ -454,5 +456,9 @@ fn heal(log: &mut Log, view: &View, whole: &View) -> Result<(), String> {
         }
     }
     let healed = View::of(log)?;
-    if healed == *whole { Ok(()) } else { Err(format!("refilled, and shows {}", healed.brief())) }
+    if healed == *whole {
+        Ok(())
+    } else {
+        Err(format!("after the refill the log holds {}", healed.brief()))
+    }
 }

@@ -1,8 +1,8 @@
-//! An independent look at the bytes of segments: which heads are valid, and what they prove.
+//! An independent parser for segment files, which finds the valid batch headers.
 //!
-//! Written from FORMAT.md and apart from the engine, so that the judge of the campaigns does not
-//! take the engine's word for what a disk proves. It reads heads only; what a batch means is
-//! [`crate::view`]'s business.
+//! It was written from `docs/format.md` and shares no code with the engine, so that the tests do
+//! not rely on the engine to tell what a disk proves durable. It reads only headers;
+//! [`crate::view`] models the effect of a batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,35 +16,35 @@ const SECTION_LEN: usize = 16;
 const KIND_STATE: u16 = 9;
 const KIND_CREATE: u16 = 11;
 
-/// A head whose CRC is right, of the segment and at the offset where it stands.
+/// A batch header whose checksum is valid for its segment and offset.
 #[derive(Clone, Debug)]
 pub struct Head {
-    /// Where it begins.
+    /// The offset of the batch.
     pub at: usize,
     /// Where its batch ends, padding included.
     pub end: usize,
-    /// Sequence of the batch.
+    /// The batch's sequence number.
     pub seq: u64,
-    /// Highest sequence that it states durable.
+    /// The highest sequence number that it records as durable.
     pub durable: u64,
     /// Whether it is a marker.
     pub marker: bool,
     /// Whether its first section is State.
     pub state: bool,
-    /// The groups that its sections are of, and the keys of those that it names.
+    /// The numbers of the groups that its sections belong to, with their keys if it records them.
     pub groups: BTreeMap<u32, Option<u64>>,
 }
 
-/// A segment file: what its header says of the one before, and all valid heads in it.
+/// A segment's header fields and valid batch headers.
 #[derive(Clone, Debug)]
 pub struct Segment {
     /// Name of the file.
     pub name: String,
-    /// Last sequence that was durable when this segment was named.
+    /// The last sequence number that was durable when this segment was renamed into the log.
     pub pred_seq: u64,
-    /// All before this offset was synced before the file got its name.
+    /// The initial synced length: the bytes that were synced before the rename.
     pub born_end: u64,
-    /// Valid heads, also those that no longer count.
+    /// All valid batch headers, including those past the end of valid data.
     pub heads: Vec<Head>,
 }
 
@@ -56,13 +56,13 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
 }
 
-/// The number of the segment whose header stands in the front of a file, in either copy.
+/// Returns the segment number from the first valid copy of the segment header.
 #[must_use]
 pub fn number(bytes: &[u8]) -> Option<u64> {
     u64_at(header(bytes)?, 56)
 }
 
-/// Whether the header says that the file was used before.
+/// Whether the segment header marks the file as recycled.
 #[must_use]
 pub fn is_used_file(bytes: &[u8]) -> bool {
     header(bytes).and_then(|header| u64_at(header, 16)).is_some_and(|features| features & 1 == 1)
@@ -137,14 +137,14 @@ fn head(bytes: &[u8], salt: u64, at: usize) -> Option<Head> {
     })
 }
 
-/// Whom a damaged stretch of a file may concern.
+/// The groups that a damaged byte range may affect.
 #[derive(Clone, Debug, Default)]
 pub struct Concerned {
-    /// Numbers of the groups with a batch or a row there.
+    /// The numbers of the groups that have a batch or a State row in the range.
     pub numbers: BTreeSet<u32>,
-    /// Their keys, and None for the log that every directory has.
+    /// Their keys, with `None` for the default log.
     pub keys: BTreeSet<Option<u64>>,
-    /// A marker stands behind it.
+    /// Whether a marker follows the range.
     pub is_marked: bool,
 }
 
@@ -168,7 +168,7 @@ pub fn concerned(segments: &[Segment], name: &str, (from, to): (usize, usize)) -
     found
 }
 
-/// The highest sequence that anything readable on the disk states durable.
+/// The highest sequence number that any valid header on the disk records as durable.
 #[must_use]
 pub fn proven(fs: &SimFs) -> u64 {
     let stated = |s: Segment| s.heads.iter().map(|h| h.durable).chain([s.pred_seq]).max();

@@ -1,9 +1,8 @@
-//! Many groups in one directory: what each may hold after a power cut, kill -9 or a rotten sector.
+//! Checks the recovery of a multi-group directory after a power cut, SIGKILL or corrupt sector.
 //!
-//! All groups share one order of batches. So there is one state of the whole directory that an open may show:
-//! that after some batch, and after all acknowledged ones. Who lives and what was promised may be newer.
-//!
-//! Above: `all/group_crashes`. Below: the public API, [`crate::view`].
+//! All groups share one order of batches, so an open must show the whole directory as of one batch,
+//! no earlier than the last acknowledged one. The set of groups and their hard state may be newer.
+//! `all/group_crashes.rs` runs these checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,19 +24,19 @@ use crate::{
     view::{Op, View, batch_of},
 };
 
-/// A group by its key; None is the log that every directory has.
+/// A group's key, or `None` for the default log.
 pub type Key = Option<u64>;
-/// What is wrong.
+/// A description of a violated guarantee.
 pub type Broken = String;
 
 const SECTOR: usize = 512;
 
-/// What is wrong with a disk besides a crash.
+/// Damage to the disk in addition to a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Harm {
     None,
     Sector,
-    /// The end of the newest file is gone, with any number of promises and their markers.
+    /// The newest segment is truncated, which may remove hard state changes and their markers.
     Cut,
 }
 
@@ -46,29 +45,29 @@ enum Harm {
 struct State {
     seq: u64,
     logs: BTreeMap<Key, View>,
-    /// Lowest index that the batch touched, of each group that it changed.
+    /// For each group that the batch changed, the lowest index that it touched.
     touched: BTreeMap<Key, Index>,
 }
 
-/// What was written and what of it was acknowledged.
+/// Records what was written and acknowledged.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// From the first that an open may show to the newest.
+    /// The states since the last open, oldest first.
     states: Vec<State>,
     syncer: Option<Syncer>,
-    /// Crash states that were looked at.
+    /// The number of crash states checked.
     pub looked: u64,
-    /// The first that broke a promise.
+    /// The first violation.
     pub broken: Option<Broken>,
 }
 
-/// A directory in use.
+/// The directory under test.
 pub struct Store {
     /// The disk.
     pub fs: SimFs,
     groups: Groups,
     logs: BTreeMap<Key, Log>,
-    /// What must hold.
+    /// The expected states.
     pub ledger: Arc<Mutex<Ledger>>,
     rng: Rng,
 }
@@ -77,7 +76,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// All logs of a directory that are given out.
+/// Reads back all groups that are not in `corrupt`.
 fn views(
     groups: &Groups,
     corrupt: &BTreeSet<Key>,
@@ -88,16 +87,16 @@ fn views(
     [None].into_iter().chain(keys).filter(|key| !corrupt.contains(key)).map(view).collect()
 }
 
-/// Sequence of the last batch. A group that is gone may have written it.
+/// Returns the sequence number of the last batch, which a removed group may have written.
 #[must_use]
 pub fn last_of(log: &Log) -> u64 {
     log.written().sequence().max(log.durable().sequence())
 }
 
-/// The log that every directory has, where there was another one once.
+/// Creates a multi-group directory that holds only the default log, and returns that log.
 ///
 /// # Errors
-/// Those of the log.
+/// Any error from the engine.
 pub fn alone(fs: Arc<SimFs>, options: Options) -> Result<Log> {
     let groups = Groups::create_on(fs, options)?;
     drop(groups.add(1)?);
@@ -106,10 +105,10 @@ pub fn alone(fs: Arc<SimFs>, options: Options) -> Result<Log> {
 }
 
 impl Store {
-    /// A new directory with one group besides its own.
+    /// Creates a directory with the default log and one other group.
     ///
     /// # Errors
-    /// Those of the log.
+    /// Any error from the engine.
     pub fn new(seed: u64) -> Result<Self> {
         let fs = SimFs::new(seed);
         let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
@@ -121,7 +120,7 @@ impl Store {
         let found = views(&groups, &BTreeSet::new()).map_err(std::io::Error::other)?;
         let open = |key: &Key| Ok((*key, key.map_or_else(|| groups.own(), |k| groups.get(k))?));
         let logs: BTreeMap<Key, Log> = found.keys().map(open).collect::<Result<_>>()?;
-        // All that was found is durable.
+        // Everything that an open recovers is durable.
         let syncer = logs[&None].syncer();
         let seq = syncer.durable().sequence();
         let states = vec![State { seq, logs: found, touched: BTreeMap::new() }];
@@ -130,8 +129,8 @@ impl Store {
         Ok(Self { fs, groups, logs, ledger: Arc::new(Mutex::new(ledger)), rng })
     }
 
-    /// From now on every call that changes the disk is followed by a look at up to `limit` of the states that
-    /// a power cut may leave then, and at what kill -9 leaves.
+    /// After each later call that modifies the disk, checks up to `limit` power-cut states and the
+    /// state after SIGKILL.
     pub fn watch(&self, limit: usize) {
         let (ledger, mut rng) = (Arc::clone(&self.ledger), Rng::new(7));
         self.fs.on_step(move |fs, _| {
@@ -148,10 +147,10 @@ impl Store {
         });
     }
 
-    /// Goes on with what a power cut leaves now.
+    /// Simulates a power cut and reopens the directory.
     ///
     /// # Errors
-    /// Those of the log, which must open.
+    /// Any error from the engine.
     pub fn cut(mut self) -> Result<Self> {
         self.fs.clear_hook();
         let images = self.fs.crash_images(Model::Strict, 9, &mut self.rng);
@@ -169,17 +168,17 @@ impl Store {
         lock(&self.ledger).states.last().map(|state| state.logs.clone()).unwrap_or_default()
     }
 
-    /// Tells the ledger what the next batch makes of the directory.
+    /// Records the state that the next batch will produce.
     fn expect(&self, logs: BTreeMap<Key, View>, touched: BTreeMap<Key, Index>) {
         let mut ledger = lock(&self.ledger);
         let seq = ledger.states.last().map_or(0, |state| state.seq) + 1;
         ledger.states.push(State { seq, logs, touched });
     }
 
-    /// Does something, as the random numbers say.
+    /// Runs a random operation.
     ///
     /// # Errors
-    /// Those of the log, which must have none.
+    /// Any error from the engine. None is expected.
     pub fn step(&mut self) -> Result<()> {
         match self.rng.below(16) {
             0 => self.add(),
@@ -198,7 +197,7 @@ impl Store {
     }
 
     fn log(&mut self) -> &mut Log {
-        self.logs.get_mut(&None).expect("it is never removed")
+        self.logs.get_mut(&None).expect("the default log is never removed")
     }
 
     fn add(&mut self) -> Result<()> {
@@ -225,7 +224,7 @@ impl Store {
         self.groups.remove(key)
     }
 
-    /// A batch of one group, or of some.
+    /// Writes one batch for one or more groups.
     fn write(&mut self) -> Result<()> {
         let (mut logs, mut all) = (self.newest(), BTreeMap::new());
         let keys: Vec<Key> = logs.keys().copied().collect();
@@ -248,8 +247,8 @@ impl Store {
         self.groups.write(parts.collect::<Vec<_>>()).map(drop)
     }
 
-    /// Changes of one group. Each has an entry over several sectors: a smaller batch may be lost in one, and no
-    /// log can tell.
+    /// Generates changes for one group. They always include an entry that spans sectors, because
+    /// the loss of a batch that fits in one sector can be undetectable.
     fn ops(&mut self, key: Key, log: &View) -> Vec<Op> {
         let (mut ops, mut next) = (Vec::new(), log.next());
         let (mut term, count) = (log.hard_state().term, log.entries.len());
@@ -272,11 +271,11 @@ impl Store {
         ops
     }
 
-    /// Damages one sector after the other, in each file, and cuts the newest file at each. Each older file is
-    /// missing once. Returns how often which came of it.
+    /// Corrupts each sector of each segment, truncates the newest segment at each sector, and
+    /// deletes each older segment, one at a time. Returns the count of each outcome.
     ///
     /// # Errors
-    /// The first damage that nobody was told of.
+    /// The first damage that was not reported correctly.
     pub fn harm(&mut self) -> std::result::Result<BTreeMap<&'static str, u64>, Broken> {
         self.fs.clear_hook();
         let base = self.fs.kill_image();
@@ -303,7 +302,7 @@ impl Store {
                 let at = (sector * SECTOR) as u64;
                 let place = (sector * SECTOR, (sector + 1) * SECTOR);
                 let mut concerned = concerned(&segments, name, place);
-                // The successor of a sealed segment says what a marker would.
+                // For a sealed segment, the successor provides the same evidence as a marker.
                 concerned.is_marked |= !is_newest;
                 for how in ["zeroed", "garbled"] {
                     let disk = base.kill_image();
@@ -313,12 +312,12 @@ impl Store {
                         _ => disk.garble(Dir::Root, name, at..at + SECTOR as u64, 3),
                     }
                     if how == "garbled" && !is_newest {
-                        // So that an open reads it.
+                        // Without an index file, the open has to scan the segment.
                         let _ = disk.unlink(Dir::Root, &name.replace(".wal", ".idx"));
                     }
                     look(format!("{name}, sector {sector} {how}"), disk, Harm::Sector, &concerned)?;
                 }
-                // Cut where a page ends the file may look as it did before the last batches.
+                // A file truncated at a page boundary may be identical to an earlier version.
                 if is_newest && !at.is_multiple_of(4096) {
                     let disk = base.kill_image();
                     disk.truncate_file(Dir::Root, name, at);
@@ -330,7 +329,7 @@ impl Store {
     }
 }
 
-/// Groups that are corrupt stay so until they are removed. Then their keys are free.
+/// Checks that corrupt groups stay corrupt until they are removed, and can then be added again.
 fn stay_corrupt(disk: &SimFs, corrupt: &BTreeSet<Key>) -> std::result::Result<(), Broken> {
     let open = || Groups::open_on(Arc::new(disk.clone()), options()).map_err(|e| e.to_string());
     let (groups, report) = open()?;
@@ -338,29 +337,29 @@ fn stay_corrupt(disk: &SimFs, corrupt: &BTreeSet<Key>) -> std::result::Result<()
     let still: BTreeSet<Key> =
         report.groups.iter().filter(is_corrupt).map(|group| group.key).collect();
     if still != *corrupt {
-        return Err(format!("corrupt were {corrupt:?}, and after a restart ({report})"));
+        return Err(format!("the corrupt groups {corrupt:?} changed after a restart ({report})"));
     }
     for key in corrupt.iter().copied().flatten() {
         for refused in [groups.get(key), groups.add(key)] {
             match refused {
                 Err(Error::Corrupt(damage)) if damage.group == Some(key) => {}
-                other => return Err(format!("group {key} is corrupt, and says {other:?}")),
+                other => return Err(format!("group {key} is corrupt, but got {other:?}")),
             }
         }
-        groups.remove(key).map_err(|e| format!("group {key} stays: {e}"))?;
-        let log = groups.add(key).map_err(|e| format!("group {key} does not return: {e}"))?;
+        groups.remove(key).map_err(|e| format!("cannot remove group {key}: {e}"))?;
+        let log = groups.add(key).map_err(|e| format!("cannot re-add group {key}: {e}"))?;
         if log.last_id().is_some() || log.hard_state() != HardState::default() {
-            return Err(format!("group {key} returns with a past"));
+            return Err(format!("group {key} has old data after being re-added"));
         }
     }
     drop(groups);
     let (_, report) = open()?;
     let own_alone = report.groups.iter().filter(is_corrupt).all(|group| group.key.is_none());
-    if own_alone { Ok(()) } else { Err(format!("nobody is corrupt any more ({report})")) }
+    if own_alone { Ok(()) } else { Err(format!("a removed group is still corrupt ({report})")) }
 }
 
 impl Ledger {
-    /// Opens a disk and judges what it shows; `concerned` are the groups that the harm may concern.
+    /// Opens and checks a disk. Only the groups in `concerned` may be affected by the damage.
     fn look_at(
         &self,
         disk: &SimFs,
@@ -381,7 +380,7 @@ impl Ledger {
         let found = views(&groups, &corrupt)?;
         let refuses = found.iter().filter(|(_, log)| log.refused() > 0).map(|(key, _)| key);
         if let Some(key) = corrupt.iter().chain(refuses).find(|key| !concerned.keys.contains(key)) {
-            return Err(format!("group {key:?} is sound ({report})"));
+            return Err(format!("group {key:?} is reported as damaged but was not hit ({report})"));
         }
         let told = self.judge((&found, &corrupt), &report, harm)?;
         if corrupt.is_empty() {
@@ -404,10 +403,11 @@ impl Ledger {
         let brief = || brief().collect::<String>();
         let Some(at) = self.states.iter().rposition(|state| self.shows((found, corrupt), state))
         else {
-            return Err(format!("a state that never was ({report}):{}", brief()));
+            return Err(format!("recovered a state that was never written ({report}):{}", brief()));
         };
         let is_said = harm != Harm::None && report.verdict == Some(Verdict::Unproven);
-        // Who lives, and promises, are never older than what was acknowledged, unless the end was cut off.
+        // The set of groups and their hard state are at least as new as the last acknowledged
+        // batch, unless the newest segment was truncated.
         let legal = &self.states[if harm == Harm::Cut && is_said { 0 } else { acked }..];
         let keys: BTreeSet<&Key> = legal.iter().flat_map(|state| state.logs.keys()).collect();
         let keys = keys.into_iter().chain(found.keys());
@@ -416,7 +416,7 @@ impl Ledger {
                 (Some(found), Some(log)) => found.vows == log.vows,
                 (found, log) => found.is_none() && log.is_none(),
             };
-            // Term and slot may be from different batches.
+            // The term and the promise slot may come from different batches.
             let is_mixed = |found: &View| {
                 let has = |is: &dyn Fn(&View) -> bool| {
                     legal.iter().filter_map(|state| state.logs.get(key)).any(is)
@@ -426,16 +426,16 @@ impl Ledger {
             };
             if !legal.iter().any(is_legal) && !found.get(key).is_some_and(is_mixed) {
                 return Err(format!(
-                    "group {key:?} has forgotten something ({report}):{}",
+                    "group {key:?} lost its hard state or membership ({report}):{}",
                     brief()
                 ));
             }
         }
         if at >= acked {
             return Ok(if report.maybe_lost.is_some() {
-                "unproven, all there"
+                "unproven, all intact"
             } else {
-                "all there"
+                "all intact"
             });
         }
         let lost = &self.states[at + 1..=acked];
@@ -450,10 +450,10 @@ impl Ledger {
                 return Err(format!("group {key:?} lost {lowest} and maybe_lost says {said:?}"));
             }
         }
-        Ok("unproven, and said to be")
+        Ok("loss reported")
     }
 
-    /// Whether the logs are those of a state, but for who lives and what was promised.
+    /// Whether the logs match `state`, ignoring the set of groups and their hard state.
     fn shows(
         &self,
         (found, corrupt): (&BTreeMap<Key, View>, &BTreeSet<Key>),
@@ -461,7 +461,7 @@ impl Ledger {
     ) -> bool {
         let is_shown = |(key, log): (&Key, &View)| match state.logs.get(key) {
             Some(known) => log.shows(known),
-            // Only a marker knows of it.
+            // The group is known only from a marker.
             None => log.entries.is_empty() && log.lost.is_some(),
         };
         let is_gone = |key: &Key| {

@@ -1,8 +1,8 @@
-//! A disk that leaves out one of the syncs it is asked for: what something would be worth without it.
+//! A file system wrapper that silently omits one sync.
 //!
-//! Above: the controls of repair and recovery into a new directory, whose syncs have no switch in the
-//! engine. Below: the simulated disk, which knows what a crash may leave.
-//! A sync that is left out says Ok, as a disk that lies would; everything else is passed on.
+//! Negative controls use it to show that each sync of a backup, repair or recovery is needed,
+//! because the engine has no option to omit those. The omitted sync returns `Ok`, and all other
+//! calls are passed to the simulated disk.
 
 use std::{
     any::Any,
@@ -18,36 +18,36 @@ use std::{
 use bytes::Bytes;
 use hardlog::fs::{Access, Dir, File, Found, Fs, LockState, sim::SimFs};
 
-/// Which sync is left out.
+/// The sync to omit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Skip {
-    /// None.
+    /// Omit no sync.
     Nothing,
-    /// That of each unfinished file whose name begins and ends so.
+    /// The syncs of each newly created file whose name has this prefix and suffix.
     File(&'static str, &'static str),
-    /// The nth one, counted from 0, of this directory's names.
+    /// The nth sync of this directory, counted from 0.
     Names(Dir, u64),
 }
 
-/// The disk.
+/// A simulated disk that omits a sync.
 #[derive(Debug)]
 pub struct Lazy {
     disk: SimFs,
     skip: Skip,
-    /// Whether files can have two names.
+    /// Whether hard links are supported.
     links: bool,
-    /// How often the names that [`Skip::Names`] is about were synced.
+    /// How often the directory in [`Skip::Names`] has been synced.
     synced: AtomicU64,
 }
 
 impl Lazy {
-    /// `disk` without one sync, and without hard links.
+    /// Wraps `disk`, without support for hard links.
     #[must_use]
     pub fn new(disk: &SimFs, skip: Skip) -> Self {
         Self { disk: disk.clone(), skip, links: false, synced: AtomicU64::new(0) }
     }
 
-    /// With hard links.
+    /// Wraps `disk`, with support for hard links.
     #[must_use]
     pub fn with_links(disk: &SimFs, skip: Skip) -> Self {
         Self { links: true, ..Self::new(disk, skip) }

@@ -1,4 +1,4 @@
-//! What the campaigns in `all/` share. Nothing else depends on it.
+//! Shared code for the tests in `all/` and `counted/` and for the search programs in `bin/`.
 
 pub mod calls;
 pub mod combined;
@@ -24,9 +24,9 @@ pub fn repository() -> PathBuf {
     here.parent().map(Path::to_path_buf).unwrap_or_default()
 }
 
-/// Says on the real standard error, past the test harness, that a test did nothing and why.
+/// Reports a skipped test on standard error, bypassing the test harness's output capture.
 pub fn skipped(test: &str, why: &str) {
     use std::io::Write;
-    // Where nobody listens there is nobody to tell.
+    // A closed standard error is no reason to fail the test.
     let _ = writeln!(std::io::stderr(), "SKIPPED {test}: {why}");
 }

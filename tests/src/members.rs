@@ -1,11 +1,10 @@
-//! Every damage of the campaign, healed by another member of the cluster.
+//! Repairs each kind of damage from [`crate::damage`] with data from a peer.
 //!
-//! The damaged log is examined as a node does it when it starts. What it lacks and what it wants comes
-//! from a healthy log of the same entries. Afterwards all entries are there as they were written. Only
-//! three things excuse a shorter log: it says that its end may be lost, or that it is lost, or its newest
-//! file stands as it once stood. A log that may have forgotten a vote is not mended at all.
-//!
-//! Above: `all/repair.rs`. Below: `damage` (the specimen), `repair` (the table), and the engine.
+//! The damaged log is examined as a starting node would examine it, and the missing data comes from
+//! a healthy log with the same entries. Afterwards all entries must be intact. The log may be
+//! shorter only if it reports a possibly or certainly lost end, or if its newest segment was rolled
+//! back undetectably. A log that may have lost a vote is not repaired. `all/repair.rs` runs these
+//! checks.
 
 use std::{io::Read, sync::Arc};
 
@@ -22,16 +21,16 @@ use crate::{
     view::View,
 };
 
-/// A healthy member.
+/// A healthy peer.
 struct Member {
     log: LogReader,
     snapshots: SnapshotStore,
 }
 
-/// Heals the specimen after each of `harms`.
+/// Repairs the sample log from a peer after each of `harms`.
 ///
 /// # Errors
-/// If there is no healthy member.
+/// If the peer's log cannot be created.
 pub fn heal(specimen: &Specimen, harms: &[Harm]) -> hardlog::Result<Table> {
     let (log, _) = Log::open_on(Arc::new(Specimen::seeded(77)?.fs()), options())?;
     let member = Member { log: log.reader(), snapshots: log.snapshots() };
@@ -44,21 +43,21 @@ fn healed(specimen: &Specimen, harm: &Harm, member: &Member) -> Result<Came, Str
     let (log, lost_end) = match examined {
         Ok(Examined::Open(log, _)) => (log, false),
         Ok(Examined::Patient(patient)) if patient.vote_in_doubt() => {
-            let reader = patient.reader().map_err(|e| format!("gives nothing: {e}"))?;
+            let reader = patient.reader().map_err(|e| format!("no reader: {e}"))?;
             return gives_only_what_is_sound(&reader, specimen.whole()).map(|()| Came::Doubtful);
         }
         Ok(Examined::Patient(mut patient)) => {
-            let reader = patient.reader().map_err(|e| format!("gives nothing: {e}"))?;
+            let reader = patient.reader().map_err(|e| format!("no reader: {e}"))?;
             gives_only_what_is_sound(&reader, specimen.whole())?;
             serve(&mut patient, member)?;
             let lost_end = patient.lost_end();
-            let mended = patient.mend(&[]).map_err(|e| format!("no mend: {e}"))?;
+            let mended = patient.mend(&[]).map_err(|e| format!("repair failed: {e}"))?;
             (mended.0, lost_end)
         }
         Ok(other) => return Err(format!("{other:?}")),
-        // Another log's file, or one header that is left: an operator has to look.
+        // The damage cannot be repaired automatically and needs an operator.
         Err(Error::Corrupt(_)) => return Ok(Came::Hopeless),
-        Err(e) => return Err(format!("neither opens nor heals: {e}")),
+        Err(e) => return Err(format!("examine failed: {e}")),
     };
     let log = refilled(log, member)?;
     let found = View::of(&log)?;
@@ -67,9 +66,9 @@ fn healed(specimen: &Specimen, harm: &Harm, member: &Member) -> Result<Came, Str
         .or_else(|what| at_once(specimen, harm, what).map(|(came, _)| came))
 }
 
-/// Fetches the single entries that an open log lacks.
+/// Refills the faulty entries of an open log.
 fn refilled(mut log: Log, member: &Member) -> Result<Log, String> {
-    // As the scrubber does: an open believes the index files of sealed segments.
+    // Read every entry, as a scrub does, because an open does not scan indexed segments.
     (log.first_log_index()..log.next_log_index()).for_each(|index| drop(log.at(index)));
     for lack in log.lacks() {
         let entry = member.log.at(lack.id.index).map_err(|e| e.to_string())?;
@@ -78,14 +77,14 @@ fn refilled(mut log: Log, member: &Member) -> Result<Log, String> {
     Ok(log)
 }
 
-/// Gives a patient what it wants, three entries at a time.
+/// Supplies the data that a damaged log requests, three entries at a time.
 fn serve(patient: &mut Patient, member: &Member) -> Result<(), String> {
     let text = |e: Error| e.to_string();
     while let Some(want) = patient.wants() {
         match want {
             Want::Between { from, anchor } => {
                 if member.log.id_at(anchor.index).ok() != Some(anchor) {
-                    return Err(format!("wants what nobody has: {want:?}"));
+                    return Err(format!("the peer does not have the requested data: {want:?}"));
                 }
                 let given = member.log.entries(from..anchor.index.min(from + 3), u64::MAX);
                 let given = given.collect::<Result<Vec<_>, _>>().map_err(text)?;
@@ -110,15 +109,15 @@ fn serve(patient: &mut Patient, member: &Member) -> Result<(), String> {
     Ok(())
 }
 
-/// A patient hands out no entry that another log does not have: none that was replaced.
+/// Checks that a damaged log serves only entries of the undamaged log, and no replaced ones.
 fn gives_only_what_is_sound(reader: &LogReader, whole: &View) -> Result<(), String> {
     for index in reader.first_log_index()..reader.next_log_index() {
         let Ok(entry) = reader.at(index) else { continue };
         let at = index.checked_sub(whole.first).and_then(|at| usize::try_from(at).ok());
         let known = at.and_then(|at| whole.entries.get(at));
-        // What was trimmed since may still be there.
+        // Trimmed entries may still be readable.
         if index >= whole.first && known != Some(&(entry.id, Some(entry.payload.clone()))) {
-            return Err(format!("a patient gives {:?}", entry.id));
+            return Err(format!("the damaged log served a wrong entry {:?}", entry.id));
         }
     }
     Ok(())
@@ -126,18 +125,18 @@ fn gives_only_what_is_sound(reader: &LogReader, whole: &View) -> Result<(), Stri
 
 fn compare(whole: &View, found: &View, lost_end: bool) -> Result<Came, String> {
     if found.first != whole.first || found.prev != whole.prev || found.next() > whole.next() {
-        return Err("another window".to_owned());
+        return Err("the index range differs".to_owned());
     }
     if found.entries[..] != whole.entries[..found.entries.len()] {
-        return Err("other entries".to_owned());
+        return Err("the entries differ".to_owned());
     }
     let is_whole = found.next() == whole.next();
     let says = found.lost.is_some_and(|lost| lost <= found.next());
     if !is_whole && !says {
-        return Err("entries are missing, and the log does not say so".to_owned());
+        return Err("entries are missing without being reported".to_owned());
     }
     if found.vows != whole.vows && !says {
-        return Err("other promises".to_owned());
+        return Err("the hard state differs".to_owned());
     }
     Ok(match (lost_end, says) {
         (true, _) => Came::Lost,

@@ -1,11 +1,9 @@
-//! Every damage of the campaign, repaired: what is gone afterwards is what the plan named.
+//! Repairs each kind of damage from [`crate::damage`], and checks the loss against the plan.
 //!
-//! Each damaged directory is planned (which may change nothing), applied with exactly the loss that
-//! the plan names, opened and read back whole. Entries outside the named range must be there as they
-//! were written, entries inside must be gone, verify must be clean, and to repair again must do
-//! nothing. Where the end is unproven, entries from there on may be there or not, as for any open.
-//!
-//! Above: `all/repair.rs`. Below: `damage` (the specimen), and the engine.
+//! Planning must not modify the directory. The plan is applied with exactly its loss accepted, and
+//! the log is read back. Entries outside the planned loss must be intact, and entries inside it
+//! must be gone. Verification must be clean, and a second repair must do nothing. Entries in an
+//! unproven end may or may not survive, as with any open. `all/repair.rs` runs these checks.
 
 pub mod groups;
 
@@ -39,33 +37,33 @@ use crate::{
 
 const PAGE: u64 = 4096;
 
-/// What a repair came to.
+/// The outcome of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Came {
     /// There was nothing to repair.
     Sound,
-    /// Everything is there afterwards.
+    /// All data was recovered.
     Whole,
-    /// Entries that nothing proved durable may be gone, and the log says so.
+    /// Entries that were not proven durable may be lost, and the log reports that.
     Unproven,
-    /// The entries that the plan named are gone, and no other.
+    /// Exactly the entries that the plan named were lost.
     Lost,
-    /// Nothing can be done without a replica; nothing was changed.
+    /// The log cannot be repaired without a replica, and was not modified.
     Hopeless,
-    /// The newest file stands as it once stood: no log can see that by itself.
+    /// The newest segment is identical to an earlier version of itself, which is undetectable.
     AsOnce,
-    /// A vote may be forgotten: the node is replaced.
+    /// A vote may be lost, so the node must be replaced.
     Doubtful,
 }
 
-/// Outcomes by kind of damage, and the first of those that must not be.
+/// Outcomes by kind of damage, and the first failures.
 #[derive(Debug, Default)]
 pub struct Table {
-    /// How often each.
+    /// The count of each outcome.
     pub counts: BTreeMap<(&'static str, Came), u64>,
-    /// Entries that were named as lost, all cases together.
+    /// The total number of entries that the plans named as lost.
     pub named: u64,
-    /// What went wrong.
+    /// Descriptions of the first failures.
     pub bad: Vec<String>,
 }
 
@@ -79,17 +77,17 @@ impl fmt::Display for Table {
     }
 }
 
-/// How a plan of the campaign is applied: exactly what it names is accepted.
+/// Returns options that accept exactly the loss that `plan` names.
 #[must_use]
 pub fn accepting(plan: &Plan) -> ApplyOptions<'_> {
     let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
     ApplyOptions { digest: Some(&plan.digest), accept, options: options(), ..Default::default() }
 }
 
-/// Plans and applies.
+/// Plans a repair and applies it.
 ///
 /// # Errors
-/// What refuses, or fails.
+/// If the repair is refused or fails.
 pub fn repair(fs: &SimFs, ask: &Ask<'_>) -> Result<(Plan, Applied), RepairError> {
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
     let planned = plan(fs, ask)?;
@@ -97,26 +95,26 @@ pub fn repair(fs: &SimFs, ask: &Ask<'_>) -> Result<(Plan, Applied), RepairError>
     Ok((planned, applied))
 }
 
-/// Everything that an open shows.
+/// Opens the log and reads it back.
 ///
 /// # Errors
-/// Why it cannot be opened or read.
+/// If it cannot be opened or read.
 pub fn view(fs: &SimFs) -> Result<View, String> {
     let opened = Log::open_on(Arc::new(fs.clone()), options());
     let (log, _) = opened.map_err(|e| format!("does not open: {e}"))?;
     View::of(&log)
 }
 
-/// Repairs the specimen after each of `harms`, on all processors.
+/// Repairs the sample log after each of `harms`, in parallel.
 #[must_use]
 pub fn suffer(specimen: &Specimen, harms: &[Harm], peer: Option<&SimFs>) -> Table {
     each(harms, &|harm| healed(specimen, harm, peer))
 }
 
-/// Judges one damage.
+/// Checks one damage, and returns the outcome and the number of entries named as lost.
 type One<'a> = &'a (dyn Fn(&Harm) -> Result<(Came, u64), String> + Sync);
 
-/// What comes of each of `harms`, and how many entries it names as lost, on all processors.
+/// Runs `one` for each of `harms`, in parallel, and counts the outcomes.
 pub(crate) fn each(harms: &[Harm], one: One<'_>) -> Table {
     let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
     let work = || {
@@ -147,20 +145,19 @@ pub(crate) fn each(harms: &[Harm], one: One<'_>) -> Table {
     table.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Cuts the repair of one damage off at each call that changes something, lets the machine crash in
-/// every way that is looked at, and repairs again: the end is always that of a repair that was not
-/// cut off. `lazy` makes the disk of one that may leave out a sync. Returns how many calls and how
-/// many states that were.
+/// Interrupts a repair at each modifying call, and repeats it in a sample of the crash states. The
+/// result must equal that of an uninterrupted repair. `lazy` wraps the disk and may omit a sync.
+/// Returns the numbers of calls and of states checked.
 ///
 /// # Errors
-/// What is different, or fails.
+/// If a repair fails or gives a different result.
 pub fn cut_off(
     specimen: &Specimen,
     harm: &Harm,
     peer: Option<&SimFs>,
     lazy: &dyn Fn(&SimFs) -> Lazy,
 ) -> Result<(u64, u64), String> {
-    /// States looked at after each cut.
+    /// The number of crash states to check after each interruption.
     const STATES: usize = 24;
     let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
     let whole = specimen.harmed(harm);
@@ -176,7 +173,10 @@ pub fn cut_off(
         let shared: Arc<dyn Fs> = Arc::new(lazy(&fs));
         let applied = apply(&shared, &ask, &accepting(&planned));
         if applied.is_ok() != (cut == ended) {
-            return Err(format!("cut off at call {cut}: {:?}", applied.map(|a| a.report)));
+            return Err(format!(
+                "unexpected result when interrupted at call {cut}: {:?}",
+                applied.map(|a| a.report)
+            ));
         }
         drop(shared);
         let mut rng = Rng::new(cut);
@@ -184,10 +184,13 @@ pub fn cut_off(
         for image in std::iter::once(fs.kill_image()).chain(crashed) {
             states += 1;
             if cut == ended {
-                // It was reported as done: a crash brings nothing back that needs a repair.
+                // The repair was reported as done, so a crash must not undo any of it.
                 let again = plan(&image, &ask).map_err(|e| e.to_string())?;
                 if again.steps.iter().any(|step| *step != Step::Open) {
-                    return Err(format!("done, and after a crash: {:?}", again.steps));
+                    return Err(format!(
+                        "a finished repair needs more steps after a crash: {:?}",
+                        again.steps
+                    ));
                 }
             }
             ends_so(&image, &ask, &wanted)
@@ -198,7 +201,7 @@ pub fn cut_off(
     Ok((ended - begun, states))
 }
 
-/// What the plan sets aside is in quarantine, byte for byte.
+/// Checks that quarantine holds an exact copy of each file that the plan quarantines.
 fn kept(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<(), String> {
     let aside = after.names(Dir::Quarantine);
     let bytes = |name: &String| after.read_file(Dir::Quarantine, name);
@@ -213,9 +216,9 @@ fn kept(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<(), String> {
     Ok(())
 }
 
-/// Repairs what a crash left, and compares it with what it should come to.
+/// Repairs a crash state and compares the result with `wanted`.
 fn ends_so(fs: &SimFs, ask: &Ask<'_>, wanted: &View) -> Result<(), String> {
-    let (planned, applied) = repair(fs, ask).map_err(|e| format!("again: {e}"))?;
+    let (planned, applied) = repair(fs, ask).map_err(|e| format!("the retry failed: {e}"))?;
     let found = view(fs)?;
     let of = |view: &View| {
         let mark = view.mark.map(|mark| mark.id);
@@ -230,10 +233,10 @@ fn ends_so(fs: &SimFs, ask: &Ask<'_>, wanted: &View) -> Result<(), String> {
     Err(format!("{:?}, {}; {found} instead of {wanted}", planned.steps, applied.report))
 }
 
-/// What the log looks like that is salvaged from `fs` into an empty disk.
+/// Recovers `fs` into an empty disk and returns the contents of the new log.
 ///
 /// # Errors
-/// What refuses, fails, or is not clean.
+/// If the recovery is refused or fails, or its result does not verify.
 pub fn recovered(fs: &SimFs, peer: Option<&SimFs>) -> Result<View, String> {
     let to = SimFs::new(5);
     let shared: Arc<dyn Fs> = Arc::new(to.clone());
@@ -249,9 +252,9 @@ fn healed(specimen: &Specimen, harm: &Harm, peer: Option<&SimFs>) -> Result<(Cam
     let fs = specimen.harmed(harm);
     let before = fs.digest();
     let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
-    let planned = plan(&fs, &ask).map_err(|e| format!("no plan: {e}"))?;
+    let planned = plan(&fs, &ask).map_err(|e| format!("planning failed: {e}"))?;
     if fs.digest() != before {
-        return Err("to plan changed something".to_owned());
+        return Err("planning modified the directory".to_owned());
     }
     if planned.is_empty() {
         let found = view(&fs)?;
@@ -261,11 +264,11 @@ fn healed(specimen: &Specimen, harm: &Harm, peer: Option<&SimFs>) -> Result<(Cam
     let applied = apply(&shared, &ask, &accepting(&planned));
     if planned.hopeless.is_some() {
         let refused = matches!(applied, Err(RepairError::Refused(_)));
-        // Only LOCK may be there now.
+        // A refused repair may have created the LOCK file, so the digest is not compared.
         return if refused && peer.is_none() {
             Ok((Came::Hopeless, 0))
         } else {
-            Err(format!("hopeless: {:?}", planned.hopeless))
+            Err(format!("unrepairable: {:?}", planned.hopeless))
         };
     }
     let applied = applied.map_err(|e| format!("{:?}: {e}", planned.steps))?;
@@ -278,14 +281,14 @@ fn healed(specimen: &Specimen, harm: &Harm, peer: Option<&SimFs>) -> Result<(Cam
     compare(specimen, &planned, &found).map_err(|what| format!("{what}; {}", said()))
 }
 
-/// Whether nothing is wrong but bytes that count for nothing: a repair never writes over what is there.
+/// Whether the only findings are non-zero padding, which a repair never overwrites.
 fn is_whole(report: &VerifyReport) -> bool {
     report.troubles.is_empty()
         && report.omitted == 0
         && report.findings.iter().all(|finding| finding.code == Code::W105)
 }
 
-/// What no log can see by itself: its newest file stands as it once stood, as a whole.
+/// Accepts the failure `what` if the damage rolled back the newest segment undetectably.
 pub(crate) fn at_once(
     specimen: &Specimen,
     harm: &Harm,
@@ -300,17 +303,17 @@ pub(crate) fn at_once(
     }
 }
 
-/// A second repair finds nothing to do and does nothing.
+/// Checks that a second repair plans and modifies nothing.
 fn twice(fs: &SimFs, ask: &Ask<'_>) -> Result<(), String> {
     let before = fs.digest();
-    let (again, _) = repair(fs, ask).map_err(|e| format!("a second time: {e}"))?;
+    let (again, _) = repair(fs, ask).map_err(|e| format!("second repair: {e}"))?;
     if again.is_empty() && fs.digest() == before {
         return Ok(());
     }
-    Err(format!("a second time: {:?}", again.steps))
+    Err(format!("second repair: {:?}", again.steps))
 }
 
-/// What is gone is what the plan named, no more and no less.
+/// Checks that exactly the entries that the plan named are lost.
 fn compare(specimen: &Specimen, planned: &Plan, found: &View) -> Result<(Came, u64), String> {
     let whole = specimen.whole();
     let low = planned.unproven.unwrap_or(u64::MAX);
@@ -335,7 +338,7 @@ fn compare(specimen: &Specimen, planned: &Plan, found: &View) -> Result<(Came, u
     }
     let doubtful = planned.vows_doubtful || planned.unproven.is_some();
     if found.vows != whole.vows && !doubtful {
-        return Err(format!("other promises: {:?}", found.vows));
+        return Err(format!("the hard state differs: {:?}", found.vows));
     }
     let state = (found.first, found.prev, &found.slot, found.mark.map(|mark| mark.id));
     let was = (whole.first, whole.prev, &whole.slot, whole.mark.map(|mark| mark.id));
@@ -344,7 +347,7 @@ fn compare(specimen: &Specimen, planned: &Plan, found: &View) -> Result<(Came, u
     }
     let lost = planned.loss.map(|loss| loss.first).or(planned.unproven);
     if lost.is_some_and(|first| found.lost.is_none_or(|lost| lost > first)) {
-        return Err(format!("lost from {lost:?} on, and the log says {:?}", found.lost));
+        return Err(format!("lost from {lost:?} on, but maybe_lost is {:?}", found.lost));
     }
     let came = match (planned.is_empty(), planned.loss, planned.unproven) {
         (true, ..) => Came::Sound,

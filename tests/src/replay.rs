@@ -1,17 +1,17 @@
-//! The model's histories (`tests/model/`), driven through the engine and judged.
+//! Runs the histories of the format model (`tests/model/`) on the engine.
 //!
-//! A history is a word; each letter is an operation (`letters`). It runs on a simulated disk; after
-//! every call to that disk the states that a crash may leave are opened, and a `ledger::Ledger`,
-//! which knows what the caller was told and nothing of the engine's insides, judges what came back:
-//! what was acknowledged is there, nothing that never was, no promise forgotten, what was lost to rot
-//! is refused or said aloud, and a second open gives the same.
+//! A history is a string with one letter per operation (see `letters`). It runs on a simulated
+//! disk, and the possible crash states are opened after every call. A ledger that knows only what
+//! the caller was told checks each result: acknowledged data survives, no unwritten data appears,
+//! the hard state is never rolled back, a loss through corruption is reported, and a second open
+//! gives the same result.
 //!
-//! What it takes from the format, beside the public API: the offset and length of each write (from
-//! the disk), the place of `born_end` and of the salt in a segment's header, and that a marker begins
-//! at a page. Nothing of sections or index files.
+//! Besides the public API, the test relies only on the offset and length of each write, on the
+//! offsets of the salt and the initial synced length in a segment header, and on markers being
+//! page-aligned. It does not parse sections or index files.
 //!
-//! What it leaves out: concurrent callers, faulty entries, a full disk, rot in snapshots and index
-//! files. Other campaigns have those.
+//! Other tests cover concurrent callers, faulty entries, full disks, and corrupt snapshots and
+//! index files.
 
 mod explore;
 mod ledger;

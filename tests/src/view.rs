@@ -1,42 +1,40 @@
-//! What a log means, kept apart from the engine: a window of entries, promises, slots, a mark.
+//! A model of one log: its entries, hard state, slots and snapshot mark.
 //!
-//! One type serves both sides of every campaign: [`View::apply`] predicts what a batch makes of the
-//! log (the model: a `Vec` and a few fields), [`View::of`] reads back everything that an open log
-//! shows. Whatever differs between the two is a bug of one of them.
-//!
-//! Above: the campaigns. Below: the public API of the engine, and nothing else of it.
+//! The same type holds expected and actual states. [`View::apply`] predicts the effect of an
+//! operation without using the engine, and [`View::of`] reads an open log back through the public
+//! API. Any difference is a bug in the engine or in the model.
 
 use bytes::Bytes;
 use hardlog::{Batch, Class, Entry, EntryId, Error, HardState, Index, Log, SnapshotMark};
 
-/// The slot that the campaigns use for something ordered.
+/// The key of the ordered slot that the tests use.
 pub const ORDERED_SLOT: u64 = 1;
-/// The slot that the campaigns use for a promise.
+/// The key of the promise slot that the tests use.
 pub const PROMISE_SLOT: u64 = 2;
 
-/// One change, as the campaigns write it.
+/// One change to a log.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Appends.
+    /// Appends entries.
     Entries(Vec<Entry>),
     /// Replaces term, vote and commit.
     Hard(HardState),
     /// Sets [`ORDERED_SLOT`] or [`PROMISE_SLOT`].
     Meta(Class, Bytes),
-    /// Drops the end.
+    /// Removes the entries from this index onward.
     Truncate(Index),
-    /// Drops the front.
+    /// Removes the entries before this index.
     Trim(Index),
-    /// Drops everything.
+    /// Removes all entries and continues at this index.
     Reset(Index, Option<EntryId>),
     /// Marks a snapshot.
     Mark(SnapshotMark),
-    /// Takes note of a loss.
+    /// Acknowledges a possible loss, which clears `maybe_lost`.
     Acknowledge,
 }
 
 impl Op {
-    /// Lowest index that it touches, if it touches entries other than by dropping the front.
+    /// The lowest index that an append, truncation or reset touches.
     #[must_use]
     pub fn lowest(&self) -> Option<Index> {
         match self {
@@ -71,7 +69,7 @@ fn slot_of(class: Class) -> u64 {
     if class == Class::Promise { PROMISE_SLOT } else { ORDERED_SLOT }
 }
 
-/// What is never forgotten: term, vote, and the slot that is a promise.
+/// The hard state, which a recovery must never roll back: term, vote and promise slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vows {
     /// Term and vote.
@@ -80,14 +78,14 @@ pub struct Vows {
     pub slot: Option<Bytes>,
 }
 
-/// The meaning of a log. Two logs with equal views cannot be told apart by reading.
+/// The state of a log. Two logs with equal views are indistinguishable to readers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// First index of the window.
+    /// The first index.
     pub first: Index,
-    /// Id just before the window.
+    /// The id of the entry before `first`.
     pub prev: Option<EntryId>,
-    /// The entries; None for bytes that the log refuses to hand out.
+    /// The entries, with `None` for a payload that cannot be read.
     pub entries: Vec<(EntryId, Option<Bytes>)>,
     /// Commit index.
     pub commit: Index,
@@ -95,9 +93,9 @@ pub struct View {
     pub slot: Option<Bytes>,
     /// Newest snapshot mark.
     pub mark: Option<SnapshotMark>,
-    /// The promises.
+    /// The hard state.
     pub vows: Vows,
-    /// What may have been lost.
+    /// The value of `maybe_lost`.
     pub lost: Option<Index>,
 }
 
@@ -114,7 +112,7 @@ impl View {
         self.first + self.entries.len() as u64
     }
 
-    /// Id of the entry at `index`, also of the one just before the window.
+    /// The id of the entry at `index`, which may be the one just before `first`.
     #[must_use]
     pub fn id(&self, index: Index) -> Option<EntryId> {
         match index.checked_sub(self.first) {
@@ -129,7 +127,7 @@ impl View {
         HardState { term: self.vows.hard.0, vote: self.vows.hard.1, commit: self.commit }
     }
 
-    /// Does what the engine is expected to do.
+    /// Applies the expected effect of `op`.
     pub fn apply(&mut self, op: &Op) {
         match op {
             Op::Entries(entries) => {
@@ -160,28 +158,27 @@ impl View {
         }
     }
 
-    /// Reads back everything that `log` shows: each entry alone and all in one iteration, and the
-    /// marked snapshot.
+    /// Reads `log` back, both entry by entry and with an iterator.
     ///
     /// # Errors
-    /// What two ways of reading say differently, or an error that is none of the typed ones.
+    /// If the two methods disagree, or a read returns an unexpected kind of error.
     pub fn of(log: &Log) -> Result<Self, String> {
         let view = Self::single(log)?;
         iterate(log, &view.entries)?;
         Ok(view)
     }
 
-    /// As [`View::of`], each entry alone: for disks whose calls fail meanwhile.
+    /// Like [`View::of`], but without the iterator, for disks that have an injected fault.
     ///
     /// # Errors
-    /// As [`View::of`].
+    /// If a read returns the wrong entry or an unexpected kind of error.
     pub fn single(log: &Log) -> Result<Self, String> {
         let (first, next) = (log.first_log_index(), log.next_log_index());
         let mut entries = Vec::new();
         for index in first..next {
             entries.push(match log.at(index) {
                 Ok(entry) if entry.index() == index => (entry.id, Some(entry.payload)),
-                Ok(entry) => return Err(format!("at({index}) hands out {:?}", entry.id)),
+                Ok(entry) => return Err(format!("at({index}) returned {:?}", entry.id)),
                 Err(
                     Error::Corrupt(_)
                     | Error::Faulty { .. }
@@ -204,9 +201,8 @@ impl View {
         })
     }
 
-    /// Whether `self`, which was read back, shows the same ordered state as `model`. Bytes that the
-    /// log refuses to hand out match anything: that is not silent. So do bytes that a model does not
-    /// know.
+    /// Whether `self` matches `model`, ignoring the hard state and `maybe_lost`. An unreadable
+    /// payload on either side matches any payload, because that loss is not silent.
     #[must_use]
     pub fn shows(&self, model: &Self) -> bool {
         (self.first, self.prev, self.commit) == (model.first, model.prev, model.commit)
@@ -219,13 +215,13 @@ impl View {
                 .all(|(a, b)| a.0 == b.0 && (a.1.is_none() || b.1.is_none() || a.1 == b.1))
     }
 
-    /// Entries that the log names and refuses to hand out.
+    /// The number of entries whose payload cannot be read.
     #[must_use]
     pub fn refused(&self) -> usize {
         self.entries.iter().filter(|(_, payload)| payload.is_none()).count()
     }
 
-    /// A line for people.
+    /// A one-line summary for failure messages.
     #[must_use]
     pub fn brief(&self) -> String {
         let entries: Vec<String> = self
@@ -245,7 +241,7 @@ impl View {
     }
 }
 
-/// One iteration shows what single reads show, up to the first entry that is refused.
+/// Checks that an iterator agrees with single reads, up to the first unreadable entry.
 fn iterate(log: &Log, entries: &[(EntryId, Option<Bytes>)]) -> Result<(), String> {
     let whole = entries.iter().take_while(|(_, payload)| payload.is_some());
     let mut iteration = log.entries(log.first_log_index()..log.next_log_index(), u64::MAX);
@@ -259,6 +255,6 @@ fn iterate(log: &Log, entries: &[(EntryId, Option<Bytes>)]) -> Result<(), String
     match iteration.next() {
         None if !refused => Ok(()),
         Some(Err(_)) if refused => Ok(()),
-        other => Err(format!("iteration goes on with {other:?}")),
+        other => Err(format!("the iterator ended with unexpected {other:?}")),
     }
 }

@@ -1,6 +1,6 @@
-//! A thousand groups in one directory, written to by eight threads, and killed at random instants.
+//! Kills a process at random times while eight threads write to 1,000 groups in one directory.
 //!
-//! `HARDLOG_KILL_SECONDS=600 cargo test -p hardlog-tests ack::groups -- --nocapture` goes on for longer.
+//! For a longer run: `HARDLOG_KILL_SECONDS=600 cargo test -p hardlog-tests ack::groups`.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ const GROUPS: usize = 1000;
 fn start(rig: &Rig, steps: u64, groups: usize) -> Command {
     let mut command = rig.start(steps, 1);
     command.args(["--threads", "8", "--groups", &groups.to_string()]);
-    // State takes a third of it: a file is full after some hundred steps.
+    // State takes a third of each segment, so a segment fills after a few hundred steps.
     command.args(["--segment-size", "1048576"]);
     command
 }
@@ -34,7 +34,7 @@ fn nothing_that_was_told_of_a_group_is_lost_by_kills() {
     while begun.elapsed() < killing || rounds < 4 || removed == 0 {
         let before = rig.lines();
         let mut child = start(&rig, 1_000_000, GROUPS).spawn().unwrap();
-        // One in three dies at any instant, so also while it opens; the others once they work.
+        // One run in three may be killed during its open. The others first make some progress.
         let due = Instant::now() + Duration::from_secs(20);
         while rounds % 3 != 2 && rig.lines() < before + GROUPS + 500 && Instant::now() < due {
             sleep(Duration::from_millis(5));
@@ -42,7 +42,7 @@ fn nothing_that_was_told_of_a_group_is_lost_by_kills() {
         sleep(Duration::from_millis(rng.next_u64() % 500));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
-        assert!(output.status.code().is_none(), "it ended by itself: {}", said(&output));
+        assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
         rounds += 1;
         let (code, said) = if before == 0 && rig.lines() == 0 { continue } else { rig.check() };
         assert_eq!(code, 0, "round {rounds}: {said}");

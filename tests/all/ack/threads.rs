@@ -1,4 +1,4 @@
-//! Many threads commit through one appender, and the process is killed at random instants.
+//! Kills a process at random times while many threads commit through one `Appender`.
 
 use std::{fs, process::Command, thread::sleep, time::Duration};
 
@@ -22,7 +22,7 @@ fn nothing_that_a_thread_was_told_is_lost_by_kills() {
         sleep(Duration::from_millis(50 + rng.next_u64() % 250));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
-        assert!(output.status.code().is_none(), "it ended by itself: {}", said(&output));
+        assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
         if rig.lines() > 0 {
             let (code, said) = rig.check();
             assert_eq!(code, 0, "round {round}: {said}");

@@ -1,7 +1,8 @@
-//! The same of directories with many groups: `tests/fixtures/groups/`, and `tests/fixtures/groups.py`, a reader
-//! written from "Groups" in storage/FORMAT.md.
+//! Format compatibility for multi-group directories. The fixtures are in `tests/fixtures/groups/`.
+//! The independent reader, `tests/fixtures/groups.py`, was written from "Groups" in
+//! `docs/format.md`.
 //!
-//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes those that are missing.
+//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
 use std::{fs, io::Write, path::Path, sync::Arc};
 
@@ -57,7 +58,7 @@ fn make_fixtures() {
     make_missing("groups", &MAKERS, dump);
 }
 
-/// What the engine reads, line by line as the reader prints it.
+/// Dumps a copy of the directory in the output format of the Python reader.
 fn dump(sim: &SimFs) -> String {
     dump_of(Arc::new(sim.kill_image()))
 }
@@ -86,13 +87,13 @@ fn group(key: &str, log: Result<Log>) -> Vec<String> {
     lines
 }
 
-// ---- the makers
+// ---- fixture generators
 
 fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false).on_damage(OnDamage::Faulty)
 }
 
-/// A directory that was a single log's, with groups 7 and 8.
+/// Creates a directory that starts as a single log and then gains groups 7 and 8.
 fn created(seed: u64) -> (SimFs, Groups, [Log; 3]) {
     let sim = SimFs::new(seed);
     let groups = Groups::create_on(Arc::new(sim.clone()), options()).unwrap();
@@ -102,8 +103,8 @@ fn created(seed: u64) -> (SimFs, Groups, [Log; 3]) {
     (sim, groups, logs)
 }
 
-/// Each kind of section, entries that were carried out of files that are gone, a group that was removed, and one
-/// that came back under its key.
+/// Every kind of section, entries rewritten from deleted segments, a removed group, and a group
+/// that was removed and added again under the same key.
 fn all_kinds() -> SimFs {
     let (sim, groups, [mut own, mut left, mut right]) = created(21);
     append(&mut right, 1..6, 1, 200);
@@ -114,7 +115,7 @@ fn all_kinds() -> SimFs {
     append(&mut gone, 1..9, 5, 100);
     drop(gone);
     groups.remove(9).unwrap();
-    // The files up to here go, with the first entries of the log that every directory has and of 8.
+    // Rewrite the first entries of the default log and of group 8, and delete the old segments.
     own.rotate_now().unwrap();
     (0..2).for_each(|_| groups.carry_now().unwrap());
     own.rotate_now().unwrap();
@@ -141,8 +142,8 @@ fn all_kinds() -> SimFs {
     sim
 }
 
-/// A batch of group 7 was lost that nothing proves. What stands behind it does not count, but a group that was
-/// created there lives.
+/// An unproven batch of group 7 is lost. Recovery drops the later batches, but keeps the group that
+/// one of them created.
 fn created_beyond_the_end() -> SimFs {
     let (sim, groups, [_own, mut left, mut right]) = created(22);
     append(&mut right, 1..3, 1, 100);
@@ -166,7 +167,8 @@ fn faulty_entry() -> SimFs {
     sim
 }
 
-/// Entry 2 of group 8 could not be read, and held up all files until it was given up. Its file is kept aside.
+/// Entry 2 of group 8 is unreadable and blocks reclamation until it is rewritten without its
+/// payload. Its segment is quarantined.
 fn carried_without_its_bytes() -> SimFs {
     let (sim, groups, [_own, _left, mut right]) = created(25);
     append(&mut right, 1..4, 1, 100);
@@ -186,7 +188,7 @@ fn carried_without_its_bytes() -> SimFs {
     opened.kill_image()
 }
 
-/// Group 8 has lost a batch, and State says so. The file where that happened is gone.
+/// Group 8 lost a batch, which State records. The damaged segment has been deleted.
 fn corrupt_group() -> SimFs {
     let (sim, groups, [_own, mut left, mut right]) = created(24);
     append(&mut left, 1..4, 1, 100);

@@ -1,11 +1,11 @@
-//! The order of the rooms of `storage/src`: nouns below, verbs above. A file names only its own room and
-//! those before it.
+//! Checks the layering of `storage/src`. Each top-level module is a layer, and may use only itself
+//! and lower layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Source, none, sources};
 
-/// All rooms, from the ground up.
+/// All layers, lowest first.
 const ROOMS: [&str; 21] = [
     "fs",
     "entry",
@@ -29,12 +29,12 @@ const ROOMS: [&str; 21] = [
     "repair",
     "fuzzing",
 ];
-/// These two stand side by side: neither names the other.
+/// These two layers are independent: neither may use the other.
 const BESIDE: [&str; 2] = ["stream", "group"];
-/// Files that name a room above them. This list only shrinks.
+/// Files that are allowed to use a higher layer. Do not add to this list.
 const EXCEPTIONS: [(&str, &str); 1] = [("fs/disk.rs", "batch")];
 
-/// Files that lead to themselves through others of their room. This list only shrinks, too.
+/// Files that are allowed to be in an import cycle within their layer. Do not add to this list.
 const IN_CIRCLE: [&str; 0] = [];
 
 #[test]
@@ -43,8 +43,8 @@ fn nouns_stand_below_and_verbs_above() {
     let found = uses.upward();
     let known: BTreeSet<_> = EXCEPTIONS.map(|(file, room)| (file.into(), room.into())).into();
     let say = |what| move |(file, room): &(String, String)| format!("{file}: {what} `{room}`");
-    none(found.difference(&known).map(say("names a room that it may not know:")).collect());
-    none(known.difference(&found).map(say("is no exception any more: take it off")).collect());
+    none(found.difference(&known).map(say("may not use the layer")).collect());
+    none(known.difference(&found).map(say("remove the unused exception for")).collect());
 }
 
 #[test]
@@ -52,13 +52,13 @@ fn only_a_parent_and_its_child_name_each_other() {
     let found = Uses::of(&sources()).circles();
     let known: BTreeSet<_> = IN_CIRCLE.map(String::from).into();
     let say = |what| move |file: &String| format!("{file}: {what}");
-    none(found.difference(&known).map(say("leads to itself through others of its room")).collect());
-    none(known.difference(&found).map(say("is in no circle any more: take it off")).collect());
+    none(found.difference(&known).map(say("is in an import cycle")).collect());
+    none(known.difference(&found).map(say("remove the unused exception")).collect());
 }
 
-/// Which module of the engine names which.
+/// The import graph of the engine's modules.
 struct Uses {
-    /// The files of the modules.
+    /// The file of each module.
     files: BTreeMap<String, String>,
     named: BTreeMap<String, BTreeSet<String>>,
 }
@@ -72,7 +72,7 @@ impl Uses {
         let exports = root.map_or_else(Vec::new, |root| paths(root, "pub use "));
         let named = engine().map(|(path, file)| {
             let named = paths(file, "crate::").into_iter().map(|name| {
-                // `crate::Entry` stands for `crate::entry::Entry`.
+                // Resolve re-exports: `crate::Entry` is `crate::entry::Entry`.
                 let export = exports.iter().find(|export| {
                     let (_, last) = export.rsplit_once("::").unwrap_or_default();
                     name.split("::").next() == Some(last)
@@ -80,7 +80,7 @@ impl Uses {
                 let mut module = export.unwrap_or(&name).as_str();
                 while !files.contains_key(module) {
                     module = module.rsplit_once("::").unwrap_or_default().0;
-                    assert!(!module.is_empty(), "{}: what is crate::{name}?", file.path);
+                    assert!(!module.is_empty(), "{}: cannot resolve crate::{name}", file.path);
                 }
                 module.to_owned()
             });
@@ -89,11 +89,11 @@ impl Uses {
         Self { named: named.collect(), files }
     }
 
-    /// Each file that names a room which does not stand below its own, and that room.
+    /// Returns each file that uses a layer that it may not use, with that layer.
     fn upward(&self) -> BTreeSet<(String, String)> {
         let place = |room: &str| {
             let at = ROOMS.iter().position(|known| *known == room);
-            at.unwrap_or_else(|| panic!("`{room}` has no place among the rooms"))
+            at.unwrap_or_else(|| panic!("`{room}` is missing from LAYERS"))
         };
         let pairs = self.named.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
         let upward = pairs.filter(|(from, to)| {
@@ -104,7 +104,7 @@ impl Uses {
         upward.map(|(from, to)| (self.files[from].clone(), room(to).to_owned())).collect()
     }
 
-    /// Modules of one room that lead to themselves, other than through a parent.
+    /// Returns the files in import cycles within a layer, ignoring parent and child imports.
     fn circles(&self) -> BTreeSet<String> {
         let within = |inner: &str, outer: &str| {
             let rest = inner.strip_prefix(outer);
@@ -129,7 +129,7 @@ impl Uses {
     }
 }
 
-/// The path of the module in a file of the engine; none for the root, which names them all.
+/// Returns a file's module path, or `None` for the crate root and the format examples.
 fn module(file: &Source) -> Option<(String, &Source)> {
     let path = file.path.strip_prefix("storage/src/")?.strip_suffix(".rs")?;
     let path = path.strip_suffix("/mod").unwrap_or(path);
@@ -141,7 +141,7 @@ fn room(module: &str) -> &str {
     module.split("::").next().unwrap_or_default()
 }
 
-/// Each path that follows `start` in the code: of `start` and `a::{b, c::d}`, `a::b` and `a::c::d`.
+/// Returns each path that follows `start`. `a::{b, c::d}` expands to `a::b` and `a::c::d`.
 fn paths(file: &Source, start: &str) -> Vec<String> {
     let code = file.code().into_iter().map(|(_, line)| line);
     let code = code.collect::<Vec<_>>().join("\n");
@@ -167,7 +167,7 @@ fn paths(file: &Source, start: &str) -> Vec<String> {
         }
         found.push(path);
     }
-    // What ends with a colon is a list's beginning, left behind by its last comma.
+    // A path that ends with a colon is the prefix of a list with a trailing comma.
     found.retain(|path| !path.is_empty() && !path.ends_with(':'));
     found
 }

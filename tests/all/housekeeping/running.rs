@@ -1,4 +1,4 @@
-//! The same while the log is open.
+//! Changes by other programs to the directory of an open log.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use super::{
 
 type Deed = fn(&Place);
 
-/// Deeds that a running log goes on after; the names that it reads and writes are made again.
+/// Changes that an open log survives. It recreates the files and directories that it needs.
 const RUNNING: [(&str, Deed); 7] = [
     ("tmp/ removed", |p| fs::remove_dir_all(p.at("tmp")).unwrap()),
     ("quarantine/ removed", |p| fs::remove_dir(p.at("quarantine")).unwrap()),
@@ -34,7 +34,7 @@ const RUNNING: [(&str, Deed); 7] = [
         }
     }),
     ("an older snapshot removed", |p| fs::remove_file(p.at(KEPT)).unwrap()),
-    ("trimmed segments put back", |p| copy_dir(&p.at("../trimmed"), &p.at(""))),
+    ("trimmed segments restored", |p| copy_dir(&p.at("../trimmed"), &p.at(""))),
     ("snapshots/ moved and linked", |p| moved_and_linked(p, "snapshots")),
 ];
 
@@ -59,7 +59,7 @@ fn a_running_log_goes_on() {
     }
 }
 
-/// A log without a snapshot yet: the empty `snapshots/` goes, and the first snapshot makes it again.
+/// The empty `snapshots/` directory is deleted, and the first snapshot recreates it.
 #[test]
 fn an_empty_directory_of_snapshots_is_made_again_by_the_first() {
     let home = tempfile::tempdir().unwrap();
@@ -78,8 +78,8 @@ fn an_empty_directory_of_snapshots_is_made_again_by_the_first() {
     whole(&log, 91);
 }
 
-/// The snapshot is written, named and marked, and older ones go, on a disk of their own or on that of the
-/// log. Whatever a cut leaves at any of these calls opens, and counts on a whole snapshot.
+/// A snapshot is written, renamed and marked, with `snapshots/` on the log's disk or on another.
+/// After a crash at any call, the log must open with a complete marked snapshot.
 #[test]
 fn a_snapshot_that_is_cut_off_at_any_call_leaves_a_log_with_a_whole_one() {
     for elsewhere in [false, true] {
@@ -111,19 +111,19 @@ fn a_snapshot_that_is_cut_off_at_any_call_leaves_a_log_with_a_whole_one() {
         log.reclaim().unwrap();
         disk.clear_hook();
         let seen = seen.lock().unwrap();
-        println!("another disk {elsewhere}: by mark, and whether one was unfinished: {seen:?}");
+        println!("separate disk {elsewhere}: states by (mark, has a partial snapshot): {seen:?}");
         assert!([(20, true), (20, false), (50, false)].iter().all(|kind| seen.contains_key(kind)));
     }
 }
 
-/// The file that a log prepares for its next segment is old and unread while the log is idle.
+/// An idle log does not touch its preallocated segment, so a cleanup job may delete it.
 #[test]
 fn a_running_log_goes_on_without_the_spare_file_that_was_removed() {
     let log = Place::new();
     let removed: [(&str, Deed); 2] = [
-        // Again and again, since the log may be making a file there.
+        // Retry, because the log may be creating a file there.
         ("tmp/", |p| while fs::remove_dir_all(p.at("tmp")).is_err() {}),
-        ("what is in it", |p| {
+        ("its contents", |p| {
             names_of(&p.at("tmp"))
                 .iter()
                 .for_each(|n| fs::remove_file(p.at("tmp").join(n)).unwrap())
@@ -135,7 +135,7 @@ fn a_running_log_goes_on_without_the_spare_file_that_was_removed() {
         append(&mut log, 25);
         let (began, made) = (Instant::now(), |name: &String| name.starts_with("spare"));
         while !names_of(&place.at("tmp")).iter().any(made) {
-            assert!(began.elapsed() < Duration::from_secs(60), "no spare is made");
+            assert!(began.elapsed() < Duration::from_secs(60), "nothing was preallocated");
             sleep(Duration::from_millis(20));
         }
         deed(&place);
@@ -148,7 +148,7 @@ fn a_running_log_goes_on_without_the_spare_file_that_was_removed() {
     }
 }
 
-/// Once the segments behind it stayed until the next open.
+/// Regression test: the segments after the missing one stayed until the next open.
 #[test]
 fn a_trim_removes_the_segments_behind_one_that_is_gone_already() {
     let log = Place::new();
@@ -165,7 +165,7 @@ fn a_trim_removes_the_segments_behind_one_that_is_gone_already() {
     assert_eq!(left[0], left[1]);
 }
 
-/// An idle log's newest segment is old, too.
+/// A cleanup job may delete the active segment of an idle log, because that file is old too.
 #[test]
 fn what_was_acknowledged_is_there_though_the_newest_segment_was_removed() {
     let log = Place::new();
@@ -180,7 +180,7 @@ fn what_was_acknowledged_is_there_though_the_newest_segment_was_removed() {
     whole(&log, NEXT + 85);
 }
 
-/// Whoever has the file open still reads it; the next open does not find it.
+/// An open handle can still read the file, but the next open reports it as missing.
 #[test]
 fn a_sealed_segment_that_was_removed_is_named_by_the_next_open() {
     let log = Place::new();

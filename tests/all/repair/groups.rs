@@ -1,4 +1,4 @@
-//! Repairs of directories with many groups, over damage in each of their files.
+//! Repairs multi-group directories after damage to each of their segments.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ fn an_undamaged_directory_needs_no_repair() {
     assert_eq!(keys, [10, 11, 12, 13, 14, 15, 20]);
 }
 
-/// With `HARDLOG_EVERY_BIT=1` all that can be looked at, otherwise a sample.
+/// Whether `HARDLOG_EVERY_BIT` asks for all cases instead of a sample.
 fn every() -> bool {
     std::env::var_os("HARDLOG_EVERY_BIT").is_some()
 }
@@ -28,7 +28,7 @@ fn every() -> bool {
 fn each_group_ends_as_the_plan_says() {
     let store = Store::new().unwrap();
     let harms = store.harms(1);
-    // Headers and whole files come last of each file.
+    // For each file, the damage to its headers and its deletion come last.
     let is_chosen = |(nth, harm): &(usize, Harm)| match harm {
         Harm::Zero(..) | Harm::Garble(..) => every() || nth % 23 == 0,
         Harm::Headless(name) | Harm::Missing(name) => {
@@ -45,7 +45,7 @@ fn each_group_ends_as_the_plan_says() {
         }
     }
     println!("{table:?}");
-    assert!(bad.is_empty(), "{} are bad; {}", bad.len(), bad[..bad.len().min(9)].join("\n"));
+    assert!(bad.is_empty(), "{} failed; {}", bad.len(), bad[..bad.len().min(9)].join("\n"));
     for came in [Came::Whole, Came::Unproven, Came::Doubtful] {
         assert!(table.contains_key(&came), "{came:?}: {table:?}");
     }
@@ -88,7 +88,7 @@ fn group_0_is_mended_after_an_open_has_called_it_corrupt() {
     assert!(planned.loss.is_some(), "{:?}", planned.steps);
     let again = plan(&alone, &Ask::default()).unwrap();
     assert!(again.is_empty(), "{:?}", again.steps);
-    assert!(view(&alone).unwrap().lost.is_some(), "it opens, and says that something is lost");
+    assert!(view(&alone).unwrap().lost.is_some(), "the loss must be reported");
     let peer = store.fs();
     repair(&helped, &Ask { replica: Some(&peer), ..Ask::default() }).unwrap();
     assert!(store.has_own(&helped));

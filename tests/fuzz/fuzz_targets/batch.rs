@@ -1,4 +1,4 @@
-//! Any bytes where a batch is read.
+//! Fuzzes the batch decoder.
 
 #![no_main]
 

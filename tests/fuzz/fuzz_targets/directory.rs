@@ -1,4 +1,4 @@
-//! Anything that happens to the files of a log's directory.
+//! Fuzzes recovery with arbitrary changes to the files of a log directory.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes where an index file is read.
+//! Fuzzes the index file decoder.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes where a hello, a frame or a message is read.
+//! Fuzzes the transport's decoders for handshakes, frames and messages.
 
 #![no_main]
 

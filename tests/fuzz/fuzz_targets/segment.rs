@@ -1,4 +1,4 @@
-//! Any bytes where a segment is read.
+//! Fuzzes the segment reader.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes where a snapshot file is read.
+//! Fuzzes the snapshot file reader.
 
 #![no_main]
 

@@ -1,7 +1,7 @@
-//! The crash campaign for as many states as there is time for, and single histories again.
+//! Runs the crash test for a given number of crash states, or repeats a single history.
 //!
-//! `campaign --states N --seed S` searches; `campaign --history LETTERS --seed S` looks at every crash
-//! state of one history; `campaign --list` shows the letters.
+//! `campaign --states N --seed S` searches for a failure. `campaign --history LETTERS --seed S`
+//! checks the crash states of one history. `campaign --list` prints the operation letters.
 
 use std::process::ExitCode;
 
@@ -12,7 +12,7 @@ use hardlog_tests::crash::{
     world::OPS,
 };
 
-/// What was asked for.
+/// The command-line arguments.
 #[derive(Default)]
 struct Args {
     states: u64,
@@ -44,7 +44,7 @@ fn parse() -> std::result::Result<Args, String> {
             "--without" => {
                 let name = value()?;
                 let found = SyncPoint::ALL.iter().find(|point| format!("{point:?}") == name);
-                args.opts.omit = Some(*found.ok_or(format!("no sync {name}"))?);
+                args.opts.omit = Some(*found.ok_or(format!("unknown sync point {name}"))?);
             }
             "--gather" => args.opts.gather = true,
             "--block" => args.opts.block = number(value()?).map(|bytes| Some((bytes, bytes)))?,
@@ -53,13 +53,13 @@ fn parse() -> std::result::Result<Args, String> {
             "--groups" => args.opts.groups = true,
             "--nested" => args.opts.nested = true,
             "--list" => args.list = true,
-            other => return Err(format!("no option {other}")),
+            other => return Err(format!("unknown option {other}")),
         }
     }
     Ok(args)
 }
 
-#[expect(clippy::print_stdout, reason = "a program that reports")]
+#[expect(clippy::print_stdout, reason = "the report is the program's output")]
 fn main() -> ExitCode {
     let args = match parse() {
         Ok(args) => args,

@@ -1,5 +1,5 @@
-//! Searches further than the tests do: random histories on the engine until a number of crash states
-//! was judged, each failure made shorter.
+//! Runs random histories of the format model on the engine until a given number of crash states
+//! have been checked, and shrinks the first history that fails.
 //!
 //! ```text
 //! cargo run --release -p hardlog-tests --bin replay -- --states 1000000 --rot --nested --seed 5
@@ -49,7 +49,9 @@ fn args() -> Result<Args, String> {
     }
     let known = |letter: char| LETTERS.contains(letter);
     match &args.history {
-        Some(history) if !history.chars().all(known) => Err(format!("the letters are {LETTERS}")),
+        Some(history) if !history.chars().all(known) => {
+            Err(format!("unknown operation; the valid letters are {LETTERS}"))
+        }
         _ => Ok(args),
     }
 }
@@ -63,7 +65,7 @@ fn main() -> ExitCode {
         let stats = explore(history, args.check);
         return match stats.found {
             Some(found) => tell(history, &found),
-            None => say(0, &format!("{} states hold", stats.states)),
+            None => say(0, &format!("{} states passed", stats.states)),
         };
     }
     let (states, histories) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -71,7 +73,7 @@ fn main() -> ExitCode {
         let (args, states, histories) = (&args, &states, &histories);
         let start = |job| scope.spawn(move || search(args, job as u64, states, histories));
         let jobs: Vec<_> = (0..args.jobs).map(start).collect();
-        jobs.into_iter().find_map(|job| job.join().expect("a search does not panic"))
+        jobs.into_iter().find_map(|job| job.join().expect("a search thread panicked"))
     });
     match found {
         Some((history, found)) => {
@@ -80,7 +82,7 @@ fn main() -> ExitCode {
         }
         None => {
             let (histories, states) = (histories.into_inner(), states.into_inner());
-            say(0, &format!("{histories} histories, {states} states hold"))
+            say(0, &format!("{histories} histories, {states} states passed"))
         }
     }
 }
@@ -99,7 +101,7 @@ fn search(
         states.fetch_add(stats.states, Ordering::Relaxed);
         histories.fetch_add(1, Ordering::Relaxed);
         if let Some(found) = stats.found {
-            // The others end at their next look at the count.
+            // Stop the other threads at their next check of the count.
             states.store(u64::MAX, Ordering::Relaxed);
             return Some((history, found));
         }
@@ -107,7 +109,7 @@ fn search(
     None
 }
 
-/// Leaves out letters as long as the history still fails.
+/// Shrinks a failing history by removing operations for as long as it still fails.
 fn shorten(mut history: String, mut found: Found, check: Check) -> (String, Found) {
     let mut at = 0;
     while at < history.len() {
@@ -124,12 +126,15 @@ fn shorten(mut history: String, mut found: Found, check: Check) -> (String, Foun
 fn tell(history: &str, found: &Found) -> ExitCode {
     say(
         1,
-        &format!("COUNTER-EXAMPLE {history}\n  broken: {}\n  state: {}", found.broken, found.state),
+        &format!(
+            "COUNTER-EXAMPLE {history}\n  violation: {}\n  state: {}",
+            found.broken, found.state
+        ),
     )
 }
 
 fn say(code: u8, what: &str) -> ExitCode {
-    // Where nobody listens there is nobody to tell; the exit code says it all the same.
+    // Ignore a closed standard output, because the exit code also reports the result.
     let _ = writeln!(std::io::stdout(), "{what}");
     ExitCode::from(code)
 }

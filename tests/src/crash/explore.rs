@@ -1,13 +1,14 @@
-//! One history: every crash state on its way, opened and judged.
+//! Opens and checks the crash states of one history.
 //!
-//! After each call that changes the disk (or only those of the last operation, where shorter
-//! histories have looked at the others) it looks at
-//! - what a power cut may leave, harmed sectors after a failed sync included;
-//! - the page cache after kill -9, and power cuts inside the recovery from it and after it;
-//! - one rotten sector on top: zeros, garbage, one bit of a head, or the bytes before the last sync.
+//! These states are checked after each call that modifies the disk. If shorter histories have
+//! covered the earlier operations, only the calls of the last operation are used.
+//! - The states that a power cut may leave, including sectors damaged by a failed sync.
+//! - The page cache after SIGKILL, and power cuts during and after the recovery from it.
+//! - A crash state with one corrupt sector: zeros, garbage, a flipped bit in a batch header, or the
+//!   sector's contents before the last sync.
 //!
-//! Each state is opened, judged, read back, and opened again; of a part of them the recovery is cut
-//! off at each of its own calls, and the log is written on. Nothing may panic.
+//! Each state is opened, read back, checked and opened again. For a sample of them, the recovery
+//! itself is interrupted at each call, or the recovered log is appended to. Nothing may panic.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -35,34 +36,34 @@ use super::{
 };
 use crate::{evidence, view::View};
 
-/// What to look at.
+/// Selects the engine configuration and the crash states to check.
 #[derive(Clone, Debug)]
 pub struct Opts {
-    /// How names survive.
+    /// Which unsynced directory changes can survive a power cut.
     pub model: Model,
-    /// States after one call; sampled beyond.
+    /// The maximum number of states per call. If there are more, they are sampled.
     pub limit: usize,
-    /// States of one rotten sector after one call; 0 for none.
+    /// The number of states with a corrupt sector per call.
     pub rot: usize,
-    /// Whether to look inside recovery, and at kill -9.
+    /// Whether to check SIGKILL and power cuts during recovery.
     pub nested: bool,
-    /// Whether to look after each operation, not only the last.
+    /// Whether to check every operation, or only the last.
     pub every: bool,
-    /// Seeds disk and choices.
+    /// The seed of the disk and of all random choices.
     pub seed: u64,
-    /// A sync that the log under test leaves out: a control. The creation is sound and on the
-    /// platter then, and so are the opens that judge, so that what fails is the history.
+    /// A sync to omit, as a negative control. The log's creation and the checking opens omit
+    /// nothing, so that only the history can cause a failure.
     pub omit: Option<SyncPoint>,
-    /// Whether batches are kept back until a sync, as they are while another one is under way.
+    /// Whether batches are buffered until the next sync, as they are while a sync is running.
     pub gather: bool,
-    /// Whether files of trimmed segments are used again. The history begins in such a file then.
+    /// Whether trimmed segments are recycled. If so, the history starts in a recycled segment.
     pub reuse: bool,
-    /// Whether an open replaces a last segment in which little stands.
+    /// Whether an open replaces a nearly empty last segment.
     pub carry: bool,
-    /// Whether the directory had another group once: each segment says whose its batches are.
+    /// Whether the directory uses the multi-group format, because it once had another group.
     pub groups: bool,
-    /// Bytes of a block, of which a failed writeback then harms all at once, and what the file system
-    /// says that a block has: a control where these differ.
+    /// The actual block size, which is the unit that a failed writeback damages, and the block size
+    /// that the file system reports. They differ in a negative control.
     pub block: Option<(u64, u64)>,
 }
 
@@ -85,17 +86,17 @@ impl Default for Opts {
     }
 }
 
-/// How many states were opened, and what was said of them.
+/// Counts the opened states by their result.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// Distinct disks that were opened and judged.
+    /// The number of distinct disk states checked.
     pub states: u64,
-    /// Verdicts, and how often each was given.
+    /// How often each verdict occurred.
     pub rows: BTreeMap<String, u64>,
 }
 
 impl Tally {
-    /// Adds another's.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: Self) {
         self.states += other.states;
         for (row, count) in other.rows {
@@ -112,20 +113,20 @@ impl Tally {
 /// A counter-example.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// What is wrong.
+    /// The violated guarantee.
     pub broken: String,
-    /// In which state of the disk.
+    /// A description of the disk state.
     pub state: String,
 }
 
-/// What one history came to.
+/// The result of checking one history.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// What was looked at.
+    /// The states checked.
     pub tally: Tally,
-    /// What is wrong, if anything.
+    /// The first violation, if any.
     pub found: Option<Found>,
-    /// Whether the last operation did something: else a shorter history says the same.
+    /// False if an operation had no effect, so that a shorter history is equivalent.
     pub used: bool,
 }
 
@@ -143,7 +144,7 @@ struct Inner {
     found: Option<Found>,
 }
 
-/// Runs `history` and looks at its crash states.
+/// Runs `history` and checks its crash states.
 #[must_use]
 pub fn explore(history: &str, opts: &Opts) -> Outcome {
     let ledger = Arc::new(Mutex::new(Ledger::default()));
@@ -176,13 +177,12 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
     };
     drop(world);
     let mut inner = lock(&looker.inner);
-    let here = |broken| Found { broken, state: "the running log itself".to_owned() };
+    let here = |broken| Found { broken, state: "the running log, without a crash".to_owned() };
     let found = inner.found.take().or_else(|| broken.map(here));
     Outcome { tally: std::mem::take(&mut inner.tally), found, used }
 }
 
-/// After these the active segment stands in a file that was used before and is full of old batches and
-/// markers, a promise among them.
+/// A history that leaves a recycled segment active, full of stale batches, markers and a vote.
 const REUSED: &str = "evbbbbibbrerTrr";
 
 fn run(world: &mut World, history: &str, looker: &Looker) -> Result<bool, String> {
@@ -198,7 +198,7 @@ fn run(world: &mut World, history: &str, looker: &Looker) -> Result<bool, String
             world.run(op)?;
         }
         if !world.stands_in_used_file() && omit.is_none() {
-            return Err(format!("{REUSED} reuses no file"));
+            return Err(format!("{REUSED} did not recycle a segment"));
         }
     }
     looker.looking.store(looking, Ordering::Relaxed);
@@ -249,7 +249,7 @@ impl Looker {
             self.check_kill(fs, ledger, inner)?;
         }
         let Some(base) = base.filter(|_| self.opts.rot > 0) else { return Ok(()) };
-        // One misfortune at a time: what rotted may be what made room.
+        // Do not combine a full disk with corruption, which may hit the trim that freed space.
         base.set_capacity(None);
         for (bad, fault) in rotten(&base, fs, self.opts.rot, &mut inner.rng) {
             let case = Case { fs: &bad, sound: Some(&base), fault: Some(&fault) };
@@ -258,25 +258,25 @@ impl Looker {
         Ok(())
     }
 
-    /// A creation that was cut off: there is a log, or another creation succeeds.
+    /// Checks an interrupted create: either the log opens, or a second create succeeds.
     fn unborn(&self, fs: &SimFs, inner: &mut Inner) -> Result<(), Found> {
         let found = fs.kill_image();
         let broken = match self.open(fs)? {
             Ok((log, report)) => {
-                inner.tally.count(format!("creation cut off: {}", row_of(&report)));
+                inner.tally.count(format!("interrupted create: {}", row_of(&report)));
                 View::of(&log).err()
             }
             Err(Error::NotALog { .. }) => {
-                inner.tally.count("creation cut off: no log".to_owned());
+                inner.tally.count("interrupted create: no log".to_owned());
                 let created = Log::create_on(Arc::new(fs.clone()), options());
-                created.err().map(|e| format!("no log, and create fails: {e}"))
+                created.err().map(|e| format!("there is no log, but create failed: {e}"))
             }
-            Err(e) => Some(format!("a creation that was cut off is refused: {e}")),
+            Err(e) => Some(format!("open failed after an interrupted create: {e}")),
         };
         broken.map_or(Ok(()), |broken| Err(Found { broken, state: describe(&found, None) }))
     }
 
-    /// Opens a disk, judges it, and opens it again.
+    /// Opens and checks a disk state, and then checks that a second open agrees.
     fn check(&self, case: &Case<'_>, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
         let Case { fs, sound, fault } = *case;
         let tag = tag(fs, ledger, fault);
@@ -308,7 +308,8 @@ impl Looker {
         drop(log);
         let cuts = std::mem::take(&mut *lock(&cuts));
         let again = [(live, "the next open")].into_iter();
-        for (image, when) in again.chain(cuts.into_iter().map(|cut| (cut, "recovery cut off"))) {
+        for (image, when) in again.chain(cuts.into_iter().map(|cut| (cut, "interrupted recovery")))
+        {
             inner.tally.states += u64::from(when != "the next open");
             self.same(&image, &view).map_err(|what| broken(format!("{when}: {what}")))?;
         }
@@ -319,7 +320,7 @@ impl Looker {
         Ok(())
     }
 
-    /// kill -9 right here, and power cuts inside the open after it and behind it.
+    /// Checks a SIGKILL at this point, and power cuts during and after the following open.
     fn check_kill(&self, fs: &SimFs, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
         let killed = fs.kill_image();
         let tag = tag(&killed, ledger, None) ^ 1;
@@ -337,7 +338,7 @@ impl Looker {
             move |broken: String| Found { broken, state }
         };
         let scene = Scene { fault: None, sound: &sound, found: &sound };
-        let (log, report) = opened?.map_err(|e| broken("open")(format!("open refuses: {e}")))?;
+        let (log, report) = opened?.map_err(|e| broken("open")(format!("open failed: {e}")))?;
         inner.tally.count(format!("kill -9: {}", row_of(&report)));
         let view = judged(&log, &report, ledger, &scene).map_err(broken("open"))?;
         let behind = killed.crash_images(self.opts.model, 6, &mut inner.rng.clone());
@@ -351,34 +352,34 @@ impl Looker {
         for image in std::mem::take(&mut *lock(&cuts)) {
             let found = image.kill_image();
             let scene = Scene { fault: None, sound: &found, found: &found };
-            let what = "open, power cut inside it";
+            let what = "open, power cut during it";
             let opened = self.open(&image)?;
-            let (log, report) = opened.map_err(|e| broken(what)(format!("open refuses: {e}")))?;
+            let (log, report) = opened.map_err(|e| broken(what)(format!("open failed: {e}")))?;
             inner.tally.count(format!("kill -9 and cut: {}", row_of(&report)));
             judged(&log, &report, ledger, &scene).map_err(broken(what))?;
         }
         Ok(())
     }
 
-    /// Opens; the outer error is a panic.
+    /// Opens the log. The outer error reports a panic.
     fn open(&self, fs: &SimFs) -> Result<hardlog::Result<(Log, RecoveryReport)>, Found> {
         let fs: SimFs = fs.clone();
         hold_what_is_there(&fs);
         let state = describe(&fs, None);
         let options = options().carry(self.opts.carry || is_bounded(&fs));
-        // Such an open takes over what it finds in tmp/.
+        // With recycling enabled, the open adopts the files that it finds in tmp/.
         let options = options.reuse_files(usize::from(self.opts.reuse) * 2);
         catch_unwind(AssertUnwindSafe(|| Log::open_on(Arc::new(fs), options)))
             .map_err(|panic| Found { broken: format!("open panics: {}", message(&*panic)), state })
     }
 
-    /// An open of `fs` shows exactly `view`. Where the disk is full, the one before it may have used up
-    /// what the log keeps for itself: then it can be read, and written once there is room.
+    /// Checks that `fs` opens with exactly the contents `view`. The log may be read-only if the
+    /// disk is full, because the previous open may have used up the ballast.
     fn same(&self, fs: &SimFs, view: &View) -> Result<(), String> {
         match self.open(fs).map_err(|found| found.broken)? {
-            Err(e) => Err(format!("open refuses: {e}")),
+            Err(e) => Err(format!("open failed: {e}")),
             Ok((_, RecoveryReport { read_only: Some(why), .. })) if !is_full(fs) => {
-                Err(format!("read only without need: {why}"))
+                Err(format!("unexpectedly read-only: {why}"))
             }
             Ok((log, report)) => {
                 let again = View::of(&log)?;
@@ -391,9 +392,9 @@ impl Looker {
         }
     }
 
-    /// What is appended and synced after a recovery survives the worst power cut.
+    /// Checks that an entry synced after a recovery survives the loss of all unsynced data.
     fn goes_on(&self, fs: &SimFs, view: &View) -> Result<(), String> {
-        let wrong = |e: Error| format!("the recovered log does not go on: {e}");
+        let wrong = |e: Error| format!("cannot append to the recovered log: {e}");
         let opened = self.open(fs).map_err(|found| found.broken)?;
         let (mut log, _) = opened.map_err(wrong)?;
         let term = log.last_id().map_or(1, |id| id.term);
@@ -409,14 +410,16 @@ impl Looker {
     }
 }
 
-/// Whether somebody has taken the free space: there an open carries over what it can.
+/// Whether the disk's capacity is limited. If so, opens replace the last segment when they can.
 pub(super) fn is_bounded(fs: &SimFs) -> bool {
     fs.free_space().is_ok_and(|free| free < 1 << 30)
 }
 
-/// A power cut brings back files whose removal was not durable, and the simulated disk had given their
-/// space to others by then. A real one does that only once the removal is durable, so no disk holds
-/// more than its size.
+/// Raises the capacity of a full disk to its current usage.
+///
+/// A power cut restores files whose deletion was not durable, but the simulated disk has already
+/// reused their space. A real disk reuses space only after the deletion is durable, so its usage
+/// never exceeds its capacity.
 fn hold_what_is_there(fs: &SimFs) {
     if is_full(fs) {
         fs.set_capacity(Some(fs.used()));
@@ -427,16 +430,16 @@ fn is_full(fs: &SimFs) -> bool {
     fs.free_space().is_ok_and(|free| free == 0)
 }
 
-/// A disk to be opened.
+/// A disk state to check.
 #[derive(Clone, Copy)]
 struct Case<'a> {
     fs: &'a SimFs,
-    /// The disk without the rot, if it rotted.
+    /// The same state without the corrupt sector, if there is one.
     sound: Option<&'a SimFs>,
     fault: Option<&'a Fault>,
 }
 
-/// Reads a log back and judges it; the marked snapshot must be whole.
+/// Reads the log back, checks it against the ledger, and verifies the marked snapshot.
 fn judged(
     log: &Log,
     report: &RecoveryReport,
@@ -445,7 +448,7 @@ fn judged(
 ) -> Result<View, String> {
     let view = View::of(log)?;
     if let Some(why) = &report.read_only {
-        return Err(format!("read only without need: {why}"));
+        return Err(format!("unexpectedly read-only: {why}"));
     }
     ledger.judge(&view, report, scene)?;
     if let Some(mark) = view.mark {
@@ -455,13 +458,13 @@ fn judged(
     Ok(view)
 }
 
-/// A refusal is right only where something rotted, and never for something that is missing.
+/// An open may fail only if a sector is damaged, and never because a file is missing.
 fn may_refuse(e: &Error, fault: Option<&Fault>) -> Result<(), String> {
     let missing = |reason| matches!(reason, Reason::MissingSegment | Reason::MissingSnapshot);
     match e {
         Error::Corrupt(damage) if fault.is_some() && !missing(damage.reason) => Ok(()),
         Error::Io { .. } if fault.is_some() => Ok(()),
-        e => Err(format!("open refuses: {e}")),
+        e => Err(format!("open failed: {e}")),
     }
 }
 
@@ -481,8 +484,8 @@ fn refusal(e: &Error) -> String {
     }
 }
 
-/// Whether a harmed sector may do harm: once a later segment exists it may not. (The file may have
-/// its name in `tmp/` too, where that removal was lost.)
+/// Whether a sector damaged by a failed writeback may affect recovery. It must not once a later
+/// segment exists. The file may also have a name in `tmp/`, if that unlink was lost.
 fn harm_of(image: &Image) -> bool {
     image.harmed.as_ref().is_some_and(|harm| {
         let names = image.fs.names(Dir::Root);
@@ -491,7 +494,7 @@ fn harm_of(image: &Image) -> bool {
     })
 }
 
-/// At each call of a recovery on `fs`: two states that a power cut may leave.
+/// Collects up to three power-cut states at each subsequent call on `fs`.
 fn collect_cuts(fs: &SimFs, cuts: &Arc<Mutex<Vec<SimFs>>>) {
     let cuts = Arc::clone(cuts);
     fs.on_step(move |fs, step| {
@@ -504,14 +507,14 @@ fn collect_cuts(fs: &SimFs, cuts: &Arc<Mutex<Vec<SimFs>>>) {
     });
 }
 
-/// A name of a segment stands for that segment, in every state, the chain's or a leftover's.
+/// Checks that each segment file's header matches its name, including files outside the chain.
 fn names_are_true(fs: &SimFs) -> Result<(), String> {
     let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
     for name in names {
         let bytes = fs.read_file(Dir::Root, &name).unwrap_or_default();
         let said = evidence::number(&bytes).map(hardlog::layout::segment_name);
         if said.as_ref() != Some(&name) {
-            return Err(format!("{name} stands for the bytes of {said:?}"));
+            return Err(format!("{name} has the header of {said:?}"));
         }
     }
     Ok(())
@@ -523,7 +526,7 @@ fn tag(fs: &SimFs, ledger: &Ledger, fault: Option<&Fault>) -> u64 {
     hasher.finish() << 1
 }
 
-/// Names and segments of a disk, for people.
+/// Describes the files and batches on a disk, for failure messages.
 fn describe(fs: &SimFs, fault: Option<&Fault>) -> String {
     let mut out = Vec::new();
     for dir in [Dir::Root, Dir::Snapshots] {
@@ -545,13 +548,13 @@ fn describe(fs: &SimFs, fault: Option<&Fault>) -> String {
             })
             .collect();
         let (name, born) = (&segment.name, segment.born_end);
-        out.push(format!("{name} after {} born {born}: {}", segment.pred_seq, heads.join(" ")));
+        out.push(format!("{name} after {} synced {born}: {}", segment.pred_seq, heads.join(" ")));
     }
     out.extend(fault.map(|fault| format!("{fault:?}")));
     out.join("; ")
 }
 
-/// What a panic said.
+/// Returns the message of a panic.
 #[must_use]
 pub fn message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();

@@ -1,12 +1,12 @@
-//! What the caller was told, and whether a recovery keeps to it.
+//! Records what was written and acknowledged, and checks recoveries against that record.
 //!
-//! A port of `Ledger.judge` of `tests/model/model.py`. Two things are done otherwise, since here the
-//! bytes are real: what the disk proves durable is read off the damaged disk itself
-//! ([`crate::evidence`]), and states are predicted by [`View::apply`], not copied from the engine.
+//! This is a port of `Ledger.judge` in `tests/model/model.py`, with two differences. The proof of
+//! durability is read from the damaged disk itself ([`crate::evidence`]), and states are predicted
+//! by [`View::apply`] instead of being copied from the engine.
 //!
-//! INVARIANT: the states in `hist` are those that a recovery may show, oldest first; all up to
-//! `acked` were acknowledged. `unknown` ones are writes that failed: they may be there, and are
-//! impossible once a successor exists.
+//! INVARIANT: `hist` holds the states that a recovery may show, oldest first. Those up to sequence
+//! number `acked` were acknowledged. An `unknown` state belongs to a failed write, which may
+//! survive a crash only until a successor segment exists.
 
 use hardlog::{Index, RecoveryReport, Row, Syncer, Verdict, fs::sim::SimFs};
 
@@ -26,46 +26,46 @@ struct State {
     unknown: bool,
 }
 
-/// What happened to the disk besides a crash.
+/// Damage to the disk in addition to a crash.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// One sector rotted.
+    /// One sector is corrupt.
     Rot {
-        /// Of which segment file.
+        /// The segment's file name.
         file: String,
-        /// Which sector of 512 bytes.
+        /// The number of the 512-byte sector.
         sector: usize,
-        /// How.
+        /// The kind of corruption.
         how: &'static str,
     },
-    /// A failed writeback harmed a sector, and no later segment makes that harmless.
+    /// A failed writeback damaged a sector of the newest segment.
     Harm,
 }
 
-/// A disk as it was found.
+/// The disk from which a log was recovered.
 #[derive(Debug)]
 pub struct Scene<'a> {
-    /// What is wrong with it besides a crash.
+    /// Any damage in addition to the crash.
     pub fault: Option<&'a Fault>,
     /// The disk before the fault.
     pub sound: &'a SimFs,
-    /// The disk that was opened, as it was before that.
+    /// The disk with the fault, before the open modified it.
     pub found: &'a SimFs,
 }
 
-/// See the module.
+/// The states that a recovery may show, and which of them were acknowledged.
 #[derive(Debug, Default)]
 pub struct Ledger {
     hist: Vec<State>,
     vows: Vec<(Vows, u64, bool)>,
-    /// Sequences of batches that changed a promise.
+    /// Sequence numbers of the batches that changed the hard state.
     vow_seqs: Vec<u64>,
     syncer: Option<Syncer>,
     acked: u64,
 }
 
 impl Ledger {
-    /// An open handed this out: it is acknowledged.
+    /// Restarts the record from the result of an open, which counts as acknowledged.
     pub fn rebase(&mut self, view: View, seq: u64, syncer: Syncer) {
         self.vows = vec![(view.vows.clone(), seq, false)];
         self.hist = vec![State { view, lowest: None, seq, unknown: false }];
@@ -74,13 +74,13 @@ impl Ledger {
         self.acked = seq;
     }
 
-    /// Whether there is anything to judge by.
+    /// Whether a log has been created or opened.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.syncer.is_some()
     }
 
-    /// A batch is about to be written.
+    /// Records a batch that is about to be written.
     pub fn wrote(&mut self, view: &View, ops: &[Op], seq: u64) {
         if self.hist.last().is_some_and(|last| last.view.vows != view.vows) {
             self.vows.push((view.vows.clone(), seq, false));
@@ -90,47 +90,47 @@ impl Ledger {
         self.hist.push(State { view: view.clone(), lowest, seq, unknown: false });
     }
 
-    /// The write under way failed: it may be there or not.
+    /// Records that the write failed, so its batch may or may not survive.
     pub fn failed(&mut self, seq: u64) {
         self.hist.iter_mut().filter(|s| s.seq == seq).for_each(|s| s.unknown = true);
         self.vows.iter_mut().filter(|v| v.1 == seq).for_each(|v| v.2 = true);
     }
 
-    /// The write under way was refused: it is not there. Earlier ones that failed may still be.
+    /// Records that the write was rejected, so its batch cannot survive. Earlier failed ones can.
     pub fn refused(&mut self, seq: u64) {
         self.hist.pop();
         self.vows.pop_if(|vow| vow.1 == seq && self.vow_seqs.pop_if(|s| *s == seq).is_some());
     }
 
-    /// A successor is durable: what failed before it stayed behind, beyond its P.
+    /// Discards failed writes once a successor is durable: they are past the sealed length.
     pub fn settle(&mut self) {
         self.hist.retain(|state| !state.unknown);
         self.vows.retain(|vow| !vow.2);
     }
 
-    /// Takes over what the log says is durable. Lock-free: a hook may call it inside a call.
+    /// Reads the log's durable watermark. This takes no lock, so a disk hook may call it.
     pub fn acknowledge(&mut self) {
         if let Some(syncer) = &self.syncer {
             self.acked = self.acked.max(syncer.durable().sequence());
         }
     }
 
-    /// How far it has come, to tell states apart that look the same on disk.
+    /// Distinguishes identical disk states that must be checked against different records.
     #[must_use]
     pub fn progress(&self) -> (u64, usize) {
         (self.acked, self.hist.len())
     }
 
-    /// The view that the caller has now.
+    /// The state after the last successful write.
     #[must_use]
     pub fn newest(&self) -> Option<&View> {
         self.hist.iter().rfind(|state| !state.unknown).map(|state| &state.view)
     }
 
-    /// Whether `view`, which an open handed out, keeps every promise.
+    /// Checks `view`, the result of an open, against the durability guarantees.
     ///
     /// # Errors
-    /// Which promise is broken.
+    /// A description of the violated guarantee.
     pub fn judge(
         &self,
         view: &View,
@@ -144,7 +144,7 @@ impl Ledger {
             let known: Vec<String> = known.collect();
             let (shown, known) = (view.brief(), known.join("\n    "));
             return Err(format!(
-                "a state that never was ({row}): {shown}, not one of\n    {known}"
+                "recovered a state that was never written ({row}): {shown}, not one of\n    {known}"
             ));
         };
         self.judge_vows(view).map_err(|what| format!("{what} ({row})"))?;
@@ -176,7 +176,7 @@ impl Ledger {
             return Err(format!("the vote was forgotten: {:?}", view.vows));
         }
         if !legal.iter().any(|(vows, ..)| vows.slot == view.vows.slot) {
-            return Err(format!("a promise was forgotten: {:?}", view.vows));
+            return Err(format!("the promise slot was forgotten: {:?}", view.vows));
         }
         Ok(())
     }
@@ -212,8 +212,8 @@ impl Ledger {
         Err(format!("{what} silently ({row})"))
     }
 
-    /// What stays without evidence: the last batches, whose bytes other than zero all lie in one
-    /// sector that turned to zeros, or kept its old bytes.
+    /// Whether the loss leaves no evidence: all non-zero bytes of the lost final batches were in
+    /// one sector, which was zeroed or reverted to its old contents.
     fn is_residue(&self, lost: &[u64], fault: &Fault, sound: &SimFs) -> bool {
         let Fault::Rot { file, sector, how: "zero" | "stale" } = fault else { return false };
         let segments = evidence::segments(sound);
@@ -238,11 +238,11 @@ impl Ledger {
     }
 }
 
-/// The row of the verdict table, for messages and counts.
+/// Formats the row of the verdict table and the verdict, for messages and counts.
 #[must_use]
 pub fn row_of(report: &RecoveryReport) -> String {
     let row = match report.row {
-        None => "end as stated",
+        None => "end as recorded",
         Some(Row::BornEnd) => "row 1",
         Some(Row::SealedEnd) => "row 2",
         Some(Row::StatedDurable) => "row 3",

@@ -1,4 +1,4 @@
-//! What may rot: one sector of a segment, in each of four ways.
+//! Corrupts one sector of a segment in one of four ways.
 
 use hardlog::fs::{
     Dir,
@@ -10,7 +10,8 @@ use crate::evidence;
 
 const SECTOR: usize = 512;
 
-/// The disk with one rotten sector, up to `limit` times. `live` knows what stood there before.
+/// Returns up to `limit` copies of `base`, each with one corrupt sector. `live` supplies the
+/// previous contents of overwritten sectors.
 pub(super) fn rotten(
     base: &SimFs,
     live: &SimFs,

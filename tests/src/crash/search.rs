@@ -1,4 +1,4 @@
-//! All short histories, then random longer ones, on all processors; the one that fails, shortened.
+//! Runs all short histories and then random longer ones in parallel, and shrinks a failing one.
 
 use std::{
     collections::VecDeque,
@@ -14,49 +14,49 @@ use super::{
     world::{OPS, lock},
 };
 
-/// A whole campaign.
+/// The parameters of a search.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// Stop after so many states.
+    /// The number of states after which to stop. All short histories run regardless.
     pub states: u64,
-    /// Seeds everything.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// All histories up to this length come first.
+    /// All histories up to this length run first.
     pub depth: usize,
-    /// Length of the random ones.
+    /// The maximum length of the random histories.
     pub length: usize,
     /// The letters to use; see [`OPS`].
     pub letters: String,
-    /// What all histories have in common.
+    /// The options shared by all histories.
     pub base: Opts,
-    /// Whether each short history is looked at in all ways, not in one of them by turns.
+    /// Whether to check each short history in all three modes, or to alternate between them.
     pub thorough: bool,
-    /// Whether to say how far it is.
+    /// Whether to print progress.
     pub progress: bool,
 }
 
-/// What a campaign came to.
+/// The result of a search.
 #[derive(Clone, Debug, Default)]
 pub struct Result {
-    /// What was looked at.
+    /// The states checked.
     pub tally: Tally,
     /// Histories run.
     pub histories: u64,
-    /// The shortest history that fails, how to look at it, and what fails.
+    /// The shrunk failing history, its options, and the violation.
     pub found: Option<(String, Opts, Found)>,
 }
 
 impl Campaign {
-    /// `states` states, from `seed`.
+    /// A search of `states` states with the default parameters.
     #[must_use]
     pub fn new(states: u64, seed: u64) -> Self {
-        // A full disk has a campaign of its own: much of the rest needs room.
+        // A full disk has a separate test, because many other operations need free space.
         let letters = OPS.iter().map(|(letter, _)| letter).filter(|l| **l != 'D').collect();
         let base = Opts { seed, ..Opts::default() };
         Self { states, seed, depth: 2, length: 7, letters, base, thorough: false, progress: false }
     }
 
-    /// Runs until there are enough states, or something fails.
+    /// Runs until enough states have been checked or a history fails.
     #[must_use]
     pub fn run(&self) -> Result {
         let shared = Mutex::new(Shared {
@@ -78,13 +78,13 @@ impl Campaign {
         result.result
     }
 
-    /// Everything up to `depth`, short first, each in the modes that suit it.
+    /// Returns all histories up to `depth`, shortest first, each with its options.
     fn short_histories(&self) -> VecDeque<(String, Opts)> {
         let mut jobs = VecDeque::new();
         let mut histories = vec![String::new()];
         for depth in 0..=self.depth {
             for (n, history) in histories.iter().enumerate() {
-                // The deepest are many: each is looked at in one of three ways.
+                // Longer histories are numerous, so each runs in only one of the three modes.
                 let ways = [
                     Opts { rot: 10, limit: 12, ..self.base.clone() },
                     Opts { nested: true, limit: 12, ..self.base.clone() },
@@ -121,7 +121,7 @@ impl Campaign {
         (history, opts)
     }
 
-    /// One history; false when the campaign is over.
+    /// Runs one history. Returns false when the search is over.
     fn step(&self, shared: &Mutex<Shared>) -> bool {
         let (history, opts) = {
             let mut shared = lock(shared);
@@ -157,7 +157,7 @@ struct Shared {
     told: Instant,
 }
 
-/// Leaves out operations as long as the history still fails.
+/// Shrinks a failing history by removing operations for as long as it still fails.
 #[must_use]
 pub fn shorten(history: &str, opts: Opts, found: Found) -> (String, Opts, Found) {
     let opts = Opts { every: true, ..opts };
@@ -174,7 +174,7 @@ pub fn shorten(history: &str, opts: Opts, found: Found) -> (String, Opts, Found)
     (best.0, opts, best.1)
 }
 
-/// A counter-example, for people, with the command that shows it again.
+/// Formats a counter-example with the command that reproduces it.
 #[must_use]
 pub fn tell((history, opts, found): &(String, Opts, Found)) -> String {
     let mut out = String::from("COUNTER-EXAMPLE\n");
@@ -193,14 +193,14 @@ pub fn tell((history, opts, found): &(String, Opts, Found)) -> String {
     let omit = opts.omit.map(|point| format!(" --without {point:?}")).unwrap_or_default();
     let nested = if opts.nested { " --nested" } else { "" };
     out.push_str(&format!(
-        "  broken: {}\n  state: {}\n  again: cargo run -p hardlog-tests --release --bin campaign -- \
+        "  violation: {}\n  state: {}\n  rerun: cargo run -p hardlog-tests --release --bin campaign -- \
          --history '{history}' --seed {} --limit {} --rot {}{model}{nested}{omit}{gather}\n",
         found.broken, found.state, opts.seed, opts.limit, opts.rot
     ));
     out
 }
 
-/// How many states, and what was said of them.
+/// Formats the number of states for each verdict.
 #[must_use]
 pub fn table(result: &Result) -> String {
     let mut out = format!("{} states of {} histories\n", result.tally.states, result.histories);

@@ -1,8 +1,8 @@
-//! A log on a simulated disk, and the operations that histories are made of.
+//! A log on a simulated disk, and the operations that make up a history.
 //!
-//! The letters are those of `tests/model/model.py`, so that a history can be tried on both. Each
-//! operation first tells the ledger what it is about to do, so that a power cut in its middle can
-//! be judged, then does it, then compares what readers see with the prediction.
+//! Most letters match those of `tests/model/model.py`, so that a history can run on both. Each
+//! operation first records its intended effect in the ledger, so that a power cut during the
+//! operation can be checked. It then runs, and compares what readers see with the prediction.
 
 mod full_disk;
 
@@ -30,14 +30,14 @@ use crate::{
     view::{Op, View, batch_of},
 };
 
-/// The operations: letter, and what it does.
+/// Each operation's letter and description.
 pub const OPS: [(char, &str); 36] = [
     ('e', "append a small entry"),
     ('b', "append an entry over several sectors"),
     ('z', "append an entry of zeros"),
     ('a', "append up to the end of a sector"),
     ('p', "append up to the end of a page"),
-    ('g', "append up to 16 bytes before it"),
+    ('g', "append up to 16 bytes before the end of a page"),
     ('n', "append an empty entry and two more in one batch"),
     ('L', "append entries until the segment is full"),
     ('t', "replace the last entry"),
@@ -45,21 +45,21 @@ pub const OPS: [(char, &str); 36] = [
     ('v', "vote in a new term"),
     ('V', "vote and replace the last entry in one batch"),
     ('C', "commit all"),
-    ('m', "set an ordinary slot"),
-    ('M', "set a slot that is a promise"),
+    ('m', "set an ordered slot"),
+    ('M', "set a promise slot"),
     ('A', "acknowledge a loss"),
     ('l', "trim to the last entry, without a sync"),
     ('s', "sync"),
-    ('f', "a sync that fails"),
-    ('F', "a sync that fails, and its successor too"),
-    ('G', "a sync that fails, and the rename after it"),
-    ('W', "an append that is torn and fails"),
-    ('S', "an append that is short"),
-    ('N', "an append for which there is no room on the disk"),
-    ('i', "idle: a marker"),
+    ('f', "fail a sync"),
+    ('F', "fail a sync and the successor's sync"),
+    ('G', "fail a sync and the successor's rename"),
+    ('W', "append with a torn write that fails"),
+    ('S', "append with a short write"),
+    ('N', "append with a write that fails with ENOSPC"),
+    ('i', "write an idle marker"),
     ('r', "rotate"),
     ('q', "rotate, failing before the rename"),
-    ('j', "rotate, the successor's sync failing"),
+    ('j', "rotate, failing at the successor's sync"),
     ('w', "rotate, failing after the rename"),
     ('y', "rotate, failing at the directory's sync"),
     ('T', "snapshot and trim to the last entry"),
@@ -70,21 +70,21 @@ pub const OPS: [(char, &str); 36] = [
     ('D', "kill -9 and open on a full disk, twice; vote, trim"),
 ];
 
-/// What became of an operation.
+/// The result of an operation.
 #[derive(Debug)]
 pub enum Did {
-    /// It was done.
+    /// The operation ran.
     Done,
-    /// It has nothing to do here, or the log is poisoned.
+    /// The operation does not apply in this state, or the log is poisoned.
     Unused,
 }
 
-/// What was found wrong.
+/// A description of a violated guarantee.
 pub type Broken = String;
 /// Called after each call that changes the disk.
 pub type Hook = Arc<dyn Fn(&SimFs) + Send + Sync>;
 
-/// A log in use.
+/// The log under test and its expected state.
 pub struct World {
     /// The disk.
     pub fs: SimFs,
@@ -99,20 +99,20 @@ pub struct World {
     model: Model,
     rng: Rng,
     payloads: u64,
-    /// A write or sync was made to fail since the last open.
+    /// Whether a fault was injected since the last open.
     hurt: bool,
-    /// An even one has the sums of used files.
+    /// With an even seed, the log computes the page checksums of recycled files.
     seed: u64,
 }
 
-/// The options of all campaigns: small segments, nothing in the background.
+/// The options that most tests use: small segments and no background threads.
 #[must_use]
 pub fn options() -> Options {
     Options::new().segment_size(32 << 10).background(false).snapshot_chunk(4096)
 }
 
 impl World {
-    /// A new disk; nothing is created yet.
+    /// Starts with an empty disk and no log.
     #[must_use]
     pub fn new(seed: u64, model: Model, ledger: Arc<Mutex<Ledger>>, hook: Hook) -> Self {
         Self {
@@ -133,23 +133,23 @@ impl World {
         }
     }
 
-    /// From the next open on, whether batches are kept back until a sync, whether the files of
-    /// trimmed segments are used again, and whether an open replaces a small last segment.
+    /// Sets, for later opens, whether batches are buffered until a sync, whether trimmed segments
+    /// are recycled, and whether an open replaces a nearly empty last segment.
     pub fn choose(&mut self, gather: bool, reuse: bool, carry: bool) {
         (self.gathers, self.carries) = (gather, carry);
         let reuse_files = usize::from(reuse) * 2;
         let options = options().gather_always(gather).reuse_files(reuse_files);
-        // Both ways occur in a log with a keeper: it reads a used file when it comes to it.
+        // Both cases occur in production, since the background worker computes the checksums late.
         self.options = options.sum_files(self.seed.is_multiple_of(2));
     }
 
-    /// Blocks of so many bytes, and what the file system says of them. A segment has room for some.
+    /// Sets the actual and the reported block size, and makes a segment hold at least four blocks.
     pub fn set_block(&mut self, bytes: u64, said: u64) {
         self.fs.set_block(bytes, said);
         self.options = self.options.clone().segment_size((4 * bytes).max(32 << 10));
     }
 
-    /// Whether the newest segment stands in a file that was used before.
+    /// Whether the newest segment is a recycled file.
     #[must_use]
     pub fn stands_in_used_file(&self) -> bool {
         let mut names = self.fs.names(Dir::Root);
@@ -166,11 +166,11 @@ impl World {
         self.arm();
         let (fs, options) = (Arc::new(self.fs.clone()), self.options.clone());
         let log = if self.groups { alone(fs, options) } else { Log::create_on(fs, options) };
-        let log = log.map_err(|e| format!("create fails: {e}"))?;
+        let log = log.map_err(|e| format!("create failed: {e}"))?;
         self.rebase(log)
     }
 
-    /// Goes on without one of the syncs, everything so far being on the platter.
+    /// Reopens the log with one sync omitted, and makes everything written so far durable.
     ///
     /// # Errors
     /// If the log does not open.
@@ -181,17 +181,17 @@ impl World {
         Ok(())
     }
 
-    /// Does one operation.
+    /// Runs one operation.
     ///
     /// # Errors
-    /// What is wrong with what the log did.
+    /// A description of the violated guarantee.
     pub fn run(&mut self, op: char) -> Result<Did, Broken> {
         let done = self.operate(op)?;
         if let (Did::Done, Some(log)) = (&done, &self.log) {
             let seen = View::of(log).map_err(|what| format!("after {op}: {what}"))?;
             if seen != self.view {
                 let (seen, wanted) = (seen.brief(), self.view.brief());
-                return Err(format!("after {op} readers see {seen}, written was {wanted}"));
+                return Err(format!("after {op} readers see {seen}, expected {wanted}"));
             }
         }
         Ok(done)
@@ -246,7 +246,7 @@ impl World {
             'k' => self.kill(),
             'x' => self.power_cut(),
             'D' => self.full_disk(),
-            other => Err(format!("no operation {other:?}")),
+            other => Err(format!("unknown operation {other:?}")),
         }
     }
 
@@ -266,7 +266,7 @@ impl World {
                 ledger.settle();
                 Ok(Did::Done)
             }
-            Ok(ticket) => Err(format!("sequence {} where {seq} was next", ticket.sequence())),
+            Ok(ticket) => Err(format!("got sequence {}, expected {seq}", ticket.sequence())),
             Err(Error::Poisoned { .. }) => {
                 ledger.refused(seq);
                 Ok(Did::Unused)
@@ -278,7 +278,7 @@ impl World {
                 }
                 Ok(Did::Done)
             }
-            Err(e) => Err(format!("a write fails: {e}")),
+            Err(e) => Err(format!("a write failed: {e}")),
         }
     }
 
@@ -345,7 +345,7 @@ impl World {
 
     fn failing_append(&mut self, effect: Effect) -> Result<Did, Broken> {
         if self.gathers {
-            // The write comes with the sync.
+            // A buffered batch is written by the sync.
             return match self.append(900)? {
                 Did::Done => self.sync(&[(Call::Write, 0, effect)]),
                 Did::Unused => Ok(Did::Unused),
@@ -378,9 +378,9 @@ impl World {
                 }
                 Ok(Did::Done)
             }
-            Ok(()) => Err("sync says Ok, and not everything is durable".to_owned()),
+            Ok(()) => Err("sync succeeded but left unsynced writes".to_owned()),
             Err(Error::Poisoned { .. }) if halted => Ok(Did::Unused),
-            Err(e) if faults.len() < 2 => Err(format!("sync fails: {e}")),
+            Err(e) if faults.len() < 2 => Err(format!("sync failed: {e}")),
             Err(_) => Ok(Did::Done),
         }
     }
@@ -390,7 +390,7 @@ impl World {
         match log.marker_now() {
             Ok(true) => Ok(Did::Done),
             Ok(false) | Err(Error::Poisoned { .. }) => Ok(Did::Unused),
-            Err(e) => Err(format!("a marker fails: {e}")),
+            Err(e) => Err(format!("a marker failed: {e}")),
         }
     }
 
@@ -408,17 +408,17 @@ impl World {
         self.fs.clear_faults();
         let mut ledger = lock(&self.ledger);
         ledger.acknowledge();
-        // A disk that is full gets back the files that wait, and the rotation goes on.
+        // On a full disk the log deletes its recycled files and retries, so the rotation succeeds.
         let helped = waits && result.is_ok();
         match (result, fault.filter(|(call, ..)| *call != Call::Create || !helped)) {
             (Ok(()), None) => {
                 ledger.settle();
                 Ok(Did::Done)
             }
-            (Ok(()), Some(_)) => Err("a rotation whose call failed says Ok".to_owned()),
+            (Ok(()), Some(_)) => Err("a rotation succeeded although a call failed".to_owned()),
             (Err(Error::Poisoned { .. }), _) => Ok(Did::Unused),
             (Err(_), Some(_)) => Ok(Did::Done),
-            (Err(e), None) => Err(format!("a rotation fails: {e}")),
+            (Err(e), None) => Err(format!("a rotation failed: {e}")),
         }
     }
 
@@ -427,7 +427,7 @@ impl World {
     fn snapshot(&mut self, id: EntryId) -> Result<Option<SnapshotMark>, Broken> {
         let payload = self.payload(700);
         let Some(log) = &self.log else { return Ok(None) };
-        let wrong = |e: &dyn std::fmt::Display| format!("a snapshot fails: {e}");
+        let wrong = |e: &dyn std::fmt::Display| format!("a snapshot failed: {e}");
         let mut writer = log.snapshots().begin(id, b"meta").map_err(|e| wrong(&e))?;
         writer.write_all(&payload).map_err(|e| wrong(&e))?;
         writer.commit().map(Some).map_err(|e| wrong(&e))
@@ -464,18 +464,18 @@ impl World {
         match result {
             Ok(()) => Ok(Did::Done),
             Err(Error::Poisoned { .. }) => Ok(Did::Unused),
-            Err(e) => Err(format!("reclaim fails: {e}")),
+            Err(e) => Err(format!("reclaim failed: {e}")),
         }
     }
 
-    // ---- ends and beginnings
+    // ---- restarts
 
     fn reopen(&mut self) -> Result<Did, Broken> {
         let Some(log) = self.log.take() else { return Ok(Did::Unused) };
         let clean = match log.close() {
             Ok(()) => true,
             Err(Error::Poisoned { .. }) => false,
-            Err(e) => return Err(format!("close fails: {e}")),
+            Err(e) => return Err(format!("close failed: {e}")),
         };
         lock(&self.ledger).acknowledge();
         self.open(clean && !self.hurt)
@@ -495,7 +495,7 @@ impl World {
         self.open(false)
     }
 
-    /// The machine goes on with another disk, without the process.
+    /// Drops the log and continues on another disk image.
     fn switch(&mut self, fs: SimFs) {
         self.fs.clear_hook();
         self.log = None;
@@ -507,7 +507,7 @@ impl World {
         let sound = self.fs.kill_image();
         let options = self.options.clone().carry(self.carries || is_bounded(&self.fs));
         let opened = Log::open_on(Arc::new(self.fs.clone()), options);
-        let (log, report) = opened.map_err(|e| format!("open refuses: {e}"))?;
+        let (log, report) = opened.map_err(|e| format!("open failed: {e}"))?;
         let view = View::of(&log)?;
         if let Some(why) = &report.read_only {
             return Err(format!("an open is read-only: {why}"));
@@ -522,7 +522,8 @@ impl World {
         Ok(Did::Done)
     }
 
-    /// After a close, and after kill -9, nothing may be reported lost: it is all there.
+    /// If `clean`, as after a close or a SIGKILL without faults, checks that no new loss is
+    /// reported.
     fn is_clean(
         &self,
         report: &RecoveryReport,
@@ -532,7 +533,7 @@ impl World {
         let new = report.maybe_lost.is_some() && before.is_some_and(|view| view.lost.is_none());
         if clean && (new || report.verdict != Some(Verdict::CleanEnd)) {
             let row = row_of(report);
-            return Err(format!("nothing was lost, and the report says {row}, {report}"));
+            return Err(format!("nothing was lost, but the report is {row}, {report}"));
         }
         Ok(())
     }
@@ -540,7 +541,7 @@ impl World {
     fn rebase(&mut self, log: Log) -> Result<(), Broken> {
         self.view = View::of(&log)?;
         if log.durable() < log.written() {
-            return Err("an open log holds what is not durable".to_owned());
+            return Err("the open left unsynced writes".to_owned());
         }
         let seq = last_of(&log);
         lock(&self.ledger).rebase(self.view.clone(), seq, log.syncer());
@@ -580,7 +581,7 @@ impl World {
         before.and_then(|index| self.view.id(index)).map_or(0, |id| id.term)
     }
 
-    /// Payload length with which the next batch ends at `rest` modulo `unit`.
+    /// Returns the payload length that makes the next batch end at `rest` modulo `unit`.
     fn fill(&self, unit: usize, rest: usize) -> usize {
         const HEAD_AND_SECTION: usize = 40 + 16 + 32 + 8;
         let end = evidence::end_of_log(&self.fs) + HEAD_AND_SECTION;

@@ -1,6 +1,6 @@
-//! A directory of many groups, damaged and repaired: what each group has afterwards is what the plan said of it.
+//! Damages and repairs a multi-group directory, and checks each group against the plan.
 //!
-//! Above: `all/repair/groups.rs`. Below: the public API, [`crate::view`], and the plans of [`crate::repair`].
+//! `all/repair/groups.rs` runs these checks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::{
     view::{Op, View, batch_of},
 };
 
-/// A group by its key; None is the log that every directory has.
+/// A group's key, or `None` for the default log.
 type Key = Option<u64>;
 
 const SECTOR: u64 = 512;
@@ -28,18 +28,18 @@ const SECTOR: u64 = 512;
 /// One way to damage the directory.
 #[derive(Clone, Debug)]
 pub enum Harm {
-    /// A sector of a file turns to zeros.
+    /// A sector of a file is zeroed.
     Zero(String, u64),
-    /// A sector of a file turns to nonsense.
+    /// A sector of a file is overwritten with garbage.
     Garble(String, u64),
-    /// Both copies of a segment's header are gone.
+    /// Both copies of a segment's header are overwritten with garbage.
     Headless(String),
     /// A file is missing.
     Missing(String),
 }
 
 impl Harm {
-    /// The directory `fs` after it.
+    /// Returns a copy of `fs` with this damage.
     fn done_to(&self, fs: &SimFs) -> SimFs {
         let fs = fs.kill_image();
         let sector = |at: u64| at..at + SECTOR;
@@ -51,7 +51,7 @@ impl Harm {
             }
             Self::Missing(name) => fs.remove_file(Dir::Root, name),
         }
-        // A crash does not undo it.
+        // Make the damage durable, so that a crash does not undo it.
         fs.settle();
         fs
     }
@@ -63,7 +63,7 @@ pub struct Store {
     logs: BTreeMap<Key, View>,
 }
 
-/// Writes to the groups, and notes what that makes of them.
+/// Writes to the groups and tracks their expected contents.
 struct Scribe {
     groups: Groups,
     logs: BTreeMap<Key, (Log, View)>,
@@ -76,7 +76,7 @@ impl Scribe {
         self.write(&[(Some(key), vec![self.vote(Some(key))])])
     }
 
-    /// One batch for all of these groups.
+    /// Writes and syncs one batch for all of these groups.
     fn write(&mut self, ops: &[(Key, Vec<Op>)]) -> hardlog::Result<()> {
         let batches: BTreeMap<Key, Batch> =
             ops.iter().map(|(key, ops)| (*key, batch_of(ops))).collect();
@@ -106,10 +106,11 @@ impl Scribe {
 }
 
 impl Store {
-    /// Seven groups in some files. Not closed: the last batches are acknowledged, and no marker stands behind them.
+    /// Writes seven groups and the default log to several segments. The directory is not closed, so
+    /// the last batches are acknowledged but no marker follows them.
     ///
     /// # Errors
-    /// Those of the log.
+    /// Any error from the engine.
     pub fn new() -> hardlog::Result<Self> {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
@@ -134,7 +135,7 @@ impl Store {
                 scribe.write(&[(Some(13), vec![Op::Truncate(6), scribe.vote(Some(13))])])?;
             }
         }
-        // What stands in the newest file: all kinds of batches, each page or two with others.
+        // Fill the newest segment with all kinds of batches, changing groups every page or two.
         if let Some((log, _)) = scribe.logs.get_mut(&None) {
             log.rotate_now()?;
         }
@@ -161,17 +162,17 @@ impl Store {
         names
     }
 
-    /// The newest segment.
+    /// The name of the newest segment.
     ///
     /// # Panics
-    /// Never: there are some.
+    /// Never, because the directory always has segments.
     #[must_use]
     pub fn newest(&self) -> String {
         self.segments().pop().expect("a segment")
     }
 
-    /// Sectors that hold something, turned to zeros or to nonsense: all of the newest file, and one of `part` of the
-    /// others. And each header, each file.
+    /// Lists damage to each non-zero sector of the newest segment, to every `part`th such sector of
+    /// the others, to each segment header, and to each whole file.
     #[must_use]
     pub fn harms(&self, part: usize) -> Vec<Harm> {
         let (mut harms, newest) = (Vec::new(), self.newest());
@@ -191,8 +192,8 @@ impl Store {
         harms
     }
 
-    /// Damage of which nothing tells whom it hit: the last sector of a batch that is followed by others, and by no
-    /// marker.
+    /// Finds damage that cannot be attributed to a group: it hits the last sector of a batch that
+    /// is followed by other batches but by no marker.
     #[must_use]
     pub fn untold(&self) -> Option<Harm> {
         let newest = self.newest();
@@ -204,7 +205,7 @@ impl Store {
         sectors.filter(is_refused).last()
     }
 
-    /// The first damage of the newest file that costs the log of group 0 an entry.
+    /// Finds the first damage to the newest segment that costs the default log an entry.
     #[must_use]
     pub fn costly(&self) -> Option<Harm> {
         let costs = |harm: &Harm| {
@@ -216,7 +217,7 @@ impl Store {
         sectors.find(costs)
     }
 
-    /// The directory after damage that an open has found, which stops group 0 and not all groups.
+    /// Returns the directory after an open has recorded that the default log is corrupt.
     #[must_use]
     pub fn noted(&self) -> Option<SimFs> {
         let newest = self.newest();
@@ -229,7 +230,7 @@ impl Store {
         opened.next()
     }
 
-    /// Whether the log of group 0 in `fs` has all that it had.
+    /// Whether the default log in `fs` is complete.
     #[must_use]
     pub fn has_own(&self, fs: &SimFs) -> bool {
         let (found, was) = (shown(fs), &self.logs[&None]);
@@ -248,35 +249,36 @@ impl Store {
         harm.done_to(&self.fs)
     }
 
-    /// Repairs the directory after `harm`, and compares each group with what it held. Returns how many groups had
-    /// which fate.
+    /// Repairs the directory after `harm`, and compares each group with its original contents.
+    /// Returns the number of groups with each outcome.
     ///
     /// # Errors
-    /// What is not as the plan says.
+    /// A description of the difference from the plan.
     pub fn heal(&self, harm: &Harm) -> Result<BTreeMap<Came, u64>, String> {
         let fs = self.harmed(harm);
         let before = fs.digest();
-        let planned = plan(&fs, &Ask::default()).map_err(|e| format!("no plan: {e}"))?;
+        let planned = plan(&fs, &Ask::default()).map_err(|e| format!("planning failed: {e}"))?;
         if fs.digest() != before {
-            return Err("to plan changed something".to_owned());
+            return Err("planning modified the directory".to_owned());
         }
         let says = |what: String| format!("{what}\n  {:?}\n  {:?}", planned.steps, planned.groups);
         if let Some(why) = &planned.hopeless {
-            return Err(says(format!("hopeless: {why}")));
+            return Err(says(format!("unrepairable: {why}")));
         }
         if !planned.is_empty() {
             let shared: Arc<dyn Fs> = Arc::new(fs.clone());
             apply(&shared, &Ask::default(), &accepting(&planned))
                 .map_err(|e| says(e.to_string()))?;
-            let again = plan(&fs, &Ask::default()).map_err(|e| says(format!("again: {e}")))?;
+            let again =
+                plan(&fs, &Ask::default()).map_err(|e| says(format!("second plan: {e}")))?;
             if !again.is_empty() {
-                return Err(says(format!("a second time: {:?}", again.steps)));
+                return Err(says(format!("second repair: {:?}", again.steps)));
             }
         }
         self.compare(&fs, &planned).map_err(says)
     }
 
-    /// Whether each group is as the plan said.
+    /// Checks each group against its planned fate.
     fn compare(&self, fs: &SimFs, planned: &Plan) -> Result<BTreeMap<Came, u64>, String> {
         let opened = Groups::open_on(Arc::new(fs.clone()), options());
         let (groups, report) = opened.map_err(|e| format!("does not open: {e}"))?;
@@ -286,7 +288,7 @@ impl Store {
             let (log, fate) = match key {
                 None => (groups.own(), own_fate(planned)),
                 Some(key) => {
-                    let said = fate(*key).ok_or_else(|| format!("no word of group {key}"))?;
+                    let said = fate(*key).ok_or_else(|| format!("the plan omits group {key}"))?;
                     (groups.get(*key), said.fate)
                 }
             };
@@ -303,12 +305,12 @@ impl Store {
         Ok(counts)
     }
 
-    /// Cuts the repair off at each call that changes something, lets the machine crash, and repairs again: each group
-    /// ends as it does without that. Looks at up to `limit` of the states that a crash may leave each time, and at what
-    /// kill -9 leaves. Returns how many that were.
+    /// Interrupts the repair at each modifying call, and repeats it after SIGKILL and in up to
+    /// `limit` power-cut states. Each group must end as it does after an uninterrupted repair.
+    /// Returns the number of states checked.
     ///
     /// # Errors
-    /// What is different, or fails.
+    /// If a repair fails or gives a different result.
     pub fn cut_off(&self, harm: &Harm, limit: usize) -> Result<u64, String> {
         let ask = Ask::default();
         let whole = self.harmed(harm);
@@ -325,7 +327,7 @@ impl Store {
             let fs = self.harmed(harm);
             fs.cut_at(cut);
             if run(&fs).is_ok() != (cut == ended) {
-                return Err(format!("cut off at call {cut}"));
+                return Err(format!("unexpected result when interrupted at call {cut}"));
             }
             let mut rng = Rng::new(cut);
             let crashed = fs.crash_images(Model::Strict, limit, &mut rng).map(|image| image.fs);
@@ -334,7 +336,10 @@ impl Store {
                 let at = |e: String| format!("call {cut}, state {states}: {e}");
                 let (again, _) = repair(&image, &ask).map_err(|e| at(e.to_string()))?;
                 if cut == ended && again.steps.iter().any(|step| *step != Step::Open) {
-                    return Err(at(format!("done, and again {:?}", again.steps)));
+                    return Err(at(format!(
+                        "a finished repair needs more steps: {:?}",
+                        again.steps
+                    )));
                 }
                 let found = shown(&image).map_err(at)?;
                 if found != wanted {
@@ -349,7 +354,7 @@ impl Store {
     }
 }
 
-/// What all groups show; None for one that is corrupt.
+/// Reads back all groups, with `None` for a corrupt one.
 fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
     let opened = Groups::open_on(Arc::new(fs.clone()), options());
     let (groups, _) = opened.map_err(|e| format!("does not open: {e}"))?;
@@ -363,13 +368,13 @@ fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
     [None].into_iter().chain(keys).map(view).collect()
 }
 
-/// What the plan says of the log that every directory has.
+/// The planned fate of the default log.
 fn own_fate(planned: &Plan) -> Fate {
     let is_whole = planned.loss.is_none() && planned.unproven.is_none() && !planned.vows_doubtful;
     if is_whole { Fate::Kept } else { Fate::Doubtful }
 }
 
-/// Whether a log is as its fate says.
+/// Checks a log against its planned fate.
 fn as_said(
     was: &View,
     found: &View,
@@ -377,10 +382,15 @@ fn as_said(
 ) -> Result<Came, String> {
     let brief = || format!("{} was {}", found.brief(), was.brief());
     if found.vows != was.vows && !(is_own && planned.vows_doubtful) {
-        return Err(format!("other promises {:?} {:?}: {}", found.vows, was.vows, brief()));
+        return Err(format!(
+            "the hard state differs: {:?} {:?}: {}",
+            found.vows,
+            was.vows,
+            brief()
+        ));
     }
     match fate {
-        // A payload that rotted stays faulty, and a peer gives it.
+        // A corrupt payload remains a faulty entry until a peer refills it.
         Fate::Kept => {
             let is_same = |(a, b): (&(_, Option<_>), &(_, Option<_>))| {
                 a.0 == b.0 && (a.1 == b.1 || a.1.is_none())
@@ -389,16 +399,15 @@ fn as_said(
                 && found.entries.iter().zip(&was.entries).all(is_same);
             let rest = (found.first, found.prev, found.commit, &found.slot, found.lost);
             let same = entries && rest == (was.first, was.prev, was.commit, &was.slot, None);
-            if same { Ok(Came::Whole) } else { Err(format!("not whole: {}", brief())) }
+            if same { Ok(Came::Whole) } else { Err(format!("incomplete: {}", brief())) }
         }
         Fate::Doubtful => {
-            let low =
-                found.lost.ok_or_else(|| format!("does not say what is lost: {}", brief()))?;
+            let low = found.lost.ok_or_else(|| format!("maybe_lost is not set: {}", brief()))?;
             let sure = found.entries.iter().filter(|(id, _)| id.index < low);
             let known = was.entries.iter().filter(|(id, _)| id.index < low);
             let same = found.first <= was.first && sure.map(|e| e.0).eq(known.map(|e| e.0));
             if same { Ok(Came::Unproven) } else { Err(format!("lost from {low} on: {}", brief())) }
         }
-        other => Err(format!("{other:?}, and it opens: {}", brief())),
+        other => Err(format!("{other:?}, but the group opens: {}", brief())),
     }
 }

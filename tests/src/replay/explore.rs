@@ -1,4 +1,4 @@
-//! Runs a history and looks at the states that a crash may leave on its way.
+//! Runs a history and checks the crash states after each call to the disk.
 
 use std::{
     collections::HashSet,
@@ -16,22 +16,22 @@ use super::{
     look::{Outcome, recover},
 };
 
-/// What to look at.
+/// Selects the crash states to check.
 #[derive(Clone, Copy, Debug)]
 pub struct Check {
-    /// States per call to the disk; sampled beyond that.
+    /// The maximum number of states per call. If there are more, they are sampled.
     pub states: usize,
-    /// How names survive.
+    /// Which unsynced directory changes can survive a power cut.
     pub model: Model,
-    /// Plus a kill at each call, and a power cut at each step inside each recovery.
+    /// Whether to check a SIGKILL at each call, and a power cut at each call of each recovery.
     pub nested: bool,
-    /// Plus one rotten sector: zeroed, flipped, or one bit of a head.
+    /// Whether to corrupt one sector: zeroed, garbled, or with a flipped bit in a header.
     pub rot: bool,
-    /// At each operation, not only at the last one of the history.
+    /// Whether to check every operation, or only the last.
     pub every: bool,
-    /// A sync that is left out, in the log and in each recovery.
+    /// A sync to omit, both in the history and in each recovery.
     pub omitted: Option<SyncPoint>,
-    /// All randomness comes from here.
+    /// The seed of all random choices.
     pub seed: u64,
 }
 
@@ -49,27 +49,27 @@ impl Default for Check {
     }
 }
 
-/// A promise that was broken.
+/// A counter-example.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Which, and what came back instead.
+    /// The violated guarantee.
     pub broken: String,
-    /// In which state of the disk.
+    /// A description of the disk state.
     pub state: String,
 }
 
-/// What a history came to.
+/// The result of checking one history.
 #[derive(Clone, Debug, Default)]
 pub struct Stats {
-    /// Crash states that were opened and judged.
+    /// The number of crash states checked.
     pub states: u64,
-    /// Whether all letters meant something.
+    /// Whether every operation had an effect.
     pub used: bool,
-    /// The first promise that was broken.
+    /// The first violation.
     pub found: Option<Found>,
 }
 
-/// What the hook on the disk works with.
+/// The state of the hook that runs after each call to the disk.
 struct Watch {
     check: Check,
     ledger: Arc<Mutex<Ledger>>,
@@ -77,11 +77,11 @@ struct Watch {
     seen: HashSet<((usize, usize), u64)>,
     states: u64,
     found: Option<Found>,
-    /// Whether states are looked at now, or writes only noted.
+    /// Whether crash states are being checked. Writes are recorded either way.
     looking: bool,
 }
 
-/// Runs `history` from the creation of a log on.
+/// Creates a log and runs `history` on it.
 #[must_use]
 pub fn explore(history: &str, check: Check) -> Stats {
     let mut world = World::new(check.seed, check.omitted);
@@ -104,12 +104,12 @@ pub fn explore(history: &str, check: Check) -> Stats {
 
 fn run(history: &str, world: &mut World, watch: &Arc<Mutex<Watch>>) -> bool {
     let fail = |what: String| {
-        let found = Found { broken: what, state: "before any crash of its own".to_owned() };
+        let found = Found { broken: what, state: "the running log, without a crash".to_owned() };
         lock(watch).found.get_or_insert(found);
         true
     };
     if let Err(e) = world.create() {
-        return fail(format!("create fails: {e}"));
+        return fail(format!("create failed: {e}"));
     }
     let last = history.chars().count().saturating_sub(1);
     for (i, letter) in history.chars().enumerate() {
@@ -133,7 +133,7 @@ fn run(history: &str, world: &mut World, watch: &Arc<Mutex<Watch>>) -> bool {
     true
 }
 
-/// Looks after each call to the disk from now on.
+/// Installs the hook that checks crash states after each call to `fs`.
 fn attach(fs: &SimFs, watch: &Arc<Mutex<Watch>>) {
     fs.record_steps();
     let watch = Arc::clone(watch);
@@ -147,7 +147,7 @@ fn attach(fs: &SimFs, watch: &Arc<Mutex<Watch>>) {
 }
 
 impl Watch {
-    /// Judges the states that a crash right now may leave.
+    /// Checks the states that a crash at this point may leave.
     fn look(&mut self, fs: &SimFs) {
         if self.found.is_some() {
             return;
@@ -155,7 +155,7 @@ impl Watch {
         let Check { model, states, nested, rot, .. } = self.check;
         let mut rng = self.rng.clone();
         for Image { fs: image, harmed } in fs.crash_images(model, states, &mut rng) {
-            // Once a segment has a successor, the page rule must have made it harmless.
+            // Once a segment has a successor, damage from a failed writeback must not affect it.
             let counts = harmed
                 .as_ref()
                 .is_some_and(|harm| segments(&image).iter().all(|name| *name <= harm.name));
@@ -175,7 +175,7 @@ impl Watch {
         }
     }
 
-    /// Opens an image that was not seen before, judges it, and opens it again.
+    /// Opens and checks an image unless it was seen before, and checks that a second open agrees.
     fn visit(&mut self, image: &SimFs, fault: Option<Fault>, what: impl Fn() -> String) {
         let key = (lock(&self.ledger).moment(), image.digest());
         if self.found.is_some() || !self.seen.insert(key) {
@@ -206,8 +206,7 @@ impl Watch {
         }
     }
 
-    /// kill -9 right here: open from the page cache, and a power cut at each step of that open or
-    /// after it.
+    /// Checks a SIGKILL at this point, and power cuts during and after the following open.
     fn kill(&mut self, fs: &SimFs) {
         let image = fs.kill_image();
         let steps = Arc::new(Mutex::new(Vec::new()));
@@ -237,7 +236,7 @@ impl Watch {
         self.found = broken.map(|broken| Found { broken, state });
     }
 
-    /// One rotten sector on top of one of the states.
+    /// Picks one crash state, and corrupts each of its non-zero sectors in turn.
     fn rot(&mut self, fs: &SimFs) {
         let images = fs.crash_images(self.check.model, 8, &mut self.rng);
         let mut images: Vec<SimFs> =
@@ -269,7 +268,7 @@ impl Watch {
     }
 }
 
-/// Gathers what a power cut may leave at each step of what happens to `fs` next.
+/// Collects power-cut states at each subsequent call on `fs`.
 fn collect(fs: &SimFs, steps: &Arc<Mutex<Vec<SimFs>>>) {
     let (steps, mut rng) = (Arc::clone(steps), Rng::new(1));
     fs.on_step(move |fs, _| {
@@ -278,16 +277,16 @@ fn collect(fs: &SimFs, steps: &Arc<Mutex<Vec<SimFs>>>) {
     });
 }
 
-/// How two opens of what should be the same log differ.
+/// Describes the difference, if any, between two opens that should agree.
 fn differ(one: &Outcome, two: &Outcome) -> Option<String> {
     match (&one.seen, &two.seen) {
         (Ok(a), Ok(b)) if a == b => None,
-        (_, Err(e)) => Some(format!("opens ({}), but the next open refuses: {e}", one.row())),
+        (_, Err(e)) => Some(format!("opens ({}), but the next open fails: {e}", one.row())),
         _ => Some(format!("two opens differ: {one}, then {two}")),
     }
 }
 
-/// Whether a segment's bytes have the magic of a head at an offset.
+/// Whether a segment header or a batch header's magic number is at `offset`.
 fn is_head(bytes: &[u8], offset: u64) -> bool {
     const MAGIC: u64 = 0x4C47_4F48;
     const SALT_AT: usize = 64;

@@ -1,8 +1,8 @@
-//! What the caller was told, kept apart from the log so that it can judge it.
+//! Records what was written and acknowledged, independently of the engine, to check recoveries.
 //!
-//! A port of the model's `Ledger`. It knows the states that a recovery may show, one for each batch
-//! written since the last open; which of them was acknowledged; where each batch lies in which file;
-//! and what else on the disk states how much durable.
+//! This is a port of the model's `Ledger`. It tracks the state after each batch since the last
+//! open, which of those states were acknowledged, the location of each batch, and the records on
+//! disk that prove batches durable.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use super::look::{Outcome, Seen, View, Vows};
 
 /// Bytes of a sector.
 pub(super) const SECTOR: u64 = 512;
-/// Bytes at the start of a batch in which its statement of durability lies.
+/// A batch records the durable watermark within this many bytes of its start.
 const STATED_WITHIN: u64 = 104;
 
-/// A stretch of a segment file.
+/// A byte range of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) file: String,
@@ -29,16 +29,16 @@ impl Place {
     }
 }
 
-/// What was done to a disk besides cutting its power.
+/// Damage to the disk in addition to a power cut.
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
-    /// A failed writeback harmed this sector, which may still count.
+    /// A failed writeback damaged this sector of the newest segment.
     Harmed { place: Place },
-    /// This sector rotted; `zeroed` says whether to zeros.
+    /// This sector is corrupt: all zeros if `zeroed`, otherwise with flipped bits.
     Rotten { place: Place, zeroed: bool },
 }
 
-/// What the log showed after one batch.
+/// The log's state after one batch.
 #[derive(Clone, Debug)]
 struct Stage {
     view: View,
@@ -47,8 +47,8 @@ struct Stage {
     seq: u64,
 }
 
-/// A statement on the disk that everything up to `durable` was synced; without a place where no one
-/// rotten sector can harm it.
+/// A record on disk that all batches up to `durable` were synced. `place` is `None` if no single
+/// corrupt sector can destroy the record.
 #[derive(Clone, Debug)]
 struct Statement {
     durable: u64,
@@ -61,11 +61,11 @@ pub(super) struct Ledger {
     acked: usize,
     vows: Vec<Vows>,
     vows_acked: usize,
-    /// The newest batch is one whose write failed.
+    /// Whether the write of the newest batch failed.
     unknown: bool,
-    /// A batch whose write is under way: its sequence, and whether it changes a promise.
+    /// The sequence number of the batch being written, and whether it changes the hard state.
     writing: Option<(u64, bool)>,
-    /// Where batches lie, with their bytes.
+    /// The location and bytes of each batch.
     places: BTreeMap<u64, (Place, Vec<u8>)>,
     vow_markers: Vec<Place>,
     last_write: Option<Place>,
@@ -74,7 +74,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// An open handed this out: it is acknowledged, and all of it is proven.
+    /// Restarts the record from the result of an open, which is acknowledged and proven durable.
     pub(super) fn rebase(&mut self, seen: &Seen, seq: u64) {
         *self = Self {
             stages: vec![Stage { view: seen.view.clone(), lowest: None, seq }],
@@ -84,7 +84,7 @@ impl Ledger {
         };
     }
 
-    /// A batch is about to be written.
+    /// Records a batch that is about to be written.
     pub(super) fn writes(&mut self, view: View, vows: &Vows, lowest: Option<u64>) {
         let seq = self.last_seq() + 1;
         self.stages.push(Stage { view, lowest, seq });
@@ -95,7 +95,7 @@ impl Ledger {
         self.writing = Some((seq, vow));
     }
 
-    /// The batch that is about to be written will fail, whatever of it reaches the file.
+    /// Records that the next write will fail, although some of it may reach the file.
     pub(super) fn will_fail(&mut self) {
         self.unknown = true;
     }
@@ -108,13 +108,13 @@ impl Ledger {
         !self.stages.is_empty()
     }
 
-    /// Tells apart the times at which the same disk must be judged differently.
+    /// Distinguishes identical disk states that must be checked against different records.
     pub(super) fn moment(&self) -> (usize, usize) {
         (self.acked, self.stages.len())
     }
 
-    /// The disk took a write to a segment that has its name. Nothing but batches, each in one write
-    /// with the marker that it brings, and markers is written there.
+    /// Records a write to the active segment. It holds either a marker, or one batch and the marker
+    /// that a hard state change requires.
     pub(super) fn saw_write(&mut self, place: Place, bytes: &[u8]) {
         const PAGE: u64 = 4096;
         let durable = self.stages.get(self.acked).map_or(0, |stage| stage.seq);
@@ -125,7 +125,7 @@ impl Ledger {
         };
         let mut batch = place.clone();
         if vow {
-            // Its marker is the last thing in the write, and begins at a page.
+            // The marker is the last part of the write, and is page-aligned.
             batch.end = (place.end.saturating_sub(1) / PAGE * PAGE).max(place.start);
             let marker = Place { start: batch.end, ..place.clone() };
             self.vow_markers.push(marker.clone());
@@ -137,15 +137,15 @@ impl Ledger {
         self.places.insert(seq, (batch, bytes.get(..len).unwrap_or_default().to_vec()));
     }
 
-    /// Where the last batch or marker that was written to a file ended.
+    /// The end offset of the last write, if that write went to `file`.
     pub(super) fn end_of(&self, file: &str) -> Option<u64> {
         self.last_write.as_ref().filter(|place| place.file == file).map(|place| place.end)
     }
 
-    /// Everything written so far is durable.
+    /// Records that everything written so far is durable.
     pub(super) fn ack(&mut self) {
         if self.unknown {
-            // It stayed behind in the old segment, beyond the end that counts.
+            // The failed batch is past the old segment's sealed length.
             self.stages.pop();
             self.unknown = false;
         }
@@ -155,29 +155,32 @@ impl Ledger {
         self.writing = None;
     }
 
-    /// As `ack`, by a new segment: it states everything in it durable, safe from any one sector.
+    /// Like `ack`, after a rotation. No single corrupt sector can destroy the new segment's proof.
     pub(super) fn ack_in_successor(&mut self) {
         self.ack();
         self.proof.push(Statement { durable: self.last_seq(), place: None });
     }
 
-    /// Whether `outcome`, of a disk with this fault, breaks a promise: which, if so.
+    /// Returns the guarantee, if any, that `outcome` violates on a disk with this fault.
     pub(super) fn judge(&self, outcome: &Outcome, fault: Option<&Fault>) -> Option<String> {
         let row = outcome.row();
         let seen = match &outcome.seen {
             Ok(seen) => seen,
             Err(e) => {
                 let fine = fault.is_some() && !is_missing(e) && is_typed(e);
-                return (!fine).then(|| format!("open refuses: {e}"));
+                return (!fine).then(|| format!("open failed: {e}"));
             }
         };
         let Some(at) = self.stages.iter().rposition(|stage| stage.view == seen.view) else {
-            return Some(format!("a state that never was ({row}): {:?}", seen.view));
+            return Some(format!(
+                "recovered a state that was never written ({row}): {:?}",
+                seen.view
+            ));
         };
         let vows = &self.vows[self.vows_acked..];
         let kept = |holds: &dyn Fn(&Vows) -> bool| vows.iter().any(holds);
         if !kept(&|v| v.hard == seen.vows.hard) || !kept(&|v| v.slot == seen.vows.slot) {
-            return Some(format!("a promise was forgotten ({row}): {:?}", seen.vows));
+            return Some(format!("the hard state was rolled back ({row}): {:?}", seen.vows));
         }
         let lost = self.stages.get(at + 1..=self.acked).unwrap_or_default();
         let first = lost.first()?;
@@ -198,7 +201,7 @@ impl Ledger {
         (!self.is_residue(lost, fault)).then(|| format!("{what} silently ({row})"))
     }
 
-    /// The highest sequence that is stated durable outside of what the fault harmed.
+    /// The highest sequence number that is recorded as durable outside the damaged range.
     fn proof_left(&self, fault: &Fault) -> u64 {
         let (Fault::Rotten { place: bad, .. } | Fault::Harmed { place: bad }) = fault;
         let harmed = |statement: &Statement| {
@@ -207,8 +210,8 @@ impl Ledger {
         self.proof.iter().filter(|s| !harmed(s)).map(|s| s.durable).max().unwrap_or(0)
     }
 
-    /// What remains without evidence: acknowledged last batches whose bytes other than zero all lie
-    /// in one sector that turned to zeros, with no marker in it that was due.
+    /// Whether the loss leaves no evidence: all non-zero bytes of the lost final batches were in
+    /// one zeroed sector, which held no required marker.
     fn is_residue(&self, lost: &[Stage], fault: &Fault) -> bool {
         let Fault::Rotten { place: rot, zeroed: true } = fault else { return false };
         if self.vow_markers.iter().any(|marker| marker.meets(rot)) {
@@ -229,7 +232,7 @@ impl Place {
     }
 }
 
-/// A file that the log counts on is gone: no rotten sector can do that.
+/// Whether a required file is missing, which a corrupt sector cannot cause.
 fn is_missing(error: &Error) -> bool {
     match error {
         Error::Corrupt(damage) => {
@@ -240,7 +243,7 @@ fn is_missing(error: &Error) -> bool {
     }
 }
 
-/// An error that an operator can act on after damage.
+/// Whether the error is one that damage is allowed to cause.
 fn is_typed(error: &Error) -> bool {
     matches!(error, Error::Corrupt(_) | Error::Io { .. })
 }

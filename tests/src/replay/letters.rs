@@ -1,4 +1,4 @@
-//! The operations, by letter: the same as in `model.py --list`, on the engine.
+//! Implements the operations of `model.py --list` on the engine.
 
 use std::{
     io::Write,
@@ -20,23 +20,23 @@ use super::{
 
 /// All letters.
 pub const LETTERS: &str = "ebzapgtuvCmMlsfFGWirqwTRokx";
-/// What can be done with a log that stopped.
+/// The operations that apply to a poisoned log.
 pub const AFTER_POISON: &str = "kx";
 
 const SECTOR: u64 = 512;
 const PAGE: u64 = 4096;
-/// Bytes of a batch with one entry, beside its payload: head, section, run, the entry's own.
+/// The overhead of a batch with one entry: batch header, section header, run and entry record.
 const BATCH_FIXED: u64 = 40 + 16 + 32 + 8;
-/// Bytes of the zero head behind each write.
+/// The length of the zeroed batch header that ends each write.
 const ZERO_HEAD: u64 = 40;
-/// Where a segment's header says up to where it was synced before it had its name.
+/// The offset of the initial synced length in a segment header.
 const BORN_END_AT: usize = 120;
 
-/// A log on a simulated disk, and what its caller knows.
+/// A log on a simulated disk, and its expected state.
 pub struct World {
-    /// The disk of the present life.
+    /// The disk since the last restart.
     pub fs: SimFs,
-    /// What the caller was told.
+    /// The record of what was written and acknowledged.
     pub(super) ledger: Arc<Mutex<Ledger>>,
     log: Option<Log>,
     view: View,
@@ -52,18 +52,18 @@ pub struct World {
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Did {
-    /// It was done.
+    /// The operation ran.
     Done,
-    /// It means nothing here: the history ends before it.
+    /// The operation does not apply in this state, so the history ends before it.
     Nothing,
-    /// The log was opened again, on the disk that `World::fs` is now.
+    /// The log was reopened, on the disk that is now in `World::fs`.
     Reopened,
 }
 
 type Result<T = Did> = std::result::Result<T, Error>;
 
 impl World {
-    /// An empty disk, and no log yet; one sync is left out, if one is named.
+    /// Starts with an empty disk and no log. The log will omit the sync `omitted`, if given.
     #[must_use]
     pub fn new(seed: u64, omitted: Option<SyncPoint>) -> Self {
         let mut world = Self {
@@ -88,35 +88,35 @@ impl World {
         world
     }
 
-    /// Calls `watch` with each disk before anything happens on it, in place of what notes only where
-    /// batches go.
+    /// Calls `watch` with each disk image before it is used. This replaces the default hook, which
+    /// only records the locations of batches.
     pub(super) fn watch(&mut self, watch: impl Fn(&SimFs) + 'static) {
         watch(&self.fs);
         self.watch = Box::new(watch);
     }
 
-    /// Makes the log.
+    /// Creates the log.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any error from the engine.
     pub fn create(&mut self) -> Result<()> {
         let log = Log::create_on(Arc::new(self.fs.clone()), options(self.omitted))?;
         self.handed_out(log)
     }
 
-    /// Whether the log stopped.
+    /// Whether the log is poisoned.
     #[must_use]
     pub fn is_poisoned(&self) -> bool {
         self.poisoned
     }
 
-    /// Does what the letter says, and compares what the log then shows with what it must.
+    /// Runs one operation, and compares the log's contents with the prediction.
     ///
     /// # Errors
-    /// The engine's, where none was to be expected.
+    /// An unexpected error from the engine.
     ///
     /// # Panics
-    /// For a letter that is none, and where the log shows something else than was written.
+    /// If the letter is unknown, or the log's contents differ from what was written.
     pub fn step(&mut self, letter: char) -> Result {
         let (before, stopped) = ((self.view.clone(), self.vows.clone()), self.poisoned);
         let did = match letter {
@@ -143,7 +143,7 @@ impl World {
             'o' => self.close(),
             'k' => self.reopen(self.fs.kill_image()),
             'x' => self.power_cut(),
-            other => panic!("no operation is called {other}"),
+            other => panic!("unknown operation {other}"),
         }?;
         if did == Did::Done && !self.poisoned {
             let seen = Seen::of(self.log())?;
@@ -183,13 +183,17 @@ impl World {
         (self.view, self.vows) = (view, vows);
         self.dirty = true;
         let ticket = self.log_mut().write(batch)?;
-        assert_eq!(ticket.sequence(), self.ledger().last_seq(), "sequences count batches");
+        assert_eq!(
+            ticket.sequence(),
+            self.ledger().last_seq(),
+            "each batch takes one sequence number"
+        );
         Ok(Did::Done)
     }
 
     // ---- entries
 
-    /// Where the next batch will stand.
+    /// The offset of the next batch.
     fn end(&self) -> u64 {
         let name = segments(&self.fs).pop().expect("a log has a segment");
         let written = self.ledger().end_of(&name);
@@ -231,7 +235,7 @@ impl World {
         (batch, view)
     }
 
-    /// Terms never go back from one entry to the next.
+    /// The term for a new entry, which is never lower than that of the previous entry.
     fn term(&self) -> u64 {
         self.vows.hard.0.max(self.view.last_term())
     }
@@ -299,13 +303,14 @@ impl World {
         Ok(Did::Done)
     }
 
-    /// Plans that the nth call of a kind from now on fails.
+    /// Injects a fault at the nth call of a kind, counted from now.
     fn inject(&self, call: Call, nth: u64, effect: Effect, lasting: bool) {
         let when = When::Kind(call, self.fs.count(call) + nth);
         self.fs.inject(Fault { when, effect, lasting });
     }
 
-    /// `f`: the log goes on in a successor. `F`: that fails too. `G`: its rename does.
+    /// Fails a sync. With `f` the log continues in a successor. With `F` the successor's sync fails
+    /// too, and with `G` its rename does.
     fn failing_sync(&mut self, letter: char) -> Result {
         if !self.dirty {
             return Ok(Did::Nothing);
@@ -322,7 +327,7 @@ impl World {
             self.dirty = false;
             return Ok(Did::Done);
         }
-        self.stopped(&result.expect_err("a sync that failed, and its successor too, is no success"))
+        self.stopped(&result.expect_err("the sync must fail if its successor does"))
     }
 
     fn stopped(&mut self, error: &Error) -> Result {
@@ -338,7 +343,8 @@ impl World {
         self.log_mut().write(&batch).map(|_| ())
     }
 
-    /// The call takes effect and says it failed; the log goes on in a successor without the batch.
+    /// Makes a write take effect but return an error. The log continues in a successor, without the
+    /// batch.
     fn failing_append(&mut self) -> Result {
         let at = self.end();
         if at >= 5 * PAGE {
@@ -346,7 +352,7 @@ impl World {
         }
         let payload = self.payload(900);
         let (batch, view) = self.appended(payload);
-        // The first writes may fill the file with zeros: then that fails, and nothing was written.
+        // The first writes may be zero-filling. If the fault hits one, retry with the next write.
         for nth in 0..100 {
             let before = self.ledger().clone();
             let lowest = Some(self.view.next());
@@ -355,7 +361,7 @@ impl World {
             self.inject(Call::Write, nth, Effect::DoneButFail(EIO), false);
             let result = self.log_mut().write(&batch);
             self.fs.clear_faults();
-            assert!(result.is_err(), "a write that failed is no success");
+            assert!(result.is_err(), "the write must fail");
             let steps = self.fs.steps();
             let failed = steps.iter().rfind(|step| step.failed && step.call == Call::Write);
             let failed = failed.expect("a write failed");
@@ -366,7 +372,7 @@ impl World {
             }
             *self.ledger() = before;
         }
-        panic!("a hundred writes before a batch");
+        panic!("the batch was not among the first 100 writes");
     }
 
     fn marker(&mut self) -> Result {
@@ -382,7 +388,8 @@ impl World {
         Ok(Did::Done)
     }
 
-    /// `q`: the successor cannot be synced, and the old segment goes on. `w`: the rename fails.
+    /// Fails a rotation. With `q` the successor's sync fails and the old segment stays active. With
+    /// `w` the rename fails.
     fn failing_rotate(&mut self, letter: char) -> Result {
         if letter == 'q' {
             self.inject(Call::Sync, u64::from(self.dirty), Effect::Fail(EIO), false);
@@ -391,7 +398,7 @@ impl World {
         }
         let result = self.log_mut().rotate_now();
         self.fs.clear_faults();
-        let error = result.expect_err("a rotation that failed is no success");
+        let error = result.expect_err("the rotation must fail");
         self.ledger().ack();
         self.dirty = false;
         if letter == 'w' { self.stopped(&error) } else { Ok(Did::Done) }
@@ -455,7 +462,7 @@ impl World {
         self.forget()
     }
 
-    /// Syncs, states the trim durable and removes files.
+    /// Syncs, records the trim as durable, and deletes obsolete files.
     fn forget(&mut self) -> Result {
         self.log_mut().reclaim()?;
         self.ledger().ack();
@@ -463,7 +470,7 @@ impl World {
         Ok(Did::Done)
     }
 
-    // ---- the next life
+    // ---- restarts
 
     fn close(&mut self) -> Result {
         self.log.take().expect("the log is open between operations").close()?;
@@ -472,7 +479,7 @@ impl World {
         self.open(fs)
     }
 
-    /// Opens what is on `fs`, while the old log still thinks it lives, as after a kill.
+    /// Drops the log without closing it, as a SIGKILL would, and opens `fs`.
     fn reopen(&mut self, fs: SimFs) -> Result {
         self.log = None;
         self.open(fs)
@@ -495,7 +502,7 @@ impl World {
     }
 }
 
-/// Tells the ledger where a batch or marker went.
+/// Records the location of a written batch or marker in the ledger.
 pub(super) fn note(ledger: &Mutex<Ledger>, fs: &SimFs, step: &Step) {
     if step.call != Call::Write || step.dir != Dir::Root || !step.name.ends_with(".wal") {
         return;
@@ -504,7 +511,7 @@ pub(super) fn note(ledger: &Mutex<Ledger>, fs: &SimFs, step: &Step) {
     let bytes = fs.read_file(Dir::Root, &step.name).unwrap_or_default();
     let range = usize::try_from(start).unwrap_or(0)..usize::try_from(end).unwrap_or(0);
     let bytes = bytes.get(range).unwrap_or_default();
-    // Space that is filled with zeros ahead is no batch.
+    // Ignore zero-filling.
     if bytes.iter().any(|byte| *byte != 0) {
         let place = Place { file: step.name.clone(), start, end };
         ledger.lock().unwrap_or_else(PoisonError::into_inner).saw_write(place, bytes);

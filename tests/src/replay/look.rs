@@ -1,4 +1,4 @@
-//! What a log shows to whoever opens it, in full.
+//! Reads back the complete state of a log through the public API.
 
 use std::{fmt, sync::Arc};
 
@@ -7,23 +7,23 @@ use hardlog::{
     fs::{SyncPoint, sim::SimFs},
 };
 
-/// Metadata slot that is ordered like entries.
+/// The key of the ordered slot.
 pub(super) const SLOT: u64 = 1;
-/// Metadata slot that is a promise.
+/// The key of the promise slot.
 pub(super) const VOW: u64 = 2;
 
-/// Everything but promises: what a crash may take back, batch by batch.
+/// The state that a crash may roll back to an earlier batch: everything but the hard state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// First index of the window.
+    /// The first index.
     pub first: u64,
-    /// Index and term of the entry before the window.
+    /// The index and term of the entry before `first`.
     pub prev: (u64, u64),
-    /// Term and payload of each entry in the window.
+    /// The term and payload of each entry.
     pub entries: Vec<(u64, Vec<u8>)>,
     /// Commit index.
     pub commit: u64,
-    /// The ordinary metadata slot.
+    /// The ordered slot.
     pub slot: Option<Vec<u8>>,
     /// Index of the newest marked snapshot.
     pub mark: Option<u64>,
@@ -42,7 +42,7 @@ impl View {
         self.first + self.entries.len() as u64
     }
 
-    /// Term of the last entry, or of the one before the window.
+    /// The term of the last entry, or of `prev` if the log is empty.
     #[must_use]
     pub fn last_term(&self) -> u64 {
         self.entries.last().map_or(self.prev.1, |entry| entry.0)
@@ -55,31 +55,31 @@ impl Default for View {
     }
 }
 
-/// The promises: what may never be forgotten.
+/// The hard state, which a recovery must never roll back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vows {
     /// Term and vote.
     pub hard: (u64, Option<u64>),
-    /// The metadata slot that is a promise.
+    /// The promise slot.
     pub slot: Option<Vec<u8>>,
 }
 
-/// A log as it is seen from outside.
+/// The complete state of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// What is ordered.
+    /// The state that follows the order of batches.
     pub view: View,
-    /// What is promised.
+    /// The hard state.
     pub vows: Vows,
-    /// What an earlier open may have lost.
+    /// The lowest index that an open may have lost.
     pub maybe_lost: Option<u64>,
 }
 
 impl Seen {
-    /// Reads all of it, every payload and the marked snapshot included.
+    /// Reads the log, including every payload and the marked snapshot.
     ///
     /// # Errors
-    /// The first thing that cannot be read.
+    /// The first read error.
     pub fn of(log: &Log) -> Result<Self, Error> {
         let (first, next) = (log.first_log_index(), log.next_log_index());
         let entries = log
@@ -95,7 +95,7 @@ impl Seen {
             slot: log.meta(SLOT).map(|value| value.to_vec()),
             mark: log.snapshot_mark().map(|mark| mark.id.index),
         };
-        assert_eq!(view.next(), next, "the window and the entries in it differ");
+        assert_eq!(view.next(), next, "the entries do not match the index range");
         if let Some(mark) = log.snapshot_mark() {
             log.snapshots().verify(mark.id)?;
         }
@@ -104,26 +104,27 @@ impl Seen {
     }
 }
 
-/// The options of every log here: segments as small as the model's, nothing in the background; and
-/// which sync is left out, if one is.
+/// Returns options with segments as small as the model's and no background threads. The log omits
+/// the sync `omitted`, if given.
 #[must_use]
 pub fn options(omitted: Option<SyncPoint>) -> Options {
     let options = Options::new().segment_size(48 << 10).background(false).snapshot_chunk(4096);
-    // As the model does unless asked: else these short histories would never see a second segment.
+    // Keep the last segment on open, as the model does by default. Otherwise these short histories
+    // would never have a second segment.
     let options = options.carry(false);
     omitted.into_iter().fold(options, Options::omit_sync)
 }
 
-/// What an open of a disk gave.
+/// The result of opening a disk.
 #[derive(Debug)]
 pub struct Outcome {
-    /// What is there now, or why it did not open.
+    /// The recovered state, or the error.
     pub seen: Result<Seen, Error>,
-    /// What the open said of itself, if it did open.
+    /// The recovery report, if the open succeeded.
     pub report: Option<RecoveryReport>,
 }
 
-/// Opens what is on `fs`, reads everything, and lets go of it as a kill would.
+/// Opens the log on `fs`, reads it back, and drops it without closing it.
 #[must_use]
 pub fn recover(fs: &SimFs, omitted: Option<SyncPoint>) -> Outcome {
     match Log::open_on(Arc::new(fs.clone()), options(omitted)) {
@@ -139,7 +140,7 @@ impl Outcome {
         self.report.as_ref().is_some_and(|r| r.verdict == Some(Verdict::Unproven))
     }
 
-    /// The row of the verdict, as in `Row 4`.
+    /// Formats the row of the verdict table.
     #[must_use]
     pub fn row(&self) -> String {
         let row = self.report.as_ref().and_then(|report| report.row);
@@ -147,7 +148,7 @@ impl Outcome {
     }
 }
 
-/// As `model.py --emit` says it.
+/// Uses the output format of `model.py --emit`.
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ok(seen) = &self.seen else { return f.write_str("refused") };

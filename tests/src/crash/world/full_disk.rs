@@ -1,10 +1,12 @@
-//! The operation that takes every free block of the disk under a log.
+//! The operation that restarts the log on a completely full disk.
 
 use super::{Broken, Did, Op, World, lock};
 
 impl World {
-    /// Somebody has taken every free block: the log opens, votes, and gets room by a trim.
-    /// What was written is proven before: of large batches that are not, one restart finds room.
+    /// Fills the disk, and checks that the log can still open, vote and free space by trimming.
+    ///
+    /// All writes are first proven durable, because the ballast is only enough for one restart that
+    /// has to copy large unproven batches.
     pub(super) fn full_disk(&mut self) -> Result<Did, Broken> {
         let Some(log) = &mut self.log else { return Ok(Did::Unused) };
         let proven = log.sync().is_ok() && log.marker_now().unwrap_or(false) && log.sync().is_ok();
