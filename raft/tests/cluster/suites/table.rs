@@ -1,4 +1,4 @@
-//! The table of suites in `tests/SUITES.md` is held against what this binary runs: every test that
+//! The table of suites in `docs/raft-suites.md` is held against what this binary runs: every test that
 //! it names is there, every test of a suite is in it, and it says the truth about real time.
 //!
 //! The tests of this binary are asked for with `--list`; those of the package itself are looked up
@@ -98,7 +98,7 @@ fn complaints(rows: &[Row<'_>], here: &BTreeSet<String>, real: &BTreeSet<&str>) 
 
 #[test]
 fn the_table_names_the_tests_that_there_are() {
-    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/SUITES.md");
+    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/raft-suites.md");
     let text = fs::read_to_string(readme).expect("the repository has it");
     let rows = rows(&text);
     let real: BTreeSet<&str> = real::names().collect();
