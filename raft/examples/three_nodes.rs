@@ -1,5 +1,5 @@
-//! Three nodes in one process, on loopback and on the real disk, under load: callers that each wait
-//! for their answer before they ask again. Prints writes and reads per second and latencies.
+//! Runs three nodes in one process, on loopback and a real disk, under closed-loop load: each
+//! caller waits for a reply before it sends its next request. Prints throughput and latency.
 //!
 //! `cargo run --release -p hardlog-raft --example three_nodes -- [CALLERS] [SECONDS] [BYTES] [DIR]`
 //!
@@ -26,7 +26,7 @@ use hardlog_raft::{
     trace::{Header, Tracer},
 };
 
-/// Counts what it applies.
+/// Counts the applied commands.
 struct Counter(u64);
 
 struct Frozen(u64);

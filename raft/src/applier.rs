@@ -1,12 +1,14 @@
-//! The thread that owns the state machine.
+//! The apply thread, which owns the state machine.
 //!
-//! Above: the driver, which says how far entries may be applied. Below: the log's reader, the
-//! machine, and the snapshot store, from which a state is restored.
+//! The driver tells it how far to apply. It reads entries from the log and snapshots from the
+//! snapshot store.
 //!
-//! INVARIANT: commands are applied in the order of their indexes, each once, none left out.
-//! INVARIANT: a caller is answered after its command is applied, in the order of the log.
-//! An entry that is committed and cannot be read is waited for, if the node heals. Else it stops the
-//! node: there is no going on past it.
+//! INVARIANT: every command is applied exactly once, in index order.
+//!
+//! INVARIANT: a caller is answered after its command is applied, in log order.
+//!
+//! A committed entry can never be skipped. If one is unreadable, the thread waits for it to be
+//! repaired from peers, or stops the node if repair is disabled.
 
 use std::{
     collections::VecDeque,
@@ -33,12 +35,12 @@ use crate::{
     trace::{Voice, What},
 };
 
-/// Bytes of entries that are read and applied at once.
+/// The maximum bytes of entries to read from the log at once.
 const APPLY_BATCH_BYTES: u64 = 1 << 20;
-/// Entries that are applied at once: the replies to all of them are in memory together, and a small
-/// command may have a large one.
+/// The maximum entries per call to the state machine. This bounds memory, because all their replies
+/// are held at once and a small command may have a large reply.
 pub(crate) const APPLY_BATCH_COMMANDS: usize = 16;
-/// An entry that is lacking is tried again after so long.
+/// The polling interval while waiting for a faulty entry or for the snapshot writer.
 const RETRY: Duration = Duration::from_millis(20);
 
 pub(crate) struct Applier<S> {
@@ -47,42 +49,43 @@ pub(crate) struct Applier<S> {
     pub(crate) store: SnapshotStore,
     pub(crate) status_cell: Arc<StatusCell>,
     pub(crate) inbox: Arc<Inbox>,
-    /// Index of the newest snapshot that the driver installed: entries up to there may be gone.
+    /// The index of the latest snapshot that the driver installed. Entries up to it may no longer
+    /// be in the log.
     pub(crate) installed: Arc<AtomicU64>,
     pub(crate) snapshot_trigger: SnapshotTrigger,
-    /// The newest configuration up to what is applied.
+    /// The configuration as of the applied index.
     pub(crate) configuration: Configuration,
     pub(crate) node_tracer: Voice,
-    /// Whether the node fetches what its log lacks.
+    /// Whether the node repairs faulty entries from its peers.
     pub(crate) repair_enabled: bool,
 }
 
-/// A view of the machine that is to become a snapshot.
+/// A frozen view of the state machine, to be written as a snapshot.
 pub(crate) struct SnapshotJob {
     id: EntryId,
     configuration: Configuration,
     view: Box<dyn FrozenSnapshot>,
 }
 
-/// Hands views of the machine to the thread that writes them out.
+/// Tracks when a snapshot is due, and sends jobs to the snapshot writer thread.
 pub(crate) struct SnapshotTrigger {
     pub(crate) jobs: Sender<SnapshotJob>,
-    /// The last one is not written yet.
+    /// Set while a snapshot is being written.
     pub(crate) busy: Arc<AtomicBool>,
     /// Bytes of entries after which a snapshot is due.
     pub(crate) every_bytes: u64,
     /// Raises `every_bytes` to this multiple of the latest snapshot's size.
     pub(crate) size_factor: u32,
-    /// Bytes applied since the last one.
+    /// Bytes applied since the last snapshot was started.
     pub(crate) bytes_since_snapshot: u64,
     /// Entries after which a snapshot is due; 0 for never.
     pub(crate) every_entries: u64,
-    /// Entries applied since the last one.
+    /// Entries applied since the last snapshot was started.
     pub(crate) entries_since_snapshot: u64,
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Works until the driver ends, or fails.
+    /// Runs tasks until the driver drops its sender or a task fails.
     pub(crate) fn run(mut self, jobs: &Receiver<ApplyTask>) {
         let mut due = VecDeque::new();
         loop {
@@ -108,7 +111,8 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// A view that is being written keeps the old state in memory, beside the one to be restored.
+    /// Waits for the snapshot writer, whose view would keep the old state in memory alongside the
+    /// restored one.
     fn await_snapshot_writer(&self) {
         let busy = &self.snapshot_trigger.busy;
         // The writer holds the other reference, unless it has panicked.
@@ -117,20 +121,21 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Does one job. Returns what is left of it if an entry is lacking: it is to be done before any
-    /// other, once the entry is there.
+    /// Runs one task. If it reaches a faulty entry, returns the unfinished part, which the caller
+    /// must retry before any other task.
     pub(crate) fn work(&mut self, job: ApplyTask) -> Result<Option<ApplyTask>, Error> {
         match job {
             ApplyTask::Entries { to, waiting } => return self.apply(to, waiting),
             ApplyTask::Reads(calls) => calls.into_iter().for_each(|call| call.answer(Ok(()))),
             ApplyTask::Snapshot => {
                 let applied = self.status_cell.applied();
-                // Just before the window there may be a snapshot already; then nothing is due.
+                // The id is unavailable only before the log's index range, which a snapshot already
+                // covers.
                 if let Ok(id) = self.reader.id_at(applied) {
                     self.start_snapshot(id);
                 }
             }
-            // It was to pass an entry that was lacking, and that came after all.
+            // The snapshot was meant to skip a faulty entry, but that was repaired first.
             ApplyTask::Restore(id) if id.index <= self.status_cell.applied() => {}
             ApplyTask::Restore(id) => {
                 let meta = read_snapshot(&mut self.machine, &self.store, id)?;
@@ -151,10 +156,10 @@ impl<S: StateMachine> Applier<S> {
         while next <= to {
             let entries = match self.read(next, to) {
                 Ok(entries) => entries,
-                // A snapshot that the driver installed meanwhile covers them; its restore follows,
-                // and whoever waited is told that the outcome is unknown.
+                // The driver has since installed a snapshot that covers these entries, and a
+                // restore task follows. Dropping the pending proposals fails them with `Unknown`.
                 Err(_) if next <= self.installed.load(Ordering::Acquire) => return Ok(None),
-                // Reads that go on failing become a lack, too.
+                // The log marks an entry as faulty if reading it keeps failing.
                 Err(LogError::Faulty { .. } | LogError::Io { .. }) if self.repair_enabled => {
                     return Ok(Some(ApplyTask::Entries { to, waiting: waiting.collect() }));
                 }
@@ -170,7 +175,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(None)
     }
 
-    /// At least one entry from `next` on.
+    /// Reads entries in `next..=to`. Returns at least one, or an error.
     fn read(&self, next: Index, to: Index) -> Result<Vec<Entry>, LogError> {
         let mut entries = Vec::new();
         for entry in self.reader.entries(next..to + 1, APPLY_BATCH_BYTES) {
@@ -215,14 +220,14 @@ impl<S: StateMachine> Applier<S> {
             replies.len(),
             commands.len()
         );
-        // Applied before anybody is told, so that whoever is told sees it.
+        // Publish the applied index before replying, so that callers see it in the status.
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             self.status_cell.set_applied(last.index());
             self.node_tracer.note(|| What::Apply { first: first.index(), last: last.index() });
         }
         for (command, reply) in commands.iter().zip(replies) {
             if let Some(waiting) = waiting.next_if(|waiting| waiting.index == command.index) {
-                // Another leader's entry may have taken the place.
+                // Another leader's entry may have replaced the proposal at this index.
                 if waiting.term == command.term {
                     waiting.call.answer(Ok(reply));
                 }
@@ -247,7 +252,7 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Begins a snapshot up to `last`, which is applied, unless one is being written.
+    /// Starts a snapshot at `last`, the last applied entry, unless one is already being written.
     fn start_snapshot(&mut self, last: EntryId) {
         let photographer = &mut self.snapshot_trigger;
         if photographer.busy.swap(true, Ordering::AcqRel) {
@@ -261,7 +266,7 @@ impl<S: StateMachine> Applier<S> {
     }
 }
 
-/// The thread that writes views of the machine to disk.
+/// The body of the snapshot writer thread.
 pub(crate) fn write_snapshots(
     views: &Receiver<SnapshotJob>,
     store: &SnapshotStore,
@@ -274,7 +279,7 @@ pub(crate) fn write_snapshots(
         metrics::snapshot_saved(begun.elapsed());
         match written {
             Ok(mark) => inbox.report(Report::SnapshotTaken(mark)),
-            // The log stays longer than it should; the next one may succeed.
+            // Not fatal: the log stays untrimmed until a later snapshot succeeds.
             Err(error) => {
                 tracing::error!(index = picture.id.index, %error, "no snapshot was taken")
             }
@@ -284,7 +289,7 @@ pub(crate) fn write_snapshots(
     }
 }
 
-/// Writes one view.
+/// Writes one snapshot file and returns the mark to record in the log.
 pub(crate) fn write_snapshot(
     store: &SnapshotStore,
     picture: &SnapshotJob,
@@ -292,6 +297,6 @@ pub(crate) fn write_snapshot(
     let meta = picture.configuration.encode();
     let mut writer = store.begin(picture.id, &meta).map_err(std::io::Error::other)?;
     picture.view.write_to(&mut writer)?;
-    // DURABILITY: the file is synced and has its name before the log marks it.
+    // DURABILITY: the file is synced and renamed before the log records its mark.
     writer.commit().map_err(std::io::Error::other)
 }

@@ -1,15 +1,12 @@
-//! What a node finds in its log when it starts: the state of its machine and who takes part; and
-//! how the latter gets there.
+//! Loads a node's state machine and membership at start-up, and encodes its metadata slots.
 //!
-//! The newest committed configuration and those after it stand in metadata slots of the log,
-//! written in the same batch as the entries or the truncation that change them. So they are
-//! restored without reading the log, even where an entry's bytes are damaged, and a batch that is
-//! lost takes its configurations with it: the slots are of class ordered, not promises.
+//! The latest committed configuration and all later ones are stored in metadata slots, in the same
+//! batch as the entries or truncation that change them. They can therefore be loaded without
+//! scanning the log, even if an entry's payload is corrupt. These are ordered slots and not promise
+//! slots, so that losing a batch also loses its configurations.
 //!
-//! The membership with which a node began has a slot of its own, written before anything else. A
-//! snapshot carries the configuration as of its last entry in its metadata.
-//!
-//! Above: the node. Below: the log and its snapshots.
+//! The initial membership has a separate slot, which is written before any entry. A snapshot's
+//! metadata holds the configuration as of its last entry.
 
 use std::{collections::BTreeMap, io::Read as _, path::Path};
 
@@ -35,32 +32,32 @@ use crate::{
     view::View,
 };
 
-/// Bytes of entries that are read at once.
+/// The maximum bytes of entries to read at once.
 const READ_BYTES: u64 = 1 << 20;
-/// Bytes of one peer there: id, log id, incarnation.
+/// The size of one record in `SEEN_SLOT`: node id, log id and incarnation.
 const SEEN_LEN: usize = 32;
-/// Peers that fit.
+/// The number of records above which non-members are dropped from that slot.
 const SEEN_MAX: usize = 120;
 
-/// Which log each peer had, and how often it had been opened.
+/// The log id and incarnation last seen from each peer.
 pub(crate) type SeenPeers = BTreeMap<NodeId, (LogId, u64)>;
 
-/// What a node starts with.
+/// The state that was loaded at start-up.
 #[derive(Debug)]
 pub(crate) struct Boot {
-    /// Highest index that the machine holds.
+    /// The last index that the restored state machine includes.
     pub(crate) applied: Index,
-    /// The newest configuration up to there.
+    /// The configuration as of `applied`.
     pub(crate) configuration: Configuration,
-    /// Who took part when the node began.
+    /// The membership at the node's first start.
     pub(crate) initial_membership: Membership,
     /// The newest committed configuration and those after it.
     pub(crate) configurations: Vec<Configuration>,
 }
 
 impl Boot {
-    /// Restores the machine from the newest marked snapshot, or an older one that the log reaches
-    /// back to. `first` counts only at the very first start.
+    /// Restores the state machine from the marked snapshot, or from an older one if the log still
+    /// holds all entries after it. `first` is used only at the node's first start.
     pub(crate) fn load<S: StateMachine>(
         machine: &mut S,
         log: &mut Log,
@@ -84,16 +81,15 @@ impl Boot {
         Ok(Self { applied, configuration, initial_membership: first.membership, configurations })
     }
 
-    /// Whether a node may run on this log: not if it may have forgotten a vote that somebody else
-    /// counts on.
+    /// Fails if the log may have lost a vote, unless this node is the only voter.
     pub(crate) fn check_vote(&self, log: &Log, id: NodeId) -> Result<(), Error> {
         let alone = |c: &Configuration| c.membership.voters().iter().eq([id]);
         let doubtful = vote_in_doubt(log) && !self.configurations.iter().all(alone);
         if doubtful { Err(Error::VoteInDoubt) } else { Ok(()) }
     }
 
-    /// Whether the node can get what its log lacks. Nobody else can lead the cluster of a lone voter, so
-    /// that one needs a learner that may have the entry.
+    /// Fails if the log has an unapplied faulty entry and no other member could supply it. A sole
+    /// voter passes only if it has a learner.
     pub(crate) fn check_faulty_entries(
         &self,
         log: &Log,
@@ -111,29 +107,29 @@ impl Boot {
         }
     }
 
-    /// The core as the log left it.
+    /// Creates the Raft core from the log's persistent state.
     pub(crate) fn core(&self, log: &Log, identity: Identity, config: Config) -> Core<View> {
         let saved = log.hard_state();
-        // What a snapshot holds was committed, whatever became of the hint.
+        // Everything in a snapshot is committed, even if the stored commit index is older.
         let saved = HardState { commit: saved.commit.max(self.applied), ..saved };
         let view = View::new(log.reader());
         Core::restored(identity, config, view, (saved, self.configurations.clone()))
     }
 }
 
-/// The slots that have to stand in a mended log: its other slots are as of before the damage. `lost_end`
-/// is the term in which it lost its end, if it did.
+/// The slots to write with a repair, whose other slots may date from before the corruption.
+/// `lost_end` is the term in which the log lost its tail, if it did.
 pub(crate) fn slots_after_repair(lost_end: Option<Term>) -> Vec<(u64, Bytes)> {
     let mended = (MENDED_SLOT, Bytes::from_static(&[1]));
     lost_end.map(tail_lost_slot).into_iter().chain([mended]).collect()
 }
 
-/// Whether the log was mended and no start has read it since.
+/// Whether the log was repaired and its configuration slots have not yet been rebuilt.
 pub(crate) fn is_repaired(log: &Log) -> bool {
     log.meta(MENDED_SLOT).is_some_and(|value| !value.is_empty())
 }
 
-/// The configurations of a mended log, from its snapshot and the entries behind that.
+/// Rebuilds the configuration slots of a repaired log from its snapshot and the later entries.
 fn read_configurations(
     log: &mut Log,
     (applied, base): (Index, &Configuration),
@@ -149,26 +145,27 @@ fn read_configurations(
             next = entry.index() + 1;
         }
     }
-    // A leader begins a change only once the one before it is committed.
+    // Only the last can be uncommitted: a leader starts a change after the previous one commits.
     found.drain(..found.len().saturating_sub(2));
     let mut batch = Batch::new();
     put_configurations(&mut batch, &found);
     log.write(&batch).map_err(Error::Log)?;
-    // DURABILITY: before the slot says so. A power cut may leave a promise and take what was written with it.
+    // DURABILITY: sync before clearing the flag. After a power cut, a promise slot can survive
+    // while the ordered slots of the same batch are lost.
     log.sync().map_err(Error::Log)?;
-    // DURABILITY: no sync of its own. If it is lost, the next start reads the entries again.
+    // DURABILITY: no sync. If this write is lost, the next start scans the entries again.
     log.save_meta(MENDED_SLOT, Class::Promise, &[]).map_err(Error::Log)?;
     Ok(found)
 }
 
-/// The newest committed configuration and those after it, as the slots of a log have them.
+/// Decodes the latest committed configuration and all later ones from the metadata slots.
 fn stack(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Vec<Configuration>, Error> {
     let filled = STACK_SLOTS.iter().filter_map(|id| slot(*id)).filter(|bytes| !bytes.is_empty());
     let stack: Option<_> = filled.map(|bytes| Configuration::decode(&bytes)).collect();
     stack.ok_or(Error::Configuration)
 }
 
-/// The newest members that the slots of a log name; nobody if it is new.
+/// The latest membership in the metadata slots, or an empty one for a new log.
 pub(crate) fn members(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Membership, Error> {
     match (stack(&slot)?.pop(), slot(FIRST_SLOT)) {
         (Some(newest), _) => Ok(newest.membership),
@@ -177,8 +174,8 @@ pub(crate) fn members(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Membership,
     }
 }
 
-/// Whether a damaged log can be made up for. A lone voter gets entries and snapshots from its learners.
-/// But nobody can lead it, so nobody can tell it what else it promised or acknowledged.
+/// Fails if a sole voter's damaged log cannot be repaired. Its learners can supply entries and
+/// snapshots, but a lost vote or tail is unrecoverable because no other node can become leader.
 pub(crate) fn check_lone_voter(patient: &Patient, id: NodeId, dir: &Path) -> Result<(), Error> {
     let lost = match (patient.vote_in_doubt(), patient.lost_end()) {
         (true, _) => "may have lost a vote",
@@ -194,19 +191,19 @@ pub(crate) fn check_lone_voter(patient: &Patient, id: NodeId, dir: &Path) -> Res
     }
 }
 
-/// The membership of the first start, whatever is asked for later.
+/// Returns the stored initial membership. If there is none, stores and returns `first`.
 fn first_membership(log: &mut Log, first: &Membership) -> Result<Membership, Error> {
     if let Some(bytes) = log.meta(FIRST_SLOT) {
         return Membership::decode(&bytes).ok_or(Error::Configuration);
     }
-    // DURABILITY: no sync of its own. Batches survive in order, so whatever this node promises
-    // later is lost before this is.
+    // DURABILITY: no sync. Batches become durable in order, so no later vote or acknowledgement can
+    // survive without this one.
     log.save_meta(FIRST_SLOT, Class::Ordered, &first.encode()).map_err(Error::Log)?;
     Ok(first.clone())
 }
 
-/// A log that lost its end may end before its snapshot. That holds only what is committed, so the log goes
-/// on behind it.
+/// Resets the log to continue after snapshot `id`. A log that lost its tail may end before its
+/// snapshot, and the reset is safe because a snapshot holds only committed entries.
 fn begin_after(log: &mut Log, id: EntryId, configuration: &Configuration) -> Result<(), LogError> {
     let mut batch = Batch::new();
     batch.reset(id.index + 1, Some(id));
@@ -218,11 +215,11 @@ fn begin_after(log: &mut Log, id: EntryId, configuration: &Configuration) -> Res
         batch.snapshot_mark(mark);
     }
     log.write(&batch)?;
-    // DURABILITY: before the node takes what follows, which a log that ends earlier could not hold.
+    // DURABILITY: the reset must be durable before the node accepts the entries after it.
     log.sync()
 }
 
-/// The last entry that the machine then holds, and the configuration that the snapshot names.
+/// Restores the state machine. Returns the snapshot's last entry id and its configuration.
 fn restore<S: StateMachine>(
     machine: &mut S,
     log: &Log,
@@ -244,7 +241,7 @@ fn restore<S: StateMachine>(
     Ok((usable.id, configuration))
 }
 
-/// Reads the snapshot `id` into the machine. Returns its metadata.
+/// Restores the state machine from snapshot `id` and returns the snapshot's metadata.
 pub(crate) fn read_snapshot<S: StateMachine>(
     machine: &mut S,
     store: &SnapshotStore,
@@ -253,55 +250,56 @@ pub(crate) fn read_snapshot<S: StateMachine>(
     let mut snapshot = store.open(id).map_err(Error::Log)?;
     let failed = |source| Error::Restore { index: id.index, source };
     machine.restore(&mut snapshot).map_err(failed)?;
-    // What a machine leaves unread is verified all the same.
+    // Read any bytes that the state machine left, so that they are verified too.
     std::io::copy(&mut snapshot.by_ref(), &mut std::io::sink()).map_err(failed)?;
     Ok(snapshot.offer().meta)
 }
 
-/// The configuration in the metadata of a snapshot up to `index`.
+/// Decodes the configuration from the metadata of a snapshot that ends at `index`.
 pub(crate) fn configuration_of(meta: &Bytes, index: Index) -> Result<Configuration, Error> {
     let found = Configuration::decode(meta).filter(|found| found.index <= index);
     found.ok_or(Error::Configuration)
 }
 
-/// Takes the vote from the node until it has caught up.
+/// Records that the node must not vote until it has caught up.
 pub(crate) fn abstain(log: &mut Log) -> Result<(), Error> {
     if vote_in_doubt(log) {
         return Ok(()); // That says more.
     }
     log.save_meta(ABSTAIN_SLOT, Class::Promise, &[1]).map_err(Error::Log)?;
-    // DURABILITY: before the node hears of an election; a later start need not be told again.
+    // DURABILITY: sync before the node can receive a vote request, and so that later starts do not
+    // need the option.
     log.sync().map_err(Error::Log)
 }
 
-/// Whether the node has no vote for now.
+/// Whether the node is currently barred from voting.
 pub(crate) fn abstains(log: &Log) -> bool {
     log.meta(ABSTAIN_SLOT).is_some_and(|bytes| !bytes.is_empty())
 }
 
-/// The term in which the log lost its end, if that is not made up for.
+/// The term in which the log lost its tail, unless the node has caught up since.
 pub(crate) fn tail_lost_term(log: &Log) -> Option<Term> {
     let value = log.meta(ABSTAIN_SLOT)?;
     let (1, term) = value.split_first()? else { return None };
     Some(Term::from_le_bytes(term.try_into().ok()?))
 }
 
-/// The slot and its value for a log that is opened without its end, in this term. It has to stand in the
-/// very segment that leaves the end out.
+/// The slot update that records a lost tail in `term`. It must be written atomically with the
+/// segment that drops the tail.
 pub(crate) fn tail_lost_slot(term: Term) -> (u64, Bytes) {
     (ABSTAIN_SLOT, [&[1], &term.to_le_bytes()[..]].concat().into())
 }
 
-/// Whether the node may have given a vote that its log no longer holds. Then even an acknowledgement
-/// may break a promise.
+/// Whether the node may have cast a vote that its log no longer holds. If so, even acknowledging
+/// entries is unsafe.
 pub(crate) fn vote_in_doubt(log: &Log) -> bool {
     log.meta(ABSTAIN_SLOT).is_some_and(|bytes| bytes == VOTE_IN_DOUBT)
 }
 
-/// From now on the node may have forgotten a vote, as far as anybody knows: it never takes part again.
+/// Records that the node may have lost a vote, which bars it from Raft permanently.
 pub(crate) fn mark_vote_in_doubt(log: &mut Log) -> Result<(), Error> {
     log.save_meta(ABSTAIN_SLOT, Class::Promise, VOTE_IN_DOUBT).map_err(Error::Log)?;
-    // DURABILITY: the next start must know it.
+    // DURABILITY: the flag must survive a restart.
     log.sync().map_err(Error::Log)
 }
 
@@ -330,20 +328,20 @@ pub(crate) fn clear_maybe_lost(batch: &mut Batch, log: &Log) {
     }
 }
 
-/// Adds to a batch that the node has caught up.
+/// Adds the slot update that lets a node vote again after it has caught up.
 pub(crate) fn put_caught_up(batch: &mut Batch) {
     batch.meta(ABSTAIN_SLOT, Class::Promise, Bytes::new());
 }
 
-/// What peers showed of themselves, before this start too.
+/// The log id and incarnation of every peer seen so far, including in earlier runs.
 ///
-/// A node whose disk was wiped or put back has forgotten promises. Nobody but the others can know
-/// that, so they write it down.
+/// A node whose directory was wiped or rolled back has lost votes and acknowledgements. Only its
+/// peers can detect that, so they persist what they have seen.
 pub(crate) fn seen_peers(log: &Log) -> Result<SeenPeers, Error> {
     decode_seen_peers(&log.meta(SEEN_SLOT).unwrap_or_default())
 }
 
-/// The same, from the slot's value.
+/// Decodes the value of `SEEN_SLOT`.
 pub(crate) fn decode_seen_peers(bytes: &[u8]) -> Result<SeenPeers, Error> {
     let number = |bytes: &[u8]| Some(u64::from_le_bytes(*bytes.first_chunk()?));
     let row = |row: &[u8]| {
@@ -355,7 +353,7 @@ pub(crate) fn decode_seen_peers(bytes: &[u8]) -> Result<SeenPeers, Error> {
     rows.collect()
 }
 
-/// Adds that to a batch. Where there are too many, those that are no members go.
+/// Adds `seen` to a batch. Drops non-members first if there are more than `SEEN_MAX` peers.
 pub(crate) fn put_seen_peers(batch: &mut Batch, seen: &mut SeenPeers, membership: &Membership) {
     if seen.len() > SEEN_MAX {
         seen.retain(|id, _| membership.contains(*id));
@@ -369,7 +367,7 @@ pub(crate) fn put_seen_peers(batch: &mut Batch, seen: &mut SeenPeers, membership
     batch.meta(SEEN_SLOT, Class::Promise, bytes);
 }
 
-/// Adds the slots to a batch.
+/// Adds the configuration slots to a batch.
 ///
 /// # Panics
 /// If there are more configurations than slots, which the core does not allow.

@@ -14,33 +14,33 @@ use hardlog::EntryId;
 
 use crate::{core::Refused, message::NodeId};
 
-/// Why a proposal or a read was not answered as wished.
+/// Why a proposal or read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead, and nothing happened. The leader, if it is known, does.
+    /// This node is not the leader, and the request had no effect. Retry on the leader.
     #[error("this node does not lead (leader: {leader:?})")]
     NotLeader {
-        /// Who leads.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
     /// The command may or may not take effect.
     #[error("whether the command takes effect is not known")]
     Unknown,
-    /// The command is larger than the limit; nothing happened.
+    /// The command exceeds the size limit and was not proposed.
     #[error("the command is too large")]
     TooLarge,
-    /// Too much is waiting already; nothing happened.
+    /// Too many requests are pending. This one had no effect.
     #[error("too many requests are pending")]
     Busy,
-    /// The node has stopped; nothing happened.
+    /// The node has stopped. The request had no effect.
     #[error("the node has stopped")]
     Stopped,
 }
 
-/// Why an operator's order was not carried out.
+/// Why an administrative request, such as a membership change or leader transfer, failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
-    /// The node says no; nothing happened.
+    /// The node refused the request, which had no effect.
     #[error("{0}")]
     Refused(Refused),
     /// The node has stopped, or its leadership ended before the outcome was known.
@@ -52,7 +52,7 @@ impl From<Refused> for ProposeError {
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::NotLeader { leader } => Self::NotLeader { leader },
-            // Nothing happened, and it may be tried again.
+            // These had no effect and can be retried.
             Refused::Busy
             | Refused::Transferring
             | Refused::ChangeUnderWay
@@ -67,7 +67,7 @@ impl From<Refused> for ProposeError {
 type Callback<T> = Box<dyn FnOnce(Result<T, ProposeError>) + Send>;
 type Placed = Box<dyn FnOnce(EntryId) + Send>;
 
-/// Answers its caller once; with `otherwise` if it is dropped before.
+/// A pending request. If it is dropped unanswered, it fails with the error in `otherwise`.
 pub(crate) struct Call<T> {
     caller: Arc<Mutex<Option<Caller<T>>>>,
     otherwise: ProposeError,
@@ -87,7 +87,7 @@ pub(crate) trait Abort: Send + Sync {
 }
 
 impl<T> Call<T> {
-    /// A call that counts in `waiting` until it is answered.
+    /// Creates a call, which is counted in `waiting` until it is answered.
     pub(crate) fn new(
         waiting: &Arc<AtomicUsize>,
         done: impl FnOnce(Result<T, ProposeError>) + Send + 'static,
@@ -119,7 +119,7 @@ impl<T> Call<T> {
         self.finish(result);
     }
 
-    /// From here on the command may take effect, whatever happens to the caller.
+    /// Records that the command may take effect, so that dropping the call reports `Unknown`.
     pub(crate) fn mark_outcome_unknown(&mut self) {
         self.otherwise = ProposeError::Unknown;
     }

@@ -1,42 +1,42 @@
-//! Messages and configurations to bytes and back. bincode is used here and nowhere else.
+//! Encodes and decodes messages and configurations. This is the only module that uses bincode.
 //!
-//! Fixed-size integers, a limit on what is decoded, and nothing left over: the same message always
-//! gives the same bytes, and hostile bytes give an error, never a panic or a large allocation.
-//! Changing this changes [`crate::transport::VERSION`].
+//! Integers have a fixed size, input has a size limit, and trailing bytes are rejected. Encoding is
+//! deterministic, and malformed input causes an error, never a panic or a large allocation. A
+//! change to the encoding requires a new [`crate::transport::VERSION`].
 
 use bincode::Options;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::message::Message;
 
-/// Turns messages into bytes and back.
+/// Encodes and decodes messages.
 pub trait Codec: Clone + Send + Sync + 'static {
-    /// Appends the message's bytes.
+    /// Appends the encoded message to `to`.
     ///
     /// # Errors
-    /// If they are more than the codec's limit.
+    /// If the message exceeds the codec's size limit.
     fn encode(&self, message: &Message, to: &mut Vec<u8>) -> Result<(), CodecError>;
 
-    /// Reads a message that takes up all the bytes.
+    /// Decodes a message, which must occupy all of `bytes`.
     ///
     /// # Errors
-    /// If they are no message.
+    /// If `bytes` is not a valid message.
     fn decode(&self, bytes: &[u8]) -> Result<Message, CodecError>;
 }
 
-/// Bytes that are no message, or a message that is too large.
+/// A message is malformed or too large.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CodecError(String);
 
-/// The codec of the protocol.
+/// The codec that the wire protocol uses.
 #[derive(Clone, Copy, Debug)]
 pub struct Bincode {
     bytes_max: u64,
 }
 
 impl Bincode {
-    /// No message is larger than `bytes_max`, written or read.
+    /// Creates a codec that encodes and decodes messages of at most `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: u64) -> Self {
         Self { bytes_max }
@@ -54,12 +54,13 @@ fn options(bytes_max: u64) -> impl Options {
         .reject_trailing_bytes()
 }
 
-/// Bytes of a value that this node made and that is known to be small; none beyond `bytes_max`.
+/// Encodes a value, or returns `None` if it exceeds `bytes_max`.
 pub(crate) fn encode_small(value: &impl Serialize, bytes_max: u64) -> Option<Vec<u8>> {
     options(bytes_max).serialize(value).ok()
 }
 
-/// The value that takes up all of `bytes`, at most `bytes_max`.
+/// Decodes a value that occupies all of `bytes`. Returns `None` if it is malformed or exceeds
+/// `bytes_max`.
 pub(crate) fn decode_small<T: DeserializeOwned>(bytes: &[u8], bytes_max: u64) -> Option<T> {
     let fits = bytes.len() as u64 <= bytes_max;
     fits.then(|| options(bytes_max).deserialize(bytes).ok()).flatten()

@@ -1,16 +1,15 @@
-//! Everything that can be chosen about a Raft node, with unit, range and default.
+//! The Raft settings of a node, with their units, ranges and defaults.
 //!
-//! Two profiles: [`Config::production`] with pre-vote, check-quorum and a no-op at the start of
-//! each term; [`Config::classic`] is Figure 2 of the paper and nothing else, as the courses' test
-//! suites expect it. Time is counted in ticks; only the node, which makes the ticks, knows how long
-//! one lasts.
+//! [`Config::production`] enables pre-vote, check-quorum and a no-op at the start of each term.
+//! [`Config::classic`] implements only Figure 2 of the Raft paper, as university course test suites
+//! expect. The core measures time in ticks, and only the node knows their duration.
 
 use std::time::Duration;
 
-/// Bytes of a batch besides its entries: hard state, slots of metadata, a snapshot's mark.
+/// Bytes reserved in a batch for the hard state, metadata slots and a snapshot mark.
 const BATCH_EXTRA: u64 = 48 << 10;
 
-/// Choices for a node. All fields may be set; [`Config::check`] says whether they fit together.
+/// The Raft settings of a node. [`Config::check`] validates them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Length of a tick. 20 ms by default.
@@ -21,11 +20,11 @@ pub struct Config {
     pub election_ticks_min: u32,
     /// Largest election timeout, in ticks. 30 by default; above the smallest.
     pub election_ticks_max: u32,
-    /// Ask for votes without a new term first, so that a node that comes back from a partition
+    /// Run a pre-vote before incrementing the term, so that a node that returns from a partition
     /// does not depose the leader (dissertation 9.6).
     pub pre_vote: bool,
-    /// A leader that has not heard from a majority for an election timeout steps down, and nobody
-    /// votes while a leader is heard (dissertation 6.2, 4.2.3).
+    /// A leader that has not heard from a majority for an election timeout steps down, and a node
+    /// with a live leader denies votes (dissertation 6.2, 4.2.3).
     pub check_quorum: bool,
     /// A new leader appends an empty entry, so that the entries before it commit (section 8).
     pub leader_no_op: bool,
@@ -37,43 +36,43 @@ pub struct Config {
     pub command_bytes_max: u64,
     /// Bytes of entries in one AppendEntries, unless a single entry is larger. 1 MiB by default.
     pub append_bytes_max: u64,
-    /// AppendEntries to one peer that are not answered yet. 64 by default.
+    /// Maximum unacknowledged AppendEntries per peer. 64 by default.
     pub inflight_max: usize,
-    /// Bytes of entries to one peer that are not answered yet. 8 MiB by default.
+    /// Maximum bytes of unacknowledged entries per peer. 8 MiB by default.
     pub inflight_bytes_max: u64,
-    /// Bytes of a leader's entries that are not committed yet; beyond it proposals are refused.
-    /// 32 MiB by default.
+    /// Maximum bytes of uncommitted entries on a leader. Further proposals are refused. 32 MiB by
+    /// default.
     pub uncommitted_bytes_max: u64,
-    /// Bytes of entries that wait for the log to take them; beyond it proposals are refused and
-    /// AppendEntries ignored. 4 MiB by default. Together with a command and an AppendEntries it
-    /// must fit one batch of the log, or the node does not start: see [`Config::within_batch`].
+    /// Maximum bytes of entries not yet written to the log. Further proposals are refused and
+    /// AppendEntries ignored. 4 MiB by default. This, one command and one AppendEntries must
+    /// together fit in a batch, or the node does not start: see [`Config::within_batch`].
     pub unsaved_bytes_max: u64,
-    /// Proposals and reads that wait in a node, answered or not. 65,536 by default.
+    /// Maximum pending proposals and reads in a node. 65,536 by default.
     pub pending_max: usize,
     /// Bytes of a snapshot in one message. 512 KiB by default.
     pub snapshot_chunk_bytes: u64,
-    /// How far the clocks of two nodes may run apart, in percent, if anybody vouches for it: reads
-    /// are then answered from the leader's lease, without asking anybody (dissertation 6.4.1).
-    /// None by default: reads wait for a round of heartbeats. At most 50, and only with
-    /// [`Config::check_quorum`]. The bound must cover the suspension of a machine.
+    /// A guaranteed bound on the clock drift between nodes, in percent. If set, the leader serves
+    /// reads from its lease without contacting followers (dissertation 6.4.1). With the default,
+    /// `None`, reads wait for a round of heartbeats. At most 50, and requires
+    /// [`Config::check_quorum`]. The bound must also hold if a machine is suspended.
     pub lease_drift_percent: Option<u32>,
-    /// Entries after which a snapshot is due, besides the bytes that the node is started with; 0,
-    /// the default, for none.
+    /// Also take a snapshot after this many entries, in addition to the interval in bytes. The
+    /// default, 0, disables this.
     pub snapshot_every_entries: u64,
-    /// Bytes of entries that stay in the log behind a snapshot at most, however few entries that
-    /// are. None by default: as many as those after which a snapshot is taken.
+    /// Maximum bytes of entries to retain in the log although a snapshot covers them. The default,
+    /// `None`, uses the snapshot interval in bytes.
     pub keep_behind_bytes: Option<u64>,
-    /// The node is new and is to be added to a cluster that runs: it knows of no voters, itself
-    /// included, until a leader tells it. Counts only while its log is empty.
+    /// The node is new and will be added to a running cluster. It starts with an empty membership
+    /// and learns the real one from a leader. Has an effect only if the log is empty.
     pub joining: bool,
-    /// An operator accepted that this node's log lost entries which it may have acknowledged, or a
-    /// newer vote: it neither votes nor campaigns until it holds a committed entry of a later term
-    /// than the one in which its log was opened, unless it is the only voter. The log remembers
-    /// that, so one start with it is enough.
+    /// Set after an operator has accepted the loss of entries that this node may have acknowledged,
+    /// or of a vote. Unless it is the only voter, the node neither votes nor campaigns until it
+    /// holds a committed entry of a later term than the one in which its log was opened. This is
+    /// recorded in the log, so it needs to be set for one start only.
     pub abstain: bool,
     /// Listen and connect beyond loopback, without encryption or authentication.
     pub insecure: bool,
-    /// A bug that is put in on purpose, for tests of the simulator only.
+    /// A deliberately injected bug, only for testing the simulator.
     #[doc(hidden)]
     pub mutation: Option<Mutation>,
 }
@@ -90,8 +89,8 @@ pub struct Policy {
     /// catching up. The default, `None`, is twice the snapshot's size and at least 64 MiB.
     pub catch_up_bytes_max: Option<u64>,
     /// Raises the snapshot interval in bytes to this multiple of the latest snapshot's size. With
-    /// 2, snapshots of a state of steady size cost at most half a byte per byte of log. The default, 0, keeps
-    /// the configured interval.
+    /// 2, snapshots of a state of steady size cost at most half a byte per byte of log. The
+    /// default, 0, keeps the configured interval.
     pub snapshot_size_factor: u32,
     /// Whether a leader transfers leadership if its disk is persistently much slower than those of
     /// a quorum of followers. True by default.
@@ -109,36 +108,36 @@ impl Default for Policy {
     }
 }
 
-/// Bugs that others had, to see whether the simulator would find them. Never set one outside of
-/// tests.
+/// Known Raft implementation bugs, injected to check that the simulator detects them. Never set one
+/// outside tests.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// A candidate's vote for itself is not written.
     SelfVoteNotSaved,
-    /// Who steps down within a term forgets whom it voted for.
+    /// A node that steps down within a term forgets its vote.
     VoteForgotten,
-    /// The majority is taken from what followers hold in the order of their ids.
+    /// The quorum index is computed from match indexes ordered by node id instead of by value.
     UnsortedQuorum,
     /// A leader commits entries of older terms by counting (Figure 8).
     OldTermCounted,
-    /// AppendEntries truncates whatever stands behind its last entry.
+    /// AppendEntries always truncates the log after its last entry.
     StaleTruncates,
-    /// A follower is believed to hold everything that it was sent.
+    /// The leader treats sent entries as acknowledged.
     NextTakenForMatch,
     /// A leader changes the membership before an entry of its own term is committed.
     ChangeBeforeOwnCommit,
-    /// Whatever comes for the index of a hole is taken for its bytes.
+    /// A faulty entry is refilled with any entry that has the same index.
     RefilledByIndex,
-    /// A node acknowledges what stands above a hole, and the hole.
+    /// A node acknowledges a faulty entry and the entries after it.
     HoleAcknowledged,
-    /// A node that lost the end of its log votes as if it had not.
+    /// A node with a lost tail votes as if its log were complete.
     VoteAfterLoss,
     /// A node clears `maybe_lost` as soon as it follows a leader and holds its own commit index.
     LossClearedAtCommit,
 }
 
-/// Why a configuration was refused.
+/// Why a [`Config`] is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub &'static str);
@@ -180,8 +179,8 @@ impl Config {
         }
     }
 
-    /// Figure 2 of the paper and nothing else: no pre-vote, no check-quorum, no stickiness, no
-    /// no-op. The first command gets index 1.
+    /// Only Figure 2 of the Raft paper: no pre-vote, check-quorum, leader stickiness or no-op. The
+    /// first command gets index 1.
     #[must_use]
     pub fn classic() -> Self {
         Self {
@@ -193,8 +192,8 @@ impl Config {
         }
     }
 
-    /// These choices with commands and messages made small enough for a log whose batches hold
-    /// `batch_max` bytes, where they are not already. Below 64 KiB there is no such choice.
+    /// Lowers the size limits as needed for a log whose batches hold at most `batch_max` bytes.
+    /// `batch_max` must be at least 64 KiB for the result to be usable.
     #[must_use]
     pub fn within_batch(mut self, batch_max: u64) -> Self {
         let room = batch_max.saturating_sub(BATCH_EXTRA);
@@ -204,8 +203,8 @@ impl Config {
         self
     }
 
-    /// Bytes that the log may have to take at once: entries that wait, and one message or command
-    /// that comes on top, whichever form it has.
+    /// The largest batch that the node may have to write: the unsaved entries, plus one more
+    /// AppendEntries and one more command.
     pub(crate) fn batch_needed(&self) -> u64 {
         self.unsaved_bytes_max
             .saturating_add(self.append_bytes_max)
@@ -213,15 +212,15 @@ impl Config {
             .saturating_add(BATCH_EXTRA)
     }
 
-    /// Whether this bug was put in.
+    /// Whether this bug is injected.
     pub(crate) fn has(&self, mutation: Mutation) -> bool {
         self.mutation == Some(mutation)
     }
 
-    /// Whether the fields fit together.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// The first rule that is broken.
+    /// Describes the first violated constraint.
     pub fn check(&self) -> Result<(), ConfigError> {
         let rules = [
             (self.tick.is_zero(), "tick must not be zero"),

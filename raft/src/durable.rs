@@ -1,15 +1,15 @@
-//! Durable before said: the types that make the wrong order impossible to write.
+//! Types that prevent a reply from being sent before the state it depends on is durable.
 //!
-//! The core numbers its saves. Whatever promises something about a save (a vote, an
-//! acknowledgement) comes out of it sealed in a [`Promise`], and a promise opens only with a
-//! [`Durable`]. There is one way to obtain that: [`Ledger::reached`], which asks the log's own
-//! watermark. So a driver that sends before the sync that covers it does not compile.
+//! The core numbers its saves. It wraps each message that depends on a save, such as a vote or an
+//! acknowledgement, in a [`Promise`] (a deferred reply). Opening one requires a [`Durable`], which
+//! only [`Ledger::reached`] can create, from the log's durable watermark. A driver that sends a
+//! reply before the covering sync therefore does not compile.
 //!
-//! A save is the difference between two states of the core in memory, so what is on disk is always
-//! a state that the node was in, and every message that left was made at or before it. A node that
-//! crashes is then no different from one that paused there.
+//! A save is the difference between two in-memory states of the core. The disk thus always holds a
+//! state that the node was once in, and every reply that was sent was produced at or before that
+//! state. A crash is then equivalent to a pause at that point.
 //!
-//! What does not compile, each checked by a test. Taking a message out of a promise without proof:
+//! The following examples must not compile. Extracting a message without proof:
 //!
 //! ```compile_fail,E0616
 //! use hardlog_raft::{durable::Promise, Message};
@@ -17,26 +17,26 @@
 //!     promise.inner
 //! }
 //! ```
-//! Making the proof up:
+//! Forging the proof:
 //!
 //! ```compile_fail,E0451
 //! use hardlog_raft::durable::Durable;
 //! let proof = Durable { number: 7 };
 //! ```
-//! Proving one save by another watermark than the log's own:
+//! Using a watermark that does not come from the log:
 //!
 //! ```compile_fail,E0624
 //! use hardlog_raft::durable::Ledger;
 //! let mut ledger = Ledger::<u64>::new();
 //! let proof = ledger.covered(7);
 //! ```
-//! Sealing something under a save that is known to be durable:
+//! Creating a promise for a save that is already durable:
 //!
 //! ```compile_fail,E0624
 //! use hardlog_raft::durable::Promise;
 //! let promise = Promise::new(0, "vote");
 //! ```
-//! And what does: the log's watermark is asked, and opens the promise or gives it back.
+//! The correct use checks the log's watermark, and gets either the message or the unopened promise:
 //!
 //! ```
 //! use hardlog::{Syncer, Ticket};
@@ -50,7 +50,7 @@ use std::collections::VecDeque;
 
 use hardlog::{Syncer, Ticket};
 
-/// Number of a save, counted from 1 in each run of a node; 0 stands for what was recovered.
+/// The number of a save, counted from 1 in each run of a node. 0 denotes the recovered state.
 pub type SaveNumber = u64;
 
 /// Proof that a save and all before it are durable.
@@ -66,14 +66,14 @@ impl Durable {
         self.number
     }
 
-    /// For tests of the core, whose disk is a vector.
+    /// For tests of the core, which have no real log.
     #[cfg(test)]
     pub(crate) fn assumed(number: SaveNumber) -> Self {
         Self { number }
     }
 }
 
-/// Something that may be said only after a save is durable.
+/// A deferred reply: a value that may be sent only after a save is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Promise<T> {
@@ -82,7 +82,7 @@ pub struct Promise<T> {
 }
 
 impl<T> Promise<T> {
-    /// Seals `inner` until `needs` is durable.
+    /// Defers `inner` until save `needs` is durable.
     pub(crate) fn new(needs: SaveNumber, inner: T) -> Self {
         Self { needs, inner }
     }
@@ -93,16 +93,16 @@ impl<T> Promise<T> {
         self.needs
     }
 
-    /// What was sealed.
+    /// Returns the deferred value.
     ///
     /// # Errors
-    /// The promise itself, while the proof does not cover it.
+    /// Returns the promise unchanged if `durable` does not cover its save.
     pub fn open(self, durable: Durable) -> Result<T, Self> {
         if self.needs <= durable.number { Ok(self.inner) } else { Err(self) }
     }
 }
 
-/// Which ticket of the log covers which save.
+/// Maps each written save to its log ticket until it is durable.
 #[derive(Debug, Default)]
 pub struct Ledger<T> {
     written: VecDeque<(SaveNumber, T)>,
@@ -110,16 +110,16 @@ pub struct Ledger<T> {
 }
 
 impl<T: Ord + Copy> Ledger<T> {
-    /// No save was written yet.
+    /// Creates an empty ledger.
     #[must_use]
     pub fn new() -> Self {
         Self { written: VecDeque::new(), durable: 0 }
     }
 
-    /// The log took save `number` under `ticket`.
+    /// Records that save `number` was written to the log with `ticket`.
     ///
     /// # Panics
-    /// If saves come out of order, which would let a later proof cover an earlier loss.
+    /// If saves are recorded out of order, because a proof could then cover an unwritten save.
     pub fn written(&mut self, number: SaveNumber, ticket: T) {
         let last = self.written.back().map_or(self.durable, |(number, _)| *number);
         assert!(number == last + 1, "save {number} was written after save {last}");
@@ -145,7 +145,7 @@ impl<T: Ord + Copy> Ledger<T> {
 }
 
 impl Ledger<Ticket> {
-    /// What the log's watermark proves now.
+    /// Returns proof for the saves that the log's durable watermark covers.
     pub fn reached(&mut self, syncer: &Syncer) -> Durable {
         self.covered(syncer.durable())
     }

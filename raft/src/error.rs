@@ -1,4 +1,4 @@
-//! Why a node does not start, or stopped.
+//! The errors that prevent a node from starting, or stop it.
 
 use std::{io, path::PathBuf};
 
@@ -6,23 +6,24 @@ use hardlog::Index;
 
 use crate::{config::ConfigError, core::Violation, message::NodeId, payload::UnknownKind};
 
-/// Why a node does not start, or stopped. A stopped node answers nobody; what it promised stands.
+/// Why a node failed to start, or stopped. A stopped node serves no requests, but its earlier votes
+/// and acknowledgements remain valid.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The log said no.
+    /// A log operation failed.
     #[error("the log: {0}")]
     Log(#[source] hardlog::Error),
-    /// The configuration does not fit together.
+    /// The settings are invalid.
     #[error("the configuration: {0}")]
     Config(#[from] ConfigError),
-    /// A batch of the log is smaller than what the node may have to write at once.
+    /// The log's batch size limit is less than the node may have to write at once.
     #[error(
         "{needed} bytes may have to be written at once, and the log takes {batch_max}: \
          unsaved_bytes_max, append_bytes_max and command_bytes_max are too large together"
     )]
     BatchTooSmall {
-        /// Bytes that [`Config`](crate::Config) allows, with what goes beside them.
+        /// The batch size that [`Config`](crate::Config) requires, including overhead.
         needed: u64,
         /// Largest batch of the log, in bytes: at most half a segment.
         batch_max: u64,
@@ -36,36 +37,37 @@ pub enum Error {
          not to node {id} of cluster {cluster}"
     )]
     WrongNode {
-        /// Who wanted it.
+        /// The configured node id.
         id: NodeId,
-        /// Of which cluster.
+        /// The configured cluster id.
         cluster: u64,
-        /// Whose it is.
+        /// The node id stored in the log.
         found_id: NodeId,
-        /// Of which cluster.
+        /// The cluster id stored in the log.
         found_cluster: u64,
     },
-    /// The directory holds a log that was used and belongs to no node.
+    /// The log does not record a valid node id, and cannot be claimed as a new log.
     #[error("the log was used before, and does not name its node")]
     Nameless,
-    /// The directory was wiped, or put back to an older copy: promises that were made in this node's
-    /// name are forgotten. It must join as a new node, with an empty directory and another id.
+    /// A peer rejected this node because its directory was wiped or rolled back to an older copy,
+    /// so it may have lost votes and acknowledgements. It must join as a new node, with an empty
+    /// directory and a new id.
     #[error(
         "node {by} knew this node with another log or a longer one: the directory was wiped or put \
          back to an older copy; join under a new id, with an empty directory"
     )]
     Disowned {
-        /// Who noticed.
+        /// The peer that rejected this node.
         by: NodeId,
     },
-    /// A repair of the log could not save what may have held a vote of this node. It would have to
-    /// break a promise, and must be replaced by a new node.
+    /// A repair could not recover data that may have held this node's vote. The node could vote
+    /// twice in one term, so it must be replaced.
     #[error(
         "the log may have lost a vote of this node when it was repaired; join under a new id, with an \
          empty directory"
     )]
     VoteInDoubt,
-    /// The log lost something, and nobody else votes: no other node can lead, and make up for it.
+    /// The log lost data that only another leader could restore, but this node is the only voter.
     #[error(
         "the log {lost}, and names no other node that votes and could make up for it; \
          `wal-tool repair {}` shows what is gone, and how to go on without it; \
@@ -73,18 +75,18 @@ pub enum Error {
         dir.display()
     )]
     OnlyVoter {
-        /// What it lost.
+        /// A description of the loss.
         lost: String,
-        /// Where the log is.
+        /// The log's directory.
         dir: PathBuf,
     },
-    /// Damage hides what stood in the log, and what the others gave does not make up for it.
+    /// The log could not be repaired from peers.
     #[error("the log cannot be mended: {0}")]
     NotMended(String),
-    /// Raft counts from 1.
+    /// The log starts at index 0, but Raft indexes start at 1.
     #[error("the log begins at index 0; Raft counts from 1")]
     FirstIndex,
-    /// Who takes part cannot be read from the log or a snapshot.
+    /// The membership in the log or a snapshot cannot be decoded.
     #[error("the log or its snapshot holds a configuration that this version cannot read")]
     Configuration,
     /// Entries were trimmed and no snapshot covers them.
@@ -93,27 +95,27 @@ pub enum Error {
         /// First index of the log.
         first: Index,
     },
-    /// The state machine did not take a snapshot.
+    /// The state machine failed to restore a snapshot.
     #[error("the state machine cannot be restored from the snapshot at {index}: {source}")]
     Restore {
         /// Last index of the snapshot.
         index: Index,
-        /// What it said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The log holds an entry of a newer version.
+    /// The log holds an entry that a newer version wrote.
     #[error(transparent)]
     Payload(#[from] UnknownKind),
-    /// A peer broke Raft's rules.
+    /// A peer violated the Raft protocol.
     #[error(transparent)]
     Violation(#[from] Violation),
-    /// The network said no.
+    /// A network operation failed.
     #[error("the network: {0}")]
     Network(#[source] io::Error),
-    /// No thread could be started.
+    /// A thread could not be spawned.
     #[error("no thread: {0}")]
     Thread(#[source] io::Error),
-    /// A thread of the node, the state machine's most likely, panicked.
+    /// One of the node's threads panicked, most likely in the state machine.
     #[error("the thread {0:?} panicked")]
     Panicked(&'static str),
 }

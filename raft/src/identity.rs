@@ -1,33 +1,34 @@
-//! The owner of a log: a metadata slot names its node and cluster from the first start on.
+//! Records which node owns a log. A metadata slot holds the node and cluster ids from the first
+//! start on.
 //!
-//! A directory that belongs to another node is refused, since its promises were made in that
-//! node's name. One that a peer found out to be wiped or put back to an older copy never takes part
-//! again.
+//! A node refuses another node's directory, because the votes in it belong to that node. A
+//! directory that a peer has rejected as wiped or rolled back never participates in Raft again.
 
 use bytes::Bytes;
 use hardlog::{Class, Error as LogError, HardState, Log, hard_state::slots};
 
 use crate::{boot, error::Error, message::NodeId};
 
-/// The slot of the log's metadata that holds node and cluster.
+/// The metadata slot that holds the node id and cluster id.
 pub const NODE_SLOT: u64 = slots::NODE_SLOT;
 
 const VERSION: u8 = 1;
 
-/// Writes the identity into a fresh log; compares it in one that has been used.
+/// Writes the identity to a new log, or verifies that of an existing log.
 pub(crate) fn establish(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), Error> {
     if log.first_log_index() == 0 {
         return Err(Error::FirstIndex);
     }
     match check(|slot| log.meta(slot), id, cluster)? {
         true => Ok(()),
-        // The damage of a log that was mended may have hidden the name. Peers know the log all the same.
+        // A repaired log may have lost this slot. Peers still recognise it by its log id.
         false if !is_fresh(log) && !boot::is_repaired(log) => Err(Error::Nameless),
         false => claim(log, id, cluster).map_err(Error::Log),
     }
 }
 
-/// Whether the metadata of a log names this node. False if it names nobody.
+/// Returns true if the log belongs to this node, and false if it has no owner. Fails if it belongs
+/// to another node or was rejected by a peer.
 pub(crate) fn check(
     meta: impl Fn(u64) -> Option<Bytes>,
     id: NodeId,
@@ -48,21 +49,21 @@ pub(crate) fn check(
     }
 }
 
-/// Node and cluster that the log belongs to.
+/// The node id and cluster id stored in the log.
 pub(crate) fn owner(log: &Log) -> Option<(NodeId, u64)> {
     decode(&log.meta(NODE_SLOT)?)
 }
 
-/// The slot and its value for a log that a peer disowned.
+/// The slot update that records a rejection by peer `by`.
 pub(crate) fn rejected_slot(by: NodeId) -> (u64, Bytes) {
     (slots::DISOWNED_SLOT, Bytes::copy_from_slice(&by.to_le_bytes()))
 }
 
-/// Remembers that a peer disowned this log. The node takes part no longer, whatever becomes of it.
+/// Records that a peer rejected this log. The node must stop participating even if this fails.
 pub(crate) fn mark_rejected(log: &mut Log, by: NodeId) {
     let (slot, value) = rejected_slot(by);
     let saved = log.save_meta(slot, Class::Promise, &value);
-    // DURABILITY: the process may end now, and its successor must not try its luck with other peers.
+    // DURABILITY: the process may exit now, and must not rejoin through other peers on restart.
     if let Err(error) = saved.and_then(|_| log.sync()) {
         tracing::error!(%error, "could not record that peers refuse this node");
     }
@@ -75,7 +76,7 @@ fn is_fresh(log: &Log) -> bool {
 /// Writes the identity, durably.
 pub(crate) fn claim(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), LogError> {
     log.save_meta(NODE_SLOT, Class::Ordered, &encode(id, cluster))?;
-    // DURABILITY: before the first promise is made in this node's name.
+    // DURABILITY: the identity must be durable before the node votes or acknowledges entries.
     log.sync()
 }
 

@@ -1,11 +1,11 @@
-//! Collects the input of a node's thread, so that one round handles all of it.
+//! The input queue of the Raft thread, which handles everything queued in one iteration.
 //!
-//! Proposals and reads are bounded by the caller's count; messages of peers by bytes, and whoever
-//! brings one waits while there are too many, which slows the peer down through TCP. What the node's
-//! own threads report is never refused.
+//! The handle limits the number of proposals and reads. Peer messages are limited by size: the
+//! receiving thread blocks while the queue is full, which slows the peer through TCP backpressure.
+//! Reports from the node's own threads are always accepted.
 //!
-//! Proposals can be let gather: while the thread has a batch under way, it is not woken for them,
-//! until they are many. So commands that come one by one become few batches instead of many.
+//! While a write is in flight, proposals are buffered and do not wake the Raft thread until they
+//! reach a size threshold. Commands that arrive one by one thus share batches.
 
 use std::{
     collections::BTreeMap,
@@ -24,10 +24,10 @@ use crate::{
     transport::Notice,
 };
 
-/// Bytes of proposals that are not let gather any more.
+/// Buffered proposals are released when they reach this many bytes.
 const GATHERED_MAX: usize = 256 << 10;
 
-/// What came in since the last look.
+/// The input queued since the last call to [`Inbox::take`].
 #[derive(Default)]
 pub(crate) struct Input {
     pub(crate) messages: Vec<Message>,
@@ -35,12 +35,12 @@ pub(crate) struct Input {
     pub(crate) reads: Vec<Call<()>>,
     pub(crate) admin_requests: Vec<AdminRequest>,
     pub(crate) reports: Vec<Report>,
-    /// What peers gave notice of, the last of each kind.
+    /// The latest notice of each kind from each peer.
     pub(crate) notices: BTreeMap<(NodeId, u8), Notice>,
     pub(crate) closed: bool,
     message_bytes: u64,
     proposal_bytes: usize,
-    /// Proposals gather.
+    /// Whether proposals are being buffered.
     gathering: bool,
     woken: bool,
 }
@@ -70,7 +70,7 @@ impl Input {
         nothing_new && nobody_asks && self.reports.is_empty() && !self.woken
     }
 
-    /// Whether there are proposals that need not wait for more.
+    /// Whether there are proposals that should no longer be buffered.
     fn are_due(&self) -> bool {
         let enough = !self.gathering || self.proposal_bytes >= GATHERED_MAX;
         enough && !self.proposals.is_empty()
@@ -95,11 +95,11 @@ impl Inbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Input> {
-        // Every change under this lock is one push.
+        // No update under this lock leaves the queue inconsistent, so poisoning is harmless.
         self.input.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A message of a peer; waits while there are too many. False once the inbox is closed.
+    /// Queues a peer's message, blocking while the queue is full. Returns false if it is closed.
     pub(crate) fn message(&self, message: Message) -> bool {
         let full =
             |input: &mut Input| input.message_bytes > self.message_bytes_max && !input.closed;
@@ -116,7 +116,7 @@ impl Inbox {
 
     pub(crate) fn propose(&self, data: Bytes, call: Call<Bytes>) {
         let mut input = self.lock();
-        // A closed inbox drops the call after the lock, and the call says so to its caller.
+        // Dropping the call runs its callback with `Stopped`, so release the lock first.
         if input.closed {
             return drop((input, call));
         }
@@ -125,7 +125,7 @@ impl Inbox {
         self.announce_proposals(input);
     }
 
-    /// Several at once: one round takes them all, so they share a batch.
+    /// Queues several proposals atomically, so that they share a batch.
     pub(crate) fn propose_all(&self, proposals: Vec<(Bytes, Call<Bytes>)>) {
         let mut input = self.lock();
         if input.closed {
@@ -160,8 +160,7 @@ impl Inbox {
         self.announce(input);
     }
 
-    /// A peer gives notice of something. It is looked at with whatever comes next, at the latest with
-    /// the next tick.
+    /// Queues a notice without waking the Raft thread, which sees it by the next tick.
     pub(crate) fn notice(&self, from: NodeId, notice: Notice) {
         let mut input = self.lock();
         if !input.closed {
@@ -169,7 +168,7 @@ impl Inbox {
         }
     }
 
-    /// Something outside changed: have a look.
+    /// Wakes the Raft thread, for example because the durable watermark has advanced.
     pub(crate) fn wake(&self) {
         let mut input = self.lock();
         input.woken = true;
@@ -201,13 +200,13 @@ impl Inbox {
         newest
     }
 
-    /// Nothing is taken any more; whoever waits for an answer to what is here is told so.
+    /// Rejects further requests and messages, and fails the queued requests.
     pub(crate) fn close(&self) {
         let mut input = self.lock();
         let rest = std::mem::replace(&mut *input, Input { closed: true, ..Input::default() });
         self.announce(input);
         self.room.notify_all();
-        // Calls that are dropped call back: not under the lock.
+        // Dropping a call runs its callback, which must not happen under the lock.
         drop(rest);
     }
 
@@ -222,7 +221,7 @@ impl Inbox {
         }
     }
 
-    /// The proposals that came; none while they are to gather and are not many.
+    /// Takes the queued proposals. With `gather`, takes none until they reach the size threshold.
     pub(crate) fn proposals(&self, gather: bool) -> Vec<(Bytes, Call<Bytes>)> {
         let mut input = self.lock();
         input.gathering = gather;
@@ -233,8 +232,8 @@ impl Inbox {
         std::mem::take(&mut input.proposals)
     }
 
-    /// Everything that came but the proposals, at the latest at `deadline`. It is not waited for
-    /// anything else while there are proposals, unless they are to `gather`.
+    /// Waits for input until `deadline`, and takes everything except the proposals. Queued
+    /// proposals end the wait too, unless `gather` is set and they are below the size threshold.
     pub(crate) fn take(&self, deadline: Instant, gather: bool) -> Input {
         let mut input = self.lock();
         input.gathering = gather;
@@ -295,7 +294,7 @@ mod tests {
         (0..4).for_each(|_| propose(&inbox, GATHERED_MAX / 4));
         drop(inbox.take(begun + Duration::from_secs(60), true));
         assert_eq!(inbox.proposals(true).len(), 4);
-        // What they weighed is forgotten with them.
+        // Taking the proposals resets the byte count.
         propose(&inbox, 1);
         assert!(inbox.proposals(true).is_empty());
     }

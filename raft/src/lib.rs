@@ -4,30 +4,30 @@
 //!   proposals, reads ─▶ core ──Ready──▶ driver ──Batch──▶ hardlog::Log ──▶ disk
 //!       messages ─▶    (pure)             │                    │
 //!          ticks ─▶                       ▼                    ▼
-//!                                  what may leave      durable watermark
-//!                                  at once                     │
-//!                                                       promises, commit, apply
+//!                                  messages to send    durable watermark
+//!                                  immediately                 │
+//!                                               deferred replies, commit, apply
 //! ```
 //! Most services need [`Node`], [`NodeConfig`], [`Handle`] and the trait [`StateMachine`].
 //!
-//! - [`core`]: elections, replication, commitment, reads. A function of what comes in.
-//! - [`durable`]: the types that keep a promise sealed until the log's watermark covers it.
-//! - [`membership`]: who takes part, and how a majority is counted.
-//! - [`message`], [`payload`]: what is said, and what stands in an entry.
+//! - [`core`]: elections, replication, commitment and reads, deterministic and without I/O.
+//! - [`durable`]: the types that defer a reply until the log's durable watermark covers it.
+//! - [`membership`]: voters, learners and quorums.
+//! - [`message`], [`payload`]: the messages between nodes, and the format of entry payloads.
 //! - [`transport`]: messages between nodes over TCP.
-//! - [`node`]: threads, timer, handle; with it the driver, where a [`Ready`] meets the log, the
-//!   thread that owns the state machine, and the one that moves snapshots between nodes.
+//! - [`node`]: a running node and its handle. Its threads write each [`Ready`] to the log, apply
+//!   commands and transfer snapshots.
 //! - [`rescue`]: disaster recovery, from one surviving node or from a backup.
 //! - [`sessions`]: commands that are safe to retry.
-//! - [`metrics`]: what is counted and timed.
-//! - [`trace`]: what happened, event by event, for tools.
+//! - [`metrics`]: counters, gauges and histograms.
+//! - [`trace`]: a machine-readable event log.
 //!
-//! What is durable before what is said: a candidate's term and its vote for itself before it asks
-//! for votes, a vote before it is given, entries before they are acknowledged, a leader's own
-//! entries before it counts itself. A leader's AppendEntries leave at once, in parallel with its
-//! own disk write. Term, vote, truncation and entries of one step are one batch and one sync.
+//! A candidate syncs its term and its own vote before it requests votes. A node syncs a vote before
+//! granting it, and entries before acknowledging them. A leader sends AppendEntries in parallel
+//! with its own write, and counts itself toward the quorum only once that is durable. The term,
+//! vote, truncation and entries of one step share one batch and one sync.
 
-// What the pure core may not use is forbidden in `core/mod.rs`, and free elsewhere.
+// These lints keep the core pure. `core/mod.rs` enables them; other modules may do I/O.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod applier;

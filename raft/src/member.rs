@@ -1,23 +1,23 @@
 //! The address and other data of a member, as the cluster stores them.
 //!
-//! It stands in the configuration entries, so every node knows how to reach every other without a
-//! configuration file of its own, and in the snapshots. The core carries it and never looks at it:
-//! the transport reads the address, the service whatever it put beside.
+//! This data is stored in configuration entries and snapshots, so every node can reach the others
+//! without a configuration file. It is opaque to the core: the transport reads the address, and the
+//! application reads the rest.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of [`Member::about`] at most.
+/// The maximum length of [`Member::about`], in bytes.
 pub const ABOUT_MAX: usize = 48;
 
-/// A node as the others need to know it.
+/// The replicated information about one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Where its transport listens; none if each node is told at its start.
+    /// The member's Raft address, or `None` if each node is configured with it at start-up.
     pub address: Option<SocketAddr>,
-    /// Whatever the service wants to know about it, at most [`ABOUT_MAX`] bytes.
+    /// Application-defined data, at most [`ABOUT_MAX`] bytes.
     pub about: Bytes,
 }
 

@@ -1,82 +1,80 @@
-//! The messages between nodes: who sends each one, when, and why.
+//! The Raft messages between nodes.
 //!
-//! The names follow Figure 2 and Figure 13 of the paper. Every message carries its sender's term;
-//! a node that hears of a later term adopts it before anything else (section 5.1), except through
-//! a pre-vote, which only asks what would be.
-//! Messages may be lost, doubled, delayed and reordered; nothing here assumes otherwise.
-//! Which of them may leave before the disk is done is decided where they are made
-//! (see [`crate::durable`]), not here.
+//! The names follow Figures 2 and 13 of the Raft paper. Every message carries its sender's term. A
+//! node that sees a later term adopts it first (section 5.1), unless the term is only proposed by a
+//! pre-vote. Messages may be lost, duplicated, delayed and reordered. The code that creates a
+//! message decides whether it must wait for a sync; see [`crate::durable`].
 
 use bytes::Bytes;
 use hardlog::{Entry, EntryId, Index, SnapshotOffer, Term};
 use serde::{Deserialize, Serialize};
 
-/// Names a node for ever. A node whose disk was wiped must come back under another one.
+/// A node's permanent identifier. A node whose disk was wiped must rejoin with a new one.
 pub type NodeId = u64;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// Who says it.
+    /// The sender.
     pub from: NodeId,
-    /// To whom.
+    /// The recipient.
     pub to: NodeId,
-    /// The sender's term; for [`Body::PreVote`] and a granted [`Body::PreVoteReply`] the term that
-    /// the candidate would begin.
+    /// The sender's term. For [`Body::PreVote`] and a granted [`Body::PreVoteReply`], the term in
+    /// which the candidate would campaign.
     pub term: Term,
-    /// What is said.
+    /// The content.
     pub body: Body,
 }
 
-/// What a message says.
+/// The content of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// A follower that hears no leader asks whether it would win, before it begins a term
-    /// (dissertation 9.6). Binds nobody.
+    /// Asks whether the sender would win an election, before it increments its term (dissertation
+    /// 9.6). The reply is not binding.
     PreVote {
         /// Id of the sender's last entry.
         last: EntryId,
     },
-    /// The answer to it.
+    /// The reply to [`Body::PreVote`].
     PreVoteReply {
-        /// Whether the sender would vote for it.
+        /// Whether the sender would vote for the recipient.
         granted: bool,
     },
-    /// RequestVote (section 5.2). Leaves only after the candidate's term and its vote for itself
-    /// are durable.
+    /// RequestVote (section 5.2). Sent only after the candidate's term and own vote are durable.
     Vote {
         /// Id of the sender's last entry, for the election restriction (section 5.4.1).
         last: EntryId,
-        /// The leader itself asked for this election: whoever still hears it votes all the same
-        /// (dissertation 4.2.3).
+        /// Set for a leader transfer: recipients vote even if they have a live leader (dissertation
+        /// 4.2.3).
         transfer: bool,
     },
-    /// The answer to it. A vote leaves only after it is durable.
+    /// The reply to [`Body::Vote`]. A granted vote is sent only after it is durable.
     VoteReply {
         /// Whether the sender votes for the receiver in this term.
         granted: bool,
     },
-    /// AppendEntries (section 5.3). Leaves at once, in parallel with the leader's own disk write
+    /// AppendEntries (section 5.3). Sent immediately, in parallel with the leader's own write
     /// (dissertation 10.2.1).
     Append {
         /// Id of the entry just before `entries`.
         prev: EntryId,
-        /// Entries to store, following each other; none to learn where the logs meet.
+        /// Consecutive entries to store. Empty in a probe for the point at which the logs match.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
     },
-    /// The answer to AppendEntries and to a whole snapshot. Leaves only after what it
-    /// acknowledges is durable.
+    /// The reply to AppendEntries or to a complete snapshot. Sent only after the acknowledged data
+    /// is durable.
     AppendReply(AppendReply),
-    /// The leader lives (section 5.2). Apart from AppendEntries, so that it overtakes bulk data.
+    /// A heartbeat (section 5.2). It is separate from AppendEntries so that it can overtake bulk
+    /// data.
     Heartbeat {
         /// Highest index that is committed and that the receiver is known to have.
         commit: Index,
         /// Round of leadership confirmation for linearizable reads (dissertation 6.4).
         round: u64,
     },
-    /// The answer to it.
+    /// The reply to [`Body::Heartbeat`].
     HeartbeatReply {
         /// The round that is confirmed.
         round: u64,
@@ -85,54 +83,54 @@ pub enum Body {
     Snapshot(SnapshotChunk),
     /// Asks for the next chunk.
     SnapshotReply {
-        /// Which snapshot.
+        /// The snapshot's last entry id.
         id: EntryId,
         /// Offset of the first byte that the sender does not have.
         offset: u64,
     },
-    /// The leader hands over: the receiver, whose log equals the leader's, is to campaign at once
-    /// (dissertation 3.10).
+    /// Transfers leadership: the recipient, whose log matches the leader's, must campaign
+    /// immediately (dissertation 3.10).
     TimeoutNow,
 }
 
-/// Whether a follower's log now holds what it was sent.
+/// Whether a follower accepted the entries that it was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendReply {
     /// The follower's log equals the leader's up to here: `prev.index + entries.len()` of the
     /// request, or the last index of an installed snapshot.
     Accepted {
-        /// That index.
+        /// The last matching index.
         matched: Index,
     },
     /// The entry before the sent ones differs or is missing.
     Rejected {
         /// `prev.index` of the request.
         prev: Index,
-        /// Term of the entry that the follower has there; none where it has no entry.
+        /// The term of the follower's entry at `prev`, or `None` if it has no such entry.
         conflict_term: Option<Term>,
         /// First index of that term; without a term, the index from which to send.
         conflict_index: Index,
     },
 }
 
-/// A piece of a snapshot.
+/// One chunk of a snapshot.
 ///
-/// A chunk without bytes at offset 0 offers the snapshot; the answer says where to go on, so that
-/// a transfer that broke off is resumed. The offer stands in every chunk and names the bytes by
-/// length and checksum: two leaders may hold snapshots of the same entry that differ, and those are
-/// never mixed.
+/// An empty chunk at offset 0 offers the snapshot. The reply gives the offset to continue from,
+/// which resumes an interrupted transfer. Every chunk repeats the offer, including the length and
+/// checksum, because two leaders may hold different snapshots of the same entry and their chunks
+/// must not be mixed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotChunk {
-    /// Which snapshot.
+    /// Identifies the snapshot.
     pub offer: SnapshotOffer,
-    /// Where `data` begins.
+    /// The offset of `data` in the snapshot.
     pub offset: u64,
     /// The bytes.
     pub data: Bytes,
 }
 
 impl Message {
-    /// Bytes that the message counts for in limits: its payloads, and something for the rest.
+    /// The message's approximate size for flow control: its payloads plus a fixed overhead.
     #[must_use]
     pub fn weight(&self) -> u64 {
         let payload = match &self.body {

@@ -1,6 +1,6 @@
-//! The metrics of a node, through the facade `metrics`. Without a recorder they cost nothing. Names
-//! are API; they follow etcd's where etcd has one. [`NAMES`] lists them, and `metrics.txt` beside
-//! this crate's manifest is what tests hold it against.
+//! A node's metrics, reported through the `metrics` facade. Without a recorder they are discarded.
+//! The names are a stable API, and follow etcd's where possible. [`NAMES`] lists them, and tests
+//! compare it with `metrics.txt` in this crate's directory.
 //!
 //! | metric | kind | etcd's name |
 //! |---|---|---|
@@ -8,27 +8,26 @@
 //! | `raft_network_disconnected_peers_total{Remote}` | counter | the same |
 //! | `raft_network_peer_sent_bytes_total{To}` | counter | the same |
 //! | `raft_network_peer_received_bytes_total{From}` | counter | the same |
-//! | `raft_network_peer_sent_failures_total{To}` | counter: messages that had no room or no connection | the same |
+//! | `raft_network_peer_sent_failures_total{To}` | counter: messages dropped because of a full queue or no connection | the same |
 //! | `raft_network_connections_refused_total` | counter | |
 //! | `raft_network_snapshot_send_success{To}` | counter: sent to its last byte | the same |
-//! | `raft_network_snapshot_receive_success{From}` | counter: whole and verified on disk | the same |
+//! | `raft_network_snapshot_receive_success{From}` | counter: complete and verified on disk | the same |
 //! | `raft_server_is_learner` | gauge | the same |
 //! | `raft_server_removed` | gauge: the node was removed from its cluster | |
 //! | `raft_server_disk_hangs` | gauge | |
-//! | `raft_server_unsaved_bytes` | gauge: entries that the log has not taken yet | |
-//! | `raft_server_follower_lag_entries{To}` | gauge, while it leads: entries that the peer is behind | |
-//! | `raft_server_apply_duration_seconds` | histogram: one round of commands in the state machine | the same |
-//! | `raft_server_slow_apply_total` | counter: rounds above 100 ms | the same |
-//! | `raft_heal_lacking` | gauge: entries whose bytes are bad here | |
-//! | `raft_heal_waiting_seconds` | gauge: for how long the node has lacked something | |
-//! | `raft_heal_healed_total` | counter: entries that others gave | |
-//! | `raft_heal_given_total` | counter: entries given to others | |
+//! | `raft_server_unsaved_bytes` | gauge: entries not yet written to the log | |
+//! | `raft_server_follower_lag_entries{To}` | gauge, on the leader: the peer's lag in entries | |
+//! | `raft_server_apply_duration_seconds` | histogram: time to apply one batch of commands | the same |
+//! | `raft_server_slow_apply_total` | counter: batches that took over 100 ms | the same |
+//! | `raft_heal_lacking` | gauge: faulty entries in this node's log | |
+//! | `raft_heal_waiting_seconds` | gauge: how long the node has been waiting for a repair | |
+//! | `raft_heal_healed_total` | counter: entries fetched from peers | |
+//! | `raft_heal_given_total` | counter: entries served to peers for their repairs | |
 //! | `raft_snap_save_duration_seconds` | histogram: a snapshot of this node's own state | `etcd_snap_fsync_duration_seconds` |
 //!
-//! Above: the node, its transport and its applier. Below: the facade. Handles with a label are made
-//! once for each connection, so a message costs an addition. The service adds what it knows of
-//! leaders, proposals and indexes from [`Status`](crate::Status), the engine `raft_wal_…`
-//! (`hardlog::metrics`).
+//! Labelled handles are created once per connection, so recording a message costs one addition. An
+//! application can derive leader, proposal and index metrics from [`Status`](crate::Status). The
+//! engine reports the `raft_wal_…` metrics (`hardlog::metrics`).
 
 use std::time::Duration;
 
@@ -36,10 +35,10 @@ use metrics::{Counter, Gauge, Unit, counter, gauge, histogram};
 
 use crate::message::NodeId;
 
-/// A round of the state machine that takes longer is slow.
+/// Applying a batch of commands counts as slow if it takes longer than this.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 
-/// What a metric is.
+/// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Only rises.
@@ -50,7 +49,7 @@ pub enum Kind {
     Histogram,
 }
 
-/// Every metric of this crate: its name, kind, label (or an empty one), and what it says.
+/// Every metric of this crate: its name, type, label (empty if none) and description.
 pub const NAMES: [(&str, Kind, &str, &str); 20] = [
     (ACTIVE, Kind::Gauge, "Remote", "Whether the peer is connected to this node: 1 or 0"),
     (DISCONNECTED, Kind::Counter, "Remote", "Connections of the peer that ended"),
@@ -95,7 +94,7 @@ const HEALED: &str = "raft_heal_healed_total";
 const GIVEN: &str = "raft_heal_given_total";
 const SNAPSHOT_SAVED: &str = "raft_snap_save_duration_seconds";
 
-/// Tells the recorder what each metric says. Once, after a recorder is installed.
+/// Registers the descriptions. Call it once, after installing a recorder.
 pub fn describe() {
     use metrics::{describe_counter, describe_gauge, describe_histogram};
     for (name, kind, _, text) in NAMES {
@@ -107,7 +106,7 @@ pub fn describe() {
     }
 }
 
-/// What goes to one peer.
+/// The metrics for traffic to one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Outgoing {
     pub(crate) bytes: Counter,
@@ -124,7 +123,7 @@ impl Outgoing {
     }
 }
 
-/// What comes from one peer over one connection.
+/// The metrics for one connection from a peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Incoming {
     active: Gauge,
@@ -142,12 +141,12 @@ impl Incoming {
         }
     }
 
-    /// The connection for heartbeats is there.
+    /// Records that the peer's control channel has connected.
     pub(crate) fn connected(&self) {
         self.active.set(1.0);
     }
 
-    /// It is gone, and no other took its place.
+    /// Records that the control channel has closed and was not replaced.
     pub(crate) fn disconnected(&self) {
         self.active.set(0.0);
         self.ended.increment(1);
@@ -175,24 +174,24 @@ pub(crate) fn applied(took: Duration) {
     counter!(SLOW).increment(u64::from(took > SLOW_APPLY));
 }
 
-/// Others gave entries.
+/// Counts entries fetched from peers.
 pub(crate) fn entries_repaired(entries: usize) {
     counter!(HEALED).increment(entries as u64);
 }
 
-/// Entries were given to another node.
+/// Counts entries served to a peer for its repair.
 pub(crate) fn entries_served(entries: usize) {
     counter!(GIVEN).increment(entries as u64);
 }
 
-/// What a node lacks, and for how long.
+/// Sets the number of faulty entries and the time spent waiting for their repair.
 #[expect(clippy::cast_precision_loss, reason = "a metric is a float; indexes stay below 2^53")]
 pub(crate) fn set_faulty_entries(entries: u64, time: Duration) {
     gauge!(LACKING).set(entries as f64);
     gauge!(WAITING).set(time.as_secs_f64());
 }
 
-/// How a node stands.
+/// The current values of a node's gauges.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeGauges {
     pub(crate) is_learner: bool,

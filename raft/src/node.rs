@@ -1,15 +1,15 @@
-//! A running node: its threads, its timer, and the handle through which a service talks to it.
+//! A running node: its threads, its timer, and the handle through which an application uses it.
 //!
 //! ```text
-//!   Handle ──▶ Inbox ◀── transport (messages), log (watermark), applier, courier (reports)
+//!   Handle ──▶ Inbox ◀── transport (messages), log (watermark), workers (reports)
 //!                │
-//!          raft thread: step, propose, tick, pump ──▶ transport, applier, courier
+//!          Raft thread: step, propose, tick, pump ──▶ transport, applier, snapshot transfer
 //! ```
-//! Above: the service. Below: the driver, which is not aware of threads or time.
+//! The Raft thread runs the driver, which itself uses no threads or clocks.
 //!
-//! A node that meets an error which it cannot go on after stops by itself: it answers nobody, and
-//! [`Status::error`](crate::Status::error) says why. Dropping a [`Node`] is like killing its process; only
-//! [`Node::shutdown`] ends in an orderly way.
+//! After a fatal error a node stops serving requests, and [`Status::error`](crate::Status::error)
+//! gives the reason. Dropping a [`Node`] is like killing its process; only [`Node::shutdown`]
+//! closes the log cleanly.
 
 mod builder;
 mod changes;
@@ -61,10 +61,10 @@ use crate::{
     transport::{Notice, Transport},
 };
 
-/// A save that the log could not take is tried again after this.
+/// The delay before retrying a save that the log could not accept.
 const AGAIN: Duration = Duration::from_millis(1);
-/// Ticks that are made up for after the thread was held up: with more, a node that was paused
-/// would call an election before it has read what came meanwhile.
+/// The maximum missed ticks to replay after the thread was delayed. With more, a paused node would
+/// start an election before reading the messages that arrived in the meantime.
 const LATE_TICKS_MAX: u32 = 3;
 
 /// A running node.
@@ -72,23 +72,24 @@ const LATE_TICKS_MAX: u32 = 3;
 pub struct Node {
     handle: Handle,
     report: RecoveryReport,
-    /// Ends with the log, if the node did not fail.
+    /// The Raft thread. It returns the log unless the node has failed.
     raft: Option<JoinHandle<Option<Log>>>,
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl Node {
-    /// Opens the log, restores the state machine, and begins to take part in the cluster. A log with
-    /// damage that matters is an error.
+    /// Opens the log, restores the state machine and starts participating in the cluster. Repair
+    /// from peers is disabled, so corruption that prevents this is an error.
     ///
     /// # Errors
-    /// Whatever [`Error`] says: nothing was promised to anybody then.
+    /// See [`Error`]. The node has then sent no vote or acknowledgement.
     pub fn start<S: StateMachine>(config: NodeConfig, machine: S) -> Result<Self, Error> {
         Self::start_with(config, Contacts::default(), Healing::off(), machine)
     }
 
-    /// As [`Node::start`], where nodes have host names or the service says something of them, or where
-    /// the node is to get back from the others what its disk has damaged: see [`Status::standing`](crate::Status::standing).
+    /// As [`Node::start`], with host names and application data for the peers, and with settings
+    /// for repair from peers. [`Status::standing`](crate::Status::standing) reports the recovery
+    /// state.
     ///
     /// # Errors
     /// As [`Node::start`].
@@ -101,27 +102,27 @@ impl Node {
         Self::builder(config).contacts(contacts).healing(healing).start(machine)
     }
 
-    /// A handle for the service.
+    /// Returns a handle for sending requests to the node.
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// What opening the log found.
+    /// The report from opening the log.
     #[must_use]
     pub fn recovery_report(&self) -> &RecoveryReport {
         &self.report
     }
 
-    /// Stops the node and closes the log, so that the next open finds nothing to wonder about.
-    /// Who still waits is told that the node has stopped or the outcome is unknown.
+    /// Stops the node and closes the log cleanly. Pending requests fail with `Stopped` or
+    /// `Unknown`.
     ///
     /// # Errors
-    /// If the log's last sync fails, or a thread panicked. A node that had stopped by itself before
-    /// has said why in [`Status::error`](crate::Status::error).
+    /// If the log's final sync fails or a thread panicked. If the node had already stopped after an
+    /// error, that error is in [`Status::error`](crate::Status::error) instead.
     pub fn shutdown(mut self) -> Result<(), Error> {
         match self.stop()? {
-            // DURABILITY: nobody was promised what this sync covers; it spares the next open doubts.
+            // DURABILITY: no reply depends on this sync. It lets the next open find a clean end.
             Some(log) => log.close().map_err(Error::Log),
             None => Ok(()),
         }
@@ -154,7 +155,7 @@ impl Drop for Node {
     }
 }
 
-/// The raft thread's own state.
+/// The state of the Raft thread.
 struct Runner {
     peers: Peers,
     driver: Driver,
@@ -164,21 +165,21 @@ struct Runner {
     transport: Transport,
     applier: Sender<ApplyTask>,
     transfer_worker: Sender<TransferTask>,
-    /// Where others wait for what only this thread knows.
+    /// Holds the repair requests that only this thread can answer.
     repair_service: Arc<RepairService>,
-    /// Since when the node has lacked something.
+    /// Since when the log has had faulty entries.
     faulty_since: Option<Instant>,
     node_tracer: Voice,
     /// The newest configuration that was logged and published.
     announced: Configuration,
     /// Dropping this ends the watchdog thread.
     watchdog: Option<Sender<()>>,
-    /// What the node was started with: it may have to go on in another way.
+    /// The start-up context, which the node needs in order to switch to recovery mode.
     context: NodeContext,
 }
 
 impl Runner {
-    /// Runs until the inbox is closed, or the node cannot go on. The log, if it can be closed.
+    /// Runs until the inbox is closed or a fatal error occurs. Returns the log if it can be closed.
     fn run(mut self) -> Option<Log> {
         let result = self.serve();
         // Closing the connections can take seconds, which is not a stall.
@@ -206,11 +207,11 @@ impl Runner {
         }
     }
 
-    /// Others may need what the node has, though it takes part no longer.
+    /// Leaves Raft permanently, but keeps serving data that peers may need for their repairs.
     fn retire(mut self, error: &Error) -> Option<Log> {
         self.transport.shutdown();
         self.context.handle.leaders.publish(self.driver.core().term(), None);
-        // The state machine and all that belongs to a member end here.
+        // This drops the task senders, which ends the workers and frees the state machine.
         let (mut seed, log) = self.into_parts();
         let given = seed.serve_repairs_only(&log, error);
         seed.handle.inbox.close();
@@ -258,7 +259,8 @@ impl Runner {
                 self.end_relocation();
             }
             self.dispatch_output(&mut out)?;
-            // Where everybody is before who leads: clients are sent there at once.
+            // Publish the addresses before the leader, because clients are redirected to it
+            // immediately.
             if late > 0 || told {
                 self.publish_cluster();
             }
@@ -323,7 +325,8 @@ impl Runner {
         for (peer, state) in out.states.drain(..) {
             self.transport.send_notice(peer, Notice::State(state));
         }
-        // A thread that is gone has reported why, and that ends this one.
+        // A send fails only if the worker has exited. It has then reported an error, which will
+        // stop this thread.
         for job in out.apply.drain(..) {
             let _gone = self.applier.send(job);
         }

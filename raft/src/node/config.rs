@@ -12,7 +12,7 @@ use crate::{config::Config, message::NodeId, trace::Tracer, transport::Security}
 /// Everything that a node is started with. [`NodeConfig::new`] fills in defaults.
 #[derive(Debug)]
 pub struct NodeConfig {
-    /// Its id, above 0. Never to be given to another node.
+    /// The node's id, above 0. It must never be reused for another node.
     pub id: NodeId,
     /// The cluster; nodes of different clusters refuse each other.
     pub cluster: u64,
@@ -23,21 +23,22 @@ pub struct NodeConfig {
     pub peers: BTreeMap<NodeId, SocketAddr>,
     /// The directory of its log.
     pub dir: PathBuf,
-    /// How it plays Raft.
+    /// The Raft settings.
     pub raft: Config,
-    /// How its log works. With `create_if_missing`, a directory that is lost is taken for a new
-    /// node, which has forgotten its promises: for the first start, for demos and tests.
+    /// The log's options. Set `create_if_missing` only for the first start, demos and tests: with
+    /// it, a node that lost its directory starts empty and could vote twice in one term.
     pub log: hardlog::Options,
     /// Bytes of entries after which a snapshot is taken, or [`NodeConfig::SNAPSHOT_AUTO`].
     pub snapshot_every_bytes: u64,
-    /// Entries that stay in the log behind a snapshot, for followers that are a little behind.
+    /// How many entries to retain although a snapshot covers them, so that slightly lagging
+    /// followers do not need the snapshot.
     pub keep_behind: u64,
-    /// Where it listens; its own address among `peers` if not given.
+    /// The socket to listen on. If `None`, the node binds its own address in `peers`.
     pub listener: Option<TcpListener>,
-    /// Where everything worth seeing is told; [`Tracer::off`] for nowhere.
+    /// Receives the node's trace events. [`Tracer::off`] disables tracing.
     pub tracer: Tracer,
-    /// What protects the connections between nodes, such as `Tls` under feature `tls`. Without it
-    /// only loopback is allowed, unless [`Config::insecure`] says otherwise.
+    /// Secures the connections between nodes, for example `Tls` with the `tls` feature. Without it,
+    /// only loopback addresses are allowed unless [`Config::insecure`] is set.
     pub security: Option<Arc<dyn Security>>,
 }
 

@@ -22,7 +22,7 @@ use crate::{
     transport::Refusals,
 };
 
-/// Talks to a node. Cheap to clone; any thread may use it.
+/// Sends requests to a node. It is cheap to clone, and any thread may use it.
 ///
 /// Requests come in two forms: with a callback, or as a future (the `_async` methods). A panic in a
 /// callback is caught and logged, and the node continues.
@@ -30,14 +30,14 @@ use crate::{
 pub struct Handle {
     pub(super) inbox: Arc<Inbox>,
     pub(super) status_cell: Arc<StatusCell>,
-    /// Once the log is open.
+    /// Set once the log is open.
     pub(super) log: Arc<OnceLock<LogReader>>,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) leaders: Arc<Leaders>,
     waiting: Arc<AtomicUsize>,
     waiting_max: usize,
     tracer: Tracer,
-    /// Calls that were told to the trace.
+    /// Numbers the calls in the trace.
     serials: Arc<AtomicU64>,
 }
 
@@ -56,10 +56,11 @@ impl Handle {
         }
     }
 
-    /// Proposes a command. `done` is called once: with the reply of the state machine after the
-    /// command is durable on a majority and applied here, or with what prevented that.
+    /// Proposes a command. `done` is called once, with an error or with the state machine's reply
+    /// after the command is durable on a majority and applied on this node.
     ///
-    /// `done` runs on a thread of the node and must be quick: it holds up everybody else's.
+    /// `done` runs on one of the node's threads and must be quick, because it delays other
+    /// requests.
     pub fn propose(
         &self,
         data: Bytes,
@@ -72,9 +73,9 @@ impl Handle {
         self.inbox.propose(data, call);
     }
 
-    /// As [`Handle::propose`]; besides, `placed` is called once this node, as the leader, has put
-    /// the command into its log: with the index and term under which it will commit, should it
-    /// ever. It is not called where nothing happened, and always before `done`.
+    /// As [`Handle::propose`], but also calls `placed` when this node, as leader, has appended the
+    /// command. `placed` receives the index and term that the command will have if it commits. It
+    /// is called before `done`, and not at all if the command is refused.
     pub fn submit(
         &self,
         data: Bytes,
@@ -88,13 +89,12 @@ impl Handle {
         self.inbox.propose(data, call);
     }
 
-    /// Proposes commands in this order, as [`Handle::propose`] would one after the other, but taken
-    /// by the node in one piece: they become one batch of the log and share one sync, as far as
-    /// [`Config::unsaved_bytes_max`](crate::Config::unsaved_bytes_max)
-    /// allows. Each `done` is called once.
+    /// Proposes several commands in order, as [`Handle::propose`] would, but queues them
+    /// atomically. They share one batch and one sync, up to
+    /// [`Config::unsaved_bytes_max`](crate::Config::unsaved_bytes_max). Each `done` is called once.
     ///
-    /// Once there is no room for one of them, it and all after it are refused as
-    /// [`ProposeError::Busy`]: what takes effect has no such gaps.
+    /// If the limit on pending requests is reached, that command and all later ones fail with
+    /// [`ProposeError::Busy`], so the queued commands form a prefix.
     pub fn propose_all<D>(&self, commands: impl IntoIterator<Item = (Bytes, D)>)
     where
         D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
@@ -115,9 +115,8 @@ impl Handle {
         }
     }
 
-    /// Asks when the local state machine may be read so that the read is linearizable. `done` is
-    /// called once: without an error when everything that was committed before this call is
-    /// applied here.
+    /// Requests a linearizable read. `done` is called once. On success, everything committed before
+    /// this call has been applied on this node, and the caller may read the local state machine.
     ///
     /// `done` runs on a thread of the node and must be quick. Without
     /// [`Config::leader_no_op`](crate::Config::leader_no_op)
@@ -130,9 +129,9 @@ impl Handle {
         self.inbox.read(call);
     }
 
-    /// Changes who takes part. `done` is called once: with the index of the entry once that is
-    /// committed, or with what prevented it. A learner that is to vote is promoted later, by itself;
-    /// a joint membership is left by itself: [`Handle::cluster`] shows both.
+    /// Changes the membership. `done` is called once, with an error or with the entry's index after
+    /// it has committed. Promoting a new learner and leaving a joint configuration happen
+    /// automatically later; [`Handle::cluster`] shows their progress.
     ///
     /// A change that would leave no live majority is refused with [`Refused::NotCaughtUp`], which
     /// names a voter that is down or lagging. [`ChangeRequest::force`] overrides that.
@@ -165,8 +164,9 @@ impl Handle {
         self.inbox.admin_request(order(change, call));
     }
 
-    /// Hands the leadership to a voter; to the one that has most of the log if none is named.
-    /// `done` is called once: with whoever leads or was to, once this node does not lead any more.
+    /// Transfers leadership to voter `to`, or to the most up-to-date voter if `to` is `None`.
+    /// `done` is called once. On success it receives the new or intended leader, after this node
+    /// has stepped down.
     ///
     /// `done` runs on a thread of the node and must be quick.
     pub fn transfer_leadership(
@@ -188,40 +188,40 @@ impl Handle {
         self.inbox.admin_request(AdminRequest::EndGrace(call));
     }
 
-    /// Takes a snapshot soon, whether one is due or not, and shortens the log then. Nothing happens
-    /// while one is being written. [`Status::snapshot`] shows when it is done.
+    /// Requests a snapshot even if none is due, after which the log is trimmed. Has no effect while
+    /// one is being written. [`Status::snapshot`] shows when it is complete.
     pub fn take_snapshot(&self) {
         self.inbox.admin_request(AdminRequest::Snapshot);
     }
 
-    /// Who takes part and, while this node leads, how far each is; never waits for the node, and
-    /// is a tick old at most. It shows a membership change before that change is acknowledged.
+    /// The membership and, on a leader, each follower's progress. Never blocks on the Raft thread,
+    /// and is at most a tick old. It shows a membership change before that change is acknowledged.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         self.status_cell.cluster()
     }
 
-    /// What the node says of itself; never waits for it.
+    /// The node's status. Never blocks on the Raft thread.
     #[must_use]
     pub fn status(&self) -> Status {
         self.status_cell.read()
     }
 
-    /// Connections that the node ended for what they said; never waits for it, and is a tick old at
-    /// most.
+    /// The connections that the node has rejected. Never blocks on the Raft thread, and is at most
+    /// a tick old.
     #[must_use]
     pub fn refusals(&self) -> Refusals {
         self.status_cell.refusals()
     }
 
-    /// Logical bytes of the entries in its log: what they count for, not what files take. Adds them
-    /// up, so it takes the longer the longer the log is; never waits for the node.
+    /// The logical size of the log's entries, as opposed to the size of its files. The cost grows
+    /// with the length of the log. Never blocks on the Raft thread.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.log.get().map_or(0, LogReader::live_bytes)
     }
 
-    /// Whether the node gets on with its work; never waits for it.
+    /// Whether the node's Raft thread and disk are making progress. Never blocks on either.
     #[must_use]
     pub fn health(&self) -> Health {
         let mut health = self.status_cell.health();
@@ -231,7 +231,7 @@ impl Handle {
         health
     }
 
-    /// A call, of which the trace is told what is asked and what is answered.
+    /// Creates a call, and traces its request and result if tracing is enabled.
     fn call<T>(
         &self,
         op: impl FnOnce() -> String,
@@ -262,7 +262,7 @@ impl std::fmt::Debug for Handle {
     }
 }
 
-/// A command, of which a trace never shows the bytes.
+/// Describes a command for the trace, which never contains payloads.
 fn told(command: &Bytes) -> String {
     format!("command of {} bytes", command.len())
 }

@@ -1,7 +1,7 @@
-//! A log that does not open: what damage hides comes from the other members, and then it opens.
+//! Repairs a log that cannot be opened, with data from peers.
 //!
-//! Above: `start`, which has it run on the node's own thread. Below: [`hardlog::repair::Patient`], which
-//! says what is wanted and mends, and the [`RecoveryMode`], which asks for it.
+//! This runs on the Raft thread before the node participates. [`hardlog::repair::Patient`] lists
+//! the missing data and performs the repair, and [`RecoveryMode`] sends the requests.
 
 use std::time::Instant;
 
@@ -20,18 +20,18 @@ use crate::{
     repair::{LogRepair, logging},
 };
 
-/// How it ended.
+/// The result of [`RecoveryMode::repair_log`].
 pub(super) enum RepairOutcome {
     /// The log is open.
     Log(Log),
-    /// The node is to end.
+    /// The node is shutting down.
     Stopped,
-    /// A peer says that the disk was put back to an older copy.
+    /// This peer rejected the node because its directory was rolled back.
     Refused(Box<Patient>, NodeId),
 }
 
 impl RecoveryMode {
-    /// Fetches all that the log wants, and mends it. It then remembers who refused this disk.
+    /// Fetches all missing data and repairs the log. Records `refused_by` in the repaired log.
     pub(super) fn repair_log(
         &mut self,
         mut patient: Box<Patient>,
@@ -55,12 +55,12 @@ impl RecoveryMode {
             let Some((from, ask, give)) = answer else { return Ok(RepairOutcome::Stopped) };
             mending.on_response(&mut patient, (from, &ask, give)).map_err(Error::Log)?;
         }
-        // It stands in the very segment that leaves the lost end out.
+        // The lost tail must be recorded atomically with the segment that drops it.
         let lost = patient.lost_end().then(|| patient.hard_state().term);
         let mut promises = boot::slots_after_repair(lost);
         promises.extend(refused_by.map(identity::rejected_slot));
         match patient.mend(&promises) {
-            // It would bring back what its cluster has replaced.
+            // Participating could resurrect entries that the cluster has overwritten.
             Ok((mut log, _)) if !mending.is_applied_to(&log) => {
                 boot::mark_vote_in_doubt(&mut log)?;
                 tracing::error!("the log was mended, and does not hold what the others gave");
@@ -87,7 +87,7 @@ impl RecoveryMode {
     }
 }
 
-/// How many entries are wanted, the first and the last of them.
+/// The number of missing entries, and their first and last indexes.
 fn extent(want: &Want) -> Option<(u64, (Index, Index))> {
     let (first, last) = match *want {
         Want::Between { from, anchor } => (from, anchor.index.saturating_sub(1)),

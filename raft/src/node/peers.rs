@@ -1,11 +1,9 @@
-//! The peers of a node: their addresses, and which of them are silent.
+//! Tracks the addresses of a node's peers, and which peers are unresponsive.
 //!
-//! A node may be where this one was told at its start, where the log says, and where it says itself:
-//! all are tried, and it is where it answers. A node that says another address than the log has was
-//! moved, and once it is reached there the leader writes that down. A node that may be a copy ignores
-//! the addresses in its log: see `relocation`.
-//!
-//! Above: the node's thread. Below: the transport, which tries the places and carries the notices.
+//! A peer's address can come from the start-up configuration, from the log, or from the peer's own
+//! announcement. The transport tries all of them. If a peer announces a different address than the
+//! log holds, the leader records the new one once it has reached the peer there. A node that may be
+//! a copy ignores the addresses in its log: see `relocation`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,19 +23,20 @@ use crate::{
     transport::{Endpoint, Host, Notice},
 };
 
-/// What a node may be told of the others, and of itself, besides [`NodeConfig::peers`].
+/// Optional information about the nodes, including this one, beyond [`NodeConfig::peers`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contacts {
-    /// Host names, looked up again at each connection. The port stands in [`NodeConfig::peers`],
-    /// with the address to which the name led, or `0.0.0.0` if it led nowhere yet.
+    /// Host names, which are resolved for each connection. [`NodeConfig::peers`] supplies the port,
+    /// together with the resolved address or `0.0.0.0` if the name has not resolved yet.
     pub hosts: BTreeMap<NodeId, String>,
-    /// What the service says of each node: [`Member::about`].
+    /// The application data of each node: see [`Member::about`].
     pub about: BTreeMap<NodeId, Bytes>,
 }
 
 impl Contacts {
-    /// A node as it was told at the start. What is replicated is an address, never a name.
+    /// The member record for `id` according to the start-up configuration. Only addresses are
+    /// replicated, never host names.
     pub(super) fn member(&self, config: &NodeConfig, id: NodeId) -> Member {
         let address = config.peers.get(&id).filter(|address| !address.ip().is_unspecified());
         Member {
@@ -59,42 +58,43 @@ impl Contacts {
     }
 }
 
-/// What the node knows of the others besides the log.
+/// The in-memory information about peers.
 pub(super) struct Peers {
-    /// Where each was when the node started, as it was told.
+    /// The endpoints from the start-up configuration.
     given: BTreeMap<NodeId, Vec<Endpoint>>,
     /// Whether the addresses in the log are ignored.
     relocated: bool,
     /// The configuration with which the relocation ended, until its slot is cleared.
     confirmed_at: Option<Index>,
-    /// Where the log ended at the start.
+    /// The log's last index at start-up.
     began_at: Index,
-    /// The configurations that the transport knows.
+    /// The configurations from which the transport's endpoints were last computed.
     configured: Vec<Configuration>,
-    /// Members that this leader removed and tells so.
+    /// Removed members that this leader is still informing of their removal.
     leaving: BTreeSet<NodeId>,
-    /// Whoever was a member in any configuration that this node had, its first one included.
+    /// The members of every configuration that this node has seen, including the initial one.
     were_members: BTreeSet<NodeId>,
-    /// The last places of everybody.
+    /// The last known endpoints of every node, including former members.
     known: BTreeMap<NodeId, Vec<Endpoint>>,
-    /// Where each says that it is, this node among them, and whether the transport has yet to know
-    /// that.
+    /// The record that each node, including this one, has announced. The flag below is set until
+    /// the transport has been updated.
     said: BTreeMap<NodeId, Member>,
     said_is_news: bool,
-    /// Those whose word is newer than what the log says of them, and where that ended when they spoke.
+    /// The nodes whose announcement is newer than their record in the log, with the log's last
+    /// index at the time of the announcement.
     unheeded: BTreeMap<NodeId, Index>,
-    /// Where each reaches this node.
+    /// The address at which each peer reaches this node.
     reached_at: BTreeMap<NodeId, SocketAddr>,
-    /// The last leader but this node.
+    /// The most recent leader other than this node.
     led_before: Option<NodeId>,
-    /// Members that the leader does not hear, and when that was known.
+    /// The members that are not responding to the leader, and when that was last updated.
     silent: Option<(BTreeSet<NodeId>, Instant)>,
-    /// Ticks since the others were told.
+    /// Ticks since the leader last broadcast that set.
     silent_told: u32,
 }
 
 impl Peers {
-    /// `first` took part when the node began; its log ends at `last`.
+    /// `first` is the initial membership, and `last` is the log's last index.
     pub(super) fn new(
         config: &NodeConfig,
         contacts: &Contacts,
@@ -132,7 +132,7 @@ impl Peers {
     }
 }
 
-/// Puts a place before the others.
+/// Moves or inserts `address` at the front of the list.
 fn prefer(places: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
     let Some(address) = address else { return };
     places.retain(|place| *place != Endpoint::At(address));
@@ -140,11 +140,12 @@ fn prefer(places: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
 }
 
 impl Runner {
-    /// Talks to those whom any configuration in the log names, to those who are being told that
-    /// they are no members any more, and to those whom the node was told of at its start: it may
-    /// have missed that they were added. Of these, whoever is known to have been a member and to be
-    /// none now is let in no longer, whatever certificate it has. An id has one meaning for ever, so
-    /// any of its addresses will do, and the newest is tried first.
+    /// Updates the transport's endpoints if the membership or an address has changed.
+    ///
+    /// The node connects to the members of all current configurations, to removed members that it
+    /// is still informing, and to its configured peers, whose addition it may have missed. Other
+    /// known former members are refused, even with a valid certificate. Node ids are never reused,
+    /// so any known address of a node is safe to try, and the newest is tried first.
     pub(super) fn update_peers(&mut self) -> Result<(), Error> {
         let (core, known) = (self.driver.core(), &mut self.peers);
         let leaving = core.followers().into_iter().flatten().filter(|(_, p)| p.leaving.is_some());
@@ -154,7 +155,8 @@ impl Runner {
         if configurations == known.configured && leaving == known.leaving && !news {
             return Ok(());
         }
-        // Whoever was moved since it spoke was moved by an operator, or because it spoke.
+        // Discard an announcement once a later configuration has changed that member's record,
+        // whether in response to it or at an operator's request.
         if let (Some(before), Some(now)) = (known.configured.first(), configurations.first()) {
             let of = |of: &Configuration, id: &NodeId| of.membership.members().get(id).cloned();
             known.unheeded.retain(|id, at| of(before, id) == of(now, id) || now.index <= *at);
@@ -168,7 +170,8 @@ impl Runner {
             for (id, member) in configuration.membership.members() {
                 let places = peers.entry(*id).or_default();
                 match member.address.filter(|_| trusted).map(Endpoint::At) {
-                    // What the log held at the start is older than what the node was told then.
+                    // The start-up configuration is newer than entries that were already in the
+                    // log.
                     Some(old) if configuration.index <= known.began_at => {
                         places.extend((!places.contains(&old)).then_some(old));
                     }
@@ -210,7 +213,8 @@ impl Runner {
         }
     }
 
-    /// What a leader does for the others at each tick.
+    /// On a leader, broadcasts the unresponsive members and records address changes. Runs each
+    /// tick.
     pub(super) fn tick_peers_as_leader(&mut self) {
         let core = self.driver.core();
         if core.role() != RoleName::Leader {
@@ -218,7 +222,7 @@ impl Runner {
             return;
         }
         self.tell_who_is_silent();
-        // One at a time: the next follows once this is committed.
+        // One change at a time: the next is accepted only after this one has committed.
         if let Some((id, member)) = self.moved().pop_first() {
             self.driver.try_change(&Change::Update { id, member });
             self.announce_membership();
@@ -287,8 +291,8 @@ impl Runner {
         }
     }
 
-    /// The members that say another address of themselves than the log does, or something else, and
-    /// are reached there.
+    /// The members whose announced address or application data differs from the log, and that are
+    /// reachable at the announced address.
     fn moved(&self) -> BTreeMap<NodeId, Member> {
         let (core, peers) = (self.driver.core(), &self.peers);
         let (own, members) = (core.id(), core.membership().members());
@@ -296,7 +300,7 @@ impl Runner {
             true => members.len() == 1 || peers.reached_at.values().any(|at| *at == address),
             false => match self.transport.last_address(id) {
                 Some(at) => at == address,
-                // A leader does not write down what nobody has tried.
+                // A leader records only an address that it has connected to.
                 None => core.role() != RoleName::Leader,
             },
         };

@@ -1,11 +1,11 @@
-//! Starts a node whose log or snapshot is damaged: first as a patient, then as a member.
+//! Starts a node whose log or snapshot is damaged: first in [`RecoveryMode`], then as a member.
 //!
 //! ```text
-//!   a log that does not open ─ mend ─▶ log without a snapshot ─ fetch ─▶ member
-//!   a vote that may be forgotten, a disk that was put back ─▶ gives what it has, for ever
+//!   damaged log ─ repair ─▶ open log ─ fetch a snapshot if needed ─▶ member
+//!   possibly lost vote, or rolled-back directory ─▶ only serves repairs, permanently
 //! ```
-//! Above: `start`. Below: the [`RecoveryMode`]. All of it runs on the node's own thread, so the handle works
-//! from the beginning, and says how the node stands.
+//! All of this runs on the Raft thread, so the handle is available from the start and reports the
+//! recovery state.
 
 use std::{
     collections::BTreeMap,
@@ -36,26 +36,26 @@ use crate::{
     transport::Endpoint,
 };
 
-/// How often a node whose disk is full looks for room.
+/// How often to retry a repair that failed because the disk is full.
 const ROOM_EVERY: Duration = Duration::from_secs(2);
 
-/// What a start has found.
+/// The result of opening the log.
 pub(super) enum OpenedLog {
-    /// An open log. Its snapshot may be bad.
+    /// The log is open, but its snapshot may be corrupt.
     Log(Log),
-    /// A log that does not open.
+    /// The log must be repaired before it can be opened.
     Damaged(Box<Patient>),
 }
 
-/// What the others have to know of a log, and what they can get from it.
+/// The parts of an open or damaged log that are needed to connect to peers and serve repairs.
 pub(super) struct LogInfo {
     pub(super) log_id: LogId,
     pub(super) incarnation: u64,
     pub(super) seen_peers: Bytes,
     pub(super) counters: Bytes,
-    /// What the log was opened with is not known to be durable.
+    /// The recovered state is not known to be durable.
     pub(super) in_doubt: bool,
-    /// There is nothing to give, so the node connects to nobody: its peers would only refuse it.
+    /// The log has no data to serve, so the node does not dial its peers, which would reject it.
     pub(super) skip_connect: bool,
     members: Membership,
     /// Whether the addresses of `members` are ignored.
@@ -95,7 +95,7 @@ impl LogInfo {
         })
     }
 
-    /// Where the log has the others, besides the places that the node was told.
+    /// Adds the addresses stored in the log to the configured endpoints.
     fn add_places(&self, places: &mut BTreeMap<NodeId, Vec<Endpoint>>) {
         for (id, member) in self.members.members() {
             let (known, place) = (places.entry(*id).or_default(), member.address.map(Endpoint::At));
@@ -110,18 +110,18 @@ impl LogInfo {
 }
 
 impl NodeContext {
-    /// How a node stands that `error` keeps from starting, if it is to stay up all the same.
+    /// The recovery state in which the node keeps running after `error`, or `None` if it must stop.
     pub(super) fn standing_after_error(&self, error: &Error) -> Option<Standing> {
         match error {
             _ if !self.repair_enabled => None,
-            // The log itself is open: it is the snapshot.
+            // The log is already open, so the corruption is in the snapshot.
             Error::Log(LogError::Corrupt { .. }) => Some(Standing::Patient),
             Error::VoteInDoubt | Error::Disowned { .. } => Some(Standing::Replace),
             _ => None,
         }
     }
 
-    /// Gets the node going and runs it.
+    /// Repairs the node's data and then runs the node.
     pub(super) fn recover<S: StateMachine>(self, found: OpenedLog, machine: S) -> Option<Log> {
         let Handle { inbox, status_cell: board, .. } = self.handle.clone();
         match self.repair_and_boot(found, machine) {
@@ -134,7 +134,7 @@ impl NodeContext {
         }
     }
 
-    /// None if the node is to end before it is a member.
+    /// Returns `None` if the node shuts down before it can participate.
     fn repair_and_boot<S: StateMachine>(
         mut self,
         found: OpenedLog,
@@ -171,7 +171,7 @@ impl NodeContext {
         }
     }
 
-    /// None if the node is to end before its log is open.
+    /// Returns `None` if the node shuts down while in recovery mode.
     fn repair_log(&mut self, mut patient: Box<Patient>) -> Result<Option<Log>, Error> {
         let owner = identity::check(|slot| patient.meta(slot), self.config.id, self.config.cluster);
         let mut refused_by = match owner {
@@ -199,7 +199,8 @@ impl NodeContext {
                     return Ok(Some(log));
                 }
                 Ok(RepairOutcome::Stopped) => return Ok(None),
-                // It is mended all the same: others may need what it has, and it remembers who refused it.
+                // Finish the repair anyway: peers may need this node's data, and the repaired log
+                // records the rejection.
                 Ok(RepairOutcome::Refused(again, by)) => (patient, refused_by) = (again, Some(by)),
                 Err(Error::Log(error @ LogError::Full { .. })) => {
                     tracing::warn!(%error, "the disk is full: the node waits for room to mend its log");
@@ -207,13 +208,13 @@ impl NodeContext {
                         return Ok(None);
                     }
                     drop(ward);
-                    // As after a restart: what came is still there.
+                    // Reopen as after a restart. The data fetched so far is still on disk.
                     match open(&self.config, self.repair_enabled)?.0 {
                         OpenedLog::Log(log) => return Ok(Some(log)),
                         OpenedLog::Damaged(again) => patient = again,
                     }
                 }
-                // It goes on giving: an operator has to decide.
+                // Keep serving repairs to peers until an operator intervenes.
                 Err(error @ (Error::NotMended(_) | Error::VoteInDoubt)) => {
                     match error {
                         Error::VoteInDoubt => self.is_replaced(None, &error),
@@ -229,7 +230,7 @@ impl NodeContext {
         }
     }
 
-    /// The node never takes part again, as `error` says. It gives what it has until it is to end.
+    /// Marks the node for replacement because of `error`, and serves repairs until it shuts down.
     pub(super) fn serve_repairs_only(&mut self, log: &Log, error: &Error) -> Result<(), Error> {
         let refused_by = match error {
             Error::Disowned { by } => Some(*by),
@@ -243,7 +244,7 @@ impl NodeContext {
     }
 
     fn is_replaced(&self, refused_by: Option<NodeId>, why: &dyn std::error::Error) {
-        // Without the advice for a log that somebody could repair.
+        // The alternate format omits the repair advice, which does not apply here.
         let error = format!("{why:#}");
         tracing::error!(%error, "the node never takes part again, and gives what it has");
         self.handle.status_cell.mark_must_replace(refused_by);
@@ -253,7 +254,7 @@ impl NodeContext {
         self.handle.status_cell.update(|status| status.standing = standing);
     }
 
-    /// The node as others see it before it is a member.
+    /// Connects to the peers for repairs only, without participating in Raft.
     fn recovery_mode(
         &mut self,
         source: &LogInfo,

@@ -1,8 +1,8 @@
-//! A node that takes no part yet: it fetches what it cannot start without, and gives what it has.
+//! Recovery mode: the node fetches the data that it needs in order to start, and serves repairs to
+//! its peers, but does not participate in Raft.
 //!
-//! Above: `start`, which has it run on the node's own thread. Below: a transport that drops every
-//! message, and the [`RepairClient`]. To the others such a node is silent, as if it were down. Its clients
-//! are told that nobody is known to lead.
+//! This runs on the Raft thread. The transport drops all Raft messages, so peers see the node as
+//! down. Client requests fail with `NotLeader`, without a leader hint.
 
 use std::{
     collections::BTreeSet,
@@ -31,10 +31,10 @@ use crate::{
     transport::Transport,
 };
 
-/// If nobody has given anything for so long, only nodes that are down can have it.
+/// After this long without progress, assume that only an unreachable node has the data.
 const IN_VAIN: Duration = Duration::from_secs(5);
 
-/// The part of such a node that others see.
+/// The state of a node in recovery mode.
 pub(super) struct RecoveryMode {
     pub(super) handle: Handle,
     pub(super) transport: Transport,
@@ -43,11 +43,11 @@ pub(super) struct RecoveryMode {
     pub(super) client: RepairClient,
     pub(super) tick: Duration,
     pub(super) started: Instant,
-    /// It never takes part again, whatever peers say of it.
+    /// The node will never participate again, so rejections by peers are ignored.
     pub(super) retired: bool,
-    /// The first entry that is wanted now.
+    /// The index of the first entry that is currently missing.
     pub(super) first_missing: Index,
-    /// When somebody last gave something.
+    /// When a peer last supplied data.
     pub(super) last_progress: Instant,
 }
 
@@ -56,12 +56,12 @@ impl RecoveryMode {
         self.handle.status().id
     }
 
-    /// Those who can be asked.
+    /// The connected peers that support repair requests.
     pub(super) fn peers(&self) -> BTreeSet<NodeId> {
         self.counters.connected_peers()
     }
 
-    /// Shows how much is lacking, and from where on.
+    /// Records the number of missing entries and the first missing index for the status.
     pub(super) fn publish_missing(&mut self, count: u64, first: Index) {
         self.first_missing = first;
         self.handle.status_cell.update(|status| status.lacks = count);
@@ -76,12 +76,12 @@ impl RecoveryMode {
         board.update(|status| status.waits_for = in_vain.then_some(self.first_missing));
     }
 
-    /// Gives what the node has, until it is to end.
+    /// Serves repairs until the node shuts down.
     pub(super) fn serve(&mut self) {
         while self.serve_for(Duration::MAX) {}
     }
 
-    /// The same for some time. False if the node is to end.
+    /// Serves repairs for `time`. Returns false if the node is shutting down.
     pub(super) fn serve_for(&mut self, time: Duration) -> bool {
         let begun = Instant::now();
         loop {
@@ -93,13 +93,13 @@ impl RecoveryMode {
                 return false;
             }
             self.came_round();
-            // Whatever the others think of this disk, what it gives is checked.
+            // Serving is safe even if peers reject this node, because they verify the data.
             let _refused = self.hear(input);
         }
     }
 
-    /// Fetches a snapshot that the log can go on from, and has the log know it. False if the node is
-    /// to end before.
+    /// Fetches a snapshot from which the log can continue, and marks it in the log. Returns false
+    /// if the node shuts down first.
     pub(super) fn fetch_snapshot(&mut self, log: &mut Log) -> Result<bool, Error> {
         let (id, begun) = (self.id(), Instant::now());
         let reaches = log.first_log_index().saturating_sub(1);
@@ -120,12 +120,12 @@ impl RecoveryMode {
                 open = None; // The others may have a newer one by now.
                 continue;
             };
-            // Before a byte is stored: without it the snapshot is of no use.
+            // Check this before storing anything: a snapshot without a configuration is unusable.
             let configuration = configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
             let begin = |offer| log.snapshots().receive(offer);
             let whole = store_chunk(&mut open, &chunk, begin).map_err(Error::Log)?;
             let Some(whole) = whole else { continue };
-            // DURABILITY: the file is synced and has its name before the log marks it.
+            // DURABILITY: the file is synced and renamed before the log records its mark.
             let mark = whole.commit().map_err(Error::Log)?;
             adopt(log, mark, configuration).map_err(Error::Log)?;
             let givers = BTreeSet::from([from]);
@@ -134,8 +134,8 @@ impl RecoveryMode {
         }
     }
 
-    /// Asks one member after the other until one answers this question or an earlier one; none if the node
-    /// is to end before.
+    /// Sends `ask` to one peer after another. Returns the first response, which may belong to an
+    /// earlier request, or `None` if the node shuts down first.
     pub(super) fn request(
         &mut self,
         ask: RepairRequest,
@@ -198,8 +198,8 @@ impl RecoveryMode {
     }
 }
 
-/// Has the log go on from a snapshot of another member. It holds nothing but what is committed, so
-/// entries that it contradicts, or that it reaches beyond, may go.
+/// Makes the log continue from a peer's snapshot. A snapshot holds only committed entries, so the
+/// log can be reset if it conflicts with the snapshot or ends before it.
 fn adopt(log: &mut Log, mark: SnapshotMark, configuration: Configuration) -> Result<(), LogError> {
     let id: EntryId = mark.id;
     if log.snapshot_mark().is_some_and(|marked| marked.id.index >= id.index) {
@@ -214,6 +214,6 @@ fn adopt(log: &mut Log, mark: SnapshotMark, configuration: Configuration) -> Res
     let commit = hard_state.commit.max(id.index);
     batch.hard_state(HardState { commit, ..hard_state }).snapshot_mark(mark);
     log.write(&batch)?;
-    // DURABILITY: before the machine holds more than a restart would find.
+    // DURABILITY: sync before the state machine holds more than a restart would recover.
     log.sync()
 }

@@ -1,7 +1,7 @@
-//! Whether a node heals, and what it gives to others.
+//! The settings for repair from peers, and the service that answers peers' repair requests.
 //!
-//! Above: the connections for healing, each on a thread of its own. Below: [`RepairServer`], which reads the
-//! log and snapshots, and the node's thread, which alone knows where a leader's log ends.
+//! Each repair connection has a thread that calls [`RepairService`]. Requests for entries and
+//! snapshots go to [`RepairServer`]. Requests for a leader's last index go to the Raft thread.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,17 +24,17 @@ use crate::{
     tasks::Report,
 };
 
-/// How long the node's thread may take to answer.
+/// How long to wait for the Raft thread's response.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// A node that lacks something asks each of the others at least so often.
+/// A peer counts as under repair for this long after its last request. It retries more often.
 const ASKS_EVERY: Duration = Duration::from_secs(5);
 
-/// How a node gets back what its disk has damaged.
+/// The settings for repairing corrupt data from peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Healing {
-    /// Bytes in a second that it fetches from the others at most, 16 MiB by default. With 0 it fetches
-    /// nothing, and does not start on a damaged log.
+    /// The maximum rate at which the node fetches data, 16 MiB/s by default. 0 disables repair, and
+    /// the node then does not start on a damaged log.
     pub bytes_per_second: u64,
 }
 
@@ -45,7 +45,7 @@ impl Default for Healing {
 }
 
 impl Healing {
-    /// Nothing is healed.
+    /// Disables repair from peers.
     #[must_use]
     pub const fn off() -> Self {
         Self { bytes_per_second: 0 }
@@ -65,14 +65,14 @@ impl Healing {
     }
 }
 
-/// Answers what others ask for. One reads the disk at a time.
+/// Answers peers' repair requests. Only one request reads from disk at a time.
 pub(super) struct RepairService {
     server: Mutex<RepairServer>,
     inbox: Arc<Inbox>,
     status_cell: Arc<StatusCell>,
-    /// Those whose question the node's thread answers.
+    /// The peers that are waiting for a response from the Raft thread.
     waiting: Mutex<BTreeMap<NodeId, SyncSender<RepairResponse>>>,
-    /// When somebody last asked for what it lacks.
+    /// When each peer last requested entries or a snapshot.
     asked: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -83,7 +83,7 @@ impl RepairService {
         Self { server: Mutex::new(giver), inbox, status_cell: board, waiting, asked }
     }
 
-    /// Those who lack something, as their questions say.
+    /// The peers that have recently requested entries or a snapshot.
     pub(super) fn peers_under_repair(&self) -> BTreeSet<NodeId> {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         asked.retain(|_, at| at.elapsed() < ASKS_EVERY);
@@ -95,9 +95,9 @@ impl RepairService {
             let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
             asked.insert(from, Instant::now());
             drop(asked);
-            // A giver that panicked has at most forgotten which snapshot was open.
+            // Poisoning is harmless: a panic can only lose the cached snapshot reader.
             let give = self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&ask);
-            // The snapshot may have rotted, or be too old. The state itself can do better.
+            // The snapshot is corrupt or too old, so take a new one from the state machine.
             if let (RepairRequest::Snapshot { reaches, id: None, .. }, RepairData::Nothing) =
                 (&ask, &give.given)
                 && self.status_cell.applied() >= *reaches
@@ -117,16 +117,16 @@ impl RepairService {
             .unwrap_or(RepairResponse { commit: 0, given: RepairData::Nothing })
     }
 
-    /// The node's thread has answered.
+    /// Delivers the Raft thread's response to the waiting connection.
     pub(super) fn complete(&self, to: NodeId, give: RepairResponse) {
         if let Some(sender) = self.waiting().remove(&to) {
-            // Who waited too long has gone.
+            // The connection may have timed out already.
             let _late = sender.try_send(give);
         }
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<NodeId, SyncSender<RepairResponse>>> {
-        // Each change of it is one step.
+        // Every update is a single map operation, so poisoning is harmless.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

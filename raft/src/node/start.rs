@@ -44,11 +44,11 @@ use crate::{
     transport::{Deliver, PeerContext, Settings, Transport},
 };
 
-/// How often a busy node raises the numbers by which its peers know its disk. What it promised since
-/// the last time is not missed if the disk is put back.
+/// How often a busy node raises its rollback counters. A rollback that loses only the writes since
+/// the last raise goes undetected.
 const NUMBERS_EVERY: Duration = Duration::from_secs(10);
 
-/// Bytes of a message besides its entries or its piece of a snapshot, and its metadata.
+/// The allowance for a message's headers and metadata, beyond its entries or snapshot chunk.
 const MESSAGE_EXTRA_BYTES: u64 = 1 << 20;
 
 pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
@@ -57,7 +57,7 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
     }
-    // A node that was told of nobody may have the others in its log.
+    // A node without configured peers may still have other members in its log.
     let heals = healing.is_on() && (config.peers.len() > 1 || names_others(&config));
     let (found, report) = open(&config, heals)?;
     let handle = Handle::new(&config);
@@ -109,16 +109,16 @@ pub(super) struct Booted<S> {
     pub(super) boot: Result<Boot, Error>,
 }
 
-/// What a node is made of besides its log and its state machine.
+/// Everything that a node needs besides its log and state machine.
 pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
     pub(super) contacts: Contacts,
     pub(super) repair: Healing,
     policy: Policy,
-    /// Whether the node gets from others what its disk has damaged. Alone it cannot.
+    /// Whether repair from peers is enabled and the node has peers.
     pub(super) repair_enabled: bool,
     pub(super) handle: Handle,
-    /// Threads that end with the inbox.
+    /// The worker threads, which are joined at shutdown.
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// Runs tasks on the thread that owns the state machine.
     apply_thread: Sender<Task>,
@@ -164,24 +164,24 @@ impl NodeContext {
         Ok(sender)
     }
 
-    /// How it raises its numbers.
+    /// The settings for raising the rollback counters.
     pub(super) fn counter_config(&self, incarnation: u64) -> CounterConfig {
         let ticks = NUMBERS_EVERY.as_nanos() / self.config.raft.tick.as_nanos();
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         CounterConfig { ticks, seed: seed(&self.config, incarnation), ..CounterConfig::default() }
     }
 
-    /// Where the node listens.
+    /// Binds the node's socket on the first call, and returns a clone of it.
     pub(super) fn listener(&mut self) -> Result<TcpListener, Error> {
         let own = self.config.peers[&self.config.id];
         let listener = self.config.listener.take();
         let listener = listener.map_or_else(|| TcpListener::bind(own), Ok);
         let listener = self.config.listener.insert(listener.map_err(Error::Network)?);
-        // The node uses it again after a patient.
+        // Keep the original, because the node needs it again after recovery mode.
         listener.try_clone().map_err(Error::Network)
     }
 
-    /// Starts all threads but the node's own.
+    /// Starts all threads except the Raft thread, and returns that thread's state.
     pub(super) fn start_workers<S: StateMachine>(
         mut self,
         mut log: Log,
@@ -190,7 +190,7 @@ impl NodeContext {
     ) -> Result<Runner, Error> {
         let Handle { inbox, status_cell: board, .. } = self.handle.clone();
         first_status(&board, &log, boot.applied);
-        // Nobody else sets it.
+        // This is the only place that sets it.
         let _first = self.handle.log.set(log.reader());
         let listener = self.listener()?;
         let relocated = relocation::detect(&self.config, &mut log)?;
@@ -243,7 +243,7 @@ impl NodeContext {
         })
     }
 
-    /// Starts the thread that moves snapshots between nodes.
+    /// Starts the snapshot transfer worker.
     fn spawn_transfer_worker(&self, log: &Log) -> Result<Sender<TransferTask>, Error> {
         let (sender, jobs) = channel();
         let chunk_bytes = self.config.raft.snapshot_chunk_bytes;
@@ -278,7 +278,7 @@ impl NodeContext {
         })
     }
 
-    /// Connects to the others. Without `deliver` the node takes no part yet.
+    /// Starts the transport. Without `deliver`, it drops Raft messages, as recovery mode requires.
     pub(super) fn transport(
         &self,
         source: &LogInfo,
@@ -339,7 +339,7 @@ impl NodeContext {
         })
     }
 
-    /// Starts a thread whose panic ends the node.
+    /// Starts a worker thread. A panic in it stops the node.
     fn spawn(&self, name: &'static str, work: impl FnOnce() + Send + 'static) -> Result<(), Error> {
         let alarm = Alarm { name, inbox: Arc::clone(&self.handle.inbox) };
         let run = move || {
@@ -356,7 +356,7 @@ impl NodeContext {
 /// Whether the log has members besides this node.
 fn names_others(config: &NodeConfig) -> bool {
     let quick = VerifyOptions::new().quick(true);
-    // What is wrong with the directory, the open says.
+    // The subsequent open reports any problem with the directory.
     let Ok(report) = inspect::verify(&DiskFs::new(&config.dir), quick, &mut |_| {}) else {
         return false;
     };
@@ -388,7 +388,8 @@ pub(super) fn open(config: &NodeConfig, heals: bool) -> Result<(OpenedLog, Recov
     }
 }
 
-/// As [`prepare`]. A log that a peer refused is left as it is: [`NodeContext::boot`] says so again.
+/// As [`prepare`], but ignores a recorded rejection by a peer, which [`NodeContext::boot`] reports
+/// later.
 pub(super) fn prepare_unless_rejected(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
     match prepare(config, log) {
         Err(Error::Disowned { .. }) => Ok(()),
@@ -396,7 +397,7 @@ pub(super) fn prepare_unless_rejected(config: &NodeConfig, log: &mut Log) -> Res
     }
 }
 
-/// The log must be this node's own and take whatever the node may have to write.
+/// Checks the log's batch limit and owner, and syncs the recovered state.
 fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
     fits(&config.raft, log.batch_max())?;
     match sync_recovered(log) {
@@ -412,14 +413,14 @@ fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether whatever the node may have to write at once fits one batch: what does not could never be
-/// written, however often it is tried.
+/// Checks that the node's largest possible write fits in one batch. A larger one would fail on
+/// every retry.
 fn fits(raft: &Config, batch_max: u64) -> Result<(), Error> {
     let needed = raft.batch_needed();
     if needed > batch_max { Err(Error::BatchTooSmall { needed, batch_max }) } else { Ok(()) }
 }
 
-/// Who takes part if the log is new.
+/// The initial membership, which is used only for a new log.
 fn first_membership(config: &NodeConfig, contacts: &Contacts) -> Membership {
     if config.raft.joining {
         return Membership::default();
@@ -427,12 +428,12 @@ fn first_membership(config: &NodeConfig, contacts: &Contacts) -> Membership {
     Membership::of(config.peers.keys().map(|id| (*id, contacts.member(config, *id))))
 }
 
-/// What recovery found is durable, with one exception: a log that had no room for a new segment is
-/// handed out all the same, and what only the page cache holds may still be lost. If there is still
-/// no room, the driver promises nothing that rests on it until there is.
+/// Syncs the recovered state if necessary. It is already durable unless the open had no space for a
+/// new segment, in which case some of it may be only in the page cache. If the disk is still full,
+/// the driver defers all replies that depend on that state.
 pub(crate) fn sync_recovered(log: &Log) -> Result<(), Error> {
     if log.durable() < log.written() {
-        // DURABILITY: what was found and is not proven durable, before any promise rests on it.
+        // DURABILITY: the recovered state must be durable before any reply depends on it.
         log.sync().map_err(Error::Log)?;
     }
     Ok(())
@@ -454,7 +455,7 @@ fn first_status(board: &StatusCell, log: &Log, applied: Index) {
 fn settings(config: &NodeConfig, source: &LogInfo) -> Settings {
     let raft = &config.raft;
     let largest = raft.append_bytes_max.max(raft.command_bytes_max).max(raft.snapshot_chunk_bytes);
-    // Those without an address are looked up once the node runs.
+    // Peers with only a host name are resolved once the node is running.
     let peers = config.peers.iter().filter(|_| !source.skip_connect);
     let peers = peers.filter(|(_, address)| !address.ip().is_unspecified());
     Settings {
@@ -471,7 +472,7 @@ fn settings(config: &NodeConfig, source: &LogInfo) -> Settings {
     }
 }
 
-/// Differs from start to start, also of two copies of one disk.
+/// A random seed that differs on every start, even between two copies of one directory.
 fn seed(config: &NodeConfig, incarnation: u64) -> u64 {
     RandomState::new().hash_one((config.id, incarnation))
 }
@@ -502,7 +503,7 @@ impl Drop for Exit {
     }
 }
 
-/// Tells the node when its thread panics.
+/// Reports a worker thread's panic to the Raft thread.
 struct Alarm {
     name: &'static str,
     inbox: Arc<Inbox>,

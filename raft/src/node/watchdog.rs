@@ -8,7 +8,7 @@
 //! |---|---|
 //! | still in the inbox | `NotLeader`; it is removed and never proposed |
 //! | a read that the Raft thread has taken | `NotLeader` |
-//! | a write or order that the Raft thread has taken | `Unknown` |
+//! | a write or admin request that the Raft thread has taken | `Unknown` |
 //!
 //! The watchdog never touches the core or the log, so a false alarm costs only retries.
 
