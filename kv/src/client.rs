@@ -1,12 +1,12 @@
-//! A client that finds the leader by itself.
+//! A blocking client that finds the leader automatically.
 //!
-//! The layer above is the program's `client` command, the demonstration and the tests; below are
-//! plain sockets and [`Reply::read`]. It follows `-MOVED`, and while there is no leader
-//! (`-CLUSTERDOWN`, `-TRYAGAIN`, or nobody listens) it asks again until its patience ends.
+//! The `client` command, the demo and the tests use it. It follows `-MOVED` redirects. After
+//! `-CLUSTERDOWN`, `-TRYAGAIN` or a failed connection attempt, it retries until its *patience* (the
+//! retry timeout) expires.
 //!
-//! INVARIANT: a write is sent again only after a reply that says nothing was done. When the
-//! connection breaks after a write was sent, or the server says the outcome is unknown, the caller
-//! is told so: INCR must not count twice behind its back.
+//! INVARIANT: a write outside a session is resent only after a reply that guarantees that it was
+//! not applied. If the connection breaks after the write was sent, or the server reports an unknown
+//! outcome, the caller is told. Otherwise an INCR could silently be applied twice.
 
 use std::{
     io::{self, BufReader, Write},
@@ -18,24 +18,25 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{command::Command, resp::Reply, slot};
 
-/// How long a server may take for one reply.
+/// The default timeout for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node may take to accept.
+/// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The least time that a node gets for one step, even just before the deadline.
+/// The minimum timeout for one network operation, even just before the deadline.
 const STEP_MIN: Duration = Duration::from_millis(200);
-/// Pause before the next try.
+/// The pause between retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why there is no reply.
+/// The reason why a call returned no reply.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody took the request in time; it was not carried out.
+    /// No node accepted the request in time. A write in a session may have been applied; any other
+    /// write was not.
     #[error("no node accepted the request within {} s: {last}", patience.as_secs_f32())]
     Unavailable {
-        /// How long was tried.
+        /// The retry timeout.
         patience: Duration,
-        /// What the last try met.
+        /// The error of the last attempt.
         last: String,
     },
     /// The request was sent and the connection broke before its reply.
@@ -44,9 +45,9 @@ pub enum ClientError {
          write is unknown"
     )]
     Lost {
-        /// The node.
+        /// The node's address.
         address: SocketAddr,
-        /// What happened.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -54,9 +55,9 @@ pub enum ClientError {
 /// A connection to a cluster.
 #[derive(Debug)]
 pub struct Client {
-    /// Nodes to begin with, in turn.
+    /// The seed nodes, tried round-robin.
     nodes: Vec<SocketAddr>,
-    /// Position in `nodes` of the next to try.
+    /// The position in `nodes` of the next node to try.
     next: usize,
     connected: Option<Connection>,
     patience: Duration,
@@ -65,7 +66,7 @@ pub struct Client {
     bounded: bool,
 }
 
-/// A connection to one node, which follows nothing and repeats nothing.
+/// A connection to one node, without redirects or retries.
 #[derive(Debug)]
 pub struct Connection {
     address: SocketAddr,
@@ -73,10 +74,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects to a node.
     ///
     /// # Errors
-    /// What the system said; a node that does not answer is given two seconds.
+    /// Fails if the connection is refused or not established within two seconds.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
         Self::open_within(address, CONNECT_TIMEOUT)
     }
@@ -92,16 +93,16 @@ impl Connection {
     /// Sends a command and returns its reply.
     ///
     /// # Errors
-    /// The connection broke, or what came is no reply; whether the command was carried out is then
-    /// unknown, and the connection is of no more use.
+    /// Fails if the connection breaks, times out or delivers a malformed reply. The command's
+    /// outcome is then unknown, and the connection must be discarded.
     pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         self.exchange(&encode(words))
     }
 
-    /// How long a reply is waited for, half a minute at first.
+    /// Sets the reply timeout. The default is 30 seconds.
     ///
     /// # Errors
-    /// What the system said, above all to no time at all.
+    /// Fails if `timeout` is zero or the socket option cannot be set.
     pub fn set_reply_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.socket.get_ref().set_read_timeout(Some(timeout))
     }
@@ -123,20 +124,20 @@ impl Connection {
     }
 }
 
-/// What became of one try.
+/// The result of one attempt.
 enum Tried {
     Answered(Reply),
-    /// Nothing was done; ask this node next.
+    /// The request was redirected to this node.
     Elsewhere(SocketAddr),
-    /// Nothing was done; ask again later.
+    /// The request is safe to retry after a pause.
     Later(String),
 }
 
 impl Client {
-    /// A client of the cluster these nodes belong to; it connects when it is first used.
+    /// Creates a client that retries each call for up to `patience`. It connects on first use.
     ///
     /// # Panics
-    /// When `nodes` is empty.
+    /// Panics if `nodes` is empty.
     #[must_use]
     pub fn new(nodes: Vec<SocketAddr>, patience: Duration) -> Self {
         assert!(!nodes.is_empty(), "a client needs at least one node address");
@@ -150,7 +151,8 @@ impl Client {
         }
     }
 
-    /// The same with another time for a reply than half a minute, for nodes that may stand still.
+    /// Sets the reply timeout, for example to detect stalled nodes sooner. The default is 30
+    /// seconds.
     #[must_use]
     pub fn with_reply_timeout(self, reply_timeout: Duration) -> Self {
         Self { reply_timeout, ..self }
@@ -169,7 +171,8 @@ impl Client {
     /// Sends a command to the leader and returns its reply, which may be an error reply.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`]: not carried out. [`ClientError::Lost`]: nobody knows.
+    /// Returns [`ClientError::Unavailable`] if no node accepted the command in time, and
+    /// [`ClientError::Lost`] if a write was sent but its outcome is unknown.
     pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, ClientError> {
         let request = encode(words);
         let repeatable = is_repeatable(words);
@@ -179,8 +182,7 @@ impl Client {
                 Tried::Answered(reply) => return Ok(reply),
                 Tried::Elsewhere(address) => {
                     match self.connect(address, deadline) {
-                        // Asked at once; two nodes that each point at the other are asked in turn
-                        // until the deadline.
+                        // Retry immediately. The deadline ends a redirect loop between two nodes.
                         Ok(()) if Instant::now() < deadline => continue,
                         Ok(()) => "the nodes keep redirecting to each other".to_owned(),
                         Err(error) => format!("{address}: {error}"),
@@ -195,13 +197,13 @@ impl Client {
         }
     }
 
-    /// The node that answered last.
+    /// Returns the address of the node that the client is connected to.
     #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
         self.connected.as_ref().map(|connected| connected.address)
     }
 
-    /// How long to wait for one node.
+    /// Returns the timeout for one operation on one node.
     fn timeout(&self, repeatable: bool, deadline: Instant) -> Duration {
         if !self.bounded {
             return self.reply_timeout;
@@ -236,10 +238,10 @@ impl Client {
             Ok(Reply::Error(text))
                 if text.starts_with(b"CLUSTERDOWN") || text.starts_with(b"TRYAGAIN") =>
             {
-                // Another node may know more; this connection is given up for it.
+                // Drop the connection and try another node, which may know the leader.
                 Ok(Tried::Later(format!("{address}: {}", String::from_utf8_lossy(&text))))
             }
-            // A write within a session is answered again and not done again.
+            // Session writes are deduplicated, so they are safe to resend.
             Ok(Reply::Error(text)) if repeatable && text.starts_with(b"UNKNOWN") => {
                 Ok(Tried::Later(format!("{address}: {}", String::from_utf8_lossy(&text))))
             }
@@ -252,8 +254,8 @@ impl Client {
         }
     }
 
-    /// Connects to a node that answers. Another program may listen where a node was, and whoever
-    /// sends it a write and hears nothing cannot know what became of it.
+    /// Connects and checks with PING that the other side is responsive. Another program may have
+    /// taken over the port, and a write sent to it would have an unknown outcome.
     fn connect(&mut self, address: SocketAddr, deadline: Instant) -> io::Result<()> {
         let timeout = CONNECT_TIMEOUT.min(self.timeout(true, deadline));
         let mut connected = Connection::open_within(address, timeout)?;
@@ -269,7 +271,7 @@ impl Client {
     }
 }
 
-/// A request as it goes over the wire.
+/// Encodes a request in RESP.
 fn encode(words: &[impl AsRef<[u8]>]) -> BytesMut {
     let mut out = BytesMut::new();
     out.put_slice(format!("*{}\r\n", words.len()).as_bytes());
@@ -282,7 +284,7 @@ fn encode(words: &[impl AsRef<[u8]>]) -> BytesMut {
     out
 }
 
-/// Whether sending a command twice does no more than sending it once.
+/// Returns whether a command is safe to resend.
 fn is_repeatable(words: &[impl AsRef<[u8]>]) -> bool {
     let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
     !matches!(Command::parse(words), Ok(Command::Write { .. } | Command::Order(_)))

@@ -1,12 +1,11 @@
-//! CLUSTER: as much of Redis Cluster as a client needs to find the leader.
+//! The CLUSTER command: the subset of Redis Cluster that clients need to find the leader.
 //!
-//! The layer above is [`crate::session`], below is [`Topology`]. To a cluster-aware client this is
-//! one shard of all slots whose master is the leader and whose replicas are the other nodes; when
-//! another node is elected, that looks like a failover. As in Redis, SLOTS leaves out replicas that
-//! are not heard, and SHARDS and NODES mark them.
+//! Cluster-aware clients see one shard with all slots. The leader is its master, the other nodes
+//! are its replicas, and an election looks like a failover. As in Redis, SLOTS omits unreachable
+//! replicas, while SHARDS and NODES mark them as failed.
 //!
-//! It says what this node knows, which may be a little old; a client that is sent to the wrong node
-//! gets `-MOVED` there.
+//! Replies reflect this node's [`Topology`], which may be stale. A client that contacts the wrong
+//! node gets `-MOVED`.
 
 use bytes::Bytes;
 
@@ -19,7 +18,7 @@ use crate::{
     topology::{Health, Node, Topology},
 };
 
-/// Answers CLUSTER.
+/// Executes a CLUSTER subcommand.
 pub(crate) fn answer(arguments: &[Bytes], shared: &Shared) -> Reply {
     let status = shared.replica.status();
     let topology = || Topology::now(&status, shared);
@@ -48,7 +47,7 @@ fn info(status: &Status, shared: &Shared) -> String {
     )
 }
 
-/// All slots in one range, the master first.
+/// The reply to CLUSTER SLOTS: one range with all slots, listing the master first.
 fn slots(topology: &Topology) -> Reply {
     let node = |node: &Node| {
         Reply::Array(vec![
@@ -64,7 +63,7 @@ fn slots(topology: &Topology) -> Reply {
     Reply::Array(range)
 }
 
-/// The same as one shard, with those that are not heard.
+/// The reply to CLUSTER SHARDS, which includes unreachable nodes.
 fn shard(topology: &Topology) -> Reply {
     let pair = |name: &str, value| (Reply::text(name), value);
     let node = |node: &Node| {
@@ -91,7 +90,7 @@ fn first_and_last() -> Vec<Reply> {
     vec![Reply::Integer(0), Reply::Integer(i64::from(SLOT_COUNT - 1))]
 }
 
-/// A line for each node, in the words of Redis.
+/// The reply to CLUSTER NODES: one line per node, in Redis's format.
 fn nodes(topology: &Topology, status: &Status) -> String {
     let master = node_name(topology.master.id);
     let line = |node: &Node| {
@@ -112,7 +111,7 @@ fn nodes(topology: &Topology, status: &Status) -> String {
     topology.nodes().map(line).collect()
 }
 
-/// Forty hexadecimal digits, as clients expect.
+/// Formats a node id as the 40 hexadecimal digits that clients expect.
 pub(crate) fn node_name(id: u64) -> String {
     format!("{id:040x}")
 }

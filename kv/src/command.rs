@@ -1,13 +1,11 @@
-//! From a request's words to what is to be done.
+//! Parses a request's arguments into a [`Command`].
 //!
-//! Pure: it checks the name, the number of arguments and the limits, and sorts commands by how
-//! they are answered: an [`Op`] goes through the log, a [`Query`] reads the store once the replica
-//! says it may, a [`Local`] is answered by the connection's own session, and the words around a
-//! transaction are the exchange's. `table` knows the names and lengths; `writes` and `reads`
-//! understand the arguments.
+//! Parsing performs no I/O. It validates the name, arity and size limits, and classifies commands
+//! by how they execute. An [`Op`] goes through the log. A [`Query`] reads the store after the
+//! replica has confirmed that it is up to date. A [`Local`] command needs neither the log nor a
+//! read check. Transaction commands change the connection's state.
 //!
-//! INVARIANT: whatever comes out of [`Command::parse`] keeps to [`crate::limits`], so the log and
-//! the snapshot take it.
+//! INVARIANT: every parsed command is within [`crate::limits`], so the log and snapshots accept it.
 
 pub(crate) mod operator;
 mod reads;
@@ -24,89 +22,90 @@ use crate::{
     resp::{Reply, exact_integer},
 };
 
-/// A request that makes sense.
+/// A valid request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Goes through the log.
+    /// A write, which is replicated through the log.
     Write {
-        /// What it does.
+        /// The operation.
         op: Op,
         /// Hash slot of its first key.
         slot: u16,
     },
-    /// Reads the store.
+    /// A read of the store.
     Read {
-        /// What it asks.
+        /// The query.
         query: Query,
         /// Hash slot of its first key, 0 if it has none.
         slot: u16,
     },
-    /// Begins a transaction: commands are gathered from here on.
+    /// MULTI: starts queuing commands for a transaction.
     Multi,
-    /// Carries out what was gathered.
+    /// EXEC: executes the queued commands.
     Exec,
-    /// Forgets what was gathered.
+    /// DISCARD: drops the queued commands.
     Discard,
-    /// The next transaction is to find these keys as they are now.
+    /// WATCH: makes the next transaction conditional on these keys' current values.
     Watch {
-        /// Which.
+        /// The keys.
         keys: Vec<Bytes>,
-        /// Hash slot of the first.
+        /// Hash slot of the first key.
         slot: u16,
     },
-    /// It need not any more.
+    /// UNWATCH: clears the watched keys.
     Unwatch,
-    /// Begins or ends a session, or writes at most once within one.
+    /// Opens or closes a session, or performs a deduplicated write in one.
     Session(Session),
-    /// An operator's order.
+    /// A membership change or leadership transfer.
     Order(Order),
-    /// Is answered by the session.
+    /// A command that this node answers without the log.
     Local(Local),
 }
 
-/// What SESSION asks.
+/// A SESSION subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Session {
-    /// A new session.
+    /// Opens a session.
     Open,
-    /// No more of a session.
+    /// Closes a session.
     Close {
-        /// Which.
+        /// The session id.
         client: u64,
     },
     /// A write that is applied at most once.
     Write {
-        /// In which session.
+        /// The session id.
         client: u64,
-        /// The client's number for it.
+        /// The client's sequence number for this write.
         serial: u64,
-        /// What it does.
+        /// The operation.
         op: Op,
         /// Hash slot of its first key.
         slot: u16,
     },
 }
 
-/// What the session answers without the store.
+/// A command that this node answers without the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Local {
-    /// PING, with the text to give back.
+    /// PING, with its optional message.
     Ping(Option<Bytes>),
     /// ECHO.
     Echo(Bytes),
-    /// HELLO, with everything after the name.
+    /// HELLO, with its arguments.
     Hello(Vec<Bytes>),
-    /// INFO, with the sections asked for.
+    /// INFO, with the requested sections.
     Info(Vec<Bytes>),
     /// CLIENT, with its subcommand and arguments.
     Client(Vec<Bytes>),
     /// CLUSTER, with its subcommand and arguments.
     Cluster(Vec<Bytes>),
-    /// COMMAND with anything.
+    /// COMMAND, with its subcommand and arguments.
     Command(Vec<Bytes>),
     /// CONFIG with its subcommand and arguments.
     Config(Vec<Bytes>),
-    /// READONLY (true) and READWRITE: whether this connection reads a follower's own, older state.
+    /// READONLY (true) or READWRITE (false): whether the connection accepts stale reads from a
+    /// follower.
     ReadOnly(bool),
     /// SELECT, with the number of the database.
     Select(Bytes),
@@ -117,7 +116,8 @@ pub enum Local {
 }
 
 impl Local {
-    /// Whether it changes nothing, so that it may be answered before the EXEC that it waits for.
+    /// Returns whether the command has no side effects, so that inside a transaction its reply can
+    /// be computed before EXEC.
     pub(crate) fn only_answers(&self) -> bool {
         match self {
             Self::Ping(_) | Self::Echo(_) | Self::Select(_) | Self::Info(_) => true,
@@ -129,24 +129,24 @@ impl Local {
     }
 }
 
-/// What an operator asks of a node itself.
+/// A RAFT subcommand that any node executes locally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Raft {
-    /// How it stands.
+    /// Reports the node's status.
     Info,
-    /// Who leads.
+    /// Reports the leader.
     Leader,
-    /// Who takes part.
+    /// Lists the members.
     Peers,
-    /// That it take a snapshot.
+    /// Requests a snapshot.
     Snapshot,
 }
 
 impl Command {
-    /// Understands a request.
+    /// Parses a request.
     ///
     /// # Errors
-    /// The reply that refuses it.
+    /// Returns the error reply for an invalid request.
     pub fn parse(mut request: Vec<Bytes>) -> Result<Self, Reply> {
         if request.is_empty() {
             return Err(Reply::error("ERR empty request"));
@@ -168,7 +168,7 @@ impl Command {
             "WATCH" => {
                 arguments.iter().try_for_each(check_key)?;
                 let slot = arguments.first().map_or(0, |key| crate::slot::slot(key));
-                // Kept for long, and a key must not keep the buffer that it came in.
+                // Copy the keys, so that a long-lived watch does not keep the receive buffer alive.
                 let keys = arguments.iter().map(|key| Bytes::copy_from_slice(key)).collect();
                 return Ok(Self::Watch { keys, slot });
             }
@@ -194,7 +194,7 @@ impl Command {
     }
 }
 
-/// The subcommand in capitals; empty if it is too long to be one.
+/// Returns the subcommand in uppercase, or an empty vector if it is too long to be valid.
 pub(crate) fn subcommand(arguments: &[Bytes]) -> Vec<u8> {
     let name = arguments.first().map(Bytes::as_ref).unwrap_or_default();
     if name.len() <= 16 { name.to_ascii_uppercase() } else { Vec::new() }
@@ -208,7 +208,7 @@ fn first(arguments: Vec<Bytes>) -> Bytes {
     arguments.into_iter().next().unwrap_or_default()
 }
 
-/// The number that a command of Redis takes.
+/// Parses an integer argument by Redis's rules.
 fn integer(word: &[u8]) -> Result<i64, Reply> {
     exact_integer(word).ok_or_else(not_an_integer)
 }

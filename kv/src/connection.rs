@@ -1,12 +1,11 @@
-//! One client's socket: moves bytes between it and its [`Exchange`].
+//! Moves bytes between one client's socket and its [`Exchange`].
 //!
-//! The layer above is [`crate::server`], which accepted it. One task reads, waits for the replica
-//! and writes, whichever can go on: a client that sends a long pipeline before it reads any reply
-//! neither blocks itself nor the server, up to the limits of the exchange.
+//! A single task multiplexes reading, writing and waiting for the replica. A client can therefore
+//! send a long pipeline before reading any reply without a deadlock, up to the exchange's limits.
 //!
-//! All of a pipeline that has arrived is taken in before anything of it is handed to the replica,
-//! so that it becomes one batch of the log and one sync. A client that does not move for long, while
-//! it has a reply to take or a request to finish, is let go.
+//! The task reads all available input before it proposes anything, so that a pipeline becomes one
+//! log batch and one sync. It disconnects a client that makes no progress while it has unread
+//! replies or an incomplete large request.
 
 use std::{
     io::{self, ErrorKind},
@@ -30,18 +29,18 @@ use crate::{
     shared::{Phase, Shared},
 };
 
-/// A client that sent so much at once may be about to send more of the same pipeline.
+/// A read of at least this many bytes suggests that more of the pipeline is about to arrive.
 const BURST: usize = 8 << 10;
-/// How often it is given the time to.
+/// How many times to yield while waiting for the rest of a pipeline.
 const YIELDS_MAX: usize = 4;
 /// How long a client may continue to send an oversized request.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Serves a client until it leaves, breaks the protocol, says QUIT or does not move.
+/// Serves a client until it disconnects, violates the protocol, sends QUIT or stalls.
 pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let (mut from, mut to) = socket.split();
-    // Bounded by the exchange: one event for each request under way.
+    // The exchange bounds this channel: there is at most one event per request in flight.
     let (sender, mut events) = unbounded_channel();
     let mut phases = shared.watch_phase();
     let look = shared.stall_max / 2;
@@ -49,7 +48,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
     let mut exchange = Exchange::new(shared, id, sender);
     exchange.peer = from.peer_addr().ok();
     let mut batch = Vec::new();
-    // Bytes that moved, and how many had when the client was last seen to be stuck.
+    // The bytes transferred so far, and their count when the client was last seen stalled.
     let (mut moved, mut stuck_at) = (0, None);
     let mut burst = 0;
     loop {
@@ -73,7 +72,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
             exchange.reserve_input();
         }
         tokio::select! {
-            // The sender lives as long as what all connections share.
+            // This cannot fail, because `Shared` owns the sender.
             _ = phases.changed(), if !exchange.is_stopping() => {}
             _ = events.recv_many(&mut batch, 1024), if exchange.awaits_event() => {
                 batch.drain(..).for_each(|event| exchange.take(event));
@@ -121,8 +120,8 @@ async fn close(
     Ok(())
 }
 
-/// Takes in and begins what the client has sent already, and what it sends while others get their
-/// turn; as much as the limits of the exchange allow. Returns how many bytes that were.
+/// Reads and starts the requests that have arrived, yielding a few times to let more arrive, within
+/// the exchange's limits. Returns the number of bytes read.
 async fn take_in(from: &mut ReadHalf<'_>, exchange: &mut Exchange) -> io::Result<u64> {
     let (mut taken, mut yields) = (0, 0);
     while exchange.wants_input() && yields < YIELDS_MAX {

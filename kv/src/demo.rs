@@ -1,9 +1,8 @@
-//! The demonstration: the leader is killed in the middle of a write, later a bit of its disk rots, and
-//! no acknowledged write is lost.
+//! The `demo` command: kills the leader during writes, later flips a bit in its log, and checks
+//! that no acknowledged write is lost.
 //!
-//! The layer above is the program's `demo` command; below are [`LocalCluster`] and [`Client`].
-//! Real processes, a real SIGKILL, a real file system. A line per step, with the seconds since the
-//! start. It fails, rather than only saying so, when something acknowledged is not there.
+//! It uses real processes ([`LocalCluster`]), SIGKILL and the real file system. It prints one line
+//! per step with the elapsed time, and returns an error if an acknowledged write is missing.
 
 mod rot;
 mod tear;
@@ -32,15 +31,15 @@ use crate::{
     resp::Reply,
 };
 
-/// How long anything may take that the cluster does by itself.
+/// The timeout for elections, catch-up and repair.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Pause between two looks at the cluster.
+/// The interval between polls of the cluster.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
-/// Runs the demonstration in `dir`, or in a temporary directory that is removed when all went well.
+/// Runs the demo in `dir`, or in a temporary directory that is removed on success.
 ///
 /// # Errors
-/// Whatever went wrong; the directory is kept then.
+/// Fails if `dir` is not empty or any step fails. The directory is then kept.
 pub fn run(dir: Option<&Path>, options: NodeOptions, out: &mut dyn Write) -> io::Result<()> {
     let temporary = std::env::temp_dir().join(format!("hardlog-demo-{}", std::process::id()));
     let place = dir.map_or(temporary, Path::to_owned);
@@ -64,9 +63,9 @@ struct Demo<'a> {
     out: &'a mut dyn Write,
     begun: Instant,
     cluster: LocalCluster,
-    /// What was acknowledged: must be there at the end.
+    /// Acknowledged writes, which must survive.
     acknowledged: BTreeMap<String, String>,
-    /// What nobody knows about: may be there.
+    /// Writes with an unknown outcome, which may or may not survive.
     unsure: BTreeMap<String, String>,
 }
 
@@ -94,7 +93,7 @@ impl Demo<'_> {
         self.out.flush()
     }
 
-    /// A quiet second of writes.
+    /// Writes for one second without faults.
     fn write_some(&mut self) -> io::Result<()> {
         let mut writer = Writer::start(self.client(), "quiet");
         std::thread::sleep(Duration::from_secs(1));
@@ -104,7 +103,7 @@ impl Demo<'_> {
         self.say(&format!("{count} writes, each durable on a majority when acknowledged"))
     }
 
-    /// Kills the leader in the middle of writes, and waits for another one.
+    /// Kills the leader during writes and waits for a new leader.
     fn crash(&mut self, leader: u64) -> io::Result<()> {
         let mut writer = Writer::start(self.client(), "crash");
         std::thread::sleep(Duration::from_millis(500));
@@ -156,7 +155,7 @@ impl Demo<'_> {
         self.say(&format!("node {id} has caught up: entry {wanted} is applied"))
     }
 
-    /// Lets a write rot on the disk of a node, which fetches it from the others.
+    /// Corrupts an entry in a node's log and waits until the node has repaired it from its peers.
     fn heal(&mut self, id: u64) -> io::Result<()> {
         self.cluster.kill(id)?;
         let dir = self.cluster.node_dir(id);
@@ -178,7 +177,7 @@ impl Demo<'_> {
         self.say(&format!("node {id} repaired the entry from a peer within {took} ms"))
     }
 
-    /// Whether nothing on the disk of a node wants an operator.
+    /// Returns whether the node's log is free of damage that would need an operator.
     fn is_sound(&self, id: u64) -> io::Result<bool> {
         let fs = DiskFs::new(self.cluster.node_dir(id));
         let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {});
@@ -219,7 +218,7 @@ impl Demo<'_> {
         ))
     }
 
-    /// The verdict of the library that wal-tool prints.
+    /// Verifies each log with the same code as `wal-tool verify`.
     fn inspect(&mut self) -> io::Result<()> {
         for (id, _) in self.cluster.members().clone().iter() {
             let fs = DiskFs::new(self.cluster.node_dir(id));
@@ -259,7 +258,7 @@ impl Demo<'_> {
         Err(io::Error::other("no leader was elected"))
     }
 
-    /// A number of a node's INFO.
+    /// Returns a numeric field of a node's INFO.
     fn info(&self, id: u64, name: &str) -> io::Result<u64> {
         let address = self.cluster.members().client(id);
         let address = address.ok_or_else(|| io::Error::other("no such node"))?;

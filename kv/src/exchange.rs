@@ -1,19 +1,21 @@
-//! One client's conversation, without its socket: received bytes become requests, requests become
-//! replies in order.
+//! The state machine of one client connection: decodes requests, executes them and encodes the
+//! replies in request order.
 //!
-//! The layer above is [`crate::connection`], which moves the bytes; below are the decoder, the
-//! [`Pipeline`] of replies and the [`Replica`](crate::replica::Replica). One task owns an
-//! exchange, so nothing in it is shared: callbacks of the replica only send it an [`Event`].
+//! An exchange does no socket I/O; [`crate::connection`] fills its input and drains its output. One
+//! task owns it, so it needs no locks. Callbacks of the [`Replica`](crate::replica::Replica) only
+//! send an [`Event`] to that task.
 //!
 //! ```text
 //! input ─▶ Decoder ─▶ Command ─▶ propose / read ┄┄ Event ┄┄▶ Pipeline ─▶ output
 //! ```
 //!
-//! INVARIANT: memory is bounded: no more is decoded while there are too many unanswered requests,
-//! too many bytes in them, or too much output that the client does not take; what a connection holds
-//! beyond a little needs a share of the room that all share; and a write begins only with a permit
-//! of the gate that all connections share. Every request begun gets exactly one reply: a callback
-//! that is dropped uncalled answers that nothing is known.
+//! INVARIANT: memory is bounded. Decoding pauses while too many requests or request bytes are
+//! unanswered, or too much output is unsent. Memory beyond a small allowance per connection is
+//! reserved from the budget for all clients. A write starts only with permits from the write
+//! semaphore, which all connections share.
+//!
+//! INVARIANT: every started request gets exactly one reply. If its callback is dropped without
+//! being called, the reply reports an unknown outcome.
 
 mod begin;
 mod entry;
@@ -60,30 +62,30 @@ pub(crate) struct Exchange {
     pub(crate) input: BytesMut,
     /// Encoded and not yet sent.
     pub(crate) output: BytesMut,
-    /// No more input will come.
+    /// Whether the client has closed its side of the connection.
     pub(crate) ended: bool,
     /// A request was refused for its size, and the client may still be sending it.
     pub(crate) oversized: bool,
     /// The client's address.
     pub(crate) peer: Option<SocketAddr>,
     pipeline: Pipeline,
-    /// Reads begun since the replica was last asked.
+    /// Reads started since the last call to the replica. They share one read check.
     run: Vec<Asked>,
-    /// Writes begun and not yet proposed: they go to the replica together.
+    /// Writes that are started but not yet proposed. They are proposed as one batch.
     writes: Vec<Proposal>,
-    /// What is gathered since MULTI.
+    /// The commands queued since MULTI.
     transaction: Option<Transaction>,
-    /// What the next transaction is to find.
+    /// The watched keys and values for the next transaction.
     watched: Watched,
-    /// What this connection holds of the memory for clients.
+    /// This connection's reservation from the client memory budget.
     share: Share,
-    /// Whether a buffer grew beyond what a connection may keep without using it.
+    /// Whether the buffers may have grown beyond what an idle connection should keep.
     grew: bool,
-    /// A request that must wait until what is under way is answered.
+    /// A request that is blocked on earlier requests or on write permits.
     held: Option<Task>,
-    /// Permits that the held command waits for, 0 if it waits for something else.
+    /// The write permits that `held` needs, or 0 if it is not waiting for permits.
     permits_wanted: u32,
-    /// Permits that were waited for.
+    /// Write permits that were acquired for `held`.
     permit: Option<OwnedSemaphorePermit>,
     events: UnboundedSender<Event>,
 }
@@ -113,7 +115,8 @@ impl Exchange {
         }
     }
 
-    /// Begins what can begin, without handing it over: more of a pipeline may be there already.
+    /// Starts as many requests as possible, but does not submit them to the replica yet, because
+    /// more of the pipeline may already have arrived.
     pub(crate) fn begin_all(&mut self) {
         self.encode();
         while self.has_room()
@@ -127,21 +130,21 @@ impl Exchange {
         self.account();
     }
 
-    /// Hands the replica what was begun.
+    /// Submits the started writes and reads to the replica.
     pub(crate) fn hand_over(&mut self) {
         self.propose();
         self.ask();
         self.encode();
     }
 
-    /// Both: gets as far as possible without waiting.
+    /// Starts and submits as many requests as possible without waiting.
     #[cfg(test)]
     pub(crate) fn advance(&mut self) {
         self.begin_all();
         self.hand_over();
     }
 
-    /// Takes in what the replica said.
+    /// Handles a result from the replica.
     pub(crate) fn take(&mut self, event: Event) {
         match event {
             Event::Written { ticket, slot, exec, since, result, share } => {
@@ -157,7 +160,7 @@ impl Exchange {
                     }
                     (reply, _) => self.pipeline.fill(ticket, reply),
                 }
-                // From here on it counts as this connection's.
+                // The reply is now in the pipeline, so charge it to this connection's reservation.
                 drop(share);
                 self.account();
             }
@@ -174,31 +177,32 @@ impl Exchange {
         !self.ended && !self.session.quit && self.held.is_none() && self.has_room()
     }
 
-    /// Makes room for input, and only as much as the limits allow.
+    /// Reserves a bounded amount of space in the input buffer.
     pub(crate) fn reserve_input(&mut self) {
-        // A connection that is idle must not keep the buffers of its longest request and reply.
+        // An idle connection must not keep buffers sized for its largest request or reply.
         if self.grew && self.input.is_empty() && self.output.is_empty() {
             (self.input, self.output, self.grew) = (BytesMut::new(), BytesMut::new(), false);
         }
         self.input.reserve(self.decoder.wanted(self.input.len()));
     }
 
-    /// Whether the client has to move: to take what it is sent, or to send the rest of a long request.
+    /// Returns whether progress depends on the client reading its replies or finishing a large
+    /// request.
     pub(crate) fn is_stuck(&self) -> bool {
         !self.output.is_empty() || (self.wants_input() && self.input.len() > SMALL_REPLY_MAX)
     }
 
-    /// Begins nothing more: what is under way is answered, and then all is said.
+    /// Stops accepting requests. Requests in flight are still answered.
     pub(crate) fn stop(&mut self) {
         self.session.quit = true;
     }
 
-    /// Whether nothing more is begun.
+    /// Returns whether the exchange has stopped accepting requests.
     pub(crate) fn is_stopping(&self) -> bool {
         self.session.quit
     }
 
-    /// Whether an event is to come.
+    /// Returns whether any request is still unanswered.
     pub(crate) fn awaits_event(&self) -> bool {
         self.pipeline.waiting() > 0
     }
@@ -208,24 +212,25 @@ impl Exchange {
         Arc::clone(&self.shared.gate)
     }
 
-    /// Whether a command is held that needs permits.
+    /// Returns whether a write is blocked on permits.
     pub(crate) fn awaits_permit(&self) -> bool {
         self.permits_wanted > 0
     }
 
-    /// Waits for the permits of the held command. Given up, it has only lost its place in the row.
+    /// Acquires the permits for the blocked write. Cancelling the future only loses its position in
+    /// the semaphore's queue.
     pub(crate) fn permit(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
         let acquiring = Arc::clone(&self.shared.gate).acquire_many_owned(self.permits_wanted);
         async { acquiring.await.ok() }
     }
 
-    /// Takes in the permits.
+    /// Stores the acquired permits for the blocked write.
     pub(crate) fn take_permit(&mut self, permit: Option<OwnedSemaphorePermit>) {
         self.permits_wanted = 0;
         self.permit = permit;
     }
 
-    /// Whether everything is said; looked at after [`Exchange::advance`].
+    /// Returns whether the connection is closing and all replies have been sent.
     pub(crate) fn is_over(&self) -> bool {
         let closing = self.ended || self.session.quit;
         let owes = self.pipeline.len() > 0 || self.held.is_some() || !self.output.is_empty();
@@ -239,7 +244,7 @@ impl Exchange {
             && self.pipeline.ready() + self.output.len() < OUTPUT_MAX
     }
 
-    /// Bytes that this connection makes the server hold.
+    /// Returns the bytes of memory that the server uses for this connection.
     fn holdings(&self) -> usize {
         let begun = self.pipeline.bytes() + self.pipeline.ready();
         let gathered = self.transaction.as_ref().map_or(0, Transaction::held) + self.watched.held();
@@ -248,8 +253,9 @@ impl Exchange {
         begun + gathered + waiting + buffers
     }
 
-    /// Takes a share of the memory for clients that fits what this one holds. If there is none the
-    /// connection is given up: what was begun is answered, and what is held beyond it goes.
+    /// Resizes the memory reservation to the current usage. If the budget is exhausted, drops all
+    /// input that has not been started, queues an OOM reply after the pending replies, and closes
+    /// the connection.
     fn account(&mut self) {
         let holdings = self.holdings();
         self.grew |= holdings > CLIENT_FREE;
@@ -264,7 +270,7 @@ impl Exchange {
         self.session.quit = true;
     }
 
-    /// The next request that is to begin; those that can be answered at once are.
+    /// Returns the next task to start. Requests that need no task are answered along the way.
     fn next(&mut self) -> Option<Task> {
         if let Some(held) = self.held.take() {
             return Some(held);
@@ -277,7 +283,7 @@ impl Exchange {
                     }
                 }
                 Err(malformed) => {
-                    // What was asked before is still answered; what follows has no meaning.
+                    // Earlier requests are still answered, but later input cannot be parsed.
                     self.pipeline.push(Reply::error(format!("ERR {malformed}")));
                     self.oversized = matches!(
                         malformed,
@@ -290,7 +296,8 @@ impl Exchange {
         None
     }
 
-    /// What a request is to begin, if it does not belong to a transaction or has a reply already.
+    /// Converts a request to a task. Returns `None` if the request was answered immediately or
+    /// queued in a transaction.
     fn understand(&mut self, request: Vec<Bytes>) -> Option<Task> {
         self.shared.meters.commands.fetch_add(1, Ordering::Relaxed);
         if self.transaction.is_none() && is_end_grace(&request) {
@@ -365,7 +372,7 @@ impl Exchange {
         refusal.reply(kind, slot, self.shared.id, &self.shared.members())
     }
 
-    /// Moves replies that are there to the output, while there is room.
+    /// Encodes ready replies into the output buffer until it is full.
     fn encode(&mut self) {
         while self.output.len() < OUTPUT_MAX
             && let Some(next) = self.pipeline.pop()

@@ -1,13 +1,13 @@
-//! Patterns of SCAN MATCH: `*`, `?`, `[abc]`, `[^a-z]`, and `\` before a byte that means itself.
+//! Glob patterns for SCAN MATCH: `*`, `?`, `[abc]`, `[^a-z]`, and `\` to escape a byte.
 //!
-//! Works on bytes. A pattern is at most [`crate::limits::PATTERN_MAX`] long, and matching costs at
-//! most its length times the key's: after a mismatch only the last `*` is tried again further on,
-//! which is enough, since an earlier one could only have taken what the later ones can take too.
+//! Patterns match bytes and are limited to [`crate::limits::PATTERN_MAX`]. Matching takes O(pattern
+//! length × key length) time, because a mismatch backtracks only to the last `*`. That is
+//! sufficient: the last `*` can absorb any text that an earlier one could.
 
-/// Whether the whole of `text` is like `pattern`.
+/// Returns whether `pattern` matches all of `text`.
 pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern, mut text) = (pattern, text);
-    // The pattern after the last `*`, and the text that it was tried on.
+    // The backtracking point: the pattern after the last `*`, and the text it was last tried on.
     let mut again: Option<(&[u8], &[u8])> = None;
     loop {
         if let Some((b'*', rest)) = pattern.split_first() {
@@ -30,8 +30,8 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// The first element of a pattern held against one byte, and the pattern after it; `None` at the
-/// pattern's end.
+/// Matches the pattern's first element against `byte`. Returns the result and the rest of the
+/// pattern, or `None` if the pattern is empty.
 fn one(pattern: &[u8], byte: Option<u8>) -> Option<(bool, &[u8])> {
     let (first, rest) = pattern.split_first()?;
     Some(match (first, rest.split_first()) {
@@ -42,7 +42,7 @@ fn one(pattern: &[u8], byte: Option<u8>) -> Option<(bool, &[u8])> {
     })
 }
 
-/// What follows `[`. A class that is not closed goes on to the end of the pattern.
+/// Matches the character class after a `[`. An unclosed class extends to the end of the pattern.
 fn class(inside: &[u8], byte: Option<u8>) -> (bool, &[u8]) {
     let (negated, mut rest) = match inside.split_first() {
         Some((b'^', rest)) => (true, rest),
@@ -107,7 +107,7 @@ mod tests {
         assert!(!matches(format!("{pattern}b").as_bytes(), text.as_bytes()));
     }
 
-    /// The definition, exponential and obvious.
+    /// A simple reference implementation that takes exponential time.
     fn slow(pattern: &[u8], text: &[u8]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),

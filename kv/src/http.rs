@@ -1,20 +1,20 @@
-//! The HTTP port: for monitoring and for people, never for data.
+//! The HTTP monitoring endpoints. They give no access to keys or values.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/status` | how the node stands, as JSON |
+//! | `/status` | the node's status as JSON |
 //! | `/metrics` | counters and timings for Prometheus ([`crate::meters`]) |
-//! | `/healthz` | 200 while the node serves, knows a leader, and has caught up, else 503 with the reason |
-//! | `/readyz` | the same, for a platform that asks whether to send clients here |
-//! | `/livez` | 200 while this process answers, for a platform that ends and restarts it otherwise |
+//! | `/healthz` | 200 if the node is serving, caught up and knows a leader; else 503 and a reason |
+//! | `/readyz` | the same, for use as a readiness probe |
+//! | `/livez` | 200 while the process responds, for use as a liveness probe |
 //!
-//! What a restart does not cure is not asked by `/livez`: a cluster without a majority, a disk that
-//! hangs. A node that cannot go on ends its process by itself.
+//! `/livez` ignores problems that a restart cannot fix, such as a lost quorum or a stalled disk. A
+//! node that hits a fatal error exits by itself.
 //!
-//! The layer above is the program; beside it is [`crate::server`]. Reads only what the node says of
-//! itself without asking its threads, so it answers while the log hangs. Bounded: so many
-//! connections, so many bytes of headers, so long for them; a body is not read. One connection too
-//! many ends the oldest: connections that are opened and do nothing cannot keep monitoring out.
+//! Handlers read only published status and never wait for the node's threads, so they respond even
+//! while the log is stalled. The number of connections, the header size and the header read time
+//! are limited, and request bodies are not read. At the connection limit, the oldest connection is
+//! closed, so idle connections cannot lock out monitoring.
 
 use std::{collections::VecDeque, convert::Infallible, io, sync::Arc, time::Duration};
 
@@ -36,28 +36,28 @@ use crate::{
     shared::Shared,
 };
 
-/// Connections at a time.
+/// The maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 64;
-/// Bytes of a request's head.
+/// The maximum size of a request's headers in bytes.
 const HEAD_MAX: usize = 16 << 10;
-/// How long a client may take for a request's head.
+/// The timeout for receiving a request's headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may last.
+/// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(300);
-/// A node's thread that has not come round for so long hangs, most likely in a call to its disk. It
-/// comes round with each tick, which is at most a second.
+/// The Raft thread is considered stalled, most likely in disk I/O, if its loop has not run for this
+/// long. It normally runs every tick, which is at most one second.
 const SILENT_MAX: Duration = Duration::from_secs(3);
-/// How often recorded timings are folded.
+/// The interval at which histogram samples are aggregated.
 const UPKEEP: Duration = Duration::from_secs(5);
 
 /// Serves monitoring for `server` for as long as it is polled.
 ///
 /// # Errors
-/// Only what makes the listener useless for good.
+/// Fails only if the listener is permanently unusable.
 pub async fn run(server: &Server, listener: TcpListener, scrape: Scrape) -> io::Result<()> {
     let shared = server.shared();
     let mut upkeep = tokio::time::interval(UPKEEP);
-    // In the order in which they came.
+    // Open connections, oldest first.
     let mut talks = VecDeque::new();
     loop {
         let accepted = tokio::select! {
@@ -70,7 +70,7 @@ pub async fn run(server: &Server, listener: TcpListener, scrape: Scrape) -> io::
         let socket = match accepted {
             Ok((socket, _)) => socket,
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(error),
-            // The client went away already, or this process has too many files open: both pass.
+            // Transient errors: the client disconnected, or the process is out of file descriptors.
             Err(_) => {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 continue;
@@ -80,14 +80,14 @@ pub async fn run(server: &Server, listener: TcpListener, scrape: Scrape) -> io::
         make_room(&mut talks);
         let talk = tokio::spawn(async move {
             let talk = converse(socket, shared, scrape);
-            // An error on one connection concerns nobody else, and so does its end.
+            // An error or timeout affects only this connection.
             let _ = tokio::time::timeout(CONNECTION_TIMEOUT, talk).await;
         });
         talks.push_back(talk.abort_handle());
     }
 }
 
-/// Leaves room for one more connection.
+/// Closes the oldest connections until there is space for a new one.
 fn make_room(talks: &mut VecDeque<AbortHandle>) {
     if talks.len() < CONNECTIONS_MAX {
         return;
@@ -153,7 +153,7 @@ fn response(code: StatusCode, kind: &'static str, body: String) -> Response<Full
     response
 }
 
-/// Why this node should get no clients, if so.
+/// Returns the reason why this node should not receive clients, if any.
 fn why_not_ready(shared: &Shared) -> Option<String> {
     let progress = shared.replica.progress();
     if !progress.awaited_voters.is_empty() {
@@ -175,7 +175,7 @@ fn why_not_ready(shared: &Shared) -> Option<String> {
     })
 }
 
-/// What keeps the node from serving at all, if anything.
+/// Returns the reason why the node cannot serve at all, if any.
 fn illness(shared: &Shared) -> Option<&'static str> {
     if shared.is_stopping() {
         return Some("the node is stopping");
@@ -211,7 +211,7 @@ fn illness(shared: &Shared) -> Option<&'static str> {
         }
         _ => {}
     }
-    // A leader that does not hear from a majority gives up, and then nobody is known to lead.
+    // A leader that loses its majority steps down, so this also covers an isolated leader.
     status.leader.is_none().then_some(match damage.waits_for {
         Some(_) => {
             "no leader is known, and this node needs an entry that no reachable peer has: start \
@@ -221,7 +221,7 @@ fn illness(shared: &Shared) -> Option<&'static str> {
     })
 }
 
-/// `/status`. Names are API.
+/// Renders `/status`. The field names are a stable API.
 fn status(shared: &Shared) -> String {
     let Figures { status, damage, progress, keys, bytes, memory, .. } = shared.figures();
     let role = match status.role {

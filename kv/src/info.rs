@@ -1,10 +1,11 @@
 //! The text of INFO: sections of `name:value` lines.
 //!
-//! Names that Redis has too mean the same here, since tools and client libraries look for them; the
-//! others are this server's own. What Redis would say and nobody knows here is left out.
+//! Fields that also exist in Redis have the same meaning, because tools and client libraries rely
+//! on them. The other fields are specific to hardlog-kv. Redis fields with no equivalent are
+//! omitted.
 //!
-//! INVARIANT: of names that begin alike the shortest stands first (`used_memory` before
-//! `used_memory_rss`): redis-cli takes the first place where it finds a name's text.
+//! INVARIANT: a name comes before any name that it is a prefix of (`used_memory` before
+//! `used_memory_rss`), because redis-cli uses the first substring match.
 
 use std::{
     fmt::{Result, Write as _},
@@ -23,13 +24,13 @@ use crate::{
 /// The version of this program.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The version of Redis whose commands these are, of those that are there.
+/// The Redis version whose commands this server implements a subset of.
 const REDIS_VERSION: &str = "7.0.0";
 
 const SECTIONS: [&str; 8] =
     ["server", "clients", "memory", "stats", "replication", "log", "cluster", "keyspace"];
 
-/// The sections asked for, or all of them; unknown ones are left out, as Redis does.
+/// Renders the requested sections, or all of them. As in Redis, unknown sections are ignored.
 pub(crate) fn text(asked: &[Bytes], shared: &Shared) -> String {
     let every = |name: &Bytes| {
         [&b"all"[..], b"everything", b"default"].iter().any(|all| name.eq_ignore_ascii_case(all))
@@ -52,7 +53,7 @@ pub(crate) fn text(asked: &[Bytes], shared: &Shared) -> String {
             "stats" => stats(&mut out, shared),
             "replication" => replication(&mut out, &status, shared),
             "log" => log(&mut out, &status),
-            // Client libraries look for it before they ask for the slots.
+            // Client libraries check this before they request the slot map.
             "cluster" => write!(out, "# Cluster\r\ncluster_enabled:1\r\n"),
             _ => keyspace(&mut out, shared),
         };
@@ -60,7 +61,7 @@ pub(crate) fn text(asked: &[Bytes], shared: &Shared) -> String {
     out
 }
 
-/// What RAFT INFO says: how the node stands and its log. The role is one of Raft's here.
+/// Renders RAFT INFO: the Raft status and the log section. Unlike in INFO, `role` is the Raft role.
 pub(crate) fn raft(shared: &Shared) -> String {
     let status = shared.replica.status();
     let mut out = format!("# Replication\r\nrole:{}\r\n", role_name(status.role));
@@ -83,7 +84,7 @@ fn server(out: &mut String, status: &Status, shared: &Shared) -> Result {
 
 fn clients(out: &mut String, shared: &Shared) -> Result {
     let (now, max) = (shared.connected(), shared.clients_max);
-    // No command here waits for another client.
+    // There are no blocking commands.
     write!(out, "# Clients\r\nconnected_clients:{now}\r\nmaxclients:{max}\r\nblocked_clients:0\r\n")
 }
 
@@ -148,7 +149,7 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// What Raft knows of the node.
+/// Writes the node's Raft status and recovery state.
 fn standing(out: &mut String, status: &Status, shared: &Shared) -> Result {
     write!(out, "raft_role:{}\r\n", role_name(status.role))?;
     write!(out, "term:{}\r\nleader:{}\r\n", status.term, status.leader.unwrap_or(0))?;

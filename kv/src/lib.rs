@@ -4,12 +4,12 @@
 //! redis-cli ─▶ server ─▶ connection ─▶ exchange ─▶ command ─▶ op ─▶ replica (Raft) ─▶ store
 //!                                          ◀── pipeline ◀── outcome ◀──────────────────┘
 //! ```
-//! Every node accepts clients. The leader proposes writes to the replicated log and answers them
-//! once they are durable on a majority and applied; it answers reads once it knows that it still
-//! leads. The others answer `-MOVED` with the leader's address, which `redis-cli -c` follows.
+//! Every node accepts clients. The leader proposes writes to the replicated log, and replies once
+//! they are durable on a majority and applied. It serves reads after confirming that it is still
+//! the leader. Followers reply `-MOVED` with the leader's address, which `redis-cli -c` follows.
 //!
-//! Besides the node there are, for one machine: a cluster of processes ([`local`]), a client
-//! ([`client`]) for those without redis-cli, and a demonstration ([`demo`]).
+//! The crate also includes a launcher for a cluster on one machine ([`local`]), a client for use
+//! without redis-cli ([`client`]), and a failover demonstration ([`demo`]).
 
 pub mod client;
 mod cluster;

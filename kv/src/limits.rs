@@ -1,47 +1,47 @@
-//! All limits of the server: for requests of clients, for the store, and for connections.
+//! Limits on requests, the store and connections.
 //!
-//! The limit at the socket, the limit at the state machine and the limit at a snapshot's restore
-//! are the same constants, so that what was accepted once can always be replayed. What bounds an
-//! entry of the log stands beside its encoding, in `hardlog-kv-op`.
+//! The decoder, the state machine and snapshot loading share these constants, so any accepted write
+//! can be replayed. Limits on log entries are defined with their encoding in `hardlog-kv-op`.
 
 pub use hardlog_kv_op::limits::{ELEMENTS_MAX, KEY_MAX, STEPS_MAX, VALUE_MAX};
 
-/// Longest request on the wire, in bytes, framing included.
+/// The maximum request size in bytes, including framing.
 pub const REQUEST_MAX: usize = 16 << 20;
-/// Longest line of the protocol (a header, a simple string, an inline command), in bytes.
+/// The maximum length in bytes of a protocol line: a header, simple string or inline command.
 pub const LINE_MAX: usize = 64 << 10;
-/// Deepest nesting of a reply that the client follows.
+/// The maximum nesting depth of a reply that the client accepts.
 pub const DEPTH_MAX: usize = 8;
-/// Longest bulk string of a reply that the client takes, in bytes: a little more than a value,
-/// because INFO and errors arrive this way too.
+/// The maximum bulk string length in bytes that the client accepts. It slightly exceeds the value
+/// limit, because INFO and errors can also be bulk strings.
 pub const BULK_MAX: usize = VALUE_MAX + (64 << 10);
-/// Replies that one connection may be owed; beyond it the connection is not read.
+/// The number of pending replies at which the server stops reading from a connection.
 pub const PIPELINE_MAX: usize = 64 << 10;
-/// Requests of one connection that may be under way; beyond it it is not read.
+/// The number of requests in flight at which the server stops reading from a connection.
 pub const UNDER_WAY_MAX: usize = 4 << 10;
-/// Bytes of one connection's requests that may be under way; beyond it it is not read.
+/// The bytes of requests in flight at which the server stops reading from a connection.
 pub const UNDER_WAY_BYTES_MAX: usize = 8 << 20;
-/// Writes of all connections that may be under way, in KiB, each rounded up, and a longer one alone:
-/// what the replica takes, so that connections wait for each other instead of being refused.
+/// The limit in KiB on the writes in flight across all connections. Each write is rounded up to a
+/// KiB, and a write above the limit runs alone. It matches the replica's capacity, so that
+/// connections wait instead of being rejected.
 pub const WRITES_KIB_MAX: u32 = 12 << 10;
-/// Bytes of replies that wait for a client to read them; beyond it the connection is not read.
+/// The bytes of unsent replies at which the server stops reading from a connection.
 pub const OUTPUT_MAX: usize = 1 << 20;
-/// Bytes of values in one reply; a request may name one large value many times.
+/// The maximum bytes of values in one reply. A request could name one large value many times.
 pub const REPLY_MAX: usize = 64 << 20;
-/// Bytes of all answers in one transaction: every node makes them, and keeps some at a time.
+/// The maximum total size of a transaction's results, which every node computes and buffers.
 pub const TRANSACTION_REPLY_MAX: usize = 16 << 20;
-/// Bytes that a connection may hold of the server's memory without a share of what all clients may.
+/// The bytes that a connection may use without a reservation from [`CLIENT_MEMORY`].
 pub const CLIENT_FREE: usize = 64 << 10;
-/// Bytes that all clients may hold beyond that, if nobody says otherwise: requests that are not
-/// whole or not answered, and replies that are not read.
+/// The default memory budget in bytes for all clients. It covers incomplete requests, unanswered
+/// requests and unsent replies.
 pub const CLIENT_MEMORY: usize = 256 << 20;
-/// Longest reply to a write that may wait for its client without a share.
+/// The largest reply in bytes that needs no memory reservation of its own.
 pub const SMALL_REPLY_MAX: usize = 4 << 10;
-/// Longest entry of the log that a request becomes, in bytes: never longer than the request.
+/// The maximum size in bytes of an encoded command, which is never larger than its request.
 pub const COMMAND_MAX: usize = REQUEST_MAX;
-/// Longest pattern of SCAN MATCH, in bytes.
+/// The maximum length in bytes of a SCAN MATCH pattern.
 pub const PATTERN_MAX: usize = 1 << 10;
-/// Most keys that one SCAN looks at, whatever COUNT it names.
+/// The maximum number of keys that one SCAN examines, regardless of COUNT.
 pub const SCAN_COUNT_MAX: usize = 10_000;
-/// Bytes of keys after which a SCAN stops.
+/// The total key size in bytes at which a SCAN ends its page.
 pub const SCAN_BYTES_MAX: usize = 1 << 20;

@@ -1,18 +1,17 @@
-//! A cluster of processes on this machine: which ports, which directories, which are running.
+//! Runs a cluster on one machine, with one `serve` child process per node.
 //!
-//! The layer above is the program's `cluster` command, the demonstration and the tests; below are
-//! child processes of the same program, one `serve` each.
+//! The `cluster` command, the demo and the tests use it. Nodes are started only on request and
+//! never restarted automatically.
 //!
-//! - Nodes never outlive this process, however it ends: each holds the reading end of a pipe as its
-//!   standard input and stops when the writing end, which is here, is gone.
-//! - One process at a time has the directory: nothing is written before its lock is held.
-//! - Ports are chosen by the system once and kept in `DIR/cluster`, so that a restarted node is
-//!   found where it was. One that another program took meanwhile is replaced, and that is told. While this process lives it keeps a bound socket on each of them that
-//!   never listens: the system then gives the port to nobody else, also while its node is down.
-//! - A node's directory is created only at the very first start. Afterwards a directory that is
-//!   missing is an error and not a node that has forgotten its vote.
-//!
-//! It starts what it is told to start and nothing by itself.
+//! - Nodes never outlive this process, however it exits. Each node's standard input is a pipe from
+//!   this process, and the node stops when the pipe closes.
+//! - The directory is locked before anything is written to it.
+//! - The OS chooses the ports once, and they are stored in `DIR/cluster` so that nodes keep their
+//!   addresses across restarts. A port that another program has taken is replaced and reported. On
+//!   Linux, this process keeps a bound, non-listening socket on each port, so that the OS does not
+//!   reassign it while the node is down.
+//! - A node's directory is created only at its first start. Afterward a missing directory is an
+//!   error, because recreating it would lose the node's vote.
 
 mod file;
 mod guests;
@@ -41,51 +40,50 @@ use crate::members::{Member, Members};
 
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a process that must end is looked at; the system has no way to wait with a limit.
+/// The polling interval for waits that have no blocking call with a timeout.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
-/// Elsewhere than on Linux a port that is only bound cannot be bound again by the node.
+/// Whether ports stay bound while nodes run. Only on Linux can a node bind such a port again.
 const KEPT: bool = cfg!(target_os = "linux");
 
-/// What nodes are started with.
+/// Options for starting nodes.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// The program to run; it must understand `serve`.
+    /// The program to run, which must support the `serve` command.
     pub program: PathBuf,
-    /// Further arguments of `serve`.
+    /// Additional arguments for `serve`.
     pub arguments: Vec<String>,
 }
 
-/// The nodes of one directory; they end when this is dropped.
+/// A cluster in one directory. Dropping it kills the nodes.
 #[derive(Debug)]
 pub struct LocalCluster {
     dir: PathBuf,
     options: NodeOptions,
     file: ClusterFile,
     running: BTreeMap<u64, Child>,
-    /// Ports that stand for those between the nodes.
+    /// Proxy ports that peers connect to instead of each node's Raft port.
     fronts: BTreeMap<u64, u16>,
-    /// Where nodes listen for the others that stepped back from their own ports.
+    /// Alternative listening ports of nodes whose Raft port is used by a proxy.
     backs: BTreeMap<u64, u16>,
-    /// Where the nodes write what happens.
+    /// The directory for trace files.
     traces: Option<PathBuf>,
-    /// Nodes that nobody has heard of yet.
+    /// New nodes that have not yet been added to the membership.
     guests: BTreeSet<u64>,
     /// Ports that had to be replaced.
     moved: Vec<Moved>,
-    /// Keep the ports; never used for anything else.
+    /// Bound sockets whose only purpose is to reserve the ports.
     ports: Vec<TcpSocket>,
-    /// Keeps others out; after the nodes, which end when this is dropped.
+    /// The directory lock, which is released after `drop` has killed the nodes.
     _lock: lock::Lock,
 }
 
 impl LocalCluster {
-    /// The cluster in `dir`, begun with `node_count` nodes if there is none. Starts nothing.
+    /// Opens the cluster in `dir`, or creates one with `node_count` nodes. Does not start any node.
     ///
     /// # Errors
-    /// What the file system or the network said; `ResourceBusy` when the cluster there is running,
-    /// `InvalidData` for a cluster file that cannot be read, `InvalidInput` when the cluster there
-    /// has another number of nodes.
+    /// Returns `ResourceBusy` if the cluster is already running, `InvalidData` if its cluster file
+    /// is malformed, `InvalidInput` if it has a different number of nodes, or another I/O error.
     pub fn open(dir: &Path, node_count: usize, options: NodeOptions) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let lock = lock::take(dir)?;
@@ -129,18 +127,19 @@ impl LocalCluster {
         })
     }
 
-    /// Puts something between the nodes, such as a proxy: from their next start on they are told to
-    /// connect to a node at the port that is given for it here; it listens where it did before.
+    /// Routes traffic between nodes through the given ports, typically a proxy's. From their next
+    /// start, nodes connect to each peer at its port in `fronts`. Their listening ports do not
+    /// change.
     pub fn set_fronts(&mut self, fronts: BTreeMap<u64, u16>) {
         self.fronts = fronts;
     }
 
-    /// Takes the node off the port where the others look for it: from its next start on it listens
-    /// at the one returned. A proxy that listens at its own port instead
-    /// ([`proxy::Proxy::stand_before`]) stays where it is between starts of the whole cluster.
+    /// Moves a node's Raft listener to a new port from its next start, and returns that port. A
+    /// proxy can then take over the advertised port ([`proxy::Proxy::stand_before`]), so that the
+    /// addresses stay the same across restarts of the cluster.
     ///
     /// # Errors
-    /// What the system said.
+    /// Fails if no port can be bound.
     pub fn step_back(&mut self, id: u64) -> io::Result<u16> {
         let bound = bind(0)?;
         let port = bound.local_addr()?.port();
@@ -149,19 +148,19 @@ impl LocalCluster {
         Ok(port)
     }
 
-    /// From its next start on each node writes what happens to `DIR/node-ID.ndjson`, then to
+    /// Enables tracing. From its next start, each node writes to `DIR/node-ID.ndjson`, then to
     /// `DIR/node-ID.ndjson.2` and so on.
     pub fn set_traces(&mut self, dir: PathBuf) {
         self.traces = Some(dir);
     }
 
-    /// The ports that were taken by another program when this was opened, and what stands for them.
+    /// Returns the ports that were in use when the cluster was opened, and their replacements.
     #[must_use]
     pub fn moved(&self) -> &[Moved] {
         &self.moved
     }
 
-    /// Where a node serves HTTP.
+    /// Returns a node's HTTP address.
     #[must_use]
     pub fn http_address(&self, id: u64) -> Option<SocketAddr> {
         let place = self.file.members.iter().position(|(member, _)| member == id)?;
@@ -169,38 +168,38 @@ impl LocalCluster {
         Some(SocketAddr::from((Ipv4Addr::LOCALHOST, *port)))
     }
 
-    /// Where the nodes are.
+    /// Returns the addresses of all nodes.
     #[must_use]
     pub fn members(&self) -> &Members {
         &self.file.members
     }
 
-    /// Where clients reach the nodes.
+    /// Returns the client address of every node.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.file.members.iter().map(|(_, member)| member.client()).collect()
     }
 
-    /// Directory of a node's log.
+    /// Returns a node's log directory.
     #[must_use]
     pub fn node_dir(&self, id: u64) -> PathBuf {
         node_dir(&self.dir, id)
     }
 
-    /// File that collects what a node prints.
+    /// Returns the file that receives a node's standard output and standard error.
     #[must_use]
     pub fn node_output(&self, id: u64) -> PathBuf {
         self.dir.join(format!("node-{id}.out"))
     }
 
-    /// The arguments a node is started with, for a person who wants to do it by hand.
+    /// Returns the arguments for starting a node, for example manually.
     #[must_use]
     pub fn serve_arguments(&self, id: u64) -> Vec<String> {
         let dir = self.node_dir(id);
         let mut arguments = vec![
             "serve".to_owned(),
             format!("--id={id}"),
-            // Whole, so that it is no other directory for a person who stands elsewhere.
+            // Use an absolute path, so that the printed command works from any directory.
             format!("--dir={}", std::path::absolute(&dir).unwrap_or(dir).display()),
             format!("--cluster={:016x}", self.file.id),
         ];
@@ -226,7 +225,7 @@ impl LocalCluster {
         arguments
     }
 
-    /// Process number of a running node.
+    /// Returns the process id of a running node.
     #[must_use]
     pub fn process_id(&self, id: u64) -> Option<u32> {
         self.running.get(&id).map(Child::id)
@@ -235,7 +234,7 @@ impl LocalCluster {
     /// Starts every node and waits until each accepts clients.
     ///
     /// # Errors
-    /// As [`LocalCluster::start`]; nodes that were started stay so.
+    /// See [`LocalCluster::start`]. Nodes that have already started keep running.
     pub fn start_all(&mut self) -> io::Result<()> {
         let ids: Vec<u64> = self.file.members.iter().map(|(id, _)| id).collect();
         for id in &ids {
@@ -254,19 +253,20 @@ impl LocalCluster {
     /// Starts one node and waits until it accepts clients.
     ///
     /// # Errors
-    /// When it cannot be started or ends at once; its own words are in [`Self::node_output`].
+    /// Fails if the node cannot be spawned, exits or does not listen in time. Its output is in
+    /// [`Self::node_output`].
     ///
     /// # Panics
-    /// When it is running.
+    /// Panics if the node is already running.
     pub fn start(&mut self, id: u64) -> io::Result<()> {
         self.spawn(id)?;
         self.await_listening(id)
     }
 
-    /// Kills a node with SIGKILL, as a crash would, and waits until it is gone.
+    /// Kills a node with SIGKILL to simulate a crash, and waits for it to exit.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the process cannot be killed or waited for.
     pub fn kill(&mut self, id: u64) -> io::Result<()> {
         if let Some(mut child) = self.running.remove(&id) {
             child.kill()?;
@@ -275,12 +275,12 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Stops every node in an orderly way; those that do not stop in time are killed.
+    /// Stops all nodes gracefully, and kills those that do not stop in time.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if a process cannot be killed or waited for.
     pub fn stop_all(&mut self) -> io::Result<()> {
-        // The end of its standard input is what tells a node to stop.
+        // Closing a node's standard input tells it to stop.
         self.running.values_mut().for_each(|child| drop(child.stdin.take()));
         let deadline = Instant::now() + STOP_TIMEOUT;
         for child in self.running.values_mut() {
@@ -295,10 +295,10 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// The nodes that ended without being told to, since this was asked last.
+    /// Returns the nodes that have exited unexpectedly since the last call.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the status of a process cannot be read.
     pub fn take_ended(&mut self) -> io::Result<Vec<(u64, ExitStatus)>> {
         let mut ended = Vec::new();
         for (id, child) in &mut self.running {
@@ -312,7 +312,7 @@ impl LocalCluster {
         Ok(ended)
     }
 
-    /// How many nodes are running, as far as is known.
+    /// Returns the number of nodes that were started and are not known to have exited.
     #[must_use]
     pub fn running_count(&self) -> usize {
         self.running.len()
@@ -378,7 +378,7 @@ impl LocalCluster {
 impl Drop for LocalCluster {
     fn drop(&mut self) {
         for child in self.running.values_mut() {
-            // Not there any more is as good.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -389,7 +389,7 @@ fn node_dir(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("node-{id}"))
 }
 
-/// The end of a file, for an error message.
+/// Returns the last lines of a file, for an error message.
 fn last_lines(path: &Path) -> io::Result<String> {
     let text = String::from_utf8_lossy(&std::fs::read(path)?).into_owned();
     let lines: Vec<&str> = text.lines().collect();

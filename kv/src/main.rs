@@ -1,8 +1,7 @@
-//! The program `hardlog-kv`: one node, a cluster of nodes on this machine, a client, and a
-//! demonstration. Everything it does is in the library; here are its arguments and exit codes.
+//! The `hardlog-kv` program, which runs a node, a local cluster, a client or the demo.
 //!
-//! Exit codes: 0 done, 1 an error (or an error reply, for the client), 2 arguments that make no
-//! sense.
+//! Exit codes: 0 for success, 1 for an error (or an error reply to `client`), and 2 for invalid
+//! arguments.
 
 mod args;
 mod output;
@@ -44,13 +43,13 @@ fn main() -> ExitCode {
         Command::Restore(args) => restore::run(&args).map(|()| ExitCode::SUCCESS),
     };
     done.unwrap_or_else(|error| {
-        // With standard error gone there is nobody left to tell.
+        // A failure to write to standard error cannot be reported.
         let _ = writeln!(io::stderr(), "hardlog-kv: {}", with_causes(&*error));
         ExitCode::FAILURE
     })
 }
 
-/// An error and what caused it. Many errors say their cause themselves; it is not said again.
+/// Formats an error and its sources, skipping any source that the text already includes.
 fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -64,7 +63,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Prints a line; with standard output gone there is nobody left to tell, and the work goes on.
+/// Prints a line. A closed standard output is ignored, so that it does not abort the command.
 fn tell(line: impl std::fmt::Display) {
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
@@ -74,11 +73,11 @@ fn node_options() -> io::Result<NodeOptions> {
     Ok(NodeOptions { program: std::env::current_exe()?, arguments: Vec::new() })
 }
 
-/// Starts the nodes, says how to reach them, and waits for Ctrl-C.
+/// Starts the nodes, prints their addresses and waits for Ctrl-C.
 fn cluster(args: &ClusterArgs) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let _inside = runtime.enter();
-    // Before the first node starts: a signal in between must not leave them behind.
+    // Install the handlers before starting any node, so that an early signal leaves no orphans.
     let stop = stop::StopSignals::new()?;
     settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let mut cluster = LocalCluster::open(&args.dir, args.nodes, node_options()?)?;
@@ -122,7 +121,7 @@ fn announce(cluster: &LocalCluster, args: &ClusterArgs) {
     tell(format!("data in {}; Ctrl-C stops the nodes", args.dir.display()));
 }
 
-/// Says which nodes ended and how each is started again; starting it is left to a person.
+/// Reports nodes that have exited and prints the command to restart each. Does not restart them.
 fn report_ended(cluster: &mut LocalCluster) -> io::Result<()> {
     for (id, status) in cluster.take_ended()? {
         let arguments: Vec<String> =

@@ -1,10 +1,10 @@
-//! Who belongs to the cluster and where each node is reached.
+//! The cluster's members and their addresses.
 //!
-//! Written as Redis Cluster writes a node's address, the port for clients first and the one
-//! between nodes after the `@`: `1=127.0.0.1:7001@17001,2=127.0.0.1:7002@17002`.
+//! Addresses use the notation of Redis Cluster, with the client port first and the Raft port after
+//! the `@`: `1=127.0.0.1:7001@17001,2=127.0.0.1:7002@17002`.
 //!
-//! An operator may give host names instead: those are [`Hosts`], of which [`Members`] are made by
-//! looking them up. What is replicated and told to clients is always an address.
+//! Operators may configure host names instead. [`Hosts`] holds those and resolves them to
+//! [`Members`]. Only IP addresses are replicated and sent to clients.
 
 mod hosts;
 
@@ -20,16 +20,16 @@ pub use self::hosts::{Host, Hosts};
 /// The two addresses of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Where it is reached, by clients and nodes alike.
+    /// The IP address for both clients and peers.
     pub ip: IpAddr,
-    /// Port for clients: RESP.
+    /// The RESP port for clients.
     pub client_port: u16,
-    /// Port for the other nodes: Raft.
+    /// The Raft port for peers.
     pub raft_port: u16,
 }
 
 impl Member {
-    /// `IP:PORT@RAFTPORT`.
+    /// Parses `IP:PORT@RAFTPORT`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (client, raft_port) = text.split_once('@')?;
@@ -38,35 +38,36 @@ impl Member {
         Some(Self { ip: client.ip(), client_port: client.port(), raft_port })
     }
 
-    /// Where clients connect.
+    /// Returns the address for clients.
     #[must_use]
     pub fn client(&self) -> SocketAddr {
         SocketAddr::new(self.ip, self.client_port)
     }
 
-    /// Where nodes connect.
+    /// Returns the address for peers.
     #[must_use]
     pub fn raft(&self) -> SocketAddr {
         SocketAddr::new(self.ip, self.raft_port)
     }
 
-    /// Whether it is known where it is: the name of a node may lead nowhere for now.
+    /// Returns whether the IP address is known. It is not if the host name could not be resolved.
     #[must_use]
     pub fn is_placed(&self) -> bool {
         !self.ip.is_unspecified()
     }
 
-    /// What the cluster remembers of the node beside the address for nodes: the one for clients.
+    /// Returns the application data that is stored with the member in the Raft membership: its
+    /// client address.
     pub(crate) fn about(&self) -> bytes::Bytes {
         self.client().to_string().into()
     }
 }
 
-/// All nodes by their number; never empty, numbers from 1.
+/// All nodes by id. The map is never empty, and ids start at 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members(BTreeMap<u64, Member>);
 
-/// A list of nodes that cannot be read.
+/// An error in a list of nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} in {text:?}; expected a comma-separated list of ID=HOST:PORT@RAFTPORT")]
 pub struct MembersError {
@@ -75,30 +76,30 @@ pub struct MembersError {
 }
 
 impl Members {
-    /// The nodes given, or `None` for none at all or a node 0.
+    /// Creates a member list. Returns `None` if `members` is empty or contains id 0.
     pub fn new(members: impl IntoIterator<Item = (u64, Member)>) -> Option<Self> {
         let members: BTreeMap<_, _> = members.into_iter().collect();
         (!members.is_empty() && !members.contains_key(&0)).then_some(Self(members))
     }
 
-    /// One node.
+    /// Returns the node with this id.
     #[must_use]
     pub fn get(&self, id: u64) -> Option<Member> {
         self.0.get(&id).copied()
     }
 
-    /// Where clients reach a node.
+    /// Returns a node's client address.
     #[must_use]
     pub fn client(&self, id: u64) -> Option<SocketAddr> {
         self.get(id).map(|member| member.client())
     }
 
-    /// All nodes, by their number.
+    /// Iterates over the nodes in id order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, Member)> {
         self.0.iter().map(|(id, member)| (*id, *member))
     }
 
-    /// How many nodes there are, at least one.
+    /// Returns the number of nodes, which is at least one.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     pub fn len(&self) -> usize {

@@ -1,5 +1,5 @@
-//! What the server counts and times. Names are API; they follow etcd's where etcd has one, with the
-//! engine's prefix `raft_` for what belongs to the log and `kv_` for what belongs to the service.
+//! The server's metrics. Their names are a stable API and follow etcd's where there is an
+//! equivalent. The prefix is `raft_` for the replicated log and `kv_` for the service.
 //!
 //! | metric | kind | etcd's name |
 //! |---|---|---|
@@ -13,18 +13,18 @@
 //! | `raft_server_maybe_lost`, `…_awaited_voters`, `…_at_risk_from_index` | gauge | |
 //! | `raft_server_catching_up`, `raft_server_disk_slow` | gauge | |
 //! | `raft_log_first_index`, `raft_log_last_index`, `raft_snapshot_index` | gauge | |
-//! | `raft_server_standing{standing="whole"}` and so on | gauge: 1 for how the node stands, else 0 | |
+//! | `raft_server_standing{standing="whole"}` and so on | gauge: 1 for the current recovery state | |
 //! | `kv_request_duration_seconds{kind="write"}`, `{kind="read"}` | histogram | |
 //! | `kv_client_memory_bytes`, `kv_memory_bytes` | gauge | |
 //! | `kv_clients`, `kv_keys` | gauge | `etcd_debugging_mvcc_keys_total` |
 //! | `kv_bytes` | gauge | `etcd_mvcc_db_total_size_in_use_in_bytes` |
 //! | `process_cpu_seconds_total` | counter | the same |
 //! | `process_resident_memory_bytes`, `process_open_fds` | gauge | the same |
-//! | `raft_network_…`, more `raft_server_…`, `raft_snap_…` | | the protocol's: `hardlog_raft::metrics` |
-//! | `raft_wal_…` | | the engine's: `hardlog::metrics` |
+//! | `raft_network_…`, more `raft_server_…`, `raft_snap_…` | | see `hardlog_raft::metrics` |
+//! | `raft_wal_…` | | see `hardlog::metrics` |
 //!
-//! Nothing here is worth a system call on the way of a request: handles are made once, and what can
-//! be read from the node's status is read when somebody asks.
+//! Metrics add no system calls to the request path. Handles are created once, and values that come
+//! from the node's status are read at scrape time.
 
 use std::{fmt::Write as _, sync::atomic::AtomicU64, time::Duration};
 
@@ -39,17 +39,17 @@ const REQUEST_BUCKETS: [f64; 16] = [
     10.0,
 ];
 
-/// The metrics of this process, as text for Prometheus.
+/// Renders this process's metrics in the Prometheus text format.
 #[derive(Clone, Debug)]
 pub struct Scrape {
     handle: PrometheusHandle,
 }
 
 impl Scrape {
-    /// Begins to gather the metrics of this process. Once per process, before the node starts.
+    /// Installs the global metrics recorder. Call it once, before the node starts.
     ///
     /// # Errors
-    /// If something gathers them already.
+    /// Fails if a recorder is already installed.
     pub fn install() -> Result<Self, String> {
         let say = |error: &dyn std::fmt::Display| format!("metrics: {error}");
         let fsync = Matcher::Full("raft_wal_fsync_duration_seconds".to_owned());
@@ -66,13 +66,13 @@ impl Scrape {
         Ok(Self { handle })
     }
 
-    /// All metrics as they are now.
+    /// Renders the current value of all metrics.
     pub(crate) fn text(&self, figures: &Figures) -> String {
         let process = Process::read();
         figures.set(process.as_ref());
         let mut text = self.handle.render();
         if let Some(process) = process {
-            // A counter of the facade is a whole number.
+            // Written directly, because counters of the `metrics` crate cannot be fractional.
             let _ = write!(
                 text,
                 "# HELP {CPU} User and system CPU time of this process\n\
@@ -83,7 +83,7 @@ impl Scrape {
         text
     }
 
-    /// Makes room in what was recorded; to be called every few seconds.
+    /// Aggregates buffered samples to free their memory. Call it every few seconds.
     pub(crate) fn upkeep(&self) {
         self.handle.run_upkeep();
     }
@@ -94,14 +94,14 @@ const STANDINGS: [Standing; 5] =
 
 const CPU: &str = "process_cpu_seconds_total";
 
-/// What the server itself counts. Of the handles nothing can be read back, and they do nothing where
-/// nobody gathers; the numbers are for INFO.
+/// The server's own metrics. Handles cannot be read back and do nothing without a recorder, so the
+/// counters that INFO reports are atomics.
 pub(crate) struct Meters {
-    /// Clients that came.
+    /// Connections received.
     pub(crate) connections: AtomicU64,
-    /// Clients that came when there was no place for them.
+    /// Connections rejected because of `max-clients`.
     pub(crate) turned_away: AtomicU64,
-    /// Requests that came.
+    /// Requests received.
     pub(crate) commands: AtomicU64,
     writes: Histogram,
     reads: Histogram,
@@ -126,13 +126,13 @@ impl Meters {
         }
     }
 
-    /// Counts a write as under way until what is returned is dropped.
+    /// Counts a write as pending until the returned guard is dropped.
     pub(crate) fn proposed(&self) -> Pending {
         self.pending.increment(1.0);
         Pending(self.pending.clone())
     }
 
-    /// A request was answered, or refused.
+    /// Records the latency of a successful request, or counts a failed one.
     pub(crate) fn answered(&self, kind: Kind, took: Duration, ok: bool) {
         let (durations, failed) = match kind {
             Kind::Write => (&self.writes, &self.writes_failed),
@@ -150,20 +150,20 @@ impl Meters {
     }
 }
 
-/// What is read only when somebody asks.
+/// Values that are sampled only on demand.
 pub(crate) struct Figures {
     pub(crate) status: Status,
     pub(crate) damage: Damage,
     pub(crate) progress: Progress,
     pub(crate) disk_hangs: bool,
-    /// Clients that are connected.
+    /// The number of connected clients.
     pub(crate) clients: usize,
-    /// Bytes that their long requests and replies hold.
+    /// The bytes reserved for large requests and replies.
     pub(crate) client_memory: usize,
     pub(crate) keys: usize,
     /// Bytes of keys and values.
     pub(crate) bytes: u64,
-    /// The same with the estimated overhead per key.
+    /// `bytes` plus the estimated overhead per key.
     pub(crate) memory: u64,
 }
 
@@ -203,7 +203,7 @@ impl Figures {
     }
 }
 
-/// A write that is under way.
+/// A guard that counts one write in the pending gauge.
 pub(crate) struct Pending(Gauge);
 
 impl Drop for Pending {
@@ -259,7 +259,7 @@ fn describe() {
     );
 }
 
-/// What the system says of this process; Linux only.
+/// Process statistics from `/proc`, available only on Linux.
 pub(crate) struct Process {
     cpu_seconds: f64,
     pub(crate) resident_bytes: u64,
@@ -274,10 +274,10 @@ impl Process {
 
     pub(crate) fn read() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        // The name, in parentheses, may hold anything; the numbers come after it.
+        // The command name in parentheses may contain any character, so parse from its end.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let number = |n: usize| fields.get(n)?.parse::<u32>().ok().map(f64::from);
-        // Ticks of 1/100 s: what Linux shows to programs on every common machine.
+        // CPU times are in ticks of `USER_HZ`, which is 100 on all common architectures.
         let cpu_seconds = (number(11)? + number(12)?) / 100.0;
         let resident_bytes = Self::resident_bytes()?;
         let open = std::fs::read_dir("/proc/self/fd").ok()?.count();
@@ -286,7 +286,8 @@ impl Process {
     }
 }
 
-/// Bytes in RAM. `stat` counts pages, whose size differs from machine to machine.
+/// Parses the resident set size in bytes from `/proc/self/status`. `stat` is not used because it
+/// counts pages, whose size varies.
 fn resident(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u32 = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;

@@ -1,7 +1,7 @@
-//! The answer to an applied [`Op`](crate::op::Op) or to a [`Query`](crate::query::Query).
+//! The result of an [`Op`](crate::op::Op) or a [`Query`](crate::query::Query).
 //!
-//! The state machine makes it, the same on every node; the connection that asked turns it into a
-//! [`Reply`]. It travels as bytes between the two:
+//! The state machine computes the same outcome on every node. It is passed in encoded form to the
+//! connection, which converts it to a [`Reply`]:
 //!
 //! ```text
 //! outcome  kind u8, then by kind   1 done · 2 count i64 · 3 not an integer · 4 overflow
@@ -10,8 +10,8 @@
 //!                                  11 reply too long
 //! ```
 //!
-//! INVARIANT: `decode` takes exactly what `encode` makes. A list holds no deeper list than two
-//! levels: the answers of a transaction, and the values of one MGET in it.
+//! INVARIANT: `decode` accepts exactly the output of `encode`. Lists nest at most two levels deep:
+//! the results of a transaction, and the values of an MGET in it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -21,38 +21,38 @@ use crate::{
     wire::{self, DecodeError, put_len, put_string, take_i64, take_list, take_u8, take_value},
 };
 
-/// An answer of the state machine.
+/// A result of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect.
+    /// The write was applied.
     Done,
-    /// A count or the new number.
+    /// A count, a length or the result of an increment.
     Count(i64),
-    /// Arithmetic on a value that is no 64-bit integer: nothing changed.
+    /// The value is not a 64-bit integer. Nothing changed.
     NotInteger,
-    /// Arithmetic beyond 64 bits: nothing changed.
+    /// The result would overflow a 64-bit integer. Nothing changed.
     Overflow,
-    /// The entry is not an op this version knows: nothing changed.
+    /// This version cannot decode the entry. Nothing changed.
     Unreadable,
-    /// There is no such value, or the condition did not hold.
+    /// The key does not exist, or the condition did not hold.
     Nothing,
     /// A value.
     Value(Bytes),
-    /// The value would be longer than the limit: nothing changed.
+    /// The value would exceed the size limit. Nothing changed.
     ValueTooLong,
-    /// Several answers.
+    /// A list of results.
     List(Vec<Outcome>),
     /// A short text such as the name of a type.
     Word(Bytes),
-    /// The answer would be longer than a reply may be.
+    /// The result would exceed the reply size limit.
     ReplyTooLong,
 }
 
-/// Lists within lists that are taken.
+/// The maximum nesting depth of lists.
 const DEPTH_MAX: u8 = 2;
 
 impl Outcome {
-    /// The outcome as the state machine hands it back.
+    /// Encodes the outcome.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
@@ -95,7 +95,7 @@ impl Outcome {
         }
     }
 
-    /// Bytes of [`Outcome::encode`].
+    /// Returns the length of the output of [`Outcome::encode`].
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         match self {
@@ -106,16 +106,16 @@ impl Outcome {
         }
     }
 
-    /// What [`Outcome::encode`] made.
+    /// Decodes an outcome.
     ///
     /// # Errors
-    /// Anything else.
+    /// Fails if the input is not a valid output of [`Outcome::encode`].
     pub fn decode(mut from: Bytes) -> Result<Self, DecodeError> {
         let outcome = take(&mut from, DEPTH_MAX)?;
         wire::ended(&from, outcome)
     }
 
-    /// The reply that a client gets.
+    /// Converts the outcome to the reply for the client.
     #[must_use]
     pub fn reply(self) -> Reply {
         match self {

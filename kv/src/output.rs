@@ -1,9 +1,8 @@
-//! Prints the output of a node without ever waiting for its reader.
+//! Prints a node's output without blocking the caller.
 //!
-//! Lines for a supervisor go to standard output. Problems while the node runs go to standard error:
-//! a refused connection, an unreachable peer, a failing disk. One thread writes both. So a terminal
-//! that stands still or a pipe that nobody empties holds up no other thread, and an output that was
-//! closed is no error.
+//! Lifecycle messages go to standard output. Runtime events, such as a rejected connection, an
+//! unreachable peer or a failing disk, go to standard error. A dedicated thread writes both, so a
+//! paused terminal or a full pipe blocks no other thread. A closed output is not an error.
 
 use std::{
     collections::HashMap,
@@ -23,35 +22,35 @@ use tracing::{
     span,
 };
 
-/// Lines that may wait; what comes beyond them is not printed.
+/// The capacity of the queue in lines. Further lines are dropped.
 const WAITING_MAX: usize = 256;
-/// How long the end of the process may wait for its last lines.
+/// How long a flush waits for the queued lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// A notice that comes again is printed again after this.
+/// Identical events are suppressed for this long.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
-/// Different notices that are remembered for that.
+/// The maximum number of distinct events that are tracked for suppression.
 const REMEMBERED_MAX: usize = 256;
 
 enum Line {
     Said(String),
     Noticed(String),
-    /// Answered when everything before it is written.
+    /// Acknowledged once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// Where node `id` prints.
+/// The output of node `id`.
 pub(crate) struct Output {
     id: u64,
     lines: SyncSender<Line>,
 }
 
 impl Output {
-    /// Starts the thread that writes. From then on it also prints what this process notices.
+    /// Starts the writer thread and installs a global `tracing` subscriber that prints through it.
     pub(crate) fn start(id: u64) -> io::Result<Self> {
         let (lines, to_write) = sync_channel(WAITING_MAX);
         std::thread::Builder::new().name("output".into()).spawn(move || write(&to_write))?;
         let notices = Notices { id, lines: lines.clone(), recent: Mutex::default() };
-        // It fails where somebody listens already, and then they are told.
+        // If a subscriber is already installed, it keeps receiving the events.
         let _ = tracing::subscriber::set_global_default(notices);
         Ok(Self { id, lines })
     }
@@ -61,7 +60,7 @@ impl Output {
         let _ = self.lines.try_send(Line::Said(signed(self.id, &text.to_string())));
     }
 
-    /// Waits until everything is written, for a second at most.
+    /// Waits up to one second for the queued lines to be written.
     pub(crate) fn flush(&self) {
         let (done, written) = sync_channel(1);
         if self.lines.try_send(Line::Flush(done)).is_ok() {
@@ -70,17 +69,17 @@ impl Output {
     }
 }
 
-/// A line that begins with who says it.
+/// Formats a line with the prefix `node ID: `.
 fn signed(id: u64, text: &str) -> String {
     let own = format!("node {id}");
-    // Some say themselves of whom they speak.
+    // Omit the prefix if the message already starts with this node's name.
     let named = text.strip_prefix(&own).is_some_and(|rest| rest.starts_with(' '));
     if named { format!("{text}\n") } else { format!("{own}: {text}\n") }
 }
 
 fn write(lines: &Receiver<Line>) {
     for line in lines {
-        // With the output gone there is nobody left to tell, and the node goes on.
+        // Write errors cannot be reported anywhere and must not stop the node.
         let _ = match line {
             Line::Said(text) => {
                 let mut out = io::stdout().lock();
@@ -104,7 +103,7 @@ struct Notices {
 
 impl Subscriber for Notices {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // What the log tells of its opening stands in the recovery report.
+        // The recovery report already covers the log's INFO events from opening.
         let quiet = metadata.target().starts_with("hardlog::") && *metadata.level() == Level::INFO;
         metadata.is_event() && *metadata.level() <= Level::INFO && !quiet
     }
@@ -133,7 +132,7 @@ impl Subscriber for Notices {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// An event as a sentence: what happened, to whom, and why.
+/// The parts of a formatted event: its message, other fields and error.
 #[derive(Default)]
 struct Notice {
     message: String,
@@ -155,7 +154,7 @@ impl Notice {
         if !self.error.is_empty() {
             text.extend([": ", &self.error]);
         }
-        // One line for each, whatever a peer sent.
+        // Keep each event on one line, even if it includes text from a peer.
         text.replace(char::is_control, " ")
     }
 }
@@ -166,7 +165,8 @@ impl Visit for Notice {
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
             "error" => write!(self.error, "{value:?}"),
-            // The connections to one peer fail for one reason.
+            // All channels to a peer fail for the same reason. Omitting this field deduplicates
+            // them.
             "lane" => Ok(()),
             name => {
                 let comma = if self.about.is_empty() { "" } else { ", " };
@@ -176,12 +176,12 @@ impl Visit for Notice {
     }
 }
 
-/// What was printed lately.
+/// Recently printed events and when they were printed.
 #[derive(Default)]
 struct Recent(HashMap<String, Instant>);
 
 impl Recent {
-    /// Whether a text is to be printed: it was not within the last minute.
+    /// Returns whether to print `text`, which is suppressed if it was printed in the last minute.
     fn is_news(&mut self, text: &str, now: Instant) -> bool {
         if self.0.get(text).is_some_and(|last| now.duration_since(*last) < REPEAT_AFTER) {
             return false;
@@ -189,7 +189,7 @@ impl Recent {
         if self.0.len() >= REMEMBERED_MAX {
             self.0.retain(|_, last| now.duration_since(*last) < REPEAT_AFTER);
         }
-        // So many different ones in a minute say nothing new.
+        // Drop the event if too many distinct ones were printed in the last minute.
         let room = self.0.len() < REMEMBERED_MAX;
         if room {
             self.0.insert(text.to_owned(), now);
@@ -210,7 +210,7 @@ mod tests {
         assert!(!recent.is_news("a", at(59)) && recent.is_news("a", at(60)));
         let printed = (0..10_000).filter(|n| recent.is_news(&n.to_string(), at(60))).count();
         assert!(printed < REMEMBERED_MAX && recent.0.len() == REMEMBERED_MAX);
-        assert!(recent.is_news("c", at(121)), "it goes on later");
+        assert!(recent.is_news("c", at(121)), "events are printed again after the flood");
     }
 
     #[test]
@@ -221,13 +221,13 @@ mod tests {
             let error = "no\nroute";
             tracing::warn!(peer = 2, lane = ?1, %error, "a connection is refused");
             tracing::info!("the node has caught up");
-            tracing::debug!("not for people");
+            tracing::debug!("debug events are not printed");
         });
         let lines: Vec<String> = written
             .try_iter()
             .map(|line| match line {
                 Line::Noticed(text) => text,
-                Line::Said(_) | Line::Flush(_) => panic!("a notice"),
+                Line::Said(_) | Line::Flush(_) => panic!("expected an event"),
             })
             .collect();
         assert_eq!(

@@ -1,18 +1,18 @@
-//! The replies a connection owes, in the order of its requests.
+//! A connection's queue of pending replies, in request order.
 //!
-//! Requests are begun before earlier ones are answered, and their answers arrive in any order;
-//! each has a place here, and replies leave from the front only.
+//! Requests start before earlier ones complete, and may complete in any order. Each request has a
+//! slot in the queue, and replies leave only from the front.
 //!
-//! Reads and writes of one connection never overlap: a client that sends SET and GET in one go
-//! must read its own write, and a GET before a SET must not see it. So [`Pipeline::admits`] lets a
-//! command begin only when every unanswered one is of its kind; the writes of a run go to the log
-//! together, and so do the reads of a run to the replica.
+//! A connection's reads and writes never overlap: a pipelined GET must see an earlier SET and must
+//! not see a later one. [`Pipeline::admits`] therefore starts a command only if all unanswered
+//! commands are of the same kind. Consecutive writes are proposed together, and consecutive reads
+//! share one read check.
 //!
-//! A read that is permitted is answered when its turn comes and there is room for the answer; until
-//! then it counts as unanswered, so a write after it cannot be seen by it.
+//! A read that has passed its check is evaluated when it reaches the front and the output buffer
+//! has space. Until then it counts as unanswered, which keeps later writes from starting.
 //!
-//! INVARIANT: `waiting` counts the places without a reply and `bytes` their requests' bytes, `ready`
-//! weighs the replies; place `n` of the queue belongs to ticket `base + n`.
+//! INVARIANT: `waiting` counts the slots without a reply, `bytes` sums their request sizes, and
+//! `ready` sums the weights of the stored replies. Slot `n` belongs to ticket `base + n`.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use crate::{query::Query, replica::Kind, resp::Reply};
 
-/// The place of one request among those of its connection.
+/// A request's position in its connection's pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket(u64);
 
@@ -29,7 +29,7 @@ enum Place {
     Waiting {
         bytes: usize,
     },
-    /// May be asked of the store when its turn comes.
+    /// A read that has passed its check and is evaluated at the front of the queue.
     Permitted {
         bytes: usize,
         question: Question,
@@ -38,31 +38,31 @@ enum Place {
     Aborted,
 }
 
-/// What is next.
+/// The next item to send to the client.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Next {
     Reply(Reply),
-    /// An EXEC did nothing, since a watched key was changed.
+    /// An EXEC that was aborted because a watched key changed.
     Aborted,
-    /// The answer to this: made now, so that no more than one answer waits for room.
+    /// A read to evaluate now. Evaluating lazily keeps large replies from piling up in memory.
     Ask(Question),
 }
 
-/// What is asked of the store.
+/// A read of the store.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Question {
     Query(Query),
-    /// What keys hold now, for a transaction that is to find them so.
+    /// Records the current values of keys for WATCH.
     Watch(Vec<Bytes>),
 }
 
 impl Question {
-    /// Whether it is about the whole store: whoever is asked answers it, as in Redis.
+    /// Returns whether the read names no key. As in Redis, any node serves such a read.
     pub(crate) fn is_keyless(&self) -> bool {
         matches!(self, Self::Query(Query::DbSize | Query::Scan(_)))
     }
 
-    /// Bytes of the request that it keeps in memory, about.
+    /// Returns the approximate number of request bytes that the read keeps in memory.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Query(query) => query.request_len(),
@@ -71,7 +71,7 @@ impl Question {
     }
 }
 
-/// Replies in order.
+/// The queue of pending replies.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     base: u64,
@@ -87,14 +87,14 @@ impl Pipeline {
         Self { base: 0, places: VecDeque::new(), waiting: 0, bytes: 0, ready: 0, kind: Kind::Read }
     }
 
-    /// Whether a command of this kind may begin now.
+    /// Returns whether a command of this kind may start now.
     pub(crate) fn admits(&self, kind: Kind) -> bool {
         self.waiting == 0 || kind == self.kind
     }
 
-    /// A place for a reply that will come, of a request that holds so many bytes.
+    /// Reserves a reply slot for a request that holds `bytes` of memory.
     pub(crate) fn begin(&mut self, kind: Kind, bytes: usize) -> Ticket {
-        assert!(self.admits(kind), "a {kind:?} began among unanswered {:?}s", self.kind);
+        assert!(self.admits(kind), "a {kind:?} started while a {:?} is pending", self.kind);
         self.kind = kind;
         self.waiting += 1;
         self.bytes += bytes;
@@ -103,13 +103,13 @@ impl Pipeline {
         ticket
     }
 
-    /// A reply that is there already.
+    /// Appends a reply that is already available.
     pub(crate) fn push(&mut self, reply: Reply) {
         self.ready += reply.weight();
         self.places.push_back(Place::Ready(reply));
     }
 
-    /// Puts a reply where it was awaited. Each ticket is filled once.
+    /// Stores the reply for `ticket`. Each ticket is filled once.
     pub(crate) fn fill(&mut self, ticket: Ticket, reply: Reply) {
         self.ready += reply.weight();
         let bytes = self.put(ticket, |_| Place::Ready(reply));
@@ -117,21 +117,21 @@ impl Pipeline {
         self.bytes -= bytes;
     }
 
-    /// Puts there that an EXEC did nothing.
+    /// Marks the EXEC with this ticket as aborted.
     pub(crate) fn abort(&mut self, ticket: Ticket) {
         let bytes = self.put(ticket, |_| Place::Aborted);
         self.waiting -= 1;
         self.bytes -= bytes;
     }
 
-    /// Puts a question there that may be answered when its turn comes.
+    /// Marks the read with this ticket as ready to evaluate.
     pub(crate) fn permit(&mut self, ticket: Ticket, question: Question) {
         self.put(ticket, |bytes| Place::Permitted { bytes, question });
     }
 
     fn put(&mut self, ticket: Ticket, place: impl FnOnce(usize) -> Place) -> usize {
-        let at = usize::try_from(ticket.0 - self.base).expect("places fit in memory");
-        let there = self.places.get_mut(at).expect("an unanswered place is in the queue");
+        let at = usize::try_from(ticket.0 - self.base).expect("the slot index fits in usize");
+        let there = self.places.get_mut(at).expect("an unanswered slot is still queued");
         let Place::Waiting { bytes } = *there else {
             panic!("request {} of a connection was answered twice", ticket.0);
         };
@@ -139,7 +139,7 @@ impl Pipeline {
         bytes
     }
 
-    /// What is next in order, if it is there.
+    /// Removes the front item, unless it is still waiting.
     pub(crate) fn pop(&mut self) -> Option<Next> {
         if matches!(self.places.front(), Some(Place::Waiting { .. })) {
             return None;
@@ -155,28 +155,28 @@ impl Pipeline {
                 Next::Ask(question)
             }
             Place::Aborted => Next::Aborted,
-            Place::Waiting { .. } => unreachable!("looked at just now"),
+            Place::Waiting { .. } => unreachable!("the front slot is not waiting"),
         };
         self.base += 1;
         Some(next)
     }
 
-    /// Replies owed, there or not.
+    /// Returns the number of pending replies, whether ready or not.
     pub(crate) fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Replies owed that are not there.
+    /// Returns the number of unanswered requests.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// What the replies weigh that are there.
+    /// Returns the total weight of the ready replies.
     pub(crate) fn ready(&self) -> usize {
         self.ready
     }
 
-    /// Bytes of the requests whose replies are not there.
+    /// Returns the total size of the unanswered requests.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

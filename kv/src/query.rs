@@ -1,8 +1,5 @@
-//! Answers a [`Query`] from the store.
-//!
-//! The layer above is [`crate::command`] for a question of its own, and [`crate::store`] for one in a
-//! transaction; below is [`Keyspace`]. What a question says in an entry is no matter of this file:
-//! that is `hardlog-kv-op`.
+//! Evaluates a [`Query`] against a [`Keyspace`], for both standalone reads and reads in a
+//! transaction. The encoding of queries is in `hardlog-kv-op`.
 
 use bytes::Bytes;
 pub use hardlog_kv_op::query::{Query, Scan};
@@ -15,7 +12,7 @@ use crate::{
 };
 
 impl Keyspace {
-    /// The answer to a question.
+    /// Evaluates a query.
     #[must_use]
     pub fn answer(&self, query: &Query) -> Outcome {
         let count = |n: usize| Outcome::Count(i64::try_from(n).unwrap_or(i64::MAX));
@@ -24,7 +21,7 @@ impl Keyspace {
             Query::Get(key) => value(self.get(key)),
             Query::MGet(keys) => {
                 let values: Vec<_> = keys.iter().map(|key| self.get(key)).collect();
-                // The same large value may be asked for many times in one small request.
+                // A small request can name the same large value many times.
                 let bytes: usize = values.iter().flatten().map(Bytes::len).sum();
                 if bytes > REPLY_MAX {
                     return Outcome::ReplyTooLong;

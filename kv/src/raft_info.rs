@@ -1,7 +1,7 @@
-//! RAFT: how the node and its cluster stand, for an operator.
+//! Replies to the RAFT command.
 //!
-//! The layer above is [`crate::session`], which answers what only reads; orders (ADD, REMOVE,
-//! TRANSFER) wait for the cluster and are the [`crate::exchange`]'s.
+//! This module executes the local subcommands. ADD, REMOVE and TRANSFER have to wait for the
+//! cluster, so [`crate::exchange`] runs them and only their reply is formatted here.
 
 use crate::{
     command::Raft,
@@ -11,7 +11,7 @@ use crate::{
     shared::Shared,
 };
 
-/// Answers what an operator asks of this node.
+/// Executes a local RAFT subcommand.
 pub(crate) fn answer(asked: Raft, shared: &Shared) -> Reply {
     match asked {
         Raft::Info => Reply::text(info::raft(shared)),
@@ -24,7 +24,7 @@ pub(crate) fn answer(asked: Raft, shared: &Shared) -> Reply {
     }
 }
 
-/// Number and address of the leader; nothing while none is known.
+/// Returns the leader's id and address, or null if no leader is known.
 fn leader(shared: &Shared) -> Reply {
     let leader = shared.replica.status().leader;
     match leader.and_then(|id| Some((id, shared.members().client(id)?))) {
@@ -33,8 +33,8 @@ fn leader(shared: &Shared) -> Reply {
     }
 }
 
-/// One map for each node: number, where it is, whether it leads and votes, and, from the leader,
-/// how far it is.
+/// Returns one map per node with its id, addresses, role, liveness and match index. Only the leader
+/// knows the match index of other nodes.
 fn peers(shared: &Shared) -> Reply {
     let (status, members) = (shared.replica.status(), shared.members());
     let peer = |peer: Peer| {
@@ -59,7 +59,7 @@ fn peers(shared: &Shared) -> Reply {
     Reply::Array(shared.replica.peers().into_iter().map(peer).collect())
 }
 
-/// The reply to an order.
+/// Formats the reply to a membership change, leadership transfer or ENDGRACE.
 pub(crate) fn ordered(
     result: Result<u64, OrderRefusal>,
     refuse: impl FnOnce(Refusal) -> Reply,

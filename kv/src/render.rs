@@ -1,10 +1,10 @@
-//! Replies as redis-cli prints them: with types and quotes for a person, plain for a program.
+//! Formats replies as redis-cli does: annotated for a terminal, or raw for a pipe.
 
 use std::fmt::Write as _;
 
 use crate::resp::Reply;
 
-/// For a terminal: `"text"`, `(integer) 1`, `(nil)`, `(error) …`, numbered lists.
+/// Formats a reply for a terminal: `"text"`, `(integer) 1`, `(nil)`, `(error) …`, numbered lists.
 #[must_use]
 pub fn for_person(reply: &Reply) -> String {
     let mut out = String::new();
@@ -12,7 +12,7 @@ pub fn for_person(reply: &Reply) -> String {
     out
 }
 
-/// For a pipe: values as they are, one to a line.
+/// Formats a reply for a pipe: raw values, one per line.
 #[must_use]
 pub fn for_program(reply: &Reply) -> Vec<u8> {
     let mut out = Vec::new();

@@ -1,5 +1,4 @@
-//! What an operator does about a node that never takes part again: the commands that put a new one in
-//! its place.
+//! Instructions for replacing a node that can no longer participate in Raft.
 
 use std::fmt;
 
@@ -13,10 +12,10 @@ use crate::{
 /// Explains that a node has to be replaced, and how.
 pub(crate) struct Replace<'a> {
     pub(crate) settings: &'a NodeSettings,
-    /// The peer that knows this node's disk better than the node does. None where the node itself
-    /// knows that its log may have lost a vote.
+    /// The peer that detected a wiped or rolled-back disk, or `None` if the node itself found that
+    /// its log may have lost a vote.
     pub(crate) known_by: Option<u64>,
-    /// It goes on giving the others what it has.
+    /// Whether the node keeps running to serve repair data to its peers.
     pub(crate) gives: bool,
 }
 
@@ -66,7 +65,7 @@ impl fmt::Display for Replace<'_> {
 }
 
 impl Replace<'_> {
-    /// What the new node must have as this one has it.
+    /// Returns the flags that the new node must share with this one.
     fn alike(&self) -> String {
         let NodeSettings { insecure, segment_bytes, tls, .. } = self.settings;
         let mut words = String::new();
@@ -86,7 +85,7 @@ impl Replace<'_> {
     }
 }
 
-/// A number that no node has had, as far as this one was told.
+/// Returns an id higher than any in this node's `--peers`.
 fn unused(peers: &Members) -> u64 {
     peers.iter().map(|(id, _)| id).max().unwrap_or(0) + 1
 }

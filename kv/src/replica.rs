@@ -1,12 +1,12 @@
-//! The part of the replicated log that the server needs.
+//! The server's interface to the replicated log.
 //!
-//! The layer above is a connection's exchange; below is a Raft node (or, in the server's own tests,
-//! a stand-in without one). Both calls answer through a callback, which may run on the log's
-//! threads: it must be short and may not call back.
+//! A Raft node implements it, as does a fake in the unit tests. Results are delivered through
+//! callbacks. A callback may run on the log's threads, so it must be short and must not call the
+//! replica.
 //!
-//! INVARIANT: a write's callback says Ok only after its entry was durable on a majority and
-//! applied here; a read's callback says Ok only when the store here holds every write that was
-//! acknowledged, by any node, before the read was asked for.
+//! INVARIANT: a write's callback receives `Ok` only after its entry is durable on a majority and
+//! applied locally. A read's callback receives `Ok` only once the local store has every write that
+//! any node acknowledged before the read was requested.
 
 #[cfg(test)]
 pub(crate) mod alone;
@@ -28,11 +28,11 @@ pub type WriteDone = Box<dyn FnOnce(Result<Bytes, Refusal>) + Send>;
 /// Called once when the store may be read.
 pub type ReadDone = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
 
-/// A write on its way to the log.
+/// A write to append to the log.
 pub struct Proposal {
     /// An encoded [`crate::op::Op`].
     pub entry: Bytes,
-    /// Told what became of it.
+    /// The callback for the result.
     pub done: WriteDone,
 }
 
@@ -42,30 +42,30 @@ impl fmt::Debug for Proposal {
     }
 }
 
-/// One node's part in the replication.
+/// The local node of a replicated log.
 pub trait Replica: Send + Sync + 'static {
-    /// Asks for writes, in this order and as one batch where the log can take them so.
+    /// Proposes writes in order, as one batch if possible.
     fn propose(&self, proposals: Vec<Proposal>);
-    /// Asks when the store here is recent enough for a linearizable read.
+    /// Calls `done` once the local store is recent enough for a linearizable read.
     fn read(&self, done: ReadDone);
-    /// How the node stands.
+    /// Returns the node's Raft status.
     fn status(&self) -> Status;
-    /// Whether the node gets on with its work; never waits for it.
+    /// Returns whether the node is making progress. Never blocks on the node.
     fn health(&self) -> Health;
-    /// Who belongs to the cluster now, by what this node knows; `known` are the addresses that it
-    /// was started with.
+    /// Returns this node's view of the membership. `known` holds the addresses that the node was
+    /// started with.
     fn members(&self, known: &Members) -> Members;
-    /// All members: whether they live, and while this node leads how far they are.
+    /// Returns all members with their liveness and, on the leader, their replication progress.
     fn peers(&self) -> Vec<Peer>;
-    /// Who leads, or led last as far as this node heard.
+    /// Returns the current leader, or the last one that this node knew.
     fn last_leader(&self) -> Option<u64> {
         self.status().leader
     }
-    /// What the node's disk has damaged.
+    /// Returns the node's recovery state.
     fn damage(&self) -> Damage {
         Damage::default()
     }
-    /// What delays the node or its cluster.
+    /// Returns the conditions that are delaying the node or its cluster.
     fn progress(&self) -> Progress {
         Progress::default()
     }
@@ -73,50 +73,50 @@ pub trait Replica: Send + Sync + 'static {
     fn end_grace_period(&self, done: OrderDone) {
         done(Ok(0));
     }
-    /// Carries out an operator's order.
+    /// Executes a membership change or leadership transfer.
     fn order(&self, order: Order, done: OrderDone);
     /// Removes a node, even if that loses data or the quorum.
     fn remove_by_force(&self, id: u64, done: OrderDone) {
         self.order(Order::Remove { id }, done);
     }
-    /// Carries out the order of a client.
+    /// Like [`Replica::order`], with options.
     fn order_with(&self, order: Order, options: OrderOptions, done: OrderDone) {
         match order {
             Order::Remove { id } if options.force => self.remove_by_force(id, done),
             order => self.order(order, done),
         }
     }
-    /// Takes a snapshot soon.
+    /// Requests a snapshot, which is taken asynchronously.
     fn take_snapshot(&self);
 }
 
-/// What an operator may order.
+/// An administrative command: a membership change or a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// A node joins: it learns, and votes as soon as it has caught up, unless it is to learn only.
-    /// One that is a member already has moved there, and nothing else changes.
+    /// Adds a node as a learner, and promotes it once it has caught up if `votes` is set. If the
+    /// node is already a member with a different address, only updates the address.
     Add {
-        /// Its number, never used before by another node.
+        /// The node's id, which no other node may ever have used.
         id: u64,
-        /// Where it is.
+        /// The node's addresses.
         member: Member,
-        /// Whether it is to vote.
+        /// Whether the node becomes a voter.
         votes: bool,
     },
-    /// A node leaves; it may be the leader. Refused while another one lacks data: this one may hold the
-    /// last copy.
+    /// Removes a node, which may be the leader. Rejected while another node is missing data,
+    /// because this node may hold the last copy.
     Remove {
-        /// Its number.
+        /// The node's id.
         id: u64,
     },
-    /// Another node is to lead; the one that has most of the log if none is named.
+    /// Transfers leadership.
     Transfer {
-        /// Its number.
+        /// The new leader's id, or `None` for the most up-to-date node.
         to: Option<u64>,
     },
 }
 
-/// Who gave an [`Order`], and how.
+/// The origin and options of an [`Order`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OrderOptions {
@@ -126,82 +126,82 @@ pub struct OrderOptions {
     pub force: bool,
 }
 
-/// Called once: with the index of the entry, or the number of the new leader, or why not.
+/// Called once with the index of the membership entry, the id of the new leader, or an error.
 pub type OrderDone = Box<dyn FnOnce(Result<u64, OrderRefusal>) + Send>;
 
-/// Why an order was not carried out.
+/// The reason why an [`Order`] failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OrderRefusal {
-    /// As for a write.
+    /// It failed for a reason that also applies to writes.
     Refused(Refusal),
-    /// It makes no sense, or not now; nothing was done.
+    /// It is invalid, or not possible right now. Nothing was changed.
     Senseless(String),
 }
 
-/// A member in the leader's eyes.
+/// The state of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its number.
+    /// The member's id.
     pub id: u64,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub votes: bool,
-    /// Up to where its log equals the leader's; `None` on a node that does not lead.
+    /// The highest index known to match the leader's log. `None` unless this node is the leader.
     pub matched: Option<u64>,
-    /// Whether it lives, as far as is known here: false once the leader has not heard it for longer
-    /// than an election takes to begin. A follower knows it from the leader.
+    /// False if the leader has not heard from the member for more than an election timeout.
+    /// Followers learn this from the leader.
     pub active: bool,
 }
 
-/// Why a request was not carried out here.
+/// The reason why a request failed on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Another node leads, or none is known to; nothing was done.
+    /// This node is not the leader. The request had no effect.
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<u64>,
     },
-    /// The write was begun, and leadership ended before its outcome was known.
+    /// The write was proposed, but leadership ended before its outcome was known.
     Unknown,
-    /// The command does not fit a log entry; nothing was done.
+    /// The command does not fit in a log entry. It had no effect.
     TooLarge,
-    /// It was done, and there was no room for its reply.
+    /// The write was applied, but its reply was dropped because of the client memory limit.
     NotKept,
-    /// Too much is in flight; nothing was done.
+    /// Too many requests are in flight. The request had no effect.
     Busy,
-    /// The node is stopping, or its log has failed; nothing was done.
+    /// The node is stopping, or its log has failed. The request had no effect.
     Stopped,
 }
 
-/// What a node is to the others.
+/// A node's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It takes writes.
+    /// The node accepts writes.
     Leader,
-    /// It follows a leader, or waits for one.
+    /// The node follows a leader, or waits for one.
     Follower,
-    /// It asks for votes.
+    /// The node is requesting votes or pre-votes.
     Candidate,
 }
 
-/// Whether a node gets on with its work.
+/// Whether a node's disk and Raft thread are making progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Its disk has not answered a sync for so long that it counts as hung.
+    /// Whether a disk operation has been pending for so long that the disk is considered stalled.
     pub disk_hangs: bool,
-    /// How long ago its thread last came round.
+    /// The time since the Raft thread last ran its loop.
     pub silent: Duration,
 }
 
-/// How a node stands, for INFO and CLUSTER.
+/// A node's Raft status, as reported by INFO and CLUSTER.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// Its number.
+    /// The node's id.
     pub id: u64,
-    /// What it is to the others.
+    /// The node's role.
     pub role: Role,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// Whom it takes for the leader.
+    /// The leader, if known.
     pub leader: Option<u64>,
     /// Highest index known to be committed.
     pub commit: u64,
@@ -211,7 +211,7 @@ pub struct Status {
     pub first: u64,
     /// Last index of its log; below `first` while the log is empty.
     pub last: u64,
-    /// Number of its log's active segment: grows at each open and rotation.
+    /// The number of the log's active segment, which grows with each open and rotation.
     pub incarnation: u64,
     /// Index of its newest snapshot, 0 without one.
     pub snapshot: u64,
@@ -244,38 +244,38 @@ impl Progress {
     }
 }
 
-/// What a node lacks, and what that leaves of its part.
+/// A node's recovery state and the data that it is missing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
-    /// What it may do.
+    /// The recovery state, which determines whether the node participates in Raft.
     pub standing: Standing,
-    /// Entries whose bytes are bad in its log.
+    /// The number of faulty entries in the log.
     pub lacks: u64,
-    /// The first of them that no other node gives for now.
+    /// The first missing entry that no reachable peer can supply.
     pub waits_for: Option<u64>,
-    /// The node that knows a newer state of this one's disk, which was wiped or put back.
+    /// The peer that rejected this node because its disk was wiped or rolled back.
     pub refused_by: Option<u64>,
 }
 
 impl Damage {
-    /// Whether the node is a member that follows or leads, and has a state to show.
+    /// Returns whether the node participates in Raft and has state that it can serve.
     pub(crate) fn takes_part(&self) -> bool {
         !matches!(self.standing, Standing::Patient | Standing::Replace)
     }
 }
 
-/// Whether a request could have changed something.
+/// Whether a request can modify the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It cannot.
+    /// A request without side effects.
     Read,
-    /// It can.
+    /// A request that may modify the store.
     Write,
 }
 
 impl Refusal {
-    /// The reply that tells a client what to do: go elsewhere, come again, or find out.
+    /// Returns the error reply, which tells the client to redirect, retry or check the outcome.
     #[must_use]
     pub fn reply(self, kind: Kind, slot: u16, own_id: u64, members: &Members) -> Reply {
         match (self, kind) {

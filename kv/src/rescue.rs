@@ -1,14 +1,14 @@
-//! The command `rescue`: a node goes on alone, since a majority of its cluster is lost for good.
+//! The `rescue` command: forces a single-node cluster after a permanent loss of quorum.
 
 use hardlog::{Log, Options, options::OnDamage};
 use hardlog_raft::rescue::Rescue;
 
 use crate::{Failure, args::RescueArgs, settings, shell, tell};
 
-/// Says what would go on and what would be lost; with `--yes` it does so.
+/// Prints what would be kept and lost, and applies the change if `--yes` is given.
 pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
-    // An entry whose bytes are bad stops nothing here: the next start says if it needs them.
+    // Tolerate faulty entries here. The next start reports them if they are needed.
     let options = Options::new().on_damage(OnDamage::Faulty);
     let (mut log, _) = Log::open(&args.dir, options)?;
     let rescue = Rescue::of(&log)?;

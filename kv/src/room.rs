@@ -1,18 +1,18 @@
-//! The memory that all clients together may use.
+//! The memory budget that all clients share.
 //!
-//! A connection holds requests that are not whole or not answered and replies that are not read.
-//! The first [`crate::limits::CLIENT_FREE`] bytes are its own; what is beyond needs a [`Share`] of
-//! the one [`Room`] there is. Whoever gets none is told so at once: nobody waits here, so nobody can
-//! be kept waiting by clients that hold their shares for ever.
+//! Connections buffer incomplete requests, unanswered requests and unsent replies. Beyond
+//! [`crate::limits::CLIENT_FREE`] bytes, a connection needs a [`Share`] from the [`Room`]. A
+//! reservation fails immediately instead of waiting, so a client that never releases its memory
+//! cannot block others.
 //!
-//! INVARIANT: the shares together are what `used` says, and never more than `max`.
+//! INVARIANT: `used` is the sum of all reservations and never exceeds `max`.
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
-/// All there is.
+/// A memory budget in bytes.
 #[derive(Debug)]
 pub(crate) struct Room {
     used: AtomicUsize,
@@ -24,13 +24,13 @@ impl Room {
         Arc::new(Self { used: AtomicUsize::new(0), max })
     }
 
-    /// Bytes that are held.
+    /// Returns the bytes reserved.
     pub(crate) fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
     }
 }
 
-/// What one holds; given back when it is dropped.
+/// A part of the budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct Share {
     room: Arc<Room>,
@@ -38,12 +38,12 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// An empty one.
+    /// Creates an empty reservation.
     pub(crate) fn of(room: &Arc<Room>) -> Self {
         Self { room: Arc::clone(room), bytes: 0 }
     }
 
-    /// Makes it so large. False, and nothing changes, if there is no room for that.
+    /// Resizes the reservation. Returns false and changes nothing if that would exceed the budget.
     #[must_use]
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         if let Some(less) = self.bytes.checked_sub(bytes) {

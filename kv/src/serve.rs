@@ -1,7 +1,6 @@
-//! The command `serve`: one node, until it is told to stop.
+//! The `serve` command: runs one node until it is told to stop.
 //!
-//! It prints what a supervisor or an operator wants to find in the node's output: what recovery
-//! found, where it listens, and why it stopped.
+//! It prints the recovery report, the listening addresses and the reason for stopping.
 
 use std::{
     future::Future,
@@ -35,19 +34,19 @@ use crate::{
     stop::StopSignals,
 };
 
-/// How long a node without a parent may take to stop.
+/// How long an orphaned node may take to stop before the process exits anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a leader that stops waits for another to take over.
+/// How long a stopping leader waits for the leadership transfer.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often a node is asked whether it has failed.
+/// The interval at which the node is checked for failure.
 const FAILURE_LOOK: Duration = Duration::from_millis(200);
 
-/// Files and sockets that are not for clients: the log's, those between nodes, HTTP.
+/// File descriptors reserved for the log, peer connections and HTTP.
 const FILES_KEPT: usize = 256;
 
-/// After so many looks it is said which entry a node waits for.
+/// The number of consecutive polls after which a wait for the same entry is reported.
 const WAITS_TOLD: u32 = 25;
 
 /// Runs the node.
@@ -90,7 +89,7 @@ fn serve(
     if let Some(listener) = &monitoring {
         output.say(format!("http on {}", listener.local_addr()?));
     }
-    // Whoever sees that the node listens finds in its output what recovery found.
+    // Flush first, so that the recovery report is in the output once the port accepts connections.
     output.flush();
     let listener = runtime.block_on(listener("clients", settings.listen))?;
     output.say(format!("listening on {}", listener.local_addr()?));
@@ -115,7 +114,7 @@ fn serve(
             why = failure(node.handle(), &settings, output) => Err(io::Error::other(why)),
         }
     })?;
-    // The listener is gone with `run`: nobody comes any more.
+    // Dropping the `run` future closed the listener, so no new clients arrive.
     output.say(format!("stopping: {why}"));
     if node.handle().status().role == RoleName::Leader {
         output.say(runtime.block_on(server.give_way(hand_over(&node.handle()))));
@@ -123,14 +122,14 @@ fn serve(
     if !runtime.block_on(server.drain(settings.stop_timeout)) {
         output.say("some clients did not get their replies within stop-timeout");
     }
-    // Connections end first, so that nothing is asked of a node that is gone.
+    // Shut down the connections first, so that they send no requests to a stopped node.
     runtime.shutdown_background();
     node.shutdown()?;
     output.say("stopped");
     Ok(())
 }
 
-/// With what a person may do about it, where that is known.
+/// Adds the operator's next step to a startup error, if one is known.
 fn explained(error: hardlog_raft::Error, settings: &NodeSettings) -> Failure {
     match error {
         hardlog_raft::Error::Disowned { by } => {
@@ -146,7 +145,7 @@ fn explained(error: hardlog_raft::Error, settings: &NodeSettings) -> Failure {
     }
 }
 
-/// The node's side towards its clients.
+/// Creates the client-facing server.
 fn server(
     settings: &NodeSettings,
     replica: Arc<RaftReplica>,
@@ -167,18 +166,18 @@ fn server(
         .with_bounds(settings.bounds)
 }
 
-/// Listens; where that fails, the address is what people need to know.
+/// Binds a listener, and includes the address in any error.
 async fn listener(whom: &str, address: SocketAddr) -> Result<TcpListener, String> {
     TcpListener::bind(address)
         .await
         .map_err(|why| format!("cannot listen for {whom} on {address}: {why}"))
 }
 
-/// Hands the leadership to another node, so that clients need not wait for an election; what came
-/// of it. Alone, or when nobody takes it in time, the node stops all the same.
+/// Transfers leadership so that clients need not wait for an election, and describes the result.
+/// The node stops even if the transfer fails or times out.
 async fn hand_over(node: &Handle) -> String {
     let (sender, done) = tokio::sync::oneshot::channel();
-    // Whoever waits may have given up.
+    // The receiver may have timed out.
     node.transfer_leadership(None, move |result| {
         let _ = sender.send(result);
     });
@@ -189,15 +188,15 @@ async fn hand_over(node: &Handle) -> String {
     }
 }
 
-/// Completes when the node has stopped by itself, with the reason: a process that goes on without
-/// its node would only refuse its clients.
+/// Completes with the reason when the node has failed. The process should then exit, because it
+/// could only reject clients. Until then, reports conditions that need an operator.
 async fn failure(node: Handle, settings: &NodeSettings, output: &Output) -> String {
     let mut look = tokio::time::interval(FAILURE_LOOK);
     let (mut told, mut waits) = (false, None);
     loop {
         look.tick().await;
         let status = node.status();
-        // The entry that nobody gives, and how often it was seen to be so.
+        // The entry that no peer can supply, and for how many polls that has been the case.
         waits = status.waits_for.map(|entry| match waits {
             Some((before, looks)) if before == entry => (entry, looks + 1),
             _ => (entry, 0),
@@ -215,7 +214,7 @@ async fn failure(node: Handle, settings: &NodeSettings, output: &Output) -> Stri
             Some(why) => return why,
             None => {}
         }
-        // It stays up: the others may need what it has.
+        // Keep running, because peers may need this node's data for their repairs.
         if status.standing == Standing::Replace && !std::mem::replace(&mut told, true) {
             output.say(replace);
         }
@@ -240,7 +239,7 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
         tls.check(settings.id, settings.cluster)?;
         Ok::<_, TlsError>(Arc::new(tls) as Arc<dyn Security>)
     });
-    // Certificates that no peer would accept are said before anything is begun.
+    // Report unusable certificates before creating any files.
     let security = security.transpose()?;
     Ok(NodeConfig {
         id: settings.id,
@@ -259,32 +258,32 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
     })
 }
 
-/// As many clients as wanted, or as many as leave the log its files: with none to be had it could
-/// not go on in a new one, and the node would stop.
+/// Lowers the client limit so that file descriptors remain for the log. Without them it could not
+/// create a segment, and the node would stop.
 fn open_files_permit(wanted: usize) -> usize {
     open_files_max().map_or(wanted, |most| wanted.min(most.saturating_sub(FILES_KEPT).max(1)))
 }
 
-/// How many files this process may have open, if the system bounds that.
+/// Returns the process's limit on open files, if there is one.
 #[cfg(unix)]
 fn open_files_max() -> Option<usize> {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     limit.current.and_then(|soft| usize::try_from(soft).ok())
 }
 
-/// Windows bounds none: a socket there is no file.
+/// On Windows, sockets do not count against a file limit.
 #[cfg(windows)]
 fn open_files_max() -> Option<usize> {
     None
 }
 
-/// Where the other nodes connect.
+/// Binds the listener for peers.
 fn raft_listener(address: SocketAddr) -> Result<std::net::TcpListener, String> {
     std::net::TcpListener::bind(address)
         .map_err(|why| format!("cannot listen for peers on {address}: {why}"))
 }
 
-/// Where the node tells what happens, if that is wanted.
+/// Opens the trace file, if one is configured.
 fn tracer(settings: &NodeSettings, output: &Output) -> Result<Tracer, Failure> {
     let Some(path) = &settings.trace else { return Ok(Tracer::off()) };
     let nodes = settings.peers.iter().map(|(id, _)| id).collect();
@@ -294,13 +293,13 @@ fn tracer(settings: &NodeSettings, output: &Output) -> Result<Tracer, Failure> {
     Ok(tracer)
 }
 
-/// Watches standard input from now on, if wanted; completes when it ends, else never.
+/// Returns a future that completes when standard input is closed, or never if `wanted` is false.
 ///
-/// The end means that the parent is gone. A node that then does not stop in an orderly way in time
-/// is ended all the same: it must not outlive its cluster.
+/// A closed input means that the parent has exited or wants the node to stop. If the graceful
+/// shutdown then takes too long, the process exits anyway, so that it does not outlive its parent.
 fn stdin_end(wanted: bool) -> io::Result<impl Future<Output = ()>> {
     let (sender, ended) = tokio::sync::oneshot::channel();
-    // A thread of its own, since a blocked read cannot be given up.
+    // Use a dedicated thread, because a blocking read cannot be cancelled.
     let watch = move |sender: tokio::sync::oneshot::Sender<()>| {
         let mut sink = [0; 64];
         while matches!(io::stdin().lock().read(&mut sink), Ok(read) if read > 0) {}

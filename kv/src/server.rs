@@ -1,6 +1,4 @@
-//! The listener: accepts clients, and bounds their number.
-//!
-//! The layer above is the program (`serve`); below is one connection per client.
+//! Accepts client connections up to a limit, and spawns a task for each.
 
 mod stop;
 
@@ -25,18 +23,18 @@ use crate::{
     store::View,
 };
 
-/// How often it is looked who leads.
+/// The interval at which leader changes are detected.
 const LEADER_LOOK: Duration = Duration::from_millis(100);
 
-/// A node's side towards its clients.
+/// The client-facing side of a node.
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<Shared>,
 }
 
 impl Server {
-    /// A server of node `id` that answers for `replica`, whose state machine `view` reads.
-    /// At most `clients_max` clients are served at once.
+    /// Creates the server of node `id`. `view` must read the state machine of `replica`. At most
+    /// `clients_max` clients are served at once.
     #[must_use]
     pub fn new(
         id: u64,
@@ -49,8 +47,8 @@ impl Server {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Allows this many KiB of writes under way: as much as the replica takes at once. The default is
-    /// [`WRITES_KIB_MAX`](crate::limits::WRITES_KIB_MAX). Only before anything is served.
+    /// Limits the writes in flight to `kib` KiB, which should match the replica's capacity. The
+    /// default is [`WRITES_KIB_MAX`](crate::limits::WRITES_KIB_MAX). Call it before serving.
     #[must_use]
     pub fn with_write_room(mut self, kib: u32) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
@@ -60,8 +58,8 @@ impl Server {
         self
     }
 
-    /// Sets the limit that is named when the replica refuses a command as too large. Only before
-    /// anything is served.
+    /// Sets the limit to report when the replica rejects a command as too large. Call it before
+    /// serving.
     #[must_use]
     pub fn with_command_limit(mut self, bytes: u64) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
@@ -70,7 +68,7 @@ impl Server {
         self
     }
 
-    /// With other than the usual bounds. Only before anything is served.
+    /// Overrides the default resource limits. Call it before serving.
     #[must_use]
     pub fn with_bounds(mut self, bounds: Bounds) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
@@ -85,7 +83,7 @@ impl Server {
         Arc::clone(&self.shared)
     }
 
-    /// Counts changes of the leader for as long as it is polled.
+    /// Updates the leader change metric for as long as it is polled.
     pub async fn watch_leader(&self) {
         let mut look = tokio::time::interval(LEADER_LOOK);
         let mut last = None;
@@ -100,17 +98,18 @@ impl Server {
         }
     }
 
-    /// Accepts clients for as long as it is polled; connections go on in tasks of their own.
+    /// Accepts clients for as long as it is polled. Each connection runs in a separate task.
     ///
     /// # Errors
-    /// Only what makes the listener useless for good.
+    /// Fails only if the listener is permanently unusable.
     pub async fn run(&self, listener: TcpListener) -> io::Result<()> {
         let ids = AtomicI64::new(1);
         loop {
             let socket = match listener.accept().await {
                 Ok((socket, _)) => socket,
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(error),
-                // The client went away already, or this process has too many files open: both pass.
+                // Transient errors: the client disconnected, or the process is out of file
+                // descriptors.
                 Err(_) => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                     continue;
@@ -131,7 +130,7 @@ impl Server {
     }
 }
 
-/// An error on one connection concerns nobody else, and there is nobody left to tell.
+/// Serves one connection. Errors are ignored, because they affect only that client.
 async fn serve(shared: Arc<Shared>, id: i64, socket: TcpStream, permit: OwnedSemaphorePermit) {
     let _ = connection::serve(shared, id, socket).await;
     drop(permit);
@@ -142,7 +141,7 @@ fn refuse(mut socket: TcpStream) {
         let mut text = bytes::BytesMut::new();
         Reply::error("ERR max number of clients reached").encode(Default::default(), &mut text);
         let said = socket.write_all(&text);
-        // A client that does not even read this is left alone.
+        // Give up if the error reply cannot be sent.
         let _ = tokio::time::timeout(Duration::from_secs(1), said).await;
     });
 }

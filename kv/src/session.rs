@@ -1,9 +1,9 @@
-//! What a connection remembers of its client, and the commands that only concern the two.
+//! Per-connection settings, and the commands that need no access to the log.
 //!
-//! The layer above is [`crate::connection`]; below are [`crate::replica`] for how the node stands
-//! and [`crate::info`] for the text of INFO. Besides PING and HELLO these are what redis-cli,
-//! redis-benchmark and client libraries say when they connect; each is answered as far as it has a
-//! true answer here, and refused otherwise.
+//! Besides PING, HELLO and INFO, these include the commands that redis-cli, redis-benchmark and
+//! client libraries send when they connect. Each is supported as far as it can be answered
+//! truthfully, and rejected otherwise. This state is unrelated to the replicated sessions of the
+//! SESSION command.
 
 use bytes::Bytes;
 
@@ -16,18 +16,18 @@ use crate::{
     shared::Shared,
 };
 
-/// The state of one connection beyond its bytes.
+/// The settings of one connection.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Number of the connection.
+    /// The connection id.
     id: i64,
-    /// What the client calls itself.
+    /// The name from CLIENT SETNAME.
     name: Bytes,
     /// Version of RESP for replies.
     pub(crate) protocol: Protocol,
-    /// Whether reads are answered from this node's own state, however old.
+    /// Whether READONLY has allowed stale reads from this node.
     pub(crate) read_only: bool,
-    /// Whether the client said goodbye.
+    /// Whether the connection is closing, after QUIT, an error or a shutdown request.
     pub(crate) quit: bool,
 }
 
@@ -37,11 +37,11 @@ impl Session {
         Self { id, name: Bytes::new(), protocol, read_only: false, quit: false }
     }
 
-    /// Answers a command. May change the session, so earlier replies must be encoded before.
+    /// Executes a command. HELLO changes the protocol, so earlier replies must be encoded first.
     pub(crate) fn answer(&mut self, command: Local, shared: &Shared) -> Reply {
         match command {
             Local::Ping(None) => Reply::Simple(Bytes::from_static(b"PONG")),
-            // Copied: the text is a slice of a receive buffer, and the reply may wait for long.
+            // Copy the text, so that a waiting reply does not keep the receive buffer alive.
             Local::Ping(Some(text)) | Local::Echo(text) => {
                 Reply::Bulk(Bytes::copy_from_slice(&text))
             }
@@ -115,7 +115,7 @@ impl Session {
             (b"SETNAME", [name]) => {
                 self.rename(name).map_or_else(|refused| refused, |()| Reply::OK)
             }
-            // What library the client is made with: nobody asks here.
+            // Accept and ignore the client library's name and version.
             (b"SETINFO", [_, _]) => Reply::OK,
             _ => Reply::error("ERR CLIENT supports only ID, GETNAME, SETNAME and SETINFO"),
         }
@@ -127,14 +127,14 @@ impl Session {
                 "ERR a client's name is at most 256 printable characters without spaces",
             ));
         }
-        // Copied: the argument is a slice of a receive buffer.
+        // Copy the name, so that it does not keep the receive buffer alive.
         self.name = Bytes::copy_from_slice(name);
         Ok(())
     }
 }
 
-/// COMMAND: what there is, and for cluster-aware clients where the keys are. No documentation
-/// beyond the names: redis-cli then has no hints, and says nothing about it.
+/// Executes COMMAND, which lists the commands and their key positions. COMMAND DOCS is empty, so
+/// redis-cli shows no hints but reports no error.
 fn described(arguments: &[Bytes]) -> Reply {
     let names = arguments.get(1..).unwrap_or_default();
     match (subcommand(arguments).as_slice(), arguments.len()) {
@@ -149,12 +149,12 @@ fn described(arguments: &[Bytes]) -> Reply {
     }
 }
 
-/// What HELLO calls a node: the words of Redis, which client libraries look for.
+/// Returns the role for HELLO in Redis's terms, which client libraries expect.
 fn role_name(status: &Status) -> &'static str {
     if status.role == Role::Leader { "master" } else { "replica" }
 }
 
-/// CONFIG GET of the two settings redis-benchmark prints, and of nothing else.
+/// Executes CONFIG GET, which supports only the two settings that redis-benchmark prints.
 fn config(arguments: &[Bytes]) -> Reply {
     let [get, names @ ..] = arguments else {
         return Reply::error("ERR CONFIG supports only GET");
@@ -164,7 +164,7 @@ fn config(arguments: &[Bytes]) -> Reply {
     }
     let known = |name: &Bytes| match name.to_ascii_lowercase().as_slice() {
         b"save" => Some((Reply::text("save"), Reply::text(""))),
-        // Every write is in a log and synced before it is answered.
+        // Every write is logged and synced before its reply.
         b"appendonly" => Some((Reply::text("appendonly"), Reply::text("yes"))),
         _ => None,
     };

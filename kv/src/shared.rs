@@ -1,7 +1,5 @@
-//! What all connections of a node share.
-//!
-//! Above are the listener ([`crate::server`]), the connections, and everybody who says how the node
-//! stands; below are the replica, the store, and what is counted.
+//! State that the listener, the connections and the monitoring endpoints share: the replica, the
+//! store, resource limits and metrics.
 
 use std::{
     fmt,
@@ -20,21 +18,22 @@ use crate::{
     store::View,
 };
 
-/// Most clients that can be asked for.
+/// The upper bound for `max-clients`.
 const CLIENTS_MAX: usize = 1 << 20;
 
-/// How long a client may be stuck, if nobody says otherwise.
+/// The default for [`Bounds::stall_max`].
 pub const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// What clients may make a node hold.
+/// Limits on the resources that clients can use.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Bytes of requests and replies of all clients, beyond a little that each may have.
+    /// The memory budget in bytes for all clients' requests and replies, beyond a small allowance
+    /// per connection.
     pub client_memory: usize,
-    /// How long a client may take nothing of what it is sent, or send no more of a long request.
+    /// How long a client may stall while reading its replies or sending a large request.
     pub stall_max: Duration,
-    /// Bytes of keys and values beyond which writes that may add to them are refused; `u64::MAX`
-    /// for no bound.
+    /// The size in bytes of all keys and values at which writes that may add data are rejected, or
+    /// `u64::MAX` for no limit.
     pub data_max: u64,
 }
 
@@ -44,19 +43,19 @@ impl Default for Bounds {
     }
 }
 
-/// How far a node is on its way out.
+/// The stage of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Serving,
-    /// Another node is about to lead: requests wait.
+    /// Leadership is being transferred, and requests are paused.
     HandingOver,
-    /// Another node leads, and who asks is sent there.
+    /// Requests have resumed, so that clients are redirected to the new leader.
     Leaving,
-    /// Nothing new is begun.
+    /// No new requests are accepted.
     Stopping,
 }
 
-/// What all connections of a node share.
+/// The state that all connections of a node share.
 pub(crate) struct Shared {
     pub(crate) id: u64,
     pub(crate) replica: Arc<dyn Replica>,
@@ -66,17 +65,17 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
     pub(crate) clients_max: usize,
     clients: Arc<Semaphore>,
-    /// Room for writes, in KiB.
+    /// The write semaphore, with one permit per KiB of writes in flight.
     pub(crate) gate: Arc<Semaphore>,
-    /// All of that room.
+    /// The total number of write permits.
     pub(crate) gate_kib: u32,
-    /// What clients may hold of the memory.
+    /// The memory budget for clients.
     pub(crate) room: Arc<Room>,
-    /// How long a client may take nothing of what it is sent, or send no more of a long request.
+    /// See [`Bounds::stall_max`].
     pub(crate) stall_max: Duration,
-    /// Bytes of keys and values beyond which nothing is added.
+    /// See [`Bounds::data_max`].
     pub(crate) data_max: u64,
-    /// The longest command that the log takes, in bytes.
+    /// The maximum command size in bytes.
     pub(crate) command_max: u64,
     pub(crate) meters: Meters,
     phase: watch::Sender<Phase>,
@@ -89,7 +88,8 @@ impl fmt::Debug for Shared {
 }
 
 impl Shared {
-    /// For node `id`, which answers for `replica` and whose store `view` reads, with the usual bounds.
+    /// Creates the state for node `id` with default limits. `view` must read the store of
+    /// `replica`.
     pub(crate) fn new(
         id: u64,
         replica: Arc<dyn Replica>,
@@ -117,12 +117,12 @@ impl Shared {
         }
     }
 
-    /// A place for one more client, until it is dropped; nothing if there is none.
+    /// Acquires a permit for one client, or returns `None` at the client limit.
     pub(crate) fn admit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.clients).try_acquire_owned().ok()
     }
 
-    /// How many clients are connected.
+    /// Returns the number of connected clients.
     pub(crate) fn connected(&self) -> usize {
         self.clients_max - self.clients.available_permits()
     }
@@ -130,11 +130,11 @@ impl Shared {
     /// Waits until no client is connected.
     pub(crate) async fn are_gone(&self) {
         let all = u32::try_from(self.clients_max).unwrap_or(u32::MAX);
-        // It fails where the semaphore is closed, and nobody closes it.
+        // This fails only if the semaphore is closed, which never happens.
         let _ = self.clients.acquire_many(all).await;
     }
 
-    /// Who belongs to the cluster now.
+    /// Returns the current membership.
     pub(crate) fn members(&self) -> Members {
         self.replica.members(&self.known)
     }
@@ -144,7 +144,7 @@ impl Shared {
         self.data_max < u64::MAX && self.view.read().bytes() >= self.data_max
     }
 
-    /// The node goes on to the next phase of its way out.
+    /// Advances the shutdown to `phase`.
     pub(crate) fn enter(&self, phase: Phase) {
         self.phase.send_replace(phase);
     }
@@ -154,12 +154,12 @@ impl Shared {
         *self.phase.borrow() != Phase::Serving
     }
 
-    /// Tells how far the node is on its way out.
+    /// Subscribes to changes of the shutdown phase.
     pub(crate) fn watch_phase(&self) -> watch::Receiver<Phase> {
         self.phase.subscribe()
     }
 
-    /// What a monitoring system is told, as it is now.
+    /// Samples the values for monitoring.
     pub(crate) fn figures(&self) -> Figures {
         let (keys, bytes, memory) = {
             let keyspace = self.view.read();

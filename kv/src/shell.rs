@@ -1,15 +1,16 @@
-//! Commands that are printed for a person to run: as they must be typed in a shell.
+//! Formats commands so that they can be pasted into a shell.
 
 use std::path::PathBuf;
 
-/// This program as it was called, so that what is printed works from the same place.
+/// Returns the program's name as it was invoked, so that printed commands work from the same
+/// directory.
 pub(crate) fn program() -> String {
     let called = std::env::args_os().next().filter(|name| !name.is_empty());
     let called = called.map_or_else(|| "hardlog-kv".into(), PathBuf::from);
     quoted(&called.to_string_lossy())
 }
 
-/// A word that the shell hands over as it is.
+/// Quotes an argument if the shell would otherwise interpret it.
 pub(crate) fn quoted(word: &str) -> String {
     let more = if cfg!(windows) { r"_-+=:./\" } else { "_-+=:,./@%" };
     let plain = |c: char| c.is_ascii_alphanumeric() || more.contains(c);
@@ -17,7 +18,7 @@ pub(crate) fn quoted(word: &str) -> String {
         return word.to_owned();
     }
     if cfg!(windows) {
-        // For cmd and PowerShell. Neither a path nor an argument of a node holds a double quote.
+        // This works in cmd and PowerShell. Paths and node arguments never contain a double quote.
         return format!("\"{word}\"");
     }
     format!("'{}'", word.replace('\'', r"'\''"))

@@ -1,30 +1,29 @@
-//! Hash slots, as Redis Cluster counts them.
+//! Redis Cluster hash slots.
 //!
-//! Here every slot lives in the same replicated map, so a slot decides nothing; it is only named in
-//! `-MOVED <slot> host:port`, where clients put it into their table of who serves what.
+//! All slots belong to one replicated map, so they do not affect placement. They appear in `-MOVED
+//! <slot> host:port`, which clients use to update their slot tables.
 
 use std::net::SocketAddr;
 
 use crate::resp::Reply;
 
-/// How many slots there are.
+/// The number of slots.
 pub const SLOT_COUNT: u16 = 16384;
 
-/// The slot of a key: CRC16 of it, or of what stands between its first `{` and the next `}` if
-/// that is not empty, modulo [`SLOT_COUNT`].
+/// Returns a key's slot: its CRC16 modulo [`SLOT_COUNT`]. If there is a non-empty hash tag between
+/// the first `{` and the next `}`, only the tag is hashed.
 #[must_use]
 pub fn slot(key: &[u8]) -> u16 {
     crc16(tag(key).unwrap_or(key)) % SLOT_COUNT
 }
 
-/// The redirection to the node that can answer.
+/// Creates a MOVED redirect.
 #[must_use]
 pub fn moved(slot: u16, to: SocketAddr) -> Reply {
     Reply::error(format!("MOVED {slot} {}", host_port(to)))
 }
 
-/// Where the text of an error reply sends its client, if it is a redirection. An IPv6 address may
-/// stand in brackets: nodes that are not upgraded yet write it so.
+/// Parses the target of a MOVED error. An IPv6 address may be in brackets, as older nodes send it.
 #[must_use]
 pub fn moved_to(text: &[u8]) -> Option<SocketAddr> {
     let to = std::str::from_utf8(text).ok()?.strip_prefix("MOVED ")?.split(' ').nth(1)?;
@@ -33,8 +32,7 @@ pub fn moved_to(text: &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
 }
 
-/// An address as Redis writes it, an IPv6 one without brackets: clients take what stands before the
-/// last colon for the host.
+/// Formats an address as Redis does, without brackets for IPv6. Clients split it at the last colon.
 pub(crate) fn host_port(address: SocketAddr) -> String {
     format!("{}:{}", address.ip(), address.port())
 }
@@ -46,7 +44,7 @@ fn tag(key: &[u8]) -> Option<&[u8]> {
     rest.get(..close).filter(|tag| !tag.is_empty())
 }
 
-/// CRC-16/XMODEM: polynomial 0x1021, nothing reflected, begins and ends with zero.
+/// CRC-16/XMODEM: polynomial 0x1021, no reflection, initial value 0 and no final XOR.
 fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| {
         (0..8).fold(crc ^ (u16::from(*byte) << 8), |crc, _| {

@@ -1,6 +1,4 @@
-//! What tells this process to stop: signals on Unix, the events of a console on Windows.
-//!
-//! Above: `serve` and `cluster`, which then stop in order. Below: tokio.
+//! Shutdown requests for `serve` and `cluster`: signals on Unix and console events on Windows.
 
 use std::io;
 
@@ -11,7 +9,7 @@ use tokio::signal::windows::{
     CtrlBreak, CtrlC, CtrlClose, CtrlShutdown, ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown,
 };
 
-/// SIGINT and SIGTERM, caught from the moment this is made.
+/// Catches SIGINT and SIGTERM from the time it is created.
 #[cfg(unix)]
 pub(crate) struct StopSignals {
     interrupt: Signal,
@@ -27,7 +25,7 @@ impl StopSignals {
         })
     }
 
-    /// Completes when one of them came.
+    /// Waits for either signal.
     pub(crate) async fn wait(mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -36,8 +34,8 @@ impl StopSignals {
     }
 }
 
-/// Ctrl-C, Ctrl-Break, the end of the console and that of Windows, caught from the moment this is made.
-/// After the last two Windows leaves some seconds, then it ends the process.
+/// Catches Ctrl-C, Ctrl-Break, console close and system shutdown from the time it is created. After
+/// the last two, Windows terminates the process within a few seconds.
 #[cfg(windows)]
 pub(crate) struct StopSignals {
     interrupt: CtrlC,
@@ -57,7 +55,7 @@ impl StopSignals {
         })
     }
 
-    /// Completes when one of them came.
+    /// Waits for any of the events.
     pub(crate) async fn wait(mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

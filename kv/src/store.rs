@@ -1,13 +1,12 @@
-//! The state machine: the map of keys and values that every node holds.
+//! The state machine: the in-memory map of keys and values on every node.
 //!
-//! The layer above is [`crate::replica`], which brings committed commands here in order; below is
-//! [`Keyspace`]. One [`Store`] applies, any number of [`View`]s of it read: a connection's GET
-//! runs in the connection's task and takes the lock for one lookup.
+//! One [`Store`] applies committed commands in order, and any number of [`View`]s read the same
+//! [`Keyspace`]. A GET runs in its connection's task and holds the read lock for one lookup.
 //!
-//! Applying is deterministic: it depends on the commands alone, not on time, chance or the order
-//! of a hash table, so nodes that applied the same index hold the same bytes.
+//! Applying is deterministic. It does not depend on time, randomness or hash table order, so nodes
+//! at the same applied index hold the same data.
 //!
-//! It does not know whether a read is linearizable; who reads has asked [`crate::replica`] first.
+//! The store does not ensure linearizability. Readers must first check with [`crate::replica`].
 
 mod apply;
 mod keyspace;
@@ -20,13 +19,13 @@ use bytes::Bytes;
 pub use self::{keyspace::Keyspace, snapshot::Frozen};
 use crate::{op::Op, outcome::Outcome, wire::DecodeError};
 
-/// The side that applies. One per node, moved into the Raft node.
+/// The write handle of the store, owned by the Raft node.
 #[derive(Debug, Default)]
 pub struct Store {
     keyspace: Arc<RwLock<Keyspace>>,
 }
 
-/// The side that reads.
+/// A read handle of the store.
 #[derive(Clone, Debug)]
 pub struct View {
     keyspace: Arc<RwLock<Keyspace>>,
@@ -39,28 +38,28 @@ impl Store {
         Self::default()
     }
 
-    /// A reader that sees each command once it is applied.
+    /// Returns a read handle that sees each command once it is applied.
     #[must_use]
     pub fn view(&self) -> View {
         View { keyspace: Arc::clone(&self.keyspace) }
     }
 
-    /// Applies commands in order; one outcome each. Readers see all of them or none.
+    /// Applies commands in order and returns one outcome each. Readers see all of them or none.
     pub fn apply<'a>(&mut self, commands: impl IntoIterator<Item = &'a Bytes>) -> Vec<Outcome> {
         let mut keyspace = self.write();
         commands.into_iter().map(|entry| apply_entry(&mut keyspace, entry)).collect()
     }
 
-    /// The content as it is now, unmoved by later commands; costs the clone of a thousand `Arc`s.
+    /// Returns a copy-on-write snapshot of the contents. It only clones 1,024 `Arc`s.
     #[must_use]
     pub fn freeze(&self) -> Frozen {
         Frozen::new(read(&self.keyspace).clone())
     }
 
-    /// Replaces the content by that of a snapshot; an error leaves it as it was.
+    /// Replaces the contents with a snapshot. On error, the store is unchanged.
     ///
     /// # Errors
-    /// What the reader said, or `InvalidData` for anything [`Frozen::write_to`] does not write.
+    /// Returns the reader's error, or `InvalidData` if the snapshot is malformed.
     pub fn restore(&mut self, from: &mut dyn std::io::Read) -> std::io::Result<()> {
         let restored = snapshot::read(from)?;
         *self.write() = restored;
@@ -82,13 +81,13 @@ impl Store {
 }
 
 impl View {
-    /// The content, held still while the guard lives; applying waits, so let go soon.
+    /// Locks the contents for reading. The guard blocks writes, so drop it promptly.
     pub fn read(&self) -> RwLockReadGuard<'_, Keyspace> {
         read(&self.keyspace)
     }
 }
 
-/// Nothing that runs under the lock can panic halfway, so a poisoned lock holds a whole map.
+/// Ignores poisoning, because no code under the lock can panic in the middle of an update.
 fn read(keyspace: &RwLock<Keyspace>) -> RwLockReadGuard<'_, Keyspace> {
     keyspace.read().unwrap_or_else(PoisonError::into_inner)
 }
@@ -96,8 +95,8 @@ fn read(keyspace: &RwLock<Keyspace>) -> RwLockReadGuard<'_, Keyspace> {
 fn apply_entry(keyspace: &mut Keyspace, entry: &Bytes) -> Outcome {
     match Op::decode(entry.clone()) {
         Ok(op) => apply::apply(keyspace, op),
-        // Committed by a newer version, or a bug; to skip it is what every node of this version
-        // does, so they still agree.
+        // A newer version wrote this entry, or there is a bug. All nodes of this version skip it,
+        // so they stay consistent with each other.
         Err(DecodeError(_)) => Outcome::Unreadable,
     }
 }

@@ -1,9 +1,9 @@
-//! The cluster as Redis clients are to see it: one master, and its replicas.
+//! The cluster as Redis clients see it: one master and its replicas.
 //!
-//! The layers above are [`crate::cluster`] and [`crate::info`], which put it into words; below is
-//! what the node knows. The leader is the master. While nobody leads, the last leader stays the
-//! master, as a master of Redis does until another takes over: a client that connects then finds a
-//! cluster, and only its commands fail. A node that never knew a leader names itself.
+//! [`crate::cluster`] and [`crate::info`] format this view. The leader is the master. While there
+//! is no leader, the last one is still listed, as a Redis master is until failover. Clients can
+//! then still connect, and only their commands fail. A node that has never known a leader lists
+//! itself.
 
 use crate::{
     members::{Member, Members},
@@ -11,14 +11,14 @@ use crate::{
     shared::Shared,
 };
 
-/// How a node does, as far as this one knows.
+/// A node's health as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
-    /// It takes part.
+    /// The node is not known to be down.
     Online,
-    /// It was the leader, and nobody is known to lead now.
+    /// The node was the last leader, and no leader is known now.
     Doubtful,
-    /// It is not heard.
+    /// The leader cannot reach the node.
     Dead,
 }
 
@@ -28,34 +28,35 @@ pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) member: Member,
     pub(crate) health: Health,
-    /// Up to where its log is known to equal the leader's; known on the leader, and of itself.
+    /// The replication offset: the applied index for this node, and otherwise the match index,
+    /// which is 0 unless this node is the leader.
     pub(crate) matched: u64,
 }
 
-/// Everybody.
+/// All nodes of the cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Topology {
     pub(crate) master: Node,
-    /// By their number, the dead among them.
+    /// The other nodes in id order, including dead ones.
     pub(crate) replicas: Vec<Node>,
 }
 
-/// What this node knows.
+/// The inputs from which a topology is built.
 pub(crate) struct Known<'a> {
     pub(crate) status: &'a Status,
     pub(crate) members: &'a Members,
     pub(crate) peers: &'a [Peer],
-    /// Who led last, if that was ever known.
+    /// The last known leader.
     pub(crate) last_leader: Option<u64>,
 }
 
 impl Topology {
-    /// As this node sees it now; nothing only if it does not know its own address.
+    /// Returns the current topology, or `None` if this node does not know its own address.
     pub(crate) fn now(status: &Status, shared: &Shared) -> Option<Self> {
         let (members, peers) = (&shared.members(), &shared.replica.peers());
         let last_leader = shared.replica.last_leader();
         Self::of(&Known { status, members, peers, last_leader })
-            // It belongs to no cluster, or no more.
+            // This node is not yet or no longer a member, so use the configured nodes.
             .or_else(|| {
                 let members = &shared.known;
                 Self::of(&Known { status, members, peers, last_leader: None })
@@ -78,12 +79,12 @@ impl Topology {
         Some(Self { master, replicas })
     }
 
-    /// Everybody, the master first.
+    /// Iterates over all nodes, starting with the master.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
         std::iter::once(&self.master).chain(&self.replicas)
     }
 
-    /// The replicas that can be asked.
+    /// Iterates over the replicas that are not dead.
     pub(crate) fn living(&self) -> impl Iterator<Item = &Node> {
         self.replicas.iter().filter(|node| node.health != Health::Dead)
     }
@@ -96,7 +97,7 @@ impl Known<'_> {
             return Health::Online;
         }
         let led = self.status.leader.is_none() && self.last_leader == Some(id);
-        // The leader hears of everybody, and the others hear it from the leader.
+        // The leader tracks the liveness of all members and shares it with the followers.
         match self.peers.iter().find(|peer| peer.id == id) {
             Some(Peer { active: false, .. }) => Health::Dead,
             _ if led => Health::Doubtful,
@@ -144,7 +145,7 @@ mod tests {
         assert_eq!(health(&topology), expected);
         assert_eq!(topology.living().map(|node| node.id).collect::<Vec<_>>(), [3]);
         assert_eq!(topology.nodes().map(|node| node.matched).collect::<Vec<_>>(), [9, 8, 8]);
-        // A follower knows it from its leader.
+        // A follower learns liveness from the leader.
         let follows = status(3, Some(1));
         let topology = seen(&follows, &[peer(2, None, false), peer(3, None, true)], Some(1));
         assert_eq!(health(&topology), expected);
@@ -155,7 +156,7 @@ mod tests {
         let topology = seen(&status(1, None), &[], Some(3));
         let expected = [(3, Health::Doubtful), (1, Health::Online), (2, Health::Online)];
         assert_eq!(health(&topology), expected);
-        // It was removed from the cluster meanwhile, or there never was one.
+        // The last leader has been removed, or there never was one.
         for last_leader in [Some(7), None] {
             assert_eq!(seen(&status(2, None), &[], last_leader).master.id, 2);
         }

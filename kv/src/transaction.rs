@@ -1,19 +1,19 @@
-//! The commands of a client between MULTI and EXEC.
+//! Queues a client's commands between MULTI and EXEC.
 //!
-//! The layer above is [`crate::exchange`]. Each command is encoded as it comes, straight into the
-//! log entry that EXEC will propose, so what is kept is as long as that entry and holds no receive
-//! buffer. One entry means: all steps or none, with nothing of other clients in between.
+//! Each command is encoded on arrival into the log entry that EXEC will propose, so the queue is no
+//! larger than that entry and keeps no receive buffer alive. Using one entry makes the transaction
+//! atomic and isolated from other clients.
 //!
-//! As in Redis a command that is refused while gathering spoils the whole, and EXEC then does
-//! nothing; a further MULTI or a WATCH is refused and spoils nothing; a command that fails when it is
-//! carried out (INCR of a text) fails alone.
+//! As in Redis, a command that is rejected while queuing aborts the transaction, except for a
+//! nested MULTI or a WATCH. A command that fails during execution, such as INCR on a non-integer,
+//! does not affect the others.
 //!
-//! PING, ECHO and what else needs no store is answered as it comes; the answer waits for its place in
-//! the reply to EXEC.
+//! Commands such as PING and ECHO are evaluated on arrival, and their replies are merged into the
+//! reply to EXEC.
 //!
-//! WATCH before it: what the watched keys held is part of the entry, and the entry does nothing if
-//! one of them holds something else when it is applied. So nothing has to be remembered of keys, by
-//! any node; a key that was changed and changed back counts as unchanged, which is as good.
+//! The values that WATCH read are stored in the entry, which has no effect if any of them differs
+//! when it is applied. The state machine therefore needs no watch state. Unlike in Redis, a key
+//! that was changed and changed back counts as unchanged.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ use crate::{
     resp::Reply,
 };
 
-/// A transaction that is being gathered.
+/// A transaction whose commands are being queued.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
     steps: BytesMut,
@@ -37,16 +37,16 @@ pub(crate) struct Transaction {
     spoilt: bool,
 }
 
-/// Answers to commands that are no part of the entry.
+/// Precomputed replies to the commands that are not part of the entry.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
-    /// Each with the number of steps before it.
+    /// Each reply, with the number of steps that precede it.
     given: Vec<(usize, Reply)>,
     weight: usize,
 }
 
 impl Transaction {
-    /// Takes a command; the reply says whether it was taken.
+    /// Queues a command and returns QUEUED or an error.
     pub(crate) fn gather(&mut self, command: Command) -> Reply {
         let (step, slot) = match command {
             Command::Write { op, slot } => (Step::Do(op), slot),
@@ -61,7 +61,7 @@ impl Transaction {
         self.queued()
     }
 
-    /// Takes a command that is answered already.
+    /// Queues the precomputed reply of a command that does not need the log.
     pub(crate) fn answered(&mut self, answer: Reply) -> Reply {
         self.answers.weight += answer.weight();
         self.answers.given.push((self.count, answer));
@@ -78,19 +78,19 @@ impl Transaction {
         Reply::Simple(Bytes::from_static(b"QUEUED"))
     }
 
-    /// A request that was refused before it got here spoils the transaction too.
+    /// Marks the transaction as aborted, because one of its commands was rejected.
     pub(crate) fn refused(&mut self) {
         self.spoilt = true;
         (self.steps, self.answers) = (BytesMut::new(), Answers::default());
     }
 
-    /// Bytes that it holds.
+    /// Returns the bytes of memory in use.
     pub(crate) fn held(&self) -> usize {
         self.steps.len() + self.answers.weight
     }
 
-    /// The entry to propose, the slot of its first key and what else is answered, or the reply if
-    /// there is no entry.
+    /// Returns the entry to propose, the slot of its first key and the precomputed replies. Returns
+    /// the final reply as `Err` if there is nothing to propose.
     pub(crate) fn finish(self, watched: Watched) -> Result<(Bytes, u16, Answers), Reply> {
         if self.spoilt {
             return Err(Reply::error(
@@ -117,12 +117,12 @@ impl Transaction {
 }
 
 impl Answers {
-    /// Bytes that they hold.
+    /// Returns the bytes of memory in use.
     pub(crate) fn held(&self) -> usize {
         self.weight
     }
 
-    /// The reply to EXEC: these and the answers of the steps, in the order of the commands.
+    /// Merges these replies with those of the steps, in command order, to form the EXEC reply.
     pub(crate) fn among(self, steps: Vec<Reply>) -> Reply {
         let mut all = Vec::with_capacity(self.given.len() + steps.len());
         let mut given = self.given.into_iter().peekable();
@@ -137,7 +137,7 @@ impl Answers {
     }
 }
 
-/// What WATCH found.
+/// The watched keys and the values that WATCH read.
 #[derive(Debug, Default)]
 pub(crate) struct Watched {
     found: BTreeMap<Bytes, Option<Bytes>>,
@@ -145,7 +145,7 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    /// Remembers what a key holds; what it held when it was watched first counts.
+    /// Records a key's value. If the key is already watched, the first value is kept.
     pub(crate) fn add(&mut self, key: Bytes, value: Option<Bytes>) {
         const EACH: usize = 9;
         let bytes = EACH + key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -155,7 +155,7 @@ impl Watched {
         }
     }
 
-    /// Bytes that it holds, and adds to an entry at most.
+    /// Returns the bytes held, which is also an upper bound on what they add to the entry.
     pub(crate) fn held(&self) -> usize {
         self.bytes
     }

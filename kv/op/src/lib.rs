@@ -4,11 +4,11 @@
 //!   server ─▶ Op (Query inside a transaction) ─▶ wire ─▶ bytes of a log entry
 //!   wal-tool dump --decode raft-kv ◀─────────────────────┘
 //! ```
-//! Above: the server, which makes and applies commands, and tools that read its log without it.
-//! Below: nothing but `bytes`. It knows no store, no socket and no Raft.
+//! The server encodes and applies these commands. This is a separate crate so that tools can read
+//! the log without depending on the store, networking or Raft.
 //!
-//! INVARIANT: an entry that was accepted when it was written is accepted here: the limits are the
-//! same constants.
+//! INVARIANT: every entry that was accepted when it was written can be decoded, because both sides
+//! use the same limits.
 
 pub mod limits;
 pub mod op;

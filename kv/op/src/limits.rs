@@ -1,10 +1,10 @@
-//! The limits of a log entry, the same when it is written and when it is read.
+//! Limits on a log entry, shared by the writer and the decoder.
 
-/// Longest key, in bytes.
+/// The maximum key length in bytes.
 pub const KEY_MAX: usize = 64 << 10;
-/// Longest value, in bytes.
+/// The maximum value length in bytes.
 pub const VALUE_MAX: usize = 8 << 20;
-/// Most elements of a request's array, and of any aggregate of a reply.
+/// The maximum number of elements in a request, or in an array or map of a reply.
 pub const ELEMENTS_MAX: usize = 1 << 20;
-/// Most commands in one transaction.
+/// The maximum number of commands in a transaction.
 pub const STEPS_MAX: usize = 64 << 10;

@@ -1,8 +1,8 @@
-//! A write as an entry of the replicated log.
+//! Write commands and their encoding as log entries.
 //!
-//! The layer above is the server, which makes an [`Op`] of a request and whose store applies it on
-//! every node. Entries live as long as the log does, so the encoding is our own, explicit and
-//! little-endian, and does not change with a library:
+//! The server converts each write request to an [`Op`], which every node applies to its store.
+//! Entries are persistent, so the encoding is written by hand and cannot change with a
+//! serialization library. Integers are little-endian:
 //!
 //! ```text
 //! op       kind u8, then by kind      1 SET    string key, string value
@@ -17,13 +17,13 @@
 //!                                    10 EXEC if count u32, count × (string key, when), steps
 //! steps    count u32, count × (op, but no EXEC; or query)
 //! when     u8: 0 always · 1 missing · 2 present · 3 equal, string
-//! answer   0 OK or nothing · 1 the old value · 2 one or zero
+//! answer   0 OK or null · 1 the old value · 2 one or zero
 //! string   length u32, bytes
 //! ```
 //!
-//! INVARIANT: `decode` takes exactly what `encode` makes: trailing bytes, lengths beyond
-//! [`crate::limits`] or beyond the input, and unknown kinds are refused, without a panic and
-//! without allocating for an unchecked length.
+//! INVARIANT: `decode` accepts exactly the output of `encode`. It rejects trailing bytes, unknown
+//! kinds, and lengths that exceed [`crate::limits`] or the input. It never panics or allocates for
+//! an unchecked length.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -35,19 +35,19 @@ use crate::{
     },
 };
 
-/// A write. Keys and values keep to [`crate::limits`].
+/// A write command. Keys and values must be within [`crate::limits`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Gives a key a value.
+    /// Sets a key.
     Set {
         /// The key.
         key: Bytes,
         /// Its new value.
         value: Bytes,
     },
-    /// Removes keys; counts those that were there.
+    /// Removes keys and returns how many existed.
     Del {
-        /// The keys; one named twice counts once.
+        /// The keys. Duplicates are counted once.
         keys: Vec<Bytes>,
     },
     /// Adds one to a decimal 64-bit integer; a missing key counts as 0.
@@ -55,12 +55,12 @@ pub enum Op {
         /// The key.
         key: Bytes,
     },
-    /// Gives several keys values, all at once.
+    /// Sets several keys atomically.
     MSet {
-        /// Keys and values; of a key named twice the last counts.
+        /// Keys and values. If a key is repeated, its last value wins.
         pairs: Vec<(Bytes, Bytes)>,
     },
-    /// Gives a key a value if a condition holds.
+    /// Sets a key if a condition holds.
     SetIf {
         /// The key.
         key: Bytes,
@@ -68,72 +68,72 @@ pub enum Op {
         value: Bytes,
         /// The condition.
         when: When,
-        /// What is answered.
+        /// The form of the reply.
         answer: Answer,
     },
-    /// Appends to a value; a missing key counts as empty. Answers the new length.
+    /// Appends to a value and returns the new length. A missing key is treated as empty.
     Append {
         /// The key.
         key: Bytes,
-        /// What is appended.
+        /// The bytes to append.
         value: Bytes,
     },
     /// Adds to a decimal 64-bit integer; a missing key counts as 0.
     Add {
         /// The key.
         key: Bytes,
-        /// What is added.
+        /// The increment.
         by: i64,
     },
-    /// Removes a key and answers its value.
+    /// Removes a key and returns its value.
     GetDel {
         /// The key.
         key: Bytes,
     },
-    /// Several writes and questions, with nothing in between.
+    /// A transaction: writes and reads that run without interleaving with other commands.
     Exec {
-        /// In this order.
+        /// The steps, in execution order.
         steps: Vec<Step>,
     },
-    /// The same if all conditions hold, else nothing.
+    /// A transaction that runs only if all conditions hold.
     ExecIf {
-        /// Keys that were watched, and how each was found.
+        /// The watched keys and the state in which WATCH found them.
         conditions: Vec<(Bytes, When)>,
-        /// In this order.
+        /// The steps, in execution order.
         steps: Vec<Step>,
     },
 }
 
-/// Under which condition a key gets its value.
+/// A condition on a key's current value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Under any.
+    /// Always holds.
     Always,
-    /// If it has none.
+    /// The key does not exist.
     Missing,
-    /// If it has one.
+    /// The key exists.
     Present,
-    /// If it has this one.
+    /// The key has this value.
     Equal(Bytes),
 }
 
-/// What a conditional write answers.
+/// The form of the reply to a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// That it is done, or nothing if the condition did not hold.
+    /// OK, or null if the condition did not hold.
     Done,
-    /// The value before, or nothing if there was none; whether the condition held is not said.
+    /// The previous value, or null if there was none, whether or not the condition held.
     Old,
     /// 1 if the condition held, else 0.
     Flag,
 }
 
-/// A part of a transaction.
+/// One command of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// A write.
     Do(Op),
-    /// A question.
+    /// A read.
     Ask(Query),
 }
 
@@ -148,11 +148,11 @@ const GET_DEL: u8 = 8;
 const EXEC: u8 = 9;
 const EXEC_IF: u8 = 10;
 
-/// Bytes that an entry of a transaction begins with, before its steps, besides its conditions.
+/// The size in bytes of a transaction's header, excluding its conditions.
 pub const EXEC_HEADER_LEN: usize = 9;
 
 impl Op {
-    /// The op as bytes of a log entry.
+    /// Encodes the op as the payload of a log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(self.encoded_len());
@@ -206,10 +206,10 @@ impl Op {
         }
     }
 
-    /// The op of a log entry; keys and values are slices of it.
+    /// Decodes an op. Its keys and values are slices of `from`.
     ///
     /// # Errors
-    /// Anything that [`Op::encode`] does not make.
+    /// Fails if the input is not a valid output of [`Op::encode`].
     pub fn decode(mut from: Bytes) -> Result<Self, DecodeError> {
         let kind = take_u8(&mut from)?;
         let op = match kind {
@@ -228,7 +228,7 @@ impl Op {
         wire::ended(&from, op)
     }
 
-    /// Any op but a transaction; its kind is read already.
+    /// Decodes any op except a transaction. The caller has already read `kind`.
     fn take(kind: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
         let op = match kind {
             SET => Self::Set { key: take_key(from)?, value: take_value(from)? },
@@ -252,7 +252,7 @@ impl Op {
         Ok(op)
     }
 
-    /// Bytes of [`Op::encode`].
+    /// Returns the length of the output of [`Op::encode`].
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let string = |bytes: &Bytes| 4 + bytes.len();
@@ -268,7 +268,8 @@ impl Op {
                 string(key) + string(value) + 2 + expected
             }
             Self::Add { key, .. } => string(key) + 8,
-            // Only tests measure one: a connection builds it step by step.
+            // Encoding just to measure is acceptable because only tests get here: the server builds
+            // transactions step by step.
             Self::Exec { steps } => {
                 let mut out = BytesMut::new();
                 steps.iter().for_each(|step| step.put(&mut out));
@@ -287,7 +288,7 @@ impl Step {
     /// Appends the step to an entry.
     ///
     /// # Panics
-    /// For a question that has no place in a transaction.
+    /// Panics if the step is a SCAN.
     pub fn put(&self, out: &mut BytesMut) {
         match self {
             Self::Do(op) => op.put(out),
@@ -348,10 +349,10 @@ impl Answer {
     }
 }
 
-/// The beginning of a transaction's entry; its steps follow.
+/// Appends the header of a transaction. The caller must then append `count` steps.
 ///
 /// # Panics
-/// With more conditions or steps than a request has bytes.
+/// Panics if the number of conditions or steps exceeds `u32::MAX`.
 pub fn put_exec(out: &mut BytesMut, conditions: &[(Bytes, When)], count: usize) {
     if conditions.is_empty() {
         out.put_u8(EXEC);

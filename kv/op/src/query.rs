@@ -1,15 +1,14 @@
-//! A question to the store.
+//! Read commands.
 //!
-//! The layer above is the server's commands; its store answers. A question outside a transaction has
-//! no bytes; inside one it stands in the log entry between the writes and is answered where it
-//! stands:
+//! A read outside a transaction is never written to the log. Inside a transaction, it is encoded
+//! among the writes and evaluated at that position:
 //!
 //! ```text
 //! query    kind u8, then by kind   32 GET string · 33 MGET count u32, count × string
 //!                                  34 EXISTS count u32, count × string · 35 DBSIZE
 //!                                  36 STRLEN string · 37 TYPE string
 //! ```
-//! SCAN has none: a cursor is no part of a transaction.
+//! SCAN has no encoding, because it is not allowed in a transaction.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -18,35 +17,35 @@ use crate::{
     wire::{DecodeError, put_len, put_string, take_key, take_list},
 };
 
-/// A question to the store.
+/// A read command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
     /// The value of a key.
     Get(Bytes),
     /// The values of keys.
     MGet(Vec<Bytes>),
-    /// How many of the keys are there; one named twice counts twice.
+    /// The number of these keys that exist. Duplicates are counted each time.
     Exists(Vec<Bytes>),
-    /// How many keys there are.
+    /// The number of keys in the store.
     DbSize,
-    /// The length of a value in bytes, 0 without one.
+    /// The length of a value in bytes, or 0 if the key is missing.
     StrLen(Bytes),
     /// `string` or `none`.
     Type(Bytes),
-    /// Some keys, and the cursor to go on with.
+    /// One page of keys, and the cursor for the next page.
     Scan(Scan),
 }
 
-/// What SCAN asks.
+/// The arguments of SCAN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// Where to go on; 0 to begin.
+    /// The position to resume from, or 0 to start.
     pub cursor: u64,
-    /// Only keys like this.
+    /// A glob pattern that keys must match.
     pub pattern: Option<Bytes>,
-    /// About how many keys to look at.
+    /// The approximate number of keys to examine.
     pub count: usize,
-    /// Whether only keys of a type are wanted that no key here has.
+    /// Whether TYPE names a type other than `string`, so that no key can match.
     pub other_type: bool,
 }
 
@@ -58,7 +57,7 @@ pub(crate) const STRLEN: u8 = 36;
 pub(crate) const TYPE: u8 = 37;
 
 impl Query {
-    /// Bytes of the request that it keeps in memory, about.
+    /// Returns the approximate number of request bytes that the query keeps in memory.
     #[must_use]
     pub fn request_len(&self) -> usize {
         match self {
@@ -69,8 +68,8 @@ impl Query {
         }
     }
 
-    /// The same question without a hold on the buffer it was received in, if that costs little: a
-    /// few bytes must not keep a whole buffer while they wait.
+    /// Copies a small query out of the receive buffer, so that a few waiting bytes do not keep the
+    /// entire buffer alive. Large queries are returned unchanged.
     #[must_use]
     pub fn detached(self) -> Self {
         const COPIED_MAX: usize = 4 << 10;
@@ -90,16 +89,16 @@ impl Query {
         }
     }
 
-    /// Whether it may stand in a transaction.
+    /// Returns whether the query is allowed in a transaction.
     #[must_use]
     pub fn is_transactional(&self) -> bool {
         !matches!(self, Self::Scan(_))
     }
 
-    /// Appends the question to an entry.
+    /// Appends the query to an entry.
     ///
     /// # Panics
-    /// For one that has no place in a transaction.
+    /// Panics if the query is a SCAN.
     pub(crate) fn put(&self, out: &mut BytesMut) {
         let one = |out: &mut BytesMut, kind, key: &Bytes| {
             out.put_u8(kind);
@@ -121,7 +120,7 @@ impl Query {
         }
     }
 
-    /// The question of a kind; its kind is read already.
+    /// Decodes a query. The caller has already read `kind`.
     pub(crate) fn take(kind: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(match kind {
             GET => Self::Get(take_key(from)?),

@@ -1,7 +1,7 @@
-//! Lengths, strings and lists: the pieces of an encoded [`crate::op::Op`], [`crate::query::Query`]
-//! or outcome of the server.
+//! Encoding primitives for [`crate::op::Op`], [`crate::query::Query`] and the server's outcomes:
+//! lengths, strings and lists.
 //!
-//! Little-endian, explicit, independent of any library, since entries live as long as the log does.
+//! The encoding is little-endian and written by hand, because log entries are persistent.
 //!
 //! INVARIANT: every length is checked against [`crate::limits`] and against the remaining input
 //! before it is used; no input causes a panic.
@@ -10,23 +10,23 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::limits::{KEY_MAX, VALUE_MAX};
 
-/// Bytes that are not an op, an outcome or a snapshot of the store.
+/// The input is not a valid op or outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot be decoded: {0}")]
 pub struct DecodeError(pub &'static str);
 
-/// The input ends before what it announces.
+/// The input is truncated.
 pub const CUT_SHORT: DecodeError = DecodeError("unexpected end of input");
 
 /// Appends a length.
 ///
 /// # Panics
-/// Beyond 2³² − 1, which no request reaches.
+/// Panics if `len` exceeds `u32::MAX`, which the request limit rules out.
 pub fn put_len(out: &mut BytesMut, len: usize) {
     out.put_u32_le(u32::try_from(len).expect("requests are limited to 16 MiB"));
 }
 
-/// Appends a length and bytes.
+/// Appends a length-prefixed string.
 ///
 /// # Panics
 /// As [`put_len`].
@@ -35,34 +35,34 @@ pub fn put_string(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// Takes a byte.
+/// Reads a byte.
 ///
 /// # Errors
-/// [`CUT_SHORT`].
+/// Returns [`CUT_SHORT`] if the input is empty.
 pub fn take_u8(from: &mut Bytes) -> Result<u8, DecodeError> {
     from.try_get_u8().map_err(|_| CUT_SHORT)
 }
 
-/// Takes a signed integer of 64 bits.
+/// Reads a signed 64-bit integer.
 ///
 /// # Errors
-/// [`CUT_SHORT`].
+/// Returns [`CUT_SHORT`] if the input is truncated.
 pub fn take_i64(from: &mut Bytes) -> Result<i64, DecodeError> {
     from.try_get_i64_le().map_err(|_| CUT_SHORT)
 }
 
-/// Takes a string of at most [`KEY_MAX`] bytes.
+/// Reads a string of at most [`KEY_MAX`] bytes.
 ///
 /// # Errors
-/// A longer one, or one that is cut short.
+/// Fails if the string is too long or truncated.
 pub fn take_key(from: &mut Bytes) -> Result<Bytes, DecodeError> {
     take_string(from, KEY_MAX)
 }
 
-/// Takes a string of at most [`VALUE_MAX`] bytes.
+/// Reads a string of at most [`VALUE_MAX`] bytes.
 ///
 /// # Errors
-/// A longer one, or one that is cut short.
+/// Fails if the string is too long or truncated.
 pub fn take_value(from: &mut Bytes) -> Result<Bytes, DecodeError> {
     take_string(from, VALUE_MAX)
 }
@@ -75,10 +75,10 @@ fn take_string(from: &mut Bytes, max: usize) -> Result<Bytes, DecodeError> {
     if len > from.len() { Err(CUT_SHORT) } else { Ok(from.split_to(len)) }
 }
 
-/// Takes a list of at most `max` elements.
+/// Reads a list of at most `max` elements, calling `take` for each.
 ///
 /// # Errors
-/// A longer one, and those of `take`.
+/// Fails if the list is too long or truncated, or if `take` fails.
 pub fn take_list<T>(
     from: &mut Bytes,
     max: usize,
@@ -88,7 +88,7 @@ pub fn take_list<T>(
     if count > max {
         return Err(DecodeError("too many elements"));
     }
-    // Room for what the input can hold; elements of fewer bytes make it grow.
+    // Bound the allocation by the input size. The vector grows if elements are under 4 bytes.
     let mut items = Vec::with_capacity(count.min(from.len() / 4));
     for _ in 0..count {
         items.push(take(from)?);
@@ -96,10 +96,10 @@ pub fn take_list<T>(
     Ok(items)
 }
 
-/// Refuses what goes on after its end.
+/// Returns `value` if all input was consumed.
 ///
 /// # Errors
-/// Bytes are left.
+/// Fails if there are trailing bytes.
 pub fn ended<T>(from: &Bytes, value: T) -> Result<T, DecodeError> {
     if from.has_remaining() { Err(DecodeError("trailing bytes")) } else { Ok(value) }
 }

@@ -1,11 +1,11 @@
-//! Against a server of a few lines that says what the test wants.
+//! Client tests against scripted servers.
 
 use std::{net::TcpListener, thread::JoinHandle};
 
 use super::*;
 
-/// Answers each connection with the next of these texts after a PING, and closes it; returns what
-/// was asked.
+/// Starts a server that, for each connection, answers PING, sends the next scripted reply and
+/// closes. Its thread returns the requests received.
 fn server(answers: Vec<String>) -> (SocketAddr, JoinHandle<Vec<Reply>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -72,7 +72,7 @@ fn an_unknown_outcome_is_handed_to_the_caller() {
     assert_eq!(reply, Reply::error("UNKNOWN outcome: x"));
 }
 
-/// Where a node was listens a program that takes everything and says nothing.
+/// An unrelated program has taken over a node's port, and accepts connections but never replies.
 #[test]
 fn a_write_is_not_sent_to_a_program_that_is_no_node() {
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,7 +1,7 @@
 use super::*;
 use crate::members::Member;
 
-/// A master, a replica that is not heard, and one with an address of version 6.
+/// A master, a dead replica and a replica with an IPv6 address.
 fn topology() -> Topology {
     let node = |id, address, health| {
         let member = Member::parse(address).unwrap();

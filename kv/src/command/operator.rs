@@ -1,4 +1,4 @@
-//! The arguments of RAFT (for operators) and of SESSION (for writes that happen exactly once).
+//! Parses the arguments of RAFT (administration) and SESSION (deduplicated writes).
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
             add(id, address, false)?
         }
         (b"REMOVE", [id]) => Order::Remove { id: number(id)? },
-        // Whoever carries it out asks `is_forced`.
+        // `Order` has no field for FORCE, so the exchange checks `is_forced`.
         (b"REMOVE", [id, force]) if is_force(force) => Order::Remove { id: number(id)? },
         (b"TRANSFER", []) => Order::Transfer { to: None },
         (b"TRANSFER", [id]) => Order::Transfer { to: Some(number(id)?) },
@@ -38,8 +38,8 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
     Ok(Command::Order(order))
 }
 
-/// Whether a request is `RAFT REMOVE id FORCE`. An [`Order`] cannot say so: programs match all that
-/// there are.
+/// Returns whether a request is `RAFT REMOVE id FORCE`. [`Order`] is a released, exhaustive enum,
+/// so it cannot gain a field or variant for this.
 pub(crate) fn is_forced(request: &[Bytes]) -> bool {
     matches!(request, [raft, _, _, force] if raft.eq_ignore_ascii_case(b"RAFT") && is_force(force))
 }
@@ -81,7 +81,7 @@ pub(super) fn session(mut arguments: Vec<Bytes>) -> Result<Session, Reply> {
     }
 }
 
-/// A node, a session or a serial; programs may write it with leading zeros.
+/// Parses a node id, session id or serial. Leading zeros are allowed.
 fn number(word: &[u8]) -> Result<u64, Reply> {
     let number = integer(word).ok_or_else(not_an_integer)?;
     u64::try_from(number).map_err(|_| Reply::error("ERR the number must not be negative"))

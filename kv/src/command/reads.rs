@@ -1,4 +1,4 @@
-//! The arguments of commands that read.
+//! Parses the arguments of read commands.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::{
     slot,
 };
 
-/// Keys that a SCAN looks at if it does not say how many, as in Redis.
+/// The default COUNT of SCAN, as in Redis.
 const SCAN_COUNT: usize = 10;
 
 pub(super) fn parse(name: &str, arguments: Vec<Bytes>) -> Result<Command, Reply> {

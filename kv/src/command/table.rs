@@ -1,20 +1,21 @@
-//! The table of all commands: name, number of words, flags, and positions of keys.
+//! The command table: name, arity, flags and key positions.
 //!
-//! [`crate::command`] checks a request's length here, and COMMAND shows the table to clients:
-//! cluster-aware ones find a command's keys by it.
+//! [`crate::command`] validates arity against it. COMMAND returns it to clients, and cluster-aware
+//! clients use it to find a command's keys.
 
 use crate::resp::Reply;
 
 /// One command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// In capitals.
+    /// The name in uppercase.
     pub(crate) name: &'static str,
-    /// Words, the name among them; below zero: at least so many.
+    /// The number of arguments, including the name. A negative value is a minimum.
     arity: i64,
-    /// The words of Redis for what it does, separated by spaces.
+    /// Redis's command flags, separated by spaces.
     flags: &'static str,
-    /// First key, last key (from the end if below zero) and step; all 0 without keys.
+    /// The positions of the first and last key and the step between keys. A negative position
+    /// counts from the end. All are 0 if the command has no keys.
     keys: (i64, i64, i64),
 }
 
@@ -33,7 +34,7 @@ const NONE: (i64, i64, i64) = (0, 0, 0);
 const QUICK: &str = "readonly fast";
 const WRITE: &str = "write denyoom";
 
-/// In the order of their names.
+/// All commands, sorted by name.
 pub(crate) const COMMANDS: [Entry; 38] = [
     entry("APPEND", 3, WRITE, ONE),
     entry("CAS", 4, WRITE, ONE),
@@ -75,19 +76,19 @@ pub(crate) const COMMANDS: [Entry; 38] = [
     entry("WATCH", -2, "noscript fast", ALL),
 ];
 
-/// The command of a name in capitals.
+/// Looks up a command by its uppercase name.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
     COMMANDS.iter().find(|entry| entry.name.as_bytes() == name)
 }
 
 impl Entry {
-    /// Whether a request of so many words, the name among them, is one.
+    /// Returns whether the command accepts this many arguments, including its name.
     pub(crate) fn fits(&self, words: usize) -> bool {
         let words = i64::try_from(words).unwrap_or(i64::MAX);
         if self.arity < 0 { words >= -self.arity } else { words == self.arity }
     }
 
-    /// As COMMAND describes it.
+    /// Describes the command in the format of COMMAND.
     fn reply(&self) -> Reply {
         let flags = self.flags.split(' ').map(|flag| Reply::Simple(flag.into())).collect();
         let (first, last, step) = self.keys;
@@ -107,12 +108,12 @@ impl Entry {
     }
 }
 
-/// COMMAND and COMMAND INFO without names: all of them.
+/// The reply to COMMAND, and to COMMAND INFO without names.
 pub(crate) fn all() -> Reply {
     Reply::Array(COMMANDS.iter().map(Entry::reply).collect())
 }
 
-/// COMMAND INFO: one description for each name, nothing for those that are not there.
+/// The reply to COMMAND INFO: one description per name, or null for an unknown name.
 pub(crate) fn some<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> Reply {
     let describe = |name: &[u8]| find(&name.to_ascii_uppercase()).map_or(Reply::Null, Entry::reply);
     Reply::Array(names.into_iter().map(describe).collect())

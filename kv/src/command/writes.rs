@@ -1,4 +1,4 @@
-//! The arguments of commands that write.
+//! Parses the arguments of write commands.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ pub(super) fn parse(name: &str, arguments: Vec<Bytes>) -> Result<Command, Reply>
     if name == "MSET" && !arguments.len().is_multiple_of(2) {
         return Err(wrong_arity(name));
     }
-    // Everything that is no key is a value, which the decoder has bounded.
+    // Only keys need a check. The decoder has already applied the value limit to every argument.
     let keys = match name {
         "DEL" => arguments.len(),
         "MSET" => arguments.len() - 1,
@@ -90,7 +90,7 @@ fn set(key: Bytes, value: Bytes, mut options: &[Bytes]) -> Result<Op, Reply> {
             _ => return Err(syntax()),
         };
         if let Some(condition) = condition {
-            // The same condition twice is one.
+            // Repeating a condition is allowed, but combining different ones is not.
             if when != When::Always && when != condition {
                 return Err(syntax());
             }

@@ -1,6 +1,6 @@
-//! Flips a bit of a write that is long on disk, as an old disk does.
+//! Simulates bit rot by flipping one bit of a durable entry.
 //!
-//! Only the log of a node that is down is touched. The others hold the same write, so nothing is lost.
+//! The node must be stopped. Its peers hold the same entry, so no data is lost.
 
 use std::{
     fs::File,
@@ -18,11 +18,11 @@ use hardlog::{
 /// Where a bit was flipped.
 #[derive(Debug)]
 pub(super) struct Rotten {
-    /// The entry.
+    /// The entry's index.
     pub(super) index: u64,
-    /// The segment.
+    /// The segment's file name.
     pub(super) file: String,
-    /// In bytes.
+    /// The byte offset in the segment.
     pub(super) offset: u64,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn rot(dir: &Path, text: &str) -> io::Result<Rotten> {
     let at = at.ok_or_else(missing)?;
     let offset = batch + at as u64;
     open.seek(SeekFrom::Start(offset))?;
-    // DURABILITY: no sync: it is damage, and nobody relies on it.
+    // DURABILITY: no sync, because nothing depends on the injected corruption being durable.
     open.write_all(&[bytes[at] ^ 1])?;
     Ok(Rotten { index, file, offset })
 }

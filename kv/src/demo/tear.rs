@@ -1,9 +1,8 @@
-//! Tears the last write of a log, as a power cut does.
+//! Simulates a torn write at the end of a log.
 //!
-//! A killed process cannot tear a write, only a power cut can; so this does it by hand, to the log
-//! of a node that was just killed. It writes behind the last whole batch, where the next one would
-//! have begun, and so touches nothing that was ever acknowledged: a torn batch is one whose sync
-//! never returned.
+//! A power cut can tear a write but SIGKILL cannot, so the demo fakes one in the killed node's log.
+//! It writes a partial batch after the last valid batch. No acknowledged data is touched, because a
+//! torn batch is by definition one whose sync never returned.
 
 use std::{
     fs::OpenOptions,
@@ -19,34 +18,34 @@ use hardlog::{
 /// How much of the batch reached the disk.
 const TORN_LEN: u64 = 700;
 
-/// What was torn.
+/// The location of the torn write.
 #[derive(Debug)]
 pub(super) struct Torn {
     /// The segment.
     pub(super) file: PathBuf,
-    /// Where the batch would have begun, in bytes.
+    /// The byte offset of the partial batch.
     pub(super) offset: u64,
-    /// How many bytes of it are there.
+    /// The length of the partial batch.
     pub(super) len: u64,
 }
 
-/// Tears the write that would have come next.
+/// Writes a partial batch at the end of valid data.
 pub(super) fn tear(dir: &Path) -> io::Result<Torn> {
     let report = inspect::verify(&DiskFs::new(dir), VerifyOptions::new().quick(true), &mut |_| {})
         .map_err(io::Error::other)?;
     let active = report.segments.iter().find(|segment| segment.role == Role::Active);
     let active = active.ok_or_else(|| io::Error::other("no active segment"))?;
-    // The report names files as they are reached from here, the directory before them.
+    // The report's paths already include the directory.
     let torn = Torn { file: active.file.clone(), offset: active.end, len: TORN_LEN };
     let mut file = OpenOptions::new().read(true).write(true).open(&torn.file)?;
-    // What stood there last, shifted: bytes of a batch, and yet no batch, since its checksums are
-    // bound to its place.
+    // Copy the preceding bytes. They resemble a batch but are invalid here, because a batch's
+    // checksum depends on its offset.
     file.seek(SeekFrom::Start(torn.offset.saturating_sub(TORN_LEN)))?;
     let mut bytes = Vec::new();
     Read::by_ref(&mut file).take(TORN_LEN).read_to_end(&mut bytes)?;
     file.seek(SeekFrom::Start(torn.offset))?;
     file.write_all(&bytes)?;
-    // DURABILITY: no sync: nobody relies on these bytes, and a torn write is one without.
+    // DURABILITY: no sync, because these bytes simulate a write that was never synced.
     Ok(torn)
 }
 

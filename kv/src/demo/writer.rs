@@ -1,4 +1,4 @@
-//! A client that writes one key after the other in a thread, and remembers each reply.
+//! A client thread that writes keys sequentially and records each outcome.
 
 use std::{
     collections::BTreeMap,
@@ -13,12 +13,12 @@ use std::{
 
 use crate::{client::Client, resp::Reply};
 
-/// What became of the writes.
+/// The outcomes of the writes.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// Answered with OK.
+    /// Writes that returned OK.
     pub(super) acknowledged: BTreeMap<String, String>,
-    /// Not answered, or answered that nobody knows.
+    /// Writes that got no reply, or an UNKNOWN reply.
     pub(super) unsure: BTreeMap<String, String>,
     /// The longest time between two acknowledgements.
     pub(super) longest_pause: Duration,
@@ -30,7 +30,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Begins to write keys that begin with `name`.
+    /// Starts writing keys with the prefix `name`.
     pub(super) fn start(client: Client, name: &'static str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -38,7 +38,7 @@ impl Writer {
         Self { stop, thread: Some(thread) }
     }
 
-    /// Ends after the write that is under way.
+    /// Stops after the write in flight.
     pub(super) fn stop(&mut self) -> io::Result<Outcome> {
         self.stop.store(true, Ordering::Relaxed);
         match self.thread.take().map(JoinHandle::join) {

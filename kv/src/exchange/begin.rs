@@ -1,7 +1,5 @@
-//! Begins requests: at once, or after the earlier requests that must come first are answered.
-//!
-//! The layer above is [`Exchange`], which knows what a request is to begin; below are the gate that
-//! the writes of all connections share and the [`Replica`](crate::replica::Replica).
+//! Starts the tasks of an [`Exchange`], deferring those that must wait for earlier requests or for
+//! write permits.
 
 use std::{sync::Arc, time::Instant};
 
@@ -22,16 +20,17 @@ use crate::{
 };
 
 impl Exchange {
-    /// Begins a request, or hands it back if it must wait for those under way.
+    /// Starts a task, or returns it if it must wait.
     pub(super) fn begin(&mut self, task: Task) -> Option<Task> {
         let may_begin = match &task {
-            // They end what a WATCH before them began, so that must have been answered.
+            // These consume the watched keys, so any earlier WATCH must have completed.
             Task::Exec(_) | Task::Unwatch => self.pipeline.waiting() == 0,
             Task::Write { .. } | Task::Order { .. } | Task::EndGrace => {
                 self.pipeline.admits(Kind::Write)
             }
             Task::Read { .. } => self.pipeline.admits(Kind::Read),
-            // They change how replies are written, or how reads are answered.
+            // These change the reply encoding or the read mode, so earlier replies must be encoded
+            // first.
             Task::Local(Local::Hello(_) | Local::ReadOnly(_)) => {
                 self.encode();
                 self.pipeline.len() == 0
@@ -80,7 +79,7 @@ impl Exchange {
         None
     }
 
-    /// Begins a write, or hands it back if it must wait for those of other connections.
+    /// Starts a write, or returns it if there are not enough write permits.
     fn begin_write(&mut self, entry: Bytes, slot: u16, exec: Option<Answers>) -> Option<Task> {
         let permits = u32::try_from(entry.len().div_ceil(1024)).unwrap_or(u32::MAX);
         let permits = permits.min(self.shared.gate_kib);
@@ -105,7 +104,8 @@ impl Exchange {
         None
     }
 
-    /// Begins an order, after the writes before it. Returns the callback for its result.
+    /// Starts an administrative command, after proposing the earlier writes. Returns the callback
+    /// for its result.
     fn begin_order(&mut self) -> OrderDone {
         self.propose();
         let ticket = self.pipeline.begin(Kind::Write, 0);
@@ -119,14 +119,14 @@ impl Exchange {
         Box::new(done)
     }
 
-    /// Hands the replica all writes of a run at once: one batch of the log, one sync.
+    /// Proposes all started writes together, so that they share one log batch and one sync.
     pub(super) fn propose(&mut self) {
         if !self.writes.is_empty() {
             self.shared.replica.propose(std::mem::take(&mut self.writes));
         }
     }
 
-    /// What a callback is to say; it is said even if that is never called.
+    /// Creates a guard that sends `event` when it is dropped, even if its callback never runs.
     pub(super) fn answer(
         &self,
         event: Event,

@@ -1,7 +1,7 @@
-//! From a command to the entry that goes to the log, and from what came of that to a reply.
+//! Converts commands to log entries, and their results to replies.
 //!
-//! The layer above is [`super::Exchange`]; below are the encoding of commands and the sessions of
-//! the Raft package, a layer around the store that every entry passes.
+//! Every entry is wrapped in a session [`Request`], because hardlog-raft's session layer sits
+//! between the log and the store.
 
 use bytes::Bytes;
 use hardlog_raft::sessions::{Answer as SessionAnswer, Request};
@@ -17,18 +17,18 @@ use crate::{
     transaction::Answers,
 };
 
-/// Whether a write may make the store larger.
+/// Returns whether a write can increase the size of the store.
 pub(super) fn may_add(op: &Op) -> bool {
     !matches!(op, Op::Del { .. } | Op::GetDel { .. })
 }
 
-/// The reply to such a write while the store is full.
+/// The reply to a write that is rejected because the store has reached `max-data`.
 pub(super) fn full() -> Reply {
     Reply::error("OOM the data has reached max-data; nothing was done")
 }
 
-/// Where a command of a transaction belongs, if not here: said at once, so that a client which
-/// follows the leader does so before EXEC.
+/// Returns an error reply, usually a redirect, if a data command in a transaction reached a node
+/// that is not the leader. Replying immediately lets the client switch nodes before EXEC.
 pub(super) fn elsewhere(command: &Command, shared: &Shared) -> Option<Reply> {
     let (Command::Write { slot, .. } | Command::Read { slot, .. }) = command else { return None };
     let status = shared.replica.status();
@@ -37,12 +37,12 @@ pub(super) fn elsewhere(command: &Command, shared: &Shared) -> Option<Reply> {
     (!leads).then(|| refusal.reply(Kind::Write, *slot, shared.id, &shared.members()))
 }
 
-/// A write outside of any session.
+/// Creates the task for a write outside a session.
 pub(super) fn plain(op: Bytes, slot: u16) -> Task {
     Task::Write { entry: Request::Plain(op).encode(), slot, exec: None }
 }
 
-/// A transaction, which belongs to no session either.
+/// Creates the task for a transaction. Transactions do not use sessions.
 pub(super) fn transaction_of(steps: Bytes, slot: u16, answers: Answers) -> Task {
     Task::Write { entry: Request::Plain(steps).encode(), slot, exec: Some(answers) }
 }
@@ -52,7 +52,7 @@ pub(super) fn within(session: command::Session) -> Task {
         command::Session::Open => (Request::Open, 0),
         command::Session::Close { client } => (Request::Close { client }, 0),
         command::Session::Write { client, serial, op, slot } => {
-            // What is remembered is bounded by number: a client need not say what it has heard.
+            // The number of cached replies is bounded, so clients need not acknowledge them.
             let answered_below = 0;
             (Request::Command { client, serial, answered_below, data: op.encode() }, slot)
         }

@@ -1,7 +1,7 @@
-//! The tasks that an exchange begins, and the events that tell it of their end.
+//! The tasks that an exchange starts, and the events that report their completion.
 //!
-//! The layer above is [`super::Exchange`], below is the replica, whose threads call back: a callback
-//! only turns into an [`Event`] for the task that owns the exchange.
+//! The replica's threads run the callbacks. A callback only sends an [`Event`] to the tokio task
+//! that owns the exchange.
 
 use std::{sync::Arc, time::Instant};
 
@@ -18,36 +18,36 @@ use crate::{
     transaction::{Answers, Transaction},
 };
 
-/// A request that is ready to begin.
+/// A parsed request that is ready to start.
 #[derive(Debug)]
 pub(super) enum Task {
     /// A log entry to propose.
     Write {
         entry: Bytes,
         slot: u16,
-        /// What else EXEC answers, of a transaction.
+        /// For a transaction, the precomputed replies to merge into the EXEC reply.
         exec: Option<Answers>,
     },
     Read {
         question: Question,
         slot: u16,
     },
-    /// EXEC of what was gathered.
+    /// EXEC, with the queued commands.
     Exec(Transaction),
-    /// What was watched is forgotten.
+    /// Clears the watched keys.
     Unwatch,
     Local(Local),
     /// `RAFT ENDGRACE`.
     EndGrace,
     Order {
         order: Order,
-        /// A node is to leave, whoever lacks what it may hold.
+        /// Whether to skip the safety checks of a removal.
         forced: bool,
     },
 }
 
 impl Task {
-    /// Bytes that it holds while it must wait.
+    /// Returns the bytes that the task holds while it is blocked.
     pub(super) fn held(&self) -> usize {
         match self {
             Self::Write { entry, exec, .. } => entry.len() + exec.as_ref().map_or(0, Answers::held),
@@ -58,7 +58,7 @@ impl Task {
     }
 }
 
-/// A read that waits for the replica's permission.
+/// A read that is waiting for the replica's read check.
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(super) ticket: Ticket,
@@ -67,7 +67,7 @@ pub(crate) struct Asked {
     pub(super) since: Instant,
 }
 
-/// What the replica's callbacks tell the connection.
+/// A result that a replica callback sends to the connection.
 #[derive(Debug)]
 pub(crate) enum Event {
     Written {
@@ -76,7 +76,7 @@ pub(crate) enum Event {
         exec: Option<Answers>,
         since: Instant,
         result: Result<Bytes, Refusal>,
-        /// For a long reply.
+        /// The memory reservation for a large reply.
         share: Option<Share>,
     },
     Ordered {
@@ -89,11 +89,11 @@ pub(crate) enum Event {
     },
 }
 
-/// An event on its way; sent when this is dropped, whether or not the callback was called.
+/// A guard that sends its event when dropped, whether or not the callback was called.
 pub(super) struct Answer {
     events: UnboundedSender<Event>,
     event: Option<Event>,
-    /// Let go with the answer.
+    /// The write's permits and its count in the pending gauge, released on drop.
     _under_way: Option<(OwnedSemaphorePermit, Pending)>,
 }
 
@@ -106,13 +106,13 @@ impl Answer {
         Self { events: events.clone(), event: Some(event), _under_way: under_way }
     }
 
-    /// What will be said.
+    /// Returns the event, so that the callback can store its result.
     pub(super) fn event(&mut self) -> Option<&mut Event> {
         self.event.as_mut()
     }
 
-    /// Takes in what became of a write. A reply that is long needs room until its client has it: the
-    /// connection may have asked for many of them.
+    /// Stores the result of a write. A large reply needs a memory reservation until the connection
+    /// receives it, because one client may have many such writes in flight.
     pub(super) fn written(&mut self, outcome: Result<Bytes, Refusal>, room: &Arc<Room>) {
         let Some(Event::Written { result, share, .. }) = &mut self.event else { return };
         *result = outcome;
@@ -131,7 +131,7 @@ impl Answer {
 impl Drop for Answer {
     fn drop(&mut self) {
         if let Some(event) = self.event.take() {
-            // The connection may be gone; then nobody waits for this.
+            // Sending fails only if the connection has closed, and then the event is not needed.
             let _ = self.events.send(event);
         }
     }

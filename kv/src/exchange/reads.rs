@@ -1,8 +1,8 @@
-//! Reads of an exchange: the replica is asked once for a run of reads, and each read is answered in
-//! its turn.
+//! The read path of an [`Exchange`].
 //!
-//! The layer above is [`Exchange`]; below are the [`Replica`](crate::replica::Replica), which says
-//! whether the store here is recent enough, and the store.
+//! Consecutive reads share one *read check*, in which the [`Replica`](crate::replica::Replica)
+//! confirms that the local store is recent enough for a linearizable read. Each read is evaluated
+//! when it reaches the front of the pipeline.
 
 use super::{
     Exchange,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Exchange {
-    /// Asks the replica once for all reads of a run.
+    /// Requests one read check for all started reads.
     pub(super) fn ask(&mut self) {
         if self.run.is_empty() {
             return;
@@ -31,10 +31,11 @@ impl Exchange {
         }));
     }
 
-    /// Answers reads. Permission once given holds for later too: the store only moves forward.
+    /// Handles the result of a read check. A successful check stays valid, because the store only
+    /// moves forward.
     ///
-    /// Without permission a node that does not lead answers from what it has, which may be older:
-    /// after READONLY, and always where no key is named. One that takes no part has nothing to show.
+    /// If the check failed, a non-leader still serves possibly stale data after READONLY, and for
+    /// commands without keys. A node that does not participate in Raft serves no reads.
     pub(super) fn read(&mut self, asked: Vec<Asked>, result: Result<(), Refusal>) {
         let takes_part = result.is_ok() || self.shared.replica.damage().takes_part();
         for Asked { ticket, question, slot, since } in asked {
@@ -55,7 +56,7 @@ impl Exchange {
         }
     }
 
-    /// Answers a read that is permitted and whose turn has come.
+    /// Evaluates a permitted read that has reached the front of the pipeline.
     pub(super) fn look(&mut self, question: Question) -> Reply {
         let keyspace = self.shared.view.read();
         if keyspace.is_loading() {

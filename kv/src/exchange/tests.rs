@@ -34,12 +34,12 @@ impl Talk {
         Self { replica, exchange: Exchange::new(shared, 5, sender), events }
     }
 
-    /// Another client of the same server.
+    /// Creates another client of the same server.
     fn another(&self) -> Self {
         Self::with(Arc::clone(&self.replica), Arc::clone(&self.exchange.shared))
     }
 
-    /// Bytes that clients hold of the memory that is there for them.
+    /// Returns the bytes reserved from the client memory budget.
     fn used(&self) -> usize {
         self.exchange.shared.room.used()
     }
@@ -48,7 +48,7 @@ impl Talk {
         self.exchange.gate().available_permits()
     }
 
-    /// Sends, takes in every event there is, and returns what came out.
+    /// Feeds `input` to the exchange, delivers all available events and returns the output.
     fn say(&mut self, input: &str) -> String {
         self.exchange.input.extend_from_slice(input.as_bytes());
         self.exchange.advance();
@@ -75,7 +75,7 @@ fn writes_of_a_pipeline_are_proposed_together_and_a_read_waits_for_them() {
     assert_eq!((talk.replica.held(), talk.exchange.wants_input()), (2, false));
     talk.replica.release();
     assert_eq!(talk.say(""), "+OK\r\n+OK\r\n+PONG\r\n");
-    // Both reads are one question to the replica, and the write after them has not begun.
+    // Both reads share one read check, and the following write has not started.
     assert_eq!((talk.replica.held(), talk.replica.read_calls()), (1, 1));
     talk.replica.release();
     assert_eq!(talk.say(""), "$1\r\n2\r\n$-1\r\n");
@@ -150,7 +150,7 @@ fn what_needs_no_store_is_answered_in_its_place_within_a_transaction() {
     let done = "*7\r\n+PONG\r\n+OK\r\n$1\r\nx\r\n+OK\r\n:2\r\n+OK\r\n-ERR ";
     assert!(talk.say("EXEC\r\n").starts_with(done));
     assert_eq!(talk.say("MULTI\r\nPING\r\nEXEC\r\n"), "+OK\r\n+QUEUED\r\n*1\r\n+PONG\r\n");
-    // What it holds counts as the client's, until it is answered.
+    // Queued replies count against the client's memory until EXEC.
     let text = "x".repeat(60_000);
     talk.say("MULTI\r\n");
     talk.say(&format!("ECHO {text}\r\n").repeat(3));
@@ -285,14 +285,14 @@ fn no_more_is_taken_from_a_client_than_the_limits_allow() {
     talk.say("");
     talk.replica.release();
     assert!(talk.say("").ends_with(&format!(":{}\r\n", UNDER_WAY_MAX + 10)));
-    // One that is answered behind one that is not takes room as well.
+    // Ready replies that are queued after a pending one also count against the limit.
     talk.say("SET a 1\r\n");
     talk.say(&"PING\r\n".repeat(PIPELINE_MAX));
     assert_eq!((talk.exchange.awaits_event(), talk.exchange.wants_input()), (true, false));
     talk.replica.release();
     let said: usize = std::iter::repeat_with(|| talk.say("").len()).take_while(|n| *n > 0).sum();
     assert_eq!(said, 5 + 7 * PIPELINE_MAX);
-    // Output that nobody takes stops it too.
+    // Unsent output also pauses reading.
     let value = "v".repeat(60_000);
     talk.exchange.input.extend_from_slice(format!("ECHO {value}\r\n").repeat(40).as_bytes());
     talk.exchange.advance();
@@ -310,7 +310,7 @@ fn no_more_is_taken_from_a_client_than_the_limits_allow() {
 #[test]
 fn what_clients_say_when_they_connect_is_answered() {
     let mut talk = Talk::new();
-    for (said, answer) in [
+    for (request, answer) in [
         ("COMMAND DOCS", "*0\r\n"),
         ("COMMAND COUNT", ":38\r\n"),
         ("COMMAND INFO nothing", "*1\r\n$-1\r\n"),
@@ -324,7 +324,7 @@ fn what_clients_say_when_they_connect_is_answered() {
         ("CLUSTER KEYSLOT foo", ":12182\r\n"),
         ("READONLY", "+OK\r\n"),
     ] {
-        assert_eq!(talk.say(&format!("{said}\r\n")), answer, "{said}");
+        assert_eq!(talk.say(&format!("{request}\r\n")), answer, "{request}");
     }
     for refused in ["SELECT 1", "CONFIG SET a b", "CLIENT KILL x", "CLUSTER FAILOVER", "HELLO 3 x"]
     {
@@ -380,7 +380,7 @@ fn a_write_waits_for_room_among_those_of_other_connections() {
     talk.say("SET b 1\r\nPING\r\n");
     assert_eq!((talk.replica.held(), talk.exchange.awaits_permit()), (1, true));
     assert!(!talk.exchange.wants_input());
-    // Room is given to it while the first is still under way.
+    // The second write gets its permit while the first is still in flight.
     drop(others);
     let permit = talk.exchange.gate().try_acquire_many_owned(1).ok();
     talk.exchange.take_permit(permit);
@@ -417,7 +417,7 @@ fn a_write_in_a_session_is_done_once_however_often_it_is_sent() {
         talk.say("SESSION 1 2 INCR n\r\nSESSION 1 2 INCR n\r\nGET k\r\n"),
         ":1\r\n:1\r\n$1\r\nx\r\n"
     );
-    // The same number in another session is another write.
+    // The same serial in another session is a different write.
     let other = talk.say("SESSION OPEN\r\n");
     let other = other.trim().trim_start_matches(':');
     assert_eq!(talk.say(&format!("SESSION {other} 1 APPEND k y\r\n")), ":2\r\n");

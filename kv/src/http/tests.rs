@@ -16,21 +16,21 @@ fn node() -> (Arc<Alone>, Server) {
 fn a_node_is_ill_while_its_disk_or_its_thread_hangs_even_if_a_leader_is_known() {
     let (replica, server) = node();
     let shared = server.shared();
-    let ill = || illness(&shared).unwrap_or("well");
-    assert_eq!(ill(), "well");
+    let ill = || illness(&shared).unwrap_or("healthy");
+    assert_eq!(ill(), "healthy");
     replica.ail(Health { disk_hangs: true, silent: Duration::ZERO });
     assert!(ill().contains("disk"), "{}", ill());
     assert!(status(&shared).contains("\"healthy\":false"));
     replica.ail(Health { disk_hangs: false, silent: SILENT_MAX + Duration::from_millis(1) });
     assert!(ill().contains("thread"), "{}", ill());
     replica.ail(Health { disk_hangs: false, silent: Duration::from_secs(1) });
-    assert_eq!(ill(), "well", "a tick may last a second");
+    assert_eq!(ill(), "healthy", "a tick may last a second");
 }
 
 #[test]
 fn a_node_that_is_to_be_replaced_says_why() {
     let (replica, server) = node();
-    let ill = || illness(&server.shared()).unwrap_or("well");
+    let ill = || illness(&server.shared()).unwrap_or("healthy");
     replica.harm(Damage { standing: Standing::Patient, ..Damage::default() });
     assert!(ill().contains("repairing its log"), "{}", ill());
     replica.harm(Damage { standing: Standing::Replace, ..Damage::default() });
@@ -44,7 +44,7 @@ fn a_node_is_ill_while_nobody_is_known_to_lead_and_while_it_stops() {
     let (replica, server) = node();
     let shared = server.shared();
     replica.refuse(Refusal::NotLeader { leader: Some(2) });
-    assert_eq!(illness(&shared), None, "another leads");
+    assert_eq!(illness(&shared), None, "another node is the leader");
     replica.refuse(Refusal::NotLeader { leader: None });
     assert!(illness(&shared).is_some_and(|why| why.contains("no leader")));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -1,4 +1,4 @@
-//! `DIR/cluster`: what a local cluster must remember between starts.
+//! `DIR/cluster`: the persistent configuration of a local cluster.
 //!
 //! ```text
 //! cluster 00d1c5f0a2b3e4d5
@@ -6,7 +6,7 @@
 //! nodes 1=127.0.0.1:40001@40002,2=127.0.0.1:40003@40004
 //! http 40005,40006
 //! ```
-//! The ports for HTTP are in the order of the nodes; a file of an older version has none.
+//! HTTP ports are listed in node order. Files from older versions have none.
 
 use std::{
     fs::File,
@@ -24,23 +24,23 @@ const NAME: &str = "cluster";
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClusterFile {
-    /// What the nodes know each other by; a node of another cluster is not listened to.
+    /// The cluster id. Nodes reject peers with a different one.
     pub(super) id: u64,
-    /// Whether all nodes have run once, so that none may begin anew.
+    /// Whether all nodes have started once. From then on, they are started without `--create`.
     pub(super) begun: bool,
-    /// Where they are.
+    /// The nodes' addresses.
     pub(super) members: Members,
-    /// Each node's port for HTTP, in the order of `members`; as many, or none.
+    /// Each node's HTTP port in the order of `members`, or empty.
     pub(super) http_ports: Vec<u16>,
 }
 
-/// A number that no other cluster has, as good as certainly.
+/// Returns a random cluster id.
 pub(super) fn fresh_id() -> u64 {
-    // Its keys come from the system's random source.
+    // `RandomState` is seeded from the OS's random source.
     RandomState::new().build_hasher().finish()
 }
 
-/// The file of a directory, `None` if there is none.
+/// Reads the cluster file, or returns `None` if it does not exist.
 pub(super) fn load(dir: &Path) -> io::Result<Option<ClusterFile>> {
     let path = dir.join(NAME);
     let text = match std::fs::read_to_string(&path) {
@@ -54,16 +54,16 @@ pub(super) fn load(dir: &Path) -> io::Result<Option<ClusterFile>> {
     })
 }
 
-/// Replaces the file; it is there whole before this returns, or as it was.
+/// Replaces the cluster file atomically and durably.
 pub(super) fn save(dir: &Path, file: &ClusterFile) -> io::Result<()> {
     let (path, new) = (dir.join(NAME), dir.join("cluster.new"));
     let mut to = File::create(&new)?;
     to.write_all(render(file).as_bytes())?;
-    // DURABILITY: the nodes' logs carry the cluster's number; were the file lost after they have
-    // begun, they would not find each other again. So its bytes before its name …
+    // DURABILITY: the nodes' logs store the cluster id, so the cluster could not restart if this
+    // file were lost. Sync the contents before the rename.
     to.sync_all()?;
     std::fs::rename(&new, &path)?;
-    // DURABILITY: … and its name before anything is started.
+    // DURABILITY: sync the rename before any node starts.
     DiskFs::new(dir).sync_dir(Dir::Root)
 }
 

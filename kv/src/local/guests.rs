@@ -1,8 +1,8 @@
-//! Nodes that are added to a running local cluster.
+//! Adds nodes to a running local cluster.
 //!
-//! Above: callers that add a node. Below: the cluster's file. A guest has ports and a process, and
-//! no cluster: it waits until the leader is told of it (`RAFT ADD`). Only then is it kept, so that
-//! a cluster that is opened again does not wait for a node that never joined.
+//! A new node has ports and a process, but is not a member until `RAFT ADD` succeeds. Only then
+//! should the caller save it to the cluster file, so that a reopened cluster does not wait for a
+//! node that never joined.
 
 use std::{
     io,
@@ -13,11 +13,11 @@ use super::{LocalCluster, file, ports::bind};
 use crate::members::{Member, Members};
 
 impl LocalCluster {
-    /// Makes room for one more node and returns its number. Its next start makes it a node without
-    /// a cluster; afterwards it is [kept](Self::keep) or [sent away](Self::send_away).
+    /// Reserves an id and ports for a new node, and returns the id. The node will start with
+    /// `--create --join`. Afterward, either [keep](Self::keep) it or [remove](Self::send_away) it.
     ///
     /// # Errors
-    /// What the network said.
+    /// Fails if the ports cannot be bound.
     pub fn invite(&mut self) -> io::Result<u64> {
         let id = self.file.members.iter().map(|(id, _)| id).max().unwrap_or(0) + 1;
         let [http, client, raft] = [bind(0)?, bind(0)?, bind(0)?];
@@ -33,10 +33,10 @@ impl LocalCluster {
         Ok(id)
     }
 
-    /// The guest belongs to the cluster from now on; it is started again with what its log holds.
+    /// Saves an invited node to the cluster file. Later starts use its existing log.
     ///
     /// # Errors
-    /// When the cluster's file cannot be written.
+    /// Fails if the cluster file cannot be written.
     pub fn keep(&mut self, id: u64) -> io::Result<()> {
         if self.guests.remove(&id) {
             file::save(&self.dir, &self.file)?;
@@ -44,10 +44,10 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// The guest is killed, and its directory removed. Does nothing to a node that was kept.
+    /// Kills an invited node and deletes its directory. Does nothing if the node was kept.
     ///
     /// # Errors
-    /// What the system said.
+    /// Fails if the process cannot be killed or the directory cannot be deleted.
     pub fn send_away(&mut self, id: u64) -> io::Result<()> {
         if !self.guests.remove(&id) {
             return Ok(());

@@ -1,7 +1,5 @@
-//! One cluster at a time in a directory.
-//!
-//! Above: [`LocalCluster`](super::LocalCluster), which writes nothing before it has this. Below: the
-//! system's locks, of the directory and of the nodes' logs.
+//! Prevents two [`LocalCluster`](super::LocalCluster)s from using one directory, by means of the
+//! OS's locks on the directory and on the nodes' logs.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -14,20 +12,19 @@ use hardlog::fs::{Fs, LockState, disk::DiskFs};
 
 use super::POLL_PAUSE;
 
-/// How long nodes may take to end whose cluster is gone: they stop by themselves, or are ended after
-/// five seconds.
+/// How long to wait for orphaned nodes. They exit within five seconds of losing their parent.
 const ORPHANS_MAX: Duration = Duration::from_secs(7);
 
-/// The lock; it ends with this, or with the process.
+/// The directory lock, released on drop or when the process exits.
 #[derive(Debug)]
 pub(super) struct Lock {
     _file: File,
 }
 
-/// Takes the lock of a directory. Not every file system locks directories; there the nodes' own
-/// locks tell.
+/// Locks a directory. If the file system cannot lock directories, the locks on the nodes' logs
+/// still detect a running cluster.
 pub(super) fn take(dir: &Path) -> io::Result<Lock> {
-    // Windows locks no directories, so a file in it stands for it.
+    // Windows cannot lock a directory, so lock a file in it.
     let file = match cfg!(windows) {
         true => OpenOptions::new().create(true).append(true).open(dir.join("cluster.lock"))?,
         false => File::open(dir)?,
@@ -41,10 +38,10 @@ pub(super) fn take(dir: &Path) -> io::Result<Lock> {
     }
 }
 
-/// Waits for nodes of an earlier run, which end on their own once their cluster is gone.
+/// Waits for an orphaned node of an earlier run to exit and unlock its log.
 ///
 /// # Errors
-/// `ResourceBusy` when one does not: somebody started it by hand, or in another way.
+/// Returns `ResourceBusy` if the log stays locked, for example by a manually started node.
 pub(super) fn await_free(node: &Path) -> io::Result<()> {
     let deadline = Instant::now() + ORPHANS_MAX;
     while node.exists() {

@@ -1,6 +1,5 @@
-//! The ports of a local cluster. They stay the same, unless another program has taken one.
-//!
-//! Above: [`LocalCluster`](super::LocalCluster). Below: sockets that are bound and never listen.
+//! Reserves the ports of a local cluster with bound, non-listening sockets. Ports stay the same
+//! across runs unless another program has taken one.
 
 use std::{
     fmt, io,
@@ -13,19 +12,19 @@ use tokio::net::TcpSocket;
 use super::{KEPT, POLL_PAUSE, file::ClusterFile};
 use crate::members::{Member, Members};
 
-/// How long a port may be taken by what is just ending: nodes of the last run, most likely.
+/// How long to wait for a port that is in use, most likely by an exiting node of the last run.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// A node is not where it was.
+/// A port that had to be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moved {
-    /// Its number.
+    /// The node's id.
     pub id: u64,
-    /// Who connects there.
+    /// The port's purpose: `clients`, `HTTP` or `the other nodes`.
     pub whom: &'static str,
     /// The port that another program holds.
     pub from: u16,
-    /// The port it has instead.
+    /// The replacement port.
     pub to: u16,
 }
 
@@ -36,7 +35,7 @@ impl fmt::Display for Moved {
     }
 }
 
-/// The nodes and what keeps their ports.
+/// The nodes' addresses and the sockets that reserve them.
 pub(super) struct Reserved {
     pub(super) members: Members,
     pub(super) http_ports: Vec<u16>,
@@ -44,7 +43,7 @@ pub(super) struct Reserved {
     pub(super) kept: Vec<TcpSocket>,
 }
 
-/// Binds the ports of `wanted`, or others where one is taken meanwhile.
+/// Binds the ports in `wanted`, and picks a new port for any that is in use.
 pub(super) fn reserve(wanted: Option<&ClusterFile>, count: usize) -> io::Result<Reserved> {
     let deadline = Instant::now() + LINGER;
     let (mut moved, mut kept) = (Vec::new(), Vec::new());
@@ -85,7 +84,7 @@ fn bind_until(port: u16, deadline: Instant) -> io::Result<TcpSocket> {
 
 pub(super) fn bind(port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
-    // With this on both sides a node may listen on a port that is bound here.
+    // With `SO_REUSEADDR` on both sockets, a node can listen on a port that is bound here.
     socket.set_reuseaddr(true)?;
     socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
     Ok(socket)

@@ -1,13 +1,13 @@
-//! What may stand between the nodes of a local cluster: a proxy on loopback through which each of
-//! them reaches the others, and which cuts, holds, slows and tears what goes from one to another.
+//! A loopback proxy that injects network faults between the nodes of a local cluster. It can close
+//! connections, hold or delay data, and truncate frames.
 //!
 //! ```text
 //!   node 1 ── to node 2's front ──▶ proxy ──▶ node 2's own port
 //! ```
-//! The layer above is whoever plays with a cluster or tests it; below are plain sockets and threads.
-//! Who connects is read from the hello with which every connection begins; with TLS it cannot be
-//! read, so there the proxy is of no use. A rule is for one direction between two nodes; what comes
-//! back on the same connection obeys the other one. Everything ends with the [`Proxy`].
+//! The proxy identifies the sender from the hello message that starts each connection. It therefore
+//! does not work with TLS. A rule applies to one direction between two nodes; data flowing back on
+//! the same connection follows the rule for the opposite direction. Dropping the [`Proxy`] closes
+//! all connections.
 
 use std::{
     collections::BTreeMap,
@@ -23,21 +23,21 @@ use std::{
 
 use hardlog_raft::transport::PassingHello;
 
-/// Bytes that are carried at a time.
+/// The maximum bytes forwarded at a time.
 const PIECE_MAX: usize = 64 << 10;
-/// How often a thread that waits looks whether it still has to.
+/// The interval at which waiting threads check for rule changes and shutdown.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// What happens to bytes on their way.
+/// A fault that is applied to one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// They wait until the rule is lifted, and arrive late then.
+    /// Holds data until the rule is lifted, and then delivers it.
     Hold,
-    /// Connections end, and new ones too.
+    /// Closes existing and new connections.
     Cut,
-    /// Each piece arrives so much later.
+    /// Delays each chunk by this duration.
     Slow(Duration),
-    /// Now and then a piece arrives in part, and then its connection ends: in the middle of a frame.
+    /// Occasionally delivers only part of a chunk and closes the connection in mid-frame.
     Tear,
 }
 
@@ -45,13 +45,13 @@ pub enum Rule {
 struct Shared {
     rules: Mutex<BTreeMap<(u64, u64), Rule>>,
     ended: AtomicBool,
-    /// Makes torn pieces differ from each other.
+    /// Counts the chunks handled under [`Rule::Tear`], to vary where they are truncated.
     torn: AtomicU64,
 }
 
 impl Shared {
     fn rules(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), Rule>> {
-        // Each change of it is one step.
+        // Every update is a single map operation, so a poisoned lock still holds a valid map.
         self.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -64,7 +64,7 @@ impl Shared {
     }
 }
 
-/// The fronts of all nodes.
+/// A proxy with one listening port, called a *front*, for each node.
 #[derive(Debug, Default)]
 pub struct Proxy {
     shared: Arc<Shared>,
@@ -73,11 +73,11 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Stands before a node that listens on `port`, at the port `at`, or at one that the system
-    /// chooses if that is 0. Returns where.
+    /// Starts forwarding from port `at` to the node that listens on `port`. If `at` is 0, the OS
+    /// chooses it. Returns the proxy's port.
     ///
     /// # Errors
-    /// What the system said, as when the port is taken.
+    /// Fails if the port cannot be bound or the thread cannot be started.
     pub fn stand_before(&mut self, node: u64, port: u16, at: u16) -> io::Result<u16> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, at))?;
         listener.set_nonblocking(true)?;
@@ -91,23 +91,23 @@ impl Proxy {
         Ok(front)
     }
 
-    /// Where each node is reached.
+    /// Returns the proxy's port for each node.
     #[must_use]
     pub fn fronts(&self) -> BTreeMap<u64, u16> {
         self.fronts.clone()
     }
 
-    /// From now on this happens to what `from` sends to `to`.
+    /// Applies `rule` to the data that `from` sends to `to`.
     pub fn set(&self, from: u64, to: u64, rule: Rule) {
         self.shared.rules().insert((from, to), rule);
     }
 
-    /// Nothing happens any more to what `from` sends to `to`.
+    /// Removes the rule for the data that `from` sends to `to`.
     pub fn lift(&self, from: u64, to: u64) {
         self.shared.rules().remove(&(from, to));
     }
 
-    /// The same between a node and all others: what it sends, what it is sent, or both.
+    /// Applies `rule` between `node` and all others: to the data it sends, receives, or both.
     pub fn set_around(&self, node: u64, sent: bool, received: bool, rule: Rule) {
         for other in self.fronts.keys().filter(|other| **other != node) {
             if sent {
@@ -119,12 +119,12 @@ impl Proxy {
         }
     }
 
-    /// Nothing happens to anything any more.
+    /// Removes all rules.
     pub fn heal(&self) {
         self.shared.rules().clear();
     }
 
-    /// Connections that were torn.
+    /// Returns the number of chunks handled under [`Rule::Tear`]. Every fourth one was truncated.
     #[must_use]
     pub fn torn(&self) -> u64 {
         self.shared.torn.load(Ordering::Relaxed)
@@ -135,7 +135,7 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.shared.ended.store(true, Ordering::Relaxed);
         for acceptor in self.acceptors.drain(..) {
-            // A panic in it was printed.
+            // The panic hook has already printed any panic.
             let _ = acceptor.join();
         }
     }
@@ -146,7 +146,7 @@ fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: u64, port: u16) {
         match listener.accept() {
             Ok((socket, _)) => {
                 let shared = Arc::clone(shared);
-                // What cannot be carried is a connection that ends, and the nodes begin another.
+                // An error just closes the connection, and the nodes reconnect.
                 thread::spawn(move || drop(carry(&shared, socket, to, port)));
             }
             Err(_) => thread::sleep(LOOK),
@@ -154,7 +154,7 @@ fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: u64, port: u16) {
     }
 }
 
-/// Carries one connection, in both directions, until it ends.
+/// Forwards one connection in both directions until it closes.
 fn carry(shared: &Arc<Shared>, mut near: TcpStream, to: u64, port: u16) -> io::Result<()> {
     near.set_nonblocking(false)?;
     near.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -191,12 +191,12 @@ fn pump(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64
         }
     }
     for socket in [from, to] {
-        // Ended already is as good.
+        // The socket may be closed already.
         let _ = socket.shutdown(Shutdown::Both);
     }
 }
 
-/// Sends a piece on as the rule says; false when the connection is to end.
+/// Forwards a chunk according to the link's rule. Returns false if the connection must close.
 fn pass(shared: &Shared, piece: &[u8], to: &mut TcpStream, (from, target): (u64, u64)) -> bool {
     while shared.rule(from, target) == Some(Rule::Hold) {
         if shared.has_ended() {
@@ -211,7 +211,7 @@ fn pass(shared: &Shared, piece: &[u8], to: &mut TcpStream, (from, target): (u64,
             let torn = shared.torn.fetch_add(1, Ordering::Relaxed);
             if torn % 4 == 3 {
                 let part = piece.len() * usize::try_from(torn % 97).unwrap_or(0) / 97;
-                // The connection ends anyway.
+                // Ignore errors, because the connection is about to close.
                 let _ = to.write_all(piece.get(..part).unwrap_or_default());
                 return false;
             }

@@ -1,8 +1,7 @@
 //! Nodes with host names, such as `localhost` or the name of a Kubernetes Service.
 //!
-//! The layer above is the program, which is told them; below is the system's name service. A name
-//! may lead elsewhere tomorrow: the connections between nodes look it up each time
-//! ([`Hosts::contacts`]), and a node says itself where it is when it starts.
+//! A name may resolve to a different address later. The transport therefore resolves it for every
+//! connection ([`Hosts::contacts`]), and each node announces its own address at startup.
 
 use std::{
     collections::BTreeMap,
@@ -16,17 +15,17 @@ use std::{
 
 use super::{Member, Members, MembersError};
 
-/// How long the own name of a node may lead nowhere at its start.
+/// How long to retry resolving this node's name at startup.
 const OWN_PATIENCE: Duration = Duration::from_secs(30);
-/// How long the names of others are waited for.
+/// How long to wait for the names of peers to resolve.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often the own name is looked up.
+/// The pause between attempts to resolve this node's name.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Where an operator says that a node is.
+/// A node's configured location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// A host name or an address, without brackets.
+    /// A host name, or an IP address without brackets.
     pub name: String,
     /// Port for clients.
     pub client_port: u16,
@@ -34,19 +33,19 @@ pub struct Host {
     pub raft_port: u16,
 }
 
-/// All nodes by their number; never empty, numbers from 1.
+/// All configured nodes by id. The map is never empty, and ids start at 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hosts(BTreeMap<u64, Host>);
 
 impl Host {
-    /// `HOST:PORT@RAFTPORT`.
+    /// Parses `HOST:PORT@RAFTPORT`.
     fn parse(text: &str) -> Option<Self> {
         let (client, raft_port) = text.split_once('@')?;
         let (name, client_port) = client.rsplit_once(':')?;
         let (client_port, raft_port) = (client_port.parse().ok()?, raft_port.parse().ok()?);
         let name = match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
             Some(inner) => inner.parse::<Ipv6Addr>().ok()?.to_string(),
-            // Without brackets nobody knows where such an address ends.
+            // An IPv6 address without brackets is ambiguous.
             None if name.contains(':') => return None,
             None => name.to_owned(),
         };
@@ -54,7 +53,7 @@ impl Host {
         (host.ip().is_some() || is_host_name(&host.name)).then_some(host)
     }
 
-    /// The address, if it is one.
+    /// Returns the IP address if `name` is one.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
         self.name.parse().ok()
@@ -64,16 +63,17 @@ impl Host {
         Member { ip, client_port: self.client_port, raft_port: self.raft_port }
     }
 
-    /// Where the name leads now.
+    /// Resolves the name.
     fn look_up(&self) -> Option<IpAddr> {
         let found = (self.name.as_str(), self.raft_port).to_socket_addrs().ok()?;
         let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-        // Many a `localhost` has both, and many a program listens on the older one only.
+        // Prefer IPv4: `localhost` often has both addresses, but many programs listen only on IPv4.
         found.iter().find(|ip| ip.is_ipv4()).or(found.first()).copied()
     }
 }
 
-/// Letters, digits, hyphens and underscores between dots. Digits alone are an address gone wrong.
+/// Accepts dot-separated labels of letters, digits, hyphens and underscores. An all-numeric name is
+/// rejected as a mistyped IP address.
 fn is_host_name(name: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let label = |label: &str| !label.is_empty() && label.len() <= 63 && label.bytes().all(fits);
@@ -83,18 +83,18 @@ fn is_host_name(name: &str) -> bool {
 }
 
 impl Hosts {
-    /// One node.
+    /// Returns the node with this id.
     #[must_use]
     pub fn get(&self, id: u64) -> Option<&Host> {
         self.0.get(&id)
     }
 
-    /// Looks all names up: takes a second at most for those of others, which may come later, and
-    /// waits longer for that of node `own`, which has to listen there. A node whose name leads
-    /// nowhere is at `0.0.0.0`.
+    /// Resolves all names. Waits at most one second for peers, which may be started later, and up
+    /// to 30 more seconds for node `own`, which needs its address to listen. An unresolved peer
+    /// gets the address `0.0.0.0`.
     ///
     /// # Errors
-    /// If the own name leads nowhere, with the name.
+    /// Fails if the name of node `own` cannot be resolved.
     pub fn look_up(&self, own: u64) -> Result<Members, String> {
         self.look_up_by(own, Host::look_up)
     }
@@ -110,7 +110,8 @@ impl Hosts {
             members.insert(*id, host.at(host.ip().unwrap_or(Ipv4Addr::UNSPECIFIED.into())));
             if host.ip().is_none() {
                 let (id, host, sender) = (*id, host.clone(), sender.clone());
-                // Nobody can give a look-up up. Who waits may be gone when it is done.
+                // Lookups cannot be cancelled, so each runs on a thread that may outlive the
+                // receiver.
                 thread::spawn(move || sender.send((id, look_up(&host))));
             }
         }
@@ -139,7 +140,8 @@ impl Hosts {
         Ok(Members(members))
     }
 
-    /// What a node of hardlog-raft is told besides the addresses in `members`.
+    /// Returns the host names and client addresses that hardlog-raft needs in addition to the Raft
+    /// addresses in `members`.
     #[must_use]
     pub fn contacts(&self, members: &Members) -> hardlog_raft::Contacts {
         let mut contacts = hardlog_raft::Contacts::default();
@@ -173,7 +175,7 @@ impl fmt::Display for Hosts {
     }
 }
 
-/// As people type it: blanks around a node and a comma behind the last one are no part of it.
+/// Parses a list of nodes, ignoring whitespace around each node and a trailing comma.
 impl FromStr for Hosts {
     type Err = MembersError;
 

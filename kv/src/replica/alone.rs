@@ -1,5 +1,5 @@
-//! A replica without a cluster, for the server's tests: it applies what is proposed, at once or
-//! when the test says so, or refuses as the test wants.
+//! A fake replica for unit tests. It applies proposals immediately, holds them until the test
+//! releases them, or rejects them with a chosen error.
 
 use std::sync::Mutex;
 
@@ -75,17 +75,17 @@ impl Alone {
         self.state.lock().unwrap().view.clone()
     }
 
-    /// From now on it is no better than this.
+    /// Sets the health to report.
     pub(crate) fn ail(&self, health: Health) {
         self.state.lock().unwrap().health = health;
     }
 
-    /// From now on its disk has damaged this.
+    /// Sets the recovery state to report.
     pub(crate) fn harm(&self, damage: Damage) {
         self.state.lock().unwrap().damage = damage;
     }
 
-    /// Replaces the state by a snapshot of itself, of which the last `cut` bytes are missing.
+    /// Installs a snapshot of the current state with its last `cut` bytes removed.
     pub(crate) fn reinstall(&self, cut: usize) -> std::io::Result<()> {
         let (store, mut bytes) = (&mut self.state.lock().unwrap().store, Vec::new());
         store.snapshot().write_to(&mut bytes)?;
@@ -96,53 +96,53 @@ impl Alone {
         self.state.lock().unwrap().progress = progress;
     }
 
-    /// The orders that came.
+    /// Returns the administrative commands received.
     pub(crate) fn orders(&self) -> Vec<Order> {
         self.state.lock().unwrap().orders.clone()
     }
 
-    /// The nodes that were removed by force.
+    /// Returns the nodes that were removed by force.
     pub(crate) fn forced(&self) -> Vec<u64> {
         self.state.lock().unwrap().forced.clone()
     }
 
-    /// How many snapshots were asked for.
+    /// Returns the number of snapshot requests.
     pub(crate) fn snapshots(&self) -> usize {
         self.state.lock().unwrap().snapshots
     }
 
-    /// From now on nothing is answered until [`Alone::release`].
+    /// Holds all further reads and writes until [`Alone::release`].
     pub(crate) fn hold(&self) {
         self.state.lock().unwrap().holding = true;
     }
 
-    /// Answers what was held, in order; what comes meanwhile is held again.
+    /// Completes the held calls in order. Later calls are held again.
     pub(crate) fn release(&self) {
         let held = std::mem::take(&mut self.state.lock().unwrap().held);
         held.into_iter().for_each(|call| self.carry_out(call));
     }
 
-    /// Drops what was held without answering it.
+    /// Drops the held calls without running their callbacks.
     pub(crate) fn forget(&self) {
         drop(std::mem::take(&mut self.state.lock().unwrap().held));
     }
 
-    /// How many calls are held.
+    /// Returns the number of held calls.
     pub(crate) fn held(&self) -> usize {
         self.state.lock().unwrap().held.len()
     }
 
-    /// How often a read was asked for.
+    /// Returns the number of calls to `read`.
     pub(crate) fn read_calls(&self) -> usize {
         self.state.lock().unwrap().read_calls
     }
 
-    /// How often writes were proposed, however many at a time.
+    /// Returns the number of calls to `propose`, regardless of their size.
     pub(crate) fn propose_calls(&self) -> usize {
         self.state.lock().unwrap().propose_calls
     }
 
-    /// From now on everything is refused like this.
+    /// Rejects all further requests with `refusal`.
     pub(crate) fn refuse(&self, refusal: Refusal) {
         let mut state = self.state.lock().unwrap();
         state.refusal = Some(refusal);

@@ -1,4 +1,4 @@
-//! The real replica: a node of hardlog-raft with the store as its state machine.
+//! The production [`Replica`]: a hardlog-raft node with the store as its state machine.
 
 use std::{io, net::SocketAddr};
 
@@ -26,14 +26,14 @@ pub struct RaftReplica {
 }
 
 impl RaftReplica {
-    /// The node behind a handle; its state machine must be a [`Store`].
+    /// Wraps a node's handle. The node's state machine must be a [`Store`].
     #[must_use]
     pub fn new(handle: Handle) -> Self {
         Self { handle, broken_reads: false }
     }
 
-    /// With a bug on purpose, for tests of what checks histories: while this node thinks that it
-    /// leads, it lets its clients read without asking anybody whether it still does.
+    /// Injects a bug to test the linearizability checker: a node that believes it is the leader
+    /// serves reads without confirming its leadership.
     #[doc(hidden)]
     #[must_use]
     pub fn with_broken_reads(self) -> Self {
@@ -60,10 +60,10 @@ impl Replica for RaftReplica {
     fn members(&self, known: &Members) -> Members {
         let cluster = self.handle.cluster();
         let members = cluster.membership.members().iter();
-        // Where a member says that it is now counts before the log does.
+        // An address that a member has announced overrides the one in the log.
         let members = members.map(|(id, member)| (id, cluster.moved.get(id).unwrap_or(member)));
         let members = members.filter_map(|(id, member)| Some((*id, place(*id, member, known)?)));
-        // A node that joins knows of nobody before the leader's first message.
+        // A joining node has no membership until the leader's first message.
         Members::new(members).unwrap_or_else(|| known.clone())
     }
 
@@ -98,14 +98,14 @@ impl Replica for RaftReplica {
                 let member =
                     hardlog_raft::Member { about, ..hardlog_raft::Member::at(member.raft()) };
                 match self.handle.cluster().membership.members().get(&id) {
-                    // It is there already and was moved.
+                    // An existing member has a new address.
                     Some(known) if *known != member => Change::Update { id, member },
                     _ => Change::AddLearner { id, member, promote: votes },
                 }
             }
             Order::Remove { id } if options.force => Change::Remove { id },
             Order::Remove { id } => {
-                // Only the leader knows, and another node names it.
+                // Only the leader knows which nodes are missing data. Other nodes redirect to it.
                 let leads = self.handle.status().role == RoleName::Leader;
                 if let Some(why) = needed(id, &self.handle.cluster()).filter(|_| leads) {
                     return done(Err(OrderRefusal::Senseless(why)));
@@ -188,7 +188,7 @@ impl Replica for RaftReplica {
     }
 }
 
-/// Where a node is: by what it was added with, else by what this node was started with.
+/// Returns a node's addresses from the membership, falling back to the configured ones.
 fn place(id: u64, member: &hardlog_raft::Member, known: &Members) -> Option<Member> {
     let about = std::str::from_utf8(&member.about).ok();
     let client: Option<SocketAddr> = about.and_then(|about| about.parse().ok());
@@ -200,7 +200,7 @@ fn place(id: u64, member: &hardlog_raft::Member, known: &Members) -> Option<Memb
     }
 }
 
-/// Why a node had better stay for now.
+/// Returns the reason why node `id` should not be removed yet, if any.
 fn needed(id: u64, cluster: &Cluster) -> Option<String> {
     let other = cluster.lacking.iter().find(|other| **other != id)?;
     cluster.membership.contains(id).then(|| {
@@ -286,7 +286,7 @@ mod tests {
             why.starts_with("node 2 is missing data") && why.contains("RAFT REMOVE 3 FORCE"),
             "{why}"
         );
-        assert_eq!(needed(2, &cluster), None, "nobody else lacks anything");
-        assert_eq!(needed(4, &cluster), None, "it is no member");
+        assert_eq!(needed(2, &cluster), None, "no other node is missing data");
+        assert_eq!(needed(4, &cluster), None, "node 4 is not a member");
     }
 }

@@ -1,8 +1,8 @@
-//! A command typed by hand: words on one line, with quotes around those that hold blanks.
+//! Parses inline commands: whitespace-separated arguments on one line, as typed into telnet.
 //!
-//! The layer above is the [`Decoder`](super::Decoder). Quotes mean what they mean to Redis: between
-//! `"` a backslash begins `\n`, `\r`, `\t`, `\b`, `\a`, `\xHH` or stands before a character that is
-//! meant as it is; between `'` only `\'` is special. A closing quote ends its word.
+//! Quoting follows Redis. Within double quotes, the escapes are `\n`, `\r`, `\t`, `\b`, `\a` and
+//! `\xHH`, and a backslash before any other character yields that character. Within single quotes,
+//! the only escape is `\'`. A closing quote must end its argument.
 
 use std::borrow::Cow;
 
@@ -13,14 +13,15 @@ use crate::limits::LINE_MAX;
 
 const UNBALANCED: ProtocolError = ProtocolError("unbalanced quotes in request");
 
-/// Takes a line off the front of `buffer`; no words on a blank one, `None` while its end is missing.
+/// Removes one line from `buffer` and returns its arguments, of which a blank line has none.
+/// Returns `None` if the line is incomplete.
 pub(super) fn take(buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     let Some(end) = buffer.iter().take(LINE_MAX).position(|byte| *byte == b'\n') else {
         let too_long = buffer.len() >= LINE_MAX;
         return if too_long { Err(ProtocolError("too big inline request")) } else { Ok(None) };
     };
     let words = words(&buffer.split_to(end + 1).freeze())?;
-    // The first words of an HTTP request: no web page shall have a browser talk to this server.
+    // Reject HTTP requests, so that a web page cannot make a browser send commands to the server.
     match words.first() {
         Some(first) if first.eq_ignore_ascii_case(b"POST") || first.as_ref() == b"Host:" => {
             Err(ProtocolError("this is not an HTTP server"))
@@ -29,7 +30,7 @@ pub(super) fn take(buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Protocol
     }
 }
 
-/// The words of a line; those without quotes are slices of it.
+/// Splits a line into arguments. Unquoted arguments are slices of `line`.
 fn words(line: &Bytes) -> Result<Vec<Bytes>, ProtocolError> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
     while !rest.is_empty() {
@@ -43,7 +44,7 @@ fn words(line: &Bytes) -> Result<Vec<Bytes>, ProtocolError> {
     Ok(words)
 }
 
-/// The first word, and what follows it.
+/// Returns the first argument and the rest of the input.
 fn word(from: &[u8]) -> Result<(Cow<'_, [u8]>, &[u8]), ProtocolError> {
     let is_end = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'"' | b'\'');
     let (plain, rest) = from.split_at(from.iter().position(is_end).unwrap_or(from.len()));
@@ -57,7 +58,7 @@ fn word(from: &[u8]) -> Result<(Cow<'_, [u8]>, &[u8]), ProtocolError> {
     }
 }
 
-/// Appends what stands before the closing quote, and returns what stands behind it.
+/// Appends the unescaped text up to the closing quote to `word`, and returns the rest.
 fn quoted<'a>(
     quote: u8,
     mut from: &'a [u8],
@@ -84,7 +85,7 @@ fn quoted<'a>(
     }
 }
 
-/// What a character behind a backslash stands for.
+/// Returns the byte that a backslash escape represents.
 fn meaning(escaped: u8) -> u8 {
     match escaped {
         b'n' => b'\n',

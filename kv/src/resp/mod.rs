@@ -1,20 +1,17 @@
-//! RESP, the protocol of Redis, versions 2 and 3: requests in, replies out.
+//! RESP, the Redis protocol, in versions 2 and 3.
 //!
-//! The layer above is a connection's exchange (server) and [`crate::client`]; below is nothing:
-//! both halves work on bytes alone.
+//! The server and [`crate::client`] share this module. It works only on bytes.
 //!
 //! ```text
 //! request   *2\r\n $3\r\nGET\r\n $1\r\nk\r\n          an array of bulk strings, or an inline line
 //! reply     +OK\r\n  -ERR why\r\n  :1\r\n  $1\r\nv\r\n  *2\r\n…  and in version 3 also _ % ~ , # = ( > !
 //! ```
 //!
-//! Written here rather than taken from a crate because the bounds matter more than the grammar:
-//! each length is checked against [`crate::limits`] before anything is allocated for it, a request
-//! that arrives in many pieces is scanned once and not from its start again, and arguments are
-//! slices of the receive buffer.
+//! It is written by hand instead of using a crate, in order to bound resource use. Every length is
+//! checked against [`crate::limits`] before allocating, a fragmented request is scanned only once,
+//! and arguments are slices of the receive buffer.
 //!
-//! It does not know what a command means, and it never resynchronises: after malformed bytes the
-//! connection ends.
+//! The decoder never resynchronizes: malformed input ends the connection.
 
 mod inline;
 pub mod reply;
@@ -23,7 +20,7 @@ pub mod request;
 pub use reply::{Protocol, Reply};
 pub use request::Decoder;
 
-/// Bytes that are not RESP, or more of them than the limits allow.
+/// The input is not valid RESP or exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Protocol error: {0}")]
 pub struct ProtocolError(pub &'static str);
@@ -34,7 +31,7 @@ impl ProtocolError {
     pub(crate) const REQUEST_TOO_LONG: Self = Self("request longer than 16 MiB");
 }
 
-/// Parses a decimal integer as the protocol writes lengths: an optional minus, digits, no more.
+/// Parses a RESP integer: an optional minus sign followed by decimal digits.
 pub(crate) fn integer(digits: &[u8]) -> Option<i64> {
     let (negative, digits) = match digits {
         [b'-', rest @ ..] => (true, rest),
@@ -48,13 +45,13 @@ pub(crate) fn integer(digits: &[u8]) -> Option<i64> {
         if !digit.is_ascii_digit() {
             return None;
         }
-        // Counted downwards: i64::MIN has no positive twin.
+        // Accumulate as a negative number, because `i64::MIN` has no positive counterpart.
         value = value.checked_mul(10)?.checked_sub(i64::from(digit - b'0'))?;
     }
     if negative { Some(value) } else { value.checked_neg() }
 }
 
-/// Parses an integer only as Redis takes it for a number: no leading zeros, no `-0`.
+/// Parses an integer by Redis's strict rules, which reject leading zeros and `-0`.
 pub(crate) fn exact_integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let exact = digits.first() != Some(&b'0') || bytes == b"0";

@@ -1,8 +1,7 @@
 //! Replies: written by the server, read by the client.
 //!
-//! One type for both sides, so that a test can send what it encodes through the reader.
-//! [`Reply::encode`] is pure; [`Reply::read`] pulls from a buffered reader and allocates only what
-//! [`crate::limits`] allows, however large a length the peer states.
+//! Both sides share one type, so tests can check round trips. [`Reply::encode`] does no I/O.
+//! [`Reply::read`] allocates only within [`crate::limits`], whatever length the peer claims.
 
 use std::io::{self, BufRead, Read};
 
@@ -11,34 +10,34 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{ProtocolError, integer};
 use crate::limits::{BULK_MAX, DEPTH_MAX, ELEMENTS_MAX, LINE_MAX};
 
-/// Which version of RESP a connection speaks; HELLO changes it.
+/// The RESP version of a connection, which HELLO changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// What every client begins with.
+    /// The version that every connection starts with.
     #[default]
     Resp2,
-    /// With maps and a null of its own.
+    /// Adds maps and a dedicated null type.
     Resp3,
 }
 
 /// One reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// `+OK`: a short text without line ends.
+    /// `+OK`: a short string without line breaks.
     Simple(Bytes),
-    /// `-CODE text`: a refusal.
+    /// `-CODE text`: an error.
     Error(Bytes),
     /// `:1`.
     Integer(i64),
     /// `$1 v`: any bytes.
     Bulk(Bytes),
-    /// Nothing there.
+    /// A null value.
     Null,
     /// A list, a set or a push message.
     Array(Vec<Reply>),
-    /// Pairs; in version 2 a flat list.
+    /// A map, which RESP2 encodes as a flat array.
     Map(Vec<(Reply, Reply)>),
-    /// A floating-point number, a truth value or a big number, as its text; only ever read.
+    /// A double, boolean or big number in text form. The server never sends one.
     Scalar(Bytes),
 }
 
@@ -46,7 +45,7 @@ impl Reply {
     /// `+OK`.
     pub const OK: Self = Self::Simple(Bytes::from_static(b"OK"));
 
-    /// An error reply. Line ends become spaces: the protocol ends an error at the first one.
+    /// Creates an error reply. Line breaks become spaces, because they would end the reply.
     #[must_use]
     pub fn error(text: impl Into<String>) -> Self {
         let mut text = text.into();
@@ -56,13 +55,13 @@ impl Reply {
         Self::Error(text.into())
     }
 
-    /// A bulk string of a text.
+    /// Creates a bulk string from text.
     #[must_use]
     pub fn text(text: impl Into<String>) -> Self {
         Self::Bulk(text.into().into())
     }
 
-    /// Bytes that it takes while it waits, about, and no less than its encoded length.
+    /// Returns the approximate memory use in bytes, which is at least the encoded length.
     #[must_use]
     pub fn weight(&self) -> usize {
         const EACH: usize = 64;
@@ -115,15 +114,15 @@ impl Reply {
     /// Reads one reply of either version.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the peer closed in the middle, `InvalidData` (with a
-    /// [`ProtocolError`] inside) for malformed or oversized replies, else what the reader said.
+    /// Returns `UnexpectedEof` if the input ends before the reply is complete, `InvalidData`
+    /// wrapping a [`ProtocolError`] if the reply is malformed or too large, or the reader's error.
     pub fn read(from: &mut impl BufRead) -> io::Result<Self> {
         read_nested(from, DEPTH_MAX)
     }
 }
 
-/// Appends the answer of an EXEC that did nothing: the one place where version 2 says by another
-/// word that there is nothing.
+/// Appends the reply to an aborted EXEC. It is the only reply for which RESP2 uses a null array
+/// instead of a null bulk string.
 pub(crate) fn put_null_array(protocol: Protocol, out: &mut BytesMut) {
     match protocol {
         Protocol::Resp2 => out.put_slice(b"*-1\r\n"),
@@ -144,7 +143,7 @@ fn header(out: &mut BytesMut, kind: u8, count: usize) {
 
 fn decimal(out: &mut BytesMut, value: i64) {
     use std::fmt::Write as _;
-    // Writing into a `BytesMut` grows it; it has no way to fail.
+    // Writing to a `BytesMut` cannot fail.
     let _ = write!(out, "{value}\r\n");
 }
 
@@ -189,7 +188,7 @@ fn read_aggregate(
     };
     let count = count.ok_or_else(|| invalid("bad or too large count"))?;
     let depth = depth.checked_sub(1).ok_or_else(|| invalid("nested too deeply"))?;
-    // Grown as elements arrive, never by the stated count.
+    // Grow the vector as elements arrive, because the claimed count is untrusted.
     if kind == b'%' {
         let mut pairs = Vec::new();
         for _ in 0..count {
@@ -212,7 +211,7 @@ fn read_bulk(from: &mut impl BufRead, digits: &[u8]) -> io::Result<Option<Bytes>
     };
     let len = len.ok_or_else(|| invalid("bad or too large length"))?;
     let mut bytes = Vec::new();
-    // `take` and `read_to_end` grow with what arrives.
+    // The buffer grows only as data arrives, because the claimed length is untrusted.
     from.by_ref().take(len as u64 + 2).read_to_end(&mut bytes)?;
     if bytes.len() < len + 2 {
         return Err(io::ErrorKind::UnexpectedEof.into());

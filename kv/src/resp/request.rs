@@ -1,11 +1,11 @@
-//! From received bytes to requests, piece by piece.
+//! An incremental decoder for requests.
 //!
-//! A [`Decoder`] belongs to one connection. It remembers how far it has understood the front of
-//! the receive buffer, so a request of 16 MiB that arrives in a thousand pieces costs one pass.
-//! When a request is whole, its bytes leave the buffer and the arguments are slices of them.
+//! Each connection has a [`Decoder`], which remembers how much of the receive buffer it has parsed.
+//! A 16 MiB request that arrives in a thousand pieces is therefore scanned once. A complete request
+//! is split off the buffer, and its arguments are slices of it.
 //!
-//! INVARIANT: `position` never exceeds the buffer's length, and every remembered argument lies
-//! below `position`; the caller may only append to the buffer between calls.
+//! INVARIANT: `position` never exceeds the buffer's length, and every recorded argument ends before
+//! `position`. Between calls, the caller may only append to the buffer.
 
 use std::ops::Range;
 
@@ -14,32 +14,32 @@ use bytes::{Bytes, BytesMut};
 use super::{ProtocolError, inline, integer};
 use crate::limits::{ELEMENTS_MAX, REQUEST_MAX, VALUE_MAX};
 
-/// The state of one connection's receiving side.
+/// The parsing state of one connection.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// Bytes of the buffer that are understood.
+    /// The number of bytes of the buffer that have been parsed.
     position: usize,
-    /// Arguments found so far, as places in the buffer.
+    /// The arguments parsed so far, as ranges of the buffer.
     arguments: Vec<Range<usize>>,
-    /// Arguments still to come; `None` between requests.
+    /// The number of arguments remaining, or `None` between requests.
     missing: Option<usize>,
-    /// Length of the argument whose header was read and whose bytes are awaited.
+    /// The length of the argument whose header is parsed but whose data is incomplete.
     bulk_len: Option<usize>,
 }
 
 impl Decoder {
-    /// A decoder at the start of a connection.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next whole request off the front of `buffer`; `None` when more bytes are needed.
-    /// A request is never empty: blank lines and empty arrays are skipped, as Redis does.
+    /// Removes the next complete request from `buffer`, or returns `None` if more input is needed.
+    /// Requests are never empty: as in Redis, blank lines and empty arrays are skipped.
     ///
     /// # Errors
-    /// Malformed bytes, or more than the limits allow. The connection must then end: the decoder
-    /// does not find its way again.
+    /// Fails if the input is malformed or exceeds a limit. The decoder cannot recover, so the
+    /// connection must be closed.
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         loop {
             let request = match (self.missing, buffer.first()) {
@@ -57,15 +57,15 @@ impl Decoder {
         }
     }
 
-    /// How many bytes the buffer should have room for to make progress, beyond what it holds: a
-    /// hint, at most 1 MiB, so that a length that is only claimed costs no more than that.
+    /// Returns how many additional bytes to reserve in the buffer. The hint is capped at 1 MiB, so
+    /// that a claimed length alone cannot cause a large allocation.
     #[must_use]
     pub fn wanted(&self, buffered: usize) -> usize {
         let whole = self.position + self.bulk_len.map_or(0, |len| len + 2);
         whole.saturating_sub(buffered).clamp(16 << 10, 1 << 20)
     }
 
-    /// Bytes that it keeps beside the buffer.
+    /// Returns the bytes that the decoder uses in addition to the buffer.
     #[must_use]
     pub fn held(&self) -> usize {
         self.arguments.len() * size_of::<Range<usize>>()
@@ -78,14 +78,14 @@ impl Decoder {
         let count = buffer.get(line).and_then(|line| integer(line.get(1..)?));
         match count.map(usize::try_from) {
             Some(Ok(count)) if count <= ELEMENTS_MAX => self.missing = Some(count),
-            // Redis takes a negative count for an empty request.
+            // Redis treats a negative count as an empty request.
             Some(Err(_)) if count.is_some_and(|count| count < 0) => self.missing = Some(0),
             _ => return Err(ProtocolError("invalid multibulk length")),
         }
         Ok(true)
     }
 
-    /// Reads one argument's header or bytes; true when it got further.
+    /// Parses one argument's header or data. Returns whether it made progress.
     fn argument(&mut self, buffer: &BytesMut) -> Result<bool, ProtocolError> {
         let Some(len) = self.bulk_len else {
             let Some(line) = self.line(buffer, "too big bulk count string")? else {
@@ -119,13 +119,13 @@ impl Decoder {
         Ok(true)
     }
 
-    /// The next line without its CR LF, moving past it; `None` while its end is not there.
+    /// Consumes a line and returns its range without the CR LF, or `None` if it is incomplete.
     fn line(
         &mut self,
         buffer: &BytesMut,
         too_long: &'static str,
     ) -> Result<Option<Range<usize>>, ProtocolError> {
-        // Headers are short: a longer one is no header, whatever comes.
+        // No valid header is longer than this.
         const HEADER_MAX: usize = 32;
         let rest = buffer.get(self.position..).unwrap_or_default();
         let Some(len) = rest.iter().take(HEADER_MAX).position(|byte| *byte == b'\n') else {

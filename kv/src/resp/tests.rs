@@ -6,7 +6,7 @@ use proptest::{collection::vec, prelude::*};
 use super::*;
 use crate::limits::{BULK_MAX, DEPTH_MAX, ELEMENTS_MAX, LINE_MAX, REQUEST_MAX, VALUE_MAX};
 
-/// Everything a decoder takes from these pieces, and how it ended.
+/// Feeds the pieces to a decoder, and returns the decoded requests and any error.
 fn decode(
     pieces: impl IntoIterator<Item = impl AsRef<[u8]>>,
 ) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
@@ -105,7 +105,7 @@ fn hostile_lengths_are_refused_before_their_bytes_arrive() {
     assert_eq!(refusal(&[b'*'; 40]), "too big mbulk count string");
     assert_eq!(refusal(&[&b"*1\r\n$"[..], &[b'1'; 40]].concat()), "too big bulk count string");
     assert_eq!(refusal(&vec![b'a'; LINE_MAX]), "too big inline request");
-    // Each value is short enough, together they are not.
+    // Each value is within the limit, but the request is not.
     let (value, mut input) = (vec![b'v'; VALUE_MAX], b"*3\r\n".to_vec());
     for _ in 0..2 {
         input.extend(format!("${VALUE_MAX}\r\n").into_bytes());
@@ -137,7 +137,7 @@ fn argument() -> impl Strategy<Value = Bytes> {
     prop_oneof![vec(any::<u8>(), 0..20), vec(any::<u8>(), 0..300)].prop_map(Bytes::from)
 }
 
-/// Bytes that look a little like the protocol.
+/// Generates random sequences of protocol fragments.
 fn noise() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         Just(b"*".to_vec()),
@@ -155,7 +155,7 @@ fn noise() -> impl Strategy<Value = Vec<u8>> {
     vec(piece, 0..40).prop_map(|pieces| pieces.concat())
 }
 
-/// Where an input is cut into pieces.
+/// Splits `bytes` at the given positions.
 fn cut(bytes: &[u8], at: &[prop::sample::Index]) -> Vec<Vec<u8>> {
     let mut at: Vec<_> = at.iter().map(|at| at.index(bytes.len() + 1)).collect();
     at.push(bytes.len());
@@ -181,7 +181,7 @@ fn reply() -> impl Strategy<Value = Reply> {
     })
 }
 
-/// What version 2 makes of a reply: a map is a flat list there.
+/// Converts a reply to its RESP2 form, in which maps are flat arrays.
 fn flat(reply: Reply) -> Reply {
     match reply {
         Reply::Array(items) => Reply::Array(items.into_iter().map(flat).collect()),
@@ -215,7 +215,7 @@ proptest! {
         bytes in noise(), at in vec(any::<prop::sample::Index>(), 0..8),
     ) {
         prop_assert_eq!(decode(cut(&bytes, &at)), decode([&bytes]));
-        // No panic is all that is asked of the reader of replies here.
+        // The reply parser only has to avoid panicking.
         let _ = Reply::read(&mut &bytes[..]);
     }
 

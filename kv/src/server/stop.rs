@@ -1,12 +1,13 @@
-//! How a node leaves its clients when it stops.
+//! Graceful shutdown of client connections.
 //!
-//! A leader first lets another one lead, and its clients know of that before their connections end:
-//! client libraries that lose the connection to a master try its address for seconds before they ask
-//! who leads. While the leadership moves requests wait, so that none is refused on the way.
+//! A leader first transfers leadership, and redirects its clients before it closes their
+//! connections. Client libraries that lose the connection to a master otherwise retry its address
+//! for seconds before they look for the new one. Requests are paused during the transfer, so that
+//! none is rejected.
 //!
 //! ```text
 //! Serving ─▶ HandingOver ─▶ Leaving ─▶ Stopping
-//!            nothing new     -MOVED     what is under way is answered
+//!            requests pause  -MOVED     pending replies are sent
 //! ```
 
 use std::{future::Future, time::Duration};
@@ -16,35 +17,35 @@ use tokio::time::timeout;
 use super::Server;
 use crate::shared::Phase;
 
-/// How long the writes that are under way may take before the leadership moves.
+/// How long to wait for writes in flight before transferring leadership.
 const UNDER_WAY: Duration = Duration::from_millis(500);
-/// How long clients get to ask, and hear who leads.
+/// How long to wait for the new leader, and then for clients to follow the redirect.
 const FAREWELL: Duration = Duration::from_millis(250);
 
-/// How often it is looked who leads.
+/// The interval at which to poll for the new leader.
 const LOOK: Duration = Duration::from_millis(2);
 
 impl Server {
-    /// Lets clients wait while `hand_over` moves the leadership, and then, for a quarter of a second
-    /// at most, sends those that ask to the new leader. Call it before [`Server::drain`].
+    /// Pauses requests while `hand_over` transfers leadership, and then redirects clients to the
+    /// new leader for up to 250 ms. Call it before [`Server::drain`].
     pub async fn give_way<T>(&self, hand_over: impl Future<Output = T>) -> T {
         let shared = &self.shared;
         shared.enter(Phase::HandingOver);
-        // All the room there is for writes is free once none is under way, and none begins then.
+        // Acquiring all write permits waits for the writes in flight and blocks new ones.
         let writes = timeout(UNDER_WAY, shared.gate.acquire_many(shared.gate_kib)).await;
         let handed = hand_over.await;
         let another_leads = timeout(FAREWELL, self.another_leads()).await;
         drop(writes);
         shared.enter(Phase::Leaving);
         if another_leads == Ok(true) {
-            // Whoever stays is let go all the same.
+            // `drain` closes any connections that remain.
             let _ = timeout(FAREWELL, shared.are_gone()).await;
         }
         handed
     }
 
-    /// Waits until it is known who leads, and says whether that is another node: this one leads no
-    /// more some moments before it hears of the next leader.
+    /// Waits until a leader is known and returns whether it is another node. This node steps down
+    /// shortly before it hears from its successor.
     async fn another_leads(&self) -> bool {
         loop {
             if let Some(leader) = self.shared.replica.status().leader {
@@ -54,8 +55,9 @@ impl Server {
         }
     }
 
-    /// Ends every connection once it has its answers: nothing new is begun. Returns whether all
-    /// ended within `patience`. Call it after [`Server::run`] was given up, so that nobody comes.
+    /// Stops accepting requests and closes each connection once its replies are sent. Returns
+    /// whether all closed within `patience`. Drop the [`Server::run`] future first, so that no new
+    /// clients connect.
     pub async fn drain(&self, patience: Duration) -> bool {
         self.shared.enter(Phase::Stopping);
         timeout(patience, self.shared.are_gone()).await.is_ok()

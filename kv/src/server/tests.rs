@@ -1,4 +1,4 @@
-//! Over real sockets, on loopback, on ports the system chooses.
+//! Server tests over loopback sockets, on ports that the OS chooses.
 
 use std::{
     io::{BufReader, Read, Write},
@@ -11,7 +11,7 @@ use crate::{
     replica::{Refusal, alone::Alone},
 };
 
-/// A server that lives as long as this.
+/// A server that stops when this is dropped.
 struct Running {
     _runtime: tokio::runtime::Runtime,
     address: SocketAddr,
@@ -87,7 +87,7 @@ fn a_client_beyond_the_limit_is_told_and_one_that_leaves_makes_room() {
     assert_eq!(Reply::read(&mut refused).unwrap(), full);
     first.shutdown(Shutdown::Write).unwrap();
     assert_eq!(first.read(&mut [0]).unwrap(), 0);
-    // The place is free once the server's task has ended, which nothing announces.
+    // The permit is released when the server's task ends, which the client cannot observe, so poll.
     let again = (0..1000).find_map(|_| {
         let mut socket = connect(&running);
         socket.write_all(b"PING\r\n").ok()?;
@@ -112,8 +112,9 @@ fn a_client_that_does_not_move_is_let_go_and_one_that_is_idle_is_not() {
         format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048576\r\n{}", &value[..9999]).as_bytes(),
     )
     .unwrap();
-    // It never gets what it did not send; the other gets less than it asked for.
-    assert!(!matches!(slow.read(&mut [0]), Ok(1..)), "it was answered");
+    // The incomplete request gets no reply, and the client that does not read gets only some
+    // replies.
+    assert!(!matches!(slow.read(&mut [0]), Ok(1..)), "an incomplete request was answered");
     std::thread::sleep(stall_max);
     let mut rest = Vec::new();
     let _ = deaf.read_to_end(&mut rest);
@@ -125,8 +126,9 @@ fn a_client_that_does_not_move_is_let_go_and_one_that_is_idle_is_not() {
     }
 }
 
-/// Answered by a leader that is about to follow, a client would lose its connection before it knows
-/// who leads; refused half-way, it would see an error.
+/// A request during the transfer must wait and then be redirected. If it succeeded, the client
+/// would lose its connection without learning the new leader. If it were rejected, the client would
+/// see an error.
 #[test]
 fn a_client_that_asks_while_the_leadership_moves_is_sent_to_the_new_leader() {
     let runtime =
@@ -147,7 +149,7 @@ fn a_client_that_asks_while_the_leadership_moves_is_sent_to_the_new_leader() {
     assert_eq!(Reply::read(&mut from).unwrap(), Reply::Simple("PONG".into()));
     let handed = runtime.block_on(server.give_way(async {
         socket.write_all(b"SET foo 1\r\nGET foo\r\n").unwrap();
-        // Time enough to answer, for a server that would.
+        // Give an incorrect server enough time to reply.
         tokio::time::sleep(Duration::from_millis(50)).await;
         replica.refuse(Refusal::NotLeader { leader: Some(2) });
         "handed over"

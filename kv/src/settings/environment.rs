@@ -1,17 +1,17 @@
 //! Settings from environment variables: `HARDLOG_KV_MAX_CLIENTS=10` is `--max-clients=10`.
 //!
-//! Kubernetes puts variables for every Service of a namespace into each pod. Those of a Service
-//! called `hardlog-kv`, or `hardlog-kv-…`, begin as ours do, so what has both the name and the value
-//! that Kubernetes makes is no setting.
+//! Kubernetes injects variables for every Service in a namespace into each pod. For a Service named
+//! `hardlog-kv` or `hardlog-kv-…`, they share our prefix. A variable is therefore ignored if both
+//! its name and its value have the form that Kubernetes generates.
 
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 use super::{Settings, parse, typed};
 
-/// What begins the names of the variables.
+/// The prefix of all variable names.
 const PREFIX: &str = "HARDLOG_KV_";
 
-/// The settings of the environment, and the file it names.
+/// Returns the settings from the environment, and the path in `HARDLOG_KV_CONFIG`.
 pub(super) fn read(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<(Settings, Option<PathBuf>), String> {
@@ -32,8 +32,8 @@ pub(super) fn read(
         if is_of_kubernetes(name, &text) {
             continue;
         }
-        // `docker run --env-file` hands quotes over. They are taken off, but for the directory of
-        // the log: see `typed::directory`.
+        // `docker run --env-file` does not strip quotes. Strip them here, except from the log
+        // directory: see `typed::directory`.
         let text = if name == "DIR" { &text } else { typed::bare(&text) };
         if name == "CONFIG" {
             config = Some(PathBuf::from(text));
@@ -45,14 +45,14 @@ pub(super) fn read(
     Ok((settings, config))
 }
 
-/// Whether Kubernetes makes such a variable for a Service; `name` is without our prefix.
+/// Returns whether this is a Kubernetes Service variable. `name` excludes our prefix.
 ///
 /// | name | value |
 /// |---|---|
 /// | `…SERVICE_HOST` | an address |
 /// | `…SERVICE_PORT`, `…SERVICE_PORT_NAME` | a port |
 /// | `…PORT`, `…PORT_6379_TCP` | `tcp://10.0.0.1:6379` |
-/// | `…PORT_6379_TCP_PROTO`, `_PORT`, `_ADDR` | the parts of that |
+/// | `…PORT_6379_TCP_PROTO`, `_PORT`, `_ADDR` | the parts of that URL |
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let protocol = |text: &str| ["tcp", "udp", "sctp"].contains(&text.to_lowercase().as_str());
     let port = |text: &str| text.parse::<u16>().is_ok();
@@ -75,7 +75,7 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// As a pod finds them for a Service with one named port.
+    /// The variables that a pod gets for a Service with one named port.
     fn of_service(name: &str) -> Vec<(OsString, OsString)> {
         [
             ("SERVICE_HOST", "10.96.0.7"),

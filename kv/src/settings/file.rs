@@ -1,5 +1,5 @@
-//! Settings from a TOML file, in whatever form editors save it: UTF-8 or UTF-16, with a byte-order
-//! mark or without, with the line ends of any system.
+//! Reads settings from a TOML file in UTF-8 or UTF-16, with or without a byte-order mark, and with
+//! LF or CR LF line endings.
 
 use std::{fs::File, io::Read, path::Path};
 
@@ -7,12 +7,12 @@ use toml::de::{DeTable, DeValue};
 
 use super::{Settings, parse};
 
-/// What web pages and word processors make of quotes and blanks; TOML takes none of them.
+/// Quotes and spaces that web pages and word processors substitute, and that are not TOML syntax.
 const LOOK_ALIKES: [char; 6] = ['\u{a0}', '“', '”', '„', '‘', '’'];
-/// Longest file, in bytes.
+/// The maximum file size in bytes.
 const FILE_MAX: u64 = 1 << 20;
 
-/// The settings of a file.
+/// Reads a settings file.
 pub(super) fn read(path: &Path) -> Result<Settings, String> {
     let mut bytes = Vec::new();
     let file = File::open(path).and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut bytes));
@@ -45,7 +45,7 @@ fn settings(text: &str) -> Result<Settings, String> {
     Ok(settings)
 }
 
-/// A value as it would stand behind a flag.
+/// Converts a TOML value to the equivalent flag argument.
 fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
     match value {
         DeValue::String(text) => Ok(text.clone().into_owned()),
@@ -58,7 +58,7 @@ fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
             }
             Ok(decimal.to_string())
         }
-        // A list of nodes may be written as one.
+        // `peers` may be written as an array.
         DeValue::Array(items) => {
             let items: Option<Vec<&str>> =
                 items.iter().map(|item| item.get_ref().as_str()).collect();
@@ -68,8 +68,9 @@ fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
     }
 }
 
-/// `cluster = 0x2a` is the number 42 to TOML, and the digits 42 to whoever reads them as
-/// hexadecimal. Logs stand under the second reading, so neither is taken.
+/// Explains why a value such as `cluster = 0x2a` is rejected. TOML parses it as 42, and earlier
+/// versions then read those digits as hexadecimal. Existing logs may have that id, so neither
+/// interpretation is safe.
 fn two_readings(written: &str, decimal: i64) -> String {
     let digits = written.get(2..).unwrap_or_default();
     let meant = if written.starts_with("0x") { digits.to_owned() } else { format!("{decimal:x}") };
@@ -80,12 +81,12 @@ fn two_readings(written: &str, decimal: i64) -> String {
     )
 }
 
-/// The text of a file, by its byte-order mark or, in UTF-16, by the zeros that every line has.
+/// Decodes the file. UTF-16 is detected by a byte-order mark or a zero byte in the first character.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| match pair {
             [a, b] => unit([*a, *b]),
-            // Half a character, which is refused.
+            // An odd trailing byte becomes a lone surrogate, which fails to decode.
             _ => 0xd800,
         });
         let text: Result<String, _> = char::decode_utf16(units).collect();
@@ -151,7 +152,7 @@ mod tests {
             let error = saved(line.as_bytes()).unwrap_err();
             assert!(error.contains("curly quotes or non-breaking"), "{error}");
         }
-        assert!(saved("dir = \"“data”\"".as_bytes()).is_ok(), "inside a text they are letters");
+        assert!(saved("dir = \"“data”\"".as_bytes()).is_ok(), "they are valid in a string");
     }
 
     #[test]

@@ -10,7 +10,7 @@ fn environment(pairs: &[(&str, &str)]) -> Vec<(OsString, OsString)> {
     pairs.iter().map(|(name, value)| (name.into(), value.into())).collect()
 }
 
-/// What comes of a file and an environment besides the least that must be said.
+/// Merges a file, environment variables and extra flags with the minimal required flags.
 fn with(file: &str, variables: &[(&str, &str)], more: &[&str]) -> Result<NodeSettings, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
@@ -210,7 +210,7 @@ fn quotes_that_docker_hands_over_are_taken_off_but_never_from_the_directory_of_a
         let (_, opens) = error.rsplit_once("opens as ").unwrap();
         assert!(error.starts_with("environment, HARDLOG_KV_DIR: "), "{error}");
         assert_eq!(Path::new(opens).components().as_path(), here.join(dir).components().as_path());
-        assert_eq!(start(opens).unwrap().dir, Path::new(opens), "what it says must work");
+        assert_eq!(start(opens).unwrap().dir, Path::new(opens), "the suggested path must work");
     }
     for dir in ["data", "/var/lib/hard log", "it's", "~data", "a~"] {
         assert_eq!(start(dir).unwrap().dir, Path::new(dir));

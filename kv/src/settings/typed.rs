@@ -1,8 +1,6 @@
-//! Parses values of settings as people type them: with blanks, units, and quotes that were not
-//! removed.
+//! Value parsers that tolerate whitespace, units and surrounding quotes.
 //!
-//! Each function is the parser of one kind of value, whatever source it comes from. What cannot be
-//! understood is refused with the form that can.
+//! Each function parses one kind of value from any source. Errors show the expected form.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -13,13 +11,13 @@ use std::{
 
 use hardlog_kv::members::{Hosts, MembersError};
 
-/// The text without blanks and one pair of quotes around it.
+/// Strips surrounding whitespace and one pair of quotes.
 pub(super) fn bare(text: &str) -> &str {
     let text = text.trim();
     without_quotes(text).unwrap_or(text).trim()
 }
 
-/// What stands between the quotes that a text begins and ends with, if it does.
+/// Returns the text between the quotes, if `text` is quoted.
 fn without_quotes(text: &str) -> Option<&str> {
     let between = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
     between('"').or_else(|| between('\''))
@@ -56,20 +54,20 @@ pub(super) fn milliseconds(
     move |text| within(measured(text, "ms", milliseconds_in), &range, "milliseconds", "40 or 40ms")
 }
 
-/// Percent, with or without the sign.
+/// Parses a percentage, with or without `%`.
 pub(super) fn percent(text: &str) -> Result<u32, String> {
     let number = measured(text, "%", |unit| (unit == "%").then_some(1));
     let percent = within(number, &(0..=50), "percent", "5 or 5%")?;
     u32::try_from(percent).map_err(|error| error.to_string())
 }
 
-/// How many there are of something.
+/// Parses an unsigned integer without a unit.
 pub(crate) fn count(text: &str) -> Result<u64, String> {
     measured(text, "", |unit| unit.is_empty().then_some(1))
         .ok_or_else(|| "expected a whole number, such as 4096".to_owned())
 }
 
-/// Yes or no, in the words of the usual formats.
+/// Parses a boolean in any common spelling.
 pub(super) fn truth(text: &str) -> Result<bool, String> {
     match bare(text).to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" | "y" | "t" => Ok(true),
@@ -78,7 +76,7 @@ pub(super) fn truth(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Where to listen.
+/// Parses a listening address.
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     let text = bare(text);
     let port = text.strip_prefix("localhost:").and_then(|port| port.parse().ok());
@@ -90,14 +88,14 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// The list of nodes, with blanks and line ends wherever they may stand, and a comma at the end.
+/// Parses a list of nodes, ignoring whitespace, quotes and a trailing comma.
 pub(super) fn hosts(text: &str) -> Result<Hosts, String> {
     let nodes: Vec<&str> =
         bare(text).split(',').map(bare).filter(|node| !node.is_empty()).collect();
     nodes.join(",").parse().map_err(|error: MembersError| error.to_string())
 }
 
-/// The number of a cluster: hexadecimal, with or without `0x`.
+/// Parses a cluster id in hexadecimal, with or without `0x`.
 pub(crate) fn hexadecimal(text: &str) -> Result<u64, String> {
     let text = bare(text);
     let digits = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")).unwrap_or(text);
@@ -105,15 +103,15 @@ pub(crate) fn hexadecimal(text: &str) -> Result<u64, String> {
         .map_err(|_| "expected up to 16 hexadecimal digits, such as 2a".to_owned())
 }
 
-/// Refuses a directory whose name was most likely meant to be another one.
+/// Rejects a directory name that is most likely a quoting or expansion mistake.
 ///
-/// It is not corrected: a log may lie under the name as it stands, and a node that began a new one
-/// beside it would have forgotten its promises.
+/// The name is not corrected automatically. A log may already exist under the literal name, and a
+/// node that created a second log would lose its vote and acknowledged entries.
 ///
 /// # Errors
-/// What is wrong with it, and under which name such a log opens.
+/// Returns the problem and a path that opens any log under the literal name.
 pub(crate) fn directory(dir: &Path) -> Result<(), String> {
-    // A name that is no text was not typed.
+    // A name that is not Unicode is unlikely to be a typing mistake.
     let Some(text) = dir.to_str() else { return Ok(()) };
     let why = if without_quotes(text).is_some() {
         "the path includes literal quotes: remove them"
@@ -131,8 +129,8 @@ pub(crate) fn directory(dir: &Path) -> Result<(), String> {
     ))
 }
 
-/// A number and its unit, in the unit `own`, in which it also is if it has none. `size` is how much
-/// a unit is, in the smallest.
+/// Parses a number with an optional unit and converts it exactly to the unit `own`, which is also
+/// the default. `size` returns a unit's size in base units.
 fn measured(text: &str, own: &str, size: fn(&str) -> Option<u64>) -> Option<u64> {
     let text = bare(text);
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '_').unwrap_or(text.len());

@@ -1,8 +1,8 @@
-//! Applies each op to the map and answers it.
+//! Applies ops to the map.
 //!
-//! Pure in the sense that counts for replication: the same op on the same map gives the same map
-//! and the same answer on every node. An op either takes effect whole or changes nothing; of a
-//! transaction that holds for each step, and its steps follow each other with nothing in between.
+//! The same op on the same map has the same effect and outcome on every node. Each op takes effect
+//! completely or not at all. In a transaction this holds for each step separately, and no other
+//! command runs between the steps.
 
 use bytes::{Bytes, BytesMut};
 
@@ -70,7 +70,8 @@ fn holds(value: Option<&Bytes>, when: &When) -> bool {
     }
 }
 
-/// The steps in order. An answer that would make the reply too long is left out, not its effect.
+/// Runs the steps in order. A result that would exceed the reply limit is replaced by an error, but
+/// its step still takes effect.
 fn exec(keyspace: &mut Keyspace, steps: Vec<Step>) -> Outcome {
     let mut room = TRANSACTION_REPLY_MAX;
     let mut outcomes = Vec::with_capacity(steps.len());

@@ -1,12 +1,12 @@
-//! The map itself: sharded, so that a frozen copy is cheap and stays cheap.
+//! A sharded copy-on-write map, which makes snapshots cheap.
 //!
-//! Each shard is a `BTreeMap` behind an `Arc`. Freezing clones the `Arc`s; the first write to a
-//! shard after that copies that shard alone, a thousandth of the map, instead of all of it at
-//! once: the stall for a snapshot is spread over the writes that follow it. A persistent tree
-//! would do the same with a dependency under a licence that is not ours.
+//! Each of the 1,024 shards is a `BTreeMap` in an `Arc`. A snapshot clones the `Arc`s, and the next
+//! write to a shard copies only that shard. The cost of a snapshot is therefore spread over the
+//! following writes. A persistent tree would do the same, but would add a dependency with a
+//! different license.
 //!
-//! INVARIANT: a key is in the shard its CRC says, `len` counts the keys of all shards, `bytes` sums
-//! the lengths of all keys and values.
+//! INVARIANT: a key's CRC determines its shard, `len` counts the keys of all shards, and `bytes`
+//! sums the lengths of all keys and values.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +21,7 @@ const KEY_OVERHEAD: u64 = 180;
 
 type Shard = BTreeMap<Bytes, Bytes>;
 
-/// A map of byte strings; a clone shares everything until either side writes.
+/// A map of byte strings. Clones share their shards until either side writes.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
     shards: Vec<Arc<Shard>>,
@@ -54,43 +54,43 @@ impl Keyspace {
         self.bytes + self.len as u64 * KEY_OVERHEAD
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is none.
+    /// Returns whether the map is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Bytes of all keys and values.
+    /// Returns the total size of all keys and values in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The value of a key, sharing its memory.
+    /// Returns the value of a key without copying it.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.shards.get(shard_of(key))?.get(key).cloned()
     }
 
-    /// Whether a key is there.
+    /// Returns whether a key exists.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         self.shards.get(shard_of(key)).is_some_and(|shard| shard.contains_key(key))
     }
 
-    /// Gives a key a value. Both are copied: they are slices of a log entry, and keeping one small
-    /// value of a large batch must not keep the batch.
+    /// Sets a key. The key and value are copied, because they are slices of a log entry and would
+    /// otherwise keep its entire batch in memory.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.insert_own(key, Bytes::copy_from_slice(value));
     }
 
-    /// Gives a key a value whose memory is its own.
+    /// Sets a key to a value that has its own allocation, without copying the value.
     pub(super) fn insert_own(&mut self, key: &[u8], value: Bytes) {
         let Some(shard) = self.shards.get_mut(shard_of(key)) else { return };
         let shard = Arc::make_mut(shard);
@@ -105,9 +105,9 @@ impl Keyspace {
         }
     }
 
-    /// Removes a key; whether it was there.
+    /// Removes a key and returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        // Asked first: removing what is not there must not copy a frozen shard.
+        // Check first, so that removing a missing key does not copy a shared shard.
         if !self.contains(key) {
             return false;
         }
@@ -118,13 +118,14 @@ impl Keyspace {
         true
     }
 
-    /// Some keys from a cursor on, and the cursor to go on with; 0 begins, and 0 is the end.
+    /// Returns the next cursor and a page of keys. Cursor 0 starts a scan, and a returned 0 ends
+    /// it.
     ///
-    /// Keys come in the order of their checksum, turned so that a shard's keys stand together. The
-    /// cursor is a place in that order: it means the same on every node, after a restart and after
-    /// a snapshot, and a key that is there all the time is met exactly once. Looks at about `count`
-    /// keys, fewer when they are longer than `bytes_max` together, and more only where several have
-    /// the same checksum. Each call sorts the keys of the shard where it begins.
+    /// Keys are ordered by their CRC, rotated so that each shard is contiguous. A cursor is a
+    /// position in that order, so it stays valid across nodes, restarts and snapshots. A key that
+    /// exists throughout the scan is returned exactly once. A page has `count` keys, or fewer if
+    /// their size reaches `bytes_max`, or more if several keys share a CRC. Each call sorts the
+    /// shards that it visits.
     #[must_use]
     pub fn scan(&self, cursor: u64, count: usize, bytes_max: usize) -> (u64, Vec<Bytes>) {
         let Ok(from) = u32::try_from(cursor) else { return (0, Vec::new()) };
@@ -147,7 +148,7 @@ impl Keyspace {
         (0, keys)
     }
 
-    /// All keys and values, in an order that depends on the content alone.
+    /// Iterates over all keys and values in an order that depends only on the contents.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.shards.iter().flat_map(|shard| shard.iter())
     }
@@ -157,7 +158,7 @@ fn shard_of(key: &[u8]) -> usize {
     crc32fast::hash(key) as usize % SHARD_COUNT
 }
 
-/// Where a key stands in the order of [`Keyspace::scan`]: its shard in the highest bits.
+/// Returns a key's position in the order of [`Keyspace::scan`], with its shard in the high bits.
 fn place_of(key: &[u8]) -> u32 {
     crc32fast::hash(key).rotate_right(SHARD_BITS)
 }

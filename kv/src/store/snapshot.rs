@@ -1,10 +1,10 @@
-//! The content of the store as a stream.
+//! The snapshot format of the store.
 //!
 //! ```text
 //! "HLKVSNP1" · count u64 · count × (key length u32, value length u32, key, value)
 //! ```
-//! Little-endian. The log's snapshot file around it has the checksums; here only the bounds are
-//! checked, and that the stream ends where the count says.
+//! Integers are little-endian. The enclosing snapshot file has checksums, so this module checks
+//! only the limits, duplicate keys and the end of the stream.
 
 use std::io::{self, Read, Write};
 
@@ -13,7 +13,7 @@ use crate::limits::{KEY_MAX, VALUE_MAX};
 
 const MAGIC: &[u8; 8] = b"HLKVSNP1";
 
-/// The store as it was at one index.
+/// An immutable copy of the store at one index.
 #[derive(Clone, Debug)]
 pub struct Frozen {
     keyspace: Keyspace,
@@ -24,12 +24,13 @@ impl Frozen {
         Self { keyspace }
     }
 
-    /// Streams the content; the same content gives the same bytes.
+    /// Writes the snapshot. Equal contents produce identical bytes.
     ///
     /// # Errors
-    /// What the writer said.
+    /// Returns the writer's error.
     pub fn write_to(&self, to: &mut dyn Write) -> io::Result<()> {
-        // The pieces are small; the writer below may turn each call into work.
+        // Buffer the many small writes, because each call to the underlying writer may be
+        // expensive.
         let mut to = io::BufWriter::with_capacity(64 << 10, to);
         to.write_all(MAGIC)?;
         to.write_all(&(self.keyspace.len() as u64).to_le_bytes())?;
@@ -78,7 +79,7 @@ fn read_len(from: &mut impl Read, max: usize) -> io::Result<usize> {
     if len > max { Err(invalid("key or value too long in the snapshot")) } else { Ok(len) }
 }
 
-/// Grows with what arrives: a length that is only claimed allocates nothing.
+/// Reads `len` bytes. The buffer grows as data arrives, because the length is untrusted.
 fn read_string(from: &mut impl Read, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.by_ref().take(len as u64).read_to_end(&mut bytes)?;

@@ -170,7 +170,7 @@ fn the_reply_of_a_transaction_is_bounded_and_what_it_did_is_not_undone() {
     assert_eq!(get(&store, "k"), Some("v".into()));
 }
 
-/// Everything a scan says from a cursor on, and how many calls it took.
+/// Runs a full scan, and returns the keys and the number of calls.
 fn scan(store: &Store, count: usize) -> (Vec<Bytes>, usize) {
     let (mut keys, mut cursor, mut calls) = (Vec::new(), 0, 0);
     loop {
@@ -191,13 +191,13 @@ fn a_scan_meets_every_key_once_in_steps_of_about_count() {
     store.apply(&names.iter().map(|name| set(name, "v")).collect::<Vec<_>>());
     for count in [1, 10, 1000, 100_000] {
         let (mut keys, calls) = scan(&store, count);
-        assert_eq!(keys.len(), names.len(), "some came twice");
+        assert_eq!(keys.len(), names.len(), "each key must be returned once");
         keys.sort_unstable();
         keys.dedup();
         assert_eq!(keys.len(), names.len());
         assert!(calls >= names.len() / count && calls <= names.len() / count + 1, "{calls}");
     }
-    // Long keys make a step shorter.
+    // The byte limit shortens a page.
     assert_eq!(store.view().read().scan(0, 100, 1).1.len(), 1);
     assert_eq!(store.view().read().scan(u64::MAX, 100, 1), (0, vec![]));
 }
@@ -307,7 +307,7 @@ fn turn() -> impl Strategy<Value = Turn> {
 }
 
 proptest! {
-    /// Against a plain map; snapshots taken on the way restore to what the map was then.
+    /// Compares the store with a `BTreeMap`, including restores of earlier snapshots.
     #[test]
     fn the_store_is_a_map(steps in vec(turn(), 0..60)) {
         let (mut store, mut model) = (Store::new(), std::collections::BTreeMap::new());

@@ -1,4 +1,4 @@
-//! redis-benchmark runs to its end, without an error. Its figures are printed, not judged.
+//! Checks that redis-benchmark completes without errors. Its figures are printed but not asserted.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ fn redis_benchmark_runs_without_an_error() {
     }
     let cluster = TestCluster::start();
     let leader = cluster.address(cluster.leader());
-    // The last is far more at a time than the log takes: clients wait, and none is refused.
+    // The last run exceeds the write limit by far. Clients must wait instead of being rejected.
     let runs = [
         ("set,get,incr,mset", "256", "3000", "1"),
         ("set,get,incr,mset", "256", "30000", "16"),

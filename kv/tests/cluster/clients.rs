@@ -1,4 +1,4 @@
-//! redis-cli as people use it, and the same with our own client.
+//! Tests with redis-cli and with the built-in client.
 
 use hardlog_kv::{client::Connection, resp::Reply};
 
@@ -66,7 +66,7 @@ fn redis_cli_speaks_to_the_leader() {
     ] {
         assert!(info.contains(name), "{name} is not in {info}");
     }
-    // Commands one after the other over one connection, as a script would send them.
+    // Several commands on one connection, as a script would send them.
     let script = "SET n 41\nINCR n\nGET n\n";
     assert_eq!(said(&redis_cli(leader, &[], script)), "OK\n42\n42");
     let script = "MULTI\nINCR n\nGET n\nEXEC\n";
@@ -85,7 +85,7 @@ fn redis_cli_asks_about_the_cluster_and_gives_orders() {
     let ask = |address, words: &[&str]| said(&redis_cli(address, words, ""));
     assert_eq!(ask(leader, &["SET", "foo", "1"]), "OK");
     cluster.settle();
-    // What cluster-aware clients read: one shard of all slots, the leader first.
+    // Cluster-aware clients see one shard with all slots, with the leader listed first.
     for address in [leader, follower] {
         let slots = ask(address, &["CLUSTER", "SLOTS"]);
         let first = format!("0\n16383\n{}\n{}\n", leader.ip(), leader.port());
@@ -109,10 +109,10 @@ fn redis_cli_asks_about_the_cluster_and_gives_orders() {
         let peers = ask(address, &["RAFT", "PEERS"]);
         assert_eq!(peers.matches("follower").count(), 2, "{peers}");
     }
-    // A follower answers after READONLY only, and what it has.
+    // A follower serves reads from its local state only after READONLY.
     assert_eq!(ask(follower, &["GET", "foo"]), format!("MOVED 12182 {leader}"));
     assert_eq!(said(&redis_cli(follower, &[], "READONLY\nGET foo\n")), "OK\n1");
-    // WATCH in one connection, a change by another one in between.
+    // A transaction succeeds if its watched key is unchanged.
     let script = "WATCH foo\nMULTI\nINCR foo\nEXEC\nGET foo\n";
     assert_eq!(said(&redis_cli(leader, &[], script)), "OK\nOK\nQUEUED\n2\n2");
     assert_eq!(ask(leader, &["RAFT", "SNAPSHOT"]), "OK");
@@ -125,7 +125,7 @@ fn redis_cli_asks_about_the_cluster_and_gives_orders() {
     assert_eq!(moved, format!("MOVED 0 {follower}"));
 }
 
-/// Client libraries that read from replicas connect to all of them, and hang where one is dead.
+/// Client libraries that read from replicas connect to all of them, and hang if one is dead.
 #[test]
 fn every_node_leaves_out_a_follower_that_is_down_until_it_is_back() {
     let mut cluster = TestCluster::start();
@@ -145,9 +145,9 @@ fn every_node_leaves_out_a_follower_that_is_down_until_it_is_back() {
     };
     await_all(&cluster, "all three", true);
     cluster.nodes.kill(down).unwrap();
-    await_all(&cluster, "one less", false);
+    await_all(&cluster, "the dead follower to be omitted", false);
     cluster.nodes.start(down).unwrap();
-    await_all(&cluster, "it again", true);
+    await_all(&cluster, "the follower to be listed again", true);
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! The main job: the leader is killed again and again while clients write, and nothing that was
-//! acknowledged is missing on any node.
+//! Kills nodes while clients write, and checks that every node has every acknowledged write.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +18,7 @@ const KILLS: usize = 10;
 
 type Writes = BTreeMap<String, String>;
 
-/// Ends the writers, also when the test fails.
+/// Stops the writers on drop, even if the test fails.
 struct StopAtEnd<'a>(&'a AtomicBool);
 
 impl Drop for StopAtEnd<'_> {
@@ -28,7 +27,7 @@ impl Drop for StopAtEnd<'_> {
     }
 }
 
-/// Writes with one redis-cli process per key, from node to node, until told to stop.
+/// Writes each key with a new redis-cli process, rotating through the nodes, until stopped.
 fn write_with_redis_cli(addresses: &[SocketAddr], stop: &AtomicBool) -> Writes {
     let mut acknowledged = Writes::new();
     for n in 0.. {
@@ -45,8 +44,8 @@ fn write_with_redis_cli(addresses: &[SocketAddr], stop: &AtomicBool) -> Writes {
     acknowledged
 }
 
-/// Writes and counts with our own client; returns what was acknowledged, and between which bounds
-/// the counter must be.
+/// Writes keys and increments a counter with the built-in client. Returns the acknowledged writes
+/// and the range of valid counter values.
 fn write_with_client(
     addresses: &[SocketAddr],
     stop: &AtomicBool,
@@ -72,7 +71,7 @@ fn write_with_client(
 #[test]
 fn ten_leaders_are_killed_and_every_acknowledged_write_is_on_every_node() {
     let with_redis = has("redis-cli");
-    // Short elections: what the test is about is what happens around them.
+    // Use short election timeouts, because the test is about the writes around each failover.
     let mut cluster = TestCluster::start_with(&["--tick=20"]);
     let addresses = cluster.nodes.addresses();
     let stop = AtomicBool::new(false);
@@ -85,14 +84,15 @@ fn ten_leaders_are_killed_and_every_acknowledged_write_is_on_every_node() {
             std::thread::sleep(Duration::from_millis(300));
             cluster.nodes.kill(leader).unwrap();
             let next = cluster.leader();
-            assert_ne!(next, leader, "a dead node leads");
+            assert_ne!(next, leader, "the killed node is still the leader");
             std::thread::sleep(Duration::from_millis(200));
             cluster.nodes.start(leader).unwrap();
         }
         drop(end);
         (redis.map(|redis| redis.join().unwrap()).unwrap_or_default(), own.join().unwrap())
     });
-    // How many there are is the machine's business: redis-cli is a new process for each.
+    // The bound is low because throughput depends on the machine, especially with a process per
+    // write.
     assert!(own.len() > KILLS, "only {} writes of our client", own.len());
     assert!(!with_redis || redis.len() > KILLS, "only {} writes of redis-cli", redis.len());
     cluster.settle();
@@ -142,7 +142,7 @@ fn without_a_majority_nothing_is_acknowledged_and_nothing_is_read() {
         cluster.nodes.kill(id).unwrap();
     }
     let mut node = Connection::open(cluster.address(leader)).unwrap();
-    // The old leader may still believe in itself; what it says to a write is that nobody knows.
+    // The node may still believe that it is the leader, and then replies UNKNOWN.
     let reply = node.call(&["SET", "foo", "2"]).unwrap();
     assert!(matches!(&reply, Reply::Error(_)), "{reply:?}");
     let down = until("a cluster that is down", || {
@@ -152,7 +152,7 @@ fn without_a_majority_nothing_is_acknowledged_and_nothing_is_read() {
     assert_eq!(node.call(&["GET", "foo"]).unwrap(), down);
 }
 
-/// The values of all keys on one node, whatever it plays.
+/// Reads the keys from one node's local state, regardless of its role.
 fn values(cluster: &TestCluster, id: u64, keys: &[String]) -> Reply {
     let mut node = Connection::open(cluster.address(id)).unwrap();
     node.call(&["READONLY"]).unwrap();
@@ -205,6 +205,6 @@ fn a_node_whose_directory_is_lost_does_not_start_as_a_fresh_one() {
     std::fs::remove_dir_all(cluster.nodes.node_dir(2)).unwrap();
     let error = cluster.nodes.start(2).unwrap_err().to_string();
     assert!(error.contains("node 2 exited") && error.contains("hardlog-kv:"), "{error}");
-    // The other two are a majority and go on.
+    // The other two nodes are a majority and keep serving.
     assert_eq!(cluster.client().call(&["SET", "foo", "1"]).unwrap(), Reply::OK);
 }

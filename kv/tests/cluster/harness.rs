@@ -1,4 +1,4 @@
-//! A cluster for a test, and the tools to look at it.
+//! A test cluster and functions for inspecting it.
 
 use std::{
     io::Write,
@@ -15,16 +15,16 @@ use hardlog_kv::{
 };
 use tempfile::TempDir;
 
-/// How long anything may take that a cluster does by itself.
+/// The timeout for anything that the cluster does automatically.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_hardlog-kv");
 
-/// Three nodes; they end, and their files go, when this is dropped.
+/// A three-node cluster. Dropping it kills the nodes and deletes their files.
 pub(crate) struct TestCluster {
     pub(crate) nodes: LocalCluster,
-    /// Removed with this; after the nodes, which are dropped first.
+    /// Declared after `nodes`, so that it is deleted after they are killed.
     _dir: TempDir,
 }
 
@@ -33,13 +33,13 @@ impl TestCluster {
         Self::start_with(&[])
     }
 
-    /// With further arguments for each node.
+    /// Starts a cluster with additional arguments for each node.
     pub(crate) fn start_with(arguments: &[&str]) -> Self {
         let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
         Self::start_prepared(|_| arguments, |_, _| ())
     }
 
-    /// With arguments for its directory, and something to do there before the nodes start.
+    /// Starts a cluster with arguments that depend on its directory, running `prepare` first.
     pub(crate) fn start_prepared(
         arguments: impl FnOnce(&Path) -> Vec<String>,
         prepare: impl FnOnce(&Path, &mut LocalCluster),
@@ -70,7 +70,7 @@ impl TestCluster {
         assert!(Command::new("kill").args([signal, &process]).status().unwrap().success());
     }
 
-    /// Waits until a running node says that it leads.
+    /// Waits until a running node reports being the leader, and returns its id.
     pub(crate) fn leader(&self) -> u64 {
         let running = || {
             let ids = self.nodes.members().iter().map(|(id, _)| id);
@@ -99,8 +99,8 @@ impl TestCluster {
     }
 }
 
-/// Writes what may be written twice, again while its outcome is unknown: on a busy machine a leader
-/// may be replaced at any time.
+/// Sends an idempotent write, retrying while its outcome is unknown. On a busy machine, the leader
+/// can change at any time.
 pub(crate) fn write_surely(client: &mut Client, words: &[impl AsRef<[u8]>]) {
     until("a write that is acknowledged", || match client.call(words).unwrap() {
         Reply::Error(text) if text.starts_with(b"UNKNOWN") => None,
@@ -111,29 +111,29 @@ pub(crate) fn write_surely(client: &mut Client, words: &[impl AsRef<[u8]>]) {
     });
 }
 
-/// Looks until there is something to see.
+/// Polls until the closure returns a value, and panics on timeout.
 pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         if let Some(seen) = look() {
             return seen;
         }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// A value of a node's INFO.
+/// Returns a field of a node's INFO.
 pub(crate) fn info(address: SocketAddr, name: &str) -> Option<String> {
     let Reply::Bulk(text) = Connection::open(address).ok()?.call(&["INFO"]).ok()? else {
-        panic!("INFO is a text");
+        panic!("INFO must return a bulk string");
     };
     let text = String::from_utf8(text.to_vec()).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     Some(line.to_owned())
 }
 
-/// Whether a program of Redis is there; says so where it is not, and fails where it must be.
+/// Returns whether a Redis tool is installed, and calls [`skipped`] if it is not.
 pub(crate) fn has(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok();
     if !found {
@@ -142,7 +142,8 @@ pub(crate) fn has(program: &str) -> bool {
     found
 }
 
-/// Says that a test cannot run here for want of something, and fails where that must be there.
+/// Reports that a test is skipped for a missing program. Panics if `HARDLOG_REQUIRE_PROGRAMS` is
+/// set.
 pub(crate) fn skipped(wanted: &str) {
     assert!(std::env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "missing: {wanted}");
     std::io::stderr().write_all(format!("SKIPPED: not installed: {wanted}\n").as_bytes()).unwrap();
@@ -159,13 +160,13 @@ pub(crate) fn redis_cli(address: SocketAddr, arguments: &[&str], input: &str) ->
         .spawn()
         .unwrap();
     if let Some(mut stdin) = child.stdin.take() {
-        // It may end before it has read everything.
+        // redis-cli may exit before it has read all input.
         let _ = stdin.write_all(input.as_bytes());
     }
     child.wait_with_output().unwrap()
 }
 
-/// What redis-cli printed, without the line end.
+/// Returns a process's standard output without trailing whitespace.
 pub(crate) fn said(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap().trim_end().to_owned()
 }

@@ -1,5 +1,5 @@
-//! Clients that mean no good: what they send is refused, what they hold is bounded, and a client
-//! beside them is served as ever.
+//! Tests with misbehaving clients. Their input must be rejected and their memory use bounded, while
+//! a normal client is still served.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -15,8 +15,7 @@ use crate::{
     rng::Rng,
 };
 
-/// How long an honest write may take beside an attack: it takes a few milliseconds, and an election
-/// would take longer than this.
+/// The latency limit for the normal client, whose requests usually take a few milliseconds.
 const SERVED: Duration = Duration::from_secs(2);
 
 fn connect(address: SocketAddr) -> TcpStream {
@@ -26,22 +25,22 @@ fn connect(address: SocketAddr) -> TcpStream {
     socket
 }
 
-/// Sends all of it, as far as it is taken, and returns what is said until the server ends it.
+/// Sends as much of `attack` as the server accepts, and reads until the connection closes.
 fn last_words(address: SocketAddr, attack: &[u8]) -> String {
     let mut socket = connect(address);
-    // It may be closed before everything is sent.
+    // The server may close the connection before everything is sent.
     let _ = socket.write_all(attack);
     let mut said = Vec::new();
     match socket.read_to_end(&mut said) {
         Ok(_) => {}
-        // What was sent and never read makes the system end with a reset.
+        // Closing a socket with unread input resets the connection.
         Err(error) if error.kind() == ErrorKind::ConnectionReset => {}
-        Err(error) => panic!("{error}: the server neither answers nor ends it"),
+        Err(error) => panic!("{error}: the server did not close the connection"),
     }
     String::from_utf8_lossy(&said).into_owned()
 }
 
-/// A client that was there before, and what it and the node are after an attack.
+/// A normal client, with the node's memory use and term from before the bad input.
 struct Honest {
     connection: Connection,
     http: SocketAddr,
@@ -61,7 +60,7 @@ impl Honest {
         Self { connection, http, memory, term, address }
     }
 
-    /// It is served, quickly.
+    /// Asserts that a write and a read succeed promptly.
     fn is_served(&mut self) {
         let begun = Instant::now();
         assert_eq!(self.connection.call(&["SET", "honest", "2"]).unwrap(), Reply::OK);
@@ -69,21 +68,21 @@ impl Honest {
         assert!(begun.elapsed() < SERVED, "{:?}", begun.elapsed());
     }
 
-    /// Waits until nobody else is counted: who has gone is, until the node has seen it, and its
-    /// place is given again only then.
+    /// Waits until this is the only client. A closed connection holds its permit until the node
+    /// notices.
     fn is_alone(&self) {
-        until("nobody but the honest one", || {
+        until("the other connections to close", || {
             (metric(self.http, "kv_clients").unwrap() == 1.0).then_some(())
         });
     }
 
-    /// The node holds no more than so much beyond what it held before.
+    /// Asserts that the node's memory has grown by less than `mib` MiB.
     fn memory_within(&self, mib: f64) {
         let grown = metric(self.http, "process_resident_memory_bytes").unwrap() - self.memory;
         assert!(grown < mib * 1_048_576.0, "{:.1} MiB more", grown / 1_048_576.0);
     }
 
-    /// Nothing happened to the cluster either.
+    /// Asserts that the client is served and that there was no election.
     fn undisturbed(&mut self) {
         self.is_served();
         assert_eq!(info(self.address, "term").unwrap(), self.term, "there was an election");
@@ -109,7 +108,7 @@ fn what_is_no_request_is_refused_and_ends_its_connection_alone() {
     ] {
         let said = last_words(honest.address, attack.as_bytes());
         let shown = &attack[..attack.len().min(40)];
-        // The reply may be lost with the reset when more was sent than anybody read.
+        // A reset caused by unread input may discard the reply.
         let lost = attack.len() > 1000 && said.is_empty();
         let refused = said.starts_with("-ERR Protocol error: ") && said.contains(refusal);
         assert!(lost || refused, "{shown:?}: {said:?}");
@@ -123,7 +122,7 @@ fn what_is_no_request_is_refused_and_ends_its_connection_alone() {
 fn garbage_from_many_connections_harms_nobody() {
     let cluster = TestCluster::start();
     let mut honest = Honest::new(&cluster);
-    // Fragments of the protocol in random order get further than random bytes do.
+    // Shuffled protocol fragments reach deeper into the parser than random bytes.
     let parts: [&[u8]; 12] = [
         b"*3\r\n",
         b"*1\r\n",
@@ -166,15 +165,15 @@ fn clients_that_do_not_read_or_do_not_finish_hold_little_and_are_let_go() {
     let cluster = TestCluster::start_with(&bounds);
     write_surely(&mut cluster.client(), &["SET", "large", &"v".repeat(1 << 20)]);
     let mut honest = Honest::new(&cluster);
-    // Both ask for far more than the memory there is for clients: 40 GiB of replies, 320 MiB of
-    // values that never end.
+    // Both kinds of client far exceed the memory budget: 40 GiB of unread replies, and 320 MiB of
+    // incomplete values.
     let header = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 8 << 20);
     let mut hogs = Vec::new();
     for _ in 0..40 {
         let mut deaf = connect(honest.address);
         deaf.write_all("GET large\r\n".repeat(1000).as_bytes()).unwrap();
         let mut slow = connect(honest.address);
-        // It may be refused before all of it is sent.
+        // The request may be rejected before it is fully sent.
         let _ = slow.write_all(header.as_bytes());
         let _ = slow.write_all(&[b'x'; 2 << 20]);
         hogs.extend([deaf, slow]);
@@ -182,13 +181,13 @@ fn clients_that_do_not_read_or_do_not_finish_hold_little_and_are_let_go() {
     }
     let held = metric(honest.http, "kv_client_memory_bytes").unwrap();
     assert!(held <= 16.0 * 1_048_576.0, "{held}");
-    // Beside the 16 MiB: what each may have without asking, and what the allocator keeps.
+    // Allow for the per-connection allowance and allocator overhead in addition to the 16 MiB.
     honest.memory_within(64.0);
-    until("the end of those that do not move", || {
+    until("stalled clients to be disconnected", || {
         honest.is_served();
         let clients = metric(honest.http, "kv_clients").unwrap();
         let held = metric(honest.http, "kv_client_memory_bytes").unwrap();
-        // Those who were refused at once have all their replies, and may stay.
+        // Clients whose reads were rejected have no unsent replies, and may stay connected.
         (clients <= 41.0 && held == 0.0).then_some(())
     });
     honest.undisturbed();
@@ -208,7 +207,9 @@ fn more_connections_than_are_allowed_are_told_so_and_the_others_go_on() {
         assert!(said.contains("max number of clients reached"), "{said}");
     }
     drop(crowd);
-    until("room for another", || Connection::open(honest.address).ok()?.call(&["PING"]).ok());
+    until("a new connection to be accepted", || {
+        Connection::open(honest.address).ok()?.call(&["PING"]).ok()
+    });
     honest.is_alone();
     honest.memory_within(16.0);
     honest.undisturbed();
@@ -220,7 +221,7 @@ fn monitoring_answers_beside_those_that_never_end_their_request() {
     let mut honest = Honest::new(&cluster);
     let mut slow: Vec<_> = (0..200).map(|_| connect(honest.http)).collect();
     for socket in &mut slow {
-        // The oldest may have been ended already.
+        // The oldest connections may have been closed already.
         let _ = socket.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\nX-Slow: ");
     }
     let begun = Instant::now();
@@ -245,13 +246,13 @@ fn monitoring_answers_beside_those_that_never_end_their_request() {
         assert!(code == 0 || (least..=most).contains(&code), "{shown:?}: {said}");
         assert_eq!(get(honest.http, "GET", "/healthz").0, 200);
     }
-    // All of a request, with nothing wrong but its length.
+    // A request that is valid except for its length.
     let head = b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\nA: ";
     let mut long = connect(honest.http);
     let _ = long.write_all(&[&head[..], &vec![b'x'; 1 << 20], b"\r\n\r\n"].concat());
     let mut said = Vec::new();
     let _ = long.read_to_end(&mut said);
-    // The reply may be lost with what nobody read.
+    // A reset caused by unread input may discard the reply.
     assert!(said.is_empty() || said.starts_with(b"HTTP/1.1 431"), "{said:?}");
     honest.memory_within(16.0);
     honest.undisturbed();

@@ -1,8 +1,8 @@
-//! Real processes on loopback, on ports the system chose, with real clients.
+//! End-to-end tests with real processes and clients, on loopback ports that the OS chooses.
 //!
-//! Tests that need redis-cli or redis-benchmark say so and pass where those are missing; the same
-//! is then covered with the client of this package alone. Every process ends with its test.
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the message")]
+//! Tests that need redis-cli or redis-benchmark are skipped with a message if those are missing.
+//! Tests with the built-in client always run. No process outlives its test.
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod bench;
 mod clients;
@@ -23,7 +23,7 @@ mod syncs;
 mod tls;
 mod trace;
 
-// These stop and end processes by signals.
+// These pause and terminate processes with signals.
 #[cfg(unix)]
 mod linear;
 #[cfg(unix)]
@@ -31,7 +31,7 @@ mod operate;
 #[cfg(unix)]
 mod program;
 
-// A limit of files stands for a full disk.
+// Simulates a full disk with a file size limit.
 #[cfg(target_os = "linux")]
 mod room;
 

@@ -1,4 +1,4 @@
-//! The cluster changes while it runs: RAFT in the hands of an operator.
+//! Tests of membership changes and the other RAFT subcommands on a running cluster.
 
 use std::{
     io::{BufReader, Write},
@@ -13,26 +13,26 @@ use hardlog_kv::{
 
 use crate::harness::{PATIENCE, PROGRAM, TestCluster, info, until, write_surely};
 
-/// A node beside the cluster's own; it ends with this.
+/// A node started outside the `LocalCluster`, which is killed on drop.
 pub(crate) struct Extra(pub(crate) Child);
 
 impl Drop for Extra {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Gives an order to whoever leads, until it is carried out.
+/// Sends a RAFT command to the leader, retrying until it succeeds.
 fn order(cluster: &TestCluster, words: &[&str]) {
-    until("an order to be carried out", || {
+    until("the RAFT command to succeed", || {
         let mut node = Connection::open(cluster.address(cluster.leader())).ok()?;
         matches!(node.call(words), Ok(Reply::Integer(_))).then_some(())
     });
 }
 
-/// What RAFT PEERS of the leader says of a node.
+/// Returns a node's field from the leader's RAFT PEERS.
 fn told(cluster: &TestCluster, id: u64, name: &str) -> Option<String> {
     let mut node = Connection::open(cluster.address(cluster.leader())).ok()?;
     let Ok(Reply::Array(peers)) = node.call(&["RAFT", "PEERS"]) else { return None };
@@ -53,7 +53,7 @@ fn role(cluster: &TestCluster, id: u64) -> Option<String> {
     told(cluster, id, "role")
 }
 
-/// A port that was free a moment ago; nobody else on this machine asks for it by number.
+/// Returns a port that was free a moment ago. Nothing else should request it by number.
 pub(crate) fn free() -> u16 {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
@@ -65,7 +65,7 @@ fn leadership_goes_where_an_operator_wants_it() {
     let new = (1..=3).find(|id| *id != old).unwrap();
     order(&cluster, &["RAFT", "TRANSFER", &new.to_string()]);
     until("the new leader", || (cluster.leader() == new).then_some(()));
-    // It leads before the others have heard of it.
+    // The new leader takes over before the other nodes learn of it.
     let address = Reply::text(cluster.address(new).to_string());
     let expected = Reply::Array(vec![Reply::Integer(i64::try_from(new).unwrap()), address]);
     until("the old leader knows the new one", || {
@@ -106,18 +106,19 @@ fn a_node_is_added_catches_up_votes_and_clients_find_it_and_one_is_removed() {
     let mut node = Connection::open(address).unwrap();
     node.call(&["READONLY"]).unwrap();
     assert_eq!(node.call(&["GET", "key-49"]).unwrap(), Reply::text("v"));
-    // It leads, and the others, which were not started with it, send clients there.
+    // Once it is the leader, the original nodes redirect to it although it is not in their
+    // `--peers`.
     order(&cluster, &["RAFT", "TRANSFER", "4"]);
     until("the new node as leader", || (info(address, "raft_role")? == "leader").then_some(()));
     let moved = Reply::error(format!("MOVED 12182 {address}"));
-    until("the others to know", || {
+    until("a redirect to node 4", || {
         let mut other = Connection::open(cluster.address(1)).ok()?;
         (other.call(&["GET", "foo"]).ok()? == moved).then_some(())
     });
     let mut client = Client::new(vec![cluster.address(1)], PATIENCE);
     assert_eq!(client.call(&["SET", "foo", "1"]).unwrap(), Reply::OK);
     assert_eq!(client.address(), Some(address));
-    // The leader removes itself; another takes over, and has everything.
+    // The leader removes itself, and its successor has all data.
     let removed = client.call(&["RAFT", "REMOVE", "4"]).unwrap();
     assert!(matches!(removed, Reply::Integer(_)), "{removed:?}");
     until("three members", || role(&cluster, 4).is_none().then_some(()));
@@ -145,25 +146,25 @@ fn clients_find_a_node_that_moved_and_an_operator_can_move_one_by_hand() {
     let (client_port, raft_port) = (free(), free());
     let place = format!("127.0.0.1:{client_port}@{raft_port}");
     let address: SocketAddr = format!("127.0.0.1:{client_port}").parse().unwrap();
-    // Nobody but the node itself is told.
+    // Only the moved node is configured with the new address.
     let was = format!("{}@{}", before.client(), before.raft_port);
     let arguments = cluster.nodes.serve_arguments(id);
     let arguments = arguments.iter().map(|argument| argument.replace(&was, &place));
     let child = Command::new(PROGRAM).args(arguments).stdout(Stdio::null()).spawn().unwrap();
     let moved = Extra(child);
-    until("the leader to know", || {
+    until("the leader to learn the new address", || {
         (told(&cluster, id, "client")? == address.to_string()).then_some(())
     });
     order(&cluster, &["RAFT", "TRANSFER", &id.to_string()]);
     let redirect = Reply::error(format!("MOVED 12182 {address}"));
-    until("clients to be sent there", || {
+    until("a redirect to the new address", || {
         let mut node = Connection::open(cluster.address(other)).ok()?;
         (node.call(&["GET", "foo"]).ok()? == redirect).then_some(())
     });
     drop(moved);
     let by_hand = format!("127.0.0.1:{}@{}", free(), free());
     order(&cluster, &["RAFT", "ADD", &id.to_string(), &by_hand]);
-    until("the order to be seen", || {
+    until("the address to be updated", || {
         (told(&cluster, id, "client").as_deref() == by_hand.split('@').next()).then_some(())
     });
 }

@@ -1,4 +1,4 @@
-//! What a node says of itself over HTTP.
+//! Functions for querying a node's HTTP endpoints.
 
 use std::{
     io::{Read, Write},
@@ -11,7 +11,7 @@ pub(crate) fn http_address(cluster: &TestCluster, id: u64) -> SocketAddr {
     cluster.nodes.http_address(id).unwrap()
 }
 
-/// Code and body of a request.
+/// Sends a request and returns the status code and body.
 pub(crate) fn get(address: SocketAddr, method: &str, path: &str) -> (u16, String) {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -23,7 +23,7 @@ pub(crate) fn get(address: SocketAddr, method: &str, path: &str) -> (u16, String
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
-/// The value of a metric, labels included in its name.
+/// Returns the value of a metric. `name` includes any labels.
 pub(crate) fn metric(address: SocketAddr, name: &str) -> Option<f64> {
     let (code, text) = get(address, "GET", "/metrics");
     assert_eq!(code, 200);
@@ -31,7 +31,7 @@ pub(crate) fn metric(address: SocketAddr, name: &str) -> Option<f64> {
     value.map(|value| value.parse().unwrap())
 }
 
-/// What a node says of its health.
+/// Returns the status code and body of a node's `/healthz`.
 pub(crate) fn healthz(cluster: &TestCluster, id: u64) -> (u16, String) {
     get(http_address(cluster, id), "GET", "/healthz")
 }

@@ -1,4 +1,4 @@
-//! Exactly once: what a client sends again is not done again.
+//! Tests that a write that is retried in a session is applied exactly once.
 
 use std::{
     io::Write,
@@ -18,7 +18,7 @@ fn open(client: &mut Client) -> String {
     }
 }
 
-/// Sends a request and leaves without its reply.
+/// Sends a request without reading its reply.
 fn send_and_leave(address: std::net::SocketAddr, text: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.write_all(text.as_bytes()).unwrap();
@@ -33,7 +33,7 @@ fn an_append_whose_reply_is_lost_is_delivered_once() {
     let leader = cluster.address(cluster.leader());
     for serial in 1..=20 {
         let serial = serial.to_string();
-        // The connection stays until the second try is answered, and is never read.
+        // This connection stays open, unread, until the retry is answered.
         let lost = send_and_leave(leader, &format!("SESSION {session} {serial} APPEND k x\r\n"));
         let again = client.call(&["SESSION", &session, &serial, "APPEND", "k", "x"]).unwrap();
         assert_eq!(again, Reply::Integer(serial.parse().unwrap()));
@@ -51,7 +51,7 @@ fn an_append_is_delivered_once_when_the_leader_crashes_after_it() {
         let leader = cluster.leader();
         let request = format!("SESSION {session} {serial} APPEND k x\r\n");
         let _lost = send_and_leave(cluster.address(leader), &request);
-        // Sometimes before, sometimes after the entry is everywhere: both must end the same.
+        // The result must be the same whether the kill comes before or after replication.
         std::thread::sleep(Duration::from_millis(if serial == "2" { 0 } else { 50 }));
         cluster.nodes.kill(leader).unwrap();
         let again = until("an answer", || {
@@ -78,7 +78,7 @@ fn a_counter_in_sessions_is_exact_while_leaders_are_killed() {
         while !stop.load(Ordering::Relaxed) {
             serial += 1;
             let words = ["SESSION", &session, &serial.to_string(), "INCR", "counter"];
-            // Again until there is an answer: that is what the session is for.
+            // The session makes it safe to retry until there is a reply.
             while !matches!(client.call(&words), Ok(Reply::Integer(_))) {}
         }
         serial

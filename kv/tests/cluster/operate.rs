@@ -1,5 +1,5 @@
-//! What an operator relies on: monitoring over HTTP, settings from a file, an orderly end, and a
-//! node that stays small however long it is written to.
+//! Tests of operational behavior: HTTP monitoring, settings files, graceful shutdown, and bounded
+//! disk and memory use.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -53,18 +53,18 @@ fn http_says_how_a_node_stands() {
     assert_eq!(get(http, "POST", "/status").0, 405);
     let mut long = TcpStream::connect(http).unwrap();
     long.set_read_timeout(Some(PATIENCE)).unwrap();
-    // It may be refused and closed before everything is sent.
+    // The server may close the connection before everything is sent.
     let _ = long.write_all(&[&b"GET /"[..], &vec![b'x'; 100_000]].concat());
     let mut answer = Vec::new();
     let _ = long.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"HTTP/1.1 2"));
-    // Without a majority there is no leader, and nobody should be sent here.
+    // Without a majority there is no leader, so the node must not be ready.
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.nodes.kill(id).unwrap();
     }
-    until("an ill node", || (get(http, "GET", "/healthz").0 == 503).then_some(()));
+    until("the node to report unhealthy", || (get(http, "GET", "/healthz").0 == 503).then_some(()));
     assert_eq!(get(http, "GET", "/readyz").0, 503);
-    assert_eq!(get(http, "GET", "/livez").0, 200, "to restart it would help nobody");
+    assert_eq!(get(http, "GET", "/livez").0, 200, "a restart would not restore the quorum");
 }
 
 #[test]
@@ -77,12 +77,12 @@ fn a_node_whose_output_was_closed_stops_in_order() {
         command.args(cluster.serve_arguments(1)).args(arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     };
-    // Until it serves; its standard output is closed when this returns.
+    // Reads the output until the node is listening, and then closes the pipe.
     let listen = |child: &mut Child| {
         let mut said = String::new();
         let mut out = BufReader::new(child.stdout.take().unwrap());
         while !said.contains("listening") {
-            assert_ne!(out.read_line(&mut said).unwrap(), 0, "it ended: {said}");
+            assert_ne!(out.read_line(&mut said).unwrap(), 0, "the process exited: {said}");
         }
         said
     };
@@ -98,7 +98,7 @@ fn a_node_whose_output_was_closed_stops_in_order() {
     listen(&mut first);
     let mut client = Client::new(cluster.addresses(), PATIENCE);
     assert_eq!(client.call(&["SET", "k", "v"]).unwrap(), Reply::OK);
-    // A stranger on the port between nodes is refused, and that is told.
+    // A connection to the Raft port that is not from a node is rejected and logged.
     let raft = cluster.members().get(1).unwrap().raft();
     let mut stranger = TcpStream::connect(raft).unwrap();
     stranger.write_all(&[b'x'; 100]).unwrap();
@@ -138,28 +138,28 @@ fn a_node_that_is_told_to_stop_answers_what_is_under_way_and_closes_its_log() {
     let mut replies = vec![0; 50];
     socket.read_exact(&mut replies).unwrap();
     cluster.signal(leader, "-TERM");
-    // Whole replies and then an end: nothing that was begun is left unanswered. What was sent and
-    // not read makes the system end with a reset, after the replies.
+    // Every started request gets a complete reply before the connection closes. Unread input causes
+    // a reset after those replies.
     let _ = socket.read_to_end(&mut replies);
     writing.join().unwrap();
     let replies = String::from_utf8(replies).unwrap();
     let answered = replies.split_inclusive('\n').take_while(|reply| *reply == "+OK\r\n").count();
-    // Who asks on is sent to the next leader; the reset may cut the last of these replies short.
+    // Later requests are redirected to the new leader. The reset may truncate the last redirect.
     let mut rest = replies.split_inclusive('\n').skip(answered);
     let moved = |reply: &str| reply.starts_with("-MOVED ") || "-MOVED ".starts_with(reply);
     let strange = rest.find(|reply| !moved(reply));
     assert_eq!(strange, None);
     assert!(idle.call(&["PING"]).is_err());
-    let (_, status) = until("the end of the node", || cluster.nodes.take_ended().unwrap().pop());
+    let (_, status) = until("the node to exit", || cluster.nodes.take_ended().unwrap().pop());
     assert!(status.success(), "{status}");
     let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
     assert!(said.ends_with("stopped\n") && !said.contains("did not get"), "{said}");
     assert!(said.contains("transferred leadership to node "), "{said}");
-    // Whoever was answered finds it with the next leader.
+    // The new leader has the last acknowledged write.
     let mut client = cluster.client();
     let last = format!("k{}", answered - 1);
     assert_eq!(client.call(&["GET", &last]).unwrap(), Reply::text("v"));
-    // The log was closed: the next start finds nothing to wonder about.
+    // The log was closed properly, so the next start reports a clean end.
     cluster.nodes.start(leader).unwrap();
     let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
     let report = said.rsplit_once("stopped\n").unwrap().1;
@@ -189,13 +189,13 @@ fn settings_come_from_a_file_and_a_wrong_name_ends_the_start() {
     assert!(code == Some(1) && said.contains("peers is not set"), "{said}");
 }
 
-/// Bytes of all files under a directory.
+/// Returns the total size of the files under a directory.
 fn size(dir: &std::path::Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     let each = entries.filter_map(Result::ok).map(|entry| match entry.metadata() {
         Ok(data) if data.is_dir() => size(&entry.path()),
         Ok(data) => data.len(),
-        // Removed meanwhile.
+        // The file was deleted concurrently.
         Err(_) => 0,
     });
     each.sum()
@@ -211,11 +211,11 @@ fn under_steady_load_the_directory_and_the_memory_stay_bounded() {
         https.iter().map(|http| metric(*http, "process_resident_memory_bytes").unwrap()).collect()
     };
     let (mut client, mut written, mut largest, mut halfway) = (cluster.client(), 0, 0, None);
-    // The same few keys again and again: what is kept is small, what is written is not.
+    // Overwrite a few keys, so that the live data stays small while the total written is large.
     let value = "v".repeat(64 << 10);
     let pairs: Vec<String> = (0..8).flat_map(|n| [format!("key-{n}"), value.clone()]).collect();
     let words = [&["MSET".to_owned()], &pairs[..]].concat();
-    // More than a quarter of a file of the log is refused, and harms nobody.
+    // A command larger than a quarter of a segment is rejected without side effects.
     let long = ["SET", "long", &"v".repeat(2 << 20)];
     assert_eq!(
         client.call(&long).unwrap(),
@@ -255,13 +255,13 @@ fn a_client_that_asks_and_never_reads_does_not_keep_a_node_from_stopping() {
     std::thread::sleep(Duration::from_millis(100));
     cluster.signal(leader, "-TERM");
     let begun = Instant::now();
-    let (_, status) = until("the end of the node", || cluster.nodes.take_ended().unwrap().pop());
+    let (_, status) = until("the node to exit", || cluster.nodes.take_ended().unwrap().pop());
     assert!(status.success() && begun.elapsed() < Duration::from_secs(8), "{status}");
     let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
     assert!(said.contains("some clients did not get their replies within stop-timeout"), "{said}");
 }
 
-/// Copies what is in a directory, and what is in those within it.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -285,16 +285,16 @@ fn a_node_whose_directory_was_put_back_says_how_to_replace_it() {
     cluster.nodes.start(1).unwrap();
     write_surely(&mut cluster.client(), &["SET", "a", "2"]);
     cluster.settle();
-    // Its first new number goes out with what it answers, a moment after that.
+    // Give the peers time to learn the node's new incarnation.
     std::thread::sleep(Duration::from_millis(300));
     cluster.nodes.kill(1).unwrap();
-    for way in ["is found out", "remembers it"] {
-        if way == "is found out" {
+    for way in ["detection by a peer", "the same report after a restart"] {
+        if way == "detection by a peer" {
             std::fs::remove_dir_all(&dir).unwrap();
             copy(&kept, &dir);
         }
         std::fs::write(cluster.nodes.node_output(1), "").unwrap();
-        // It may end before it listens.
+        // The node may exit before it listens.
         let _ended = cluster.nodes.start(1);
         let said = until(way, || {
             let said = std::fs::read_to_string(cluster.nodes.node_output(1)).ok()?;

@@ -1,4 +1,4 @@
-//! The program's own commands, as a person runs them.
+//! Tests of the program's subcommands, run as a user would run them.
 
 use std::{
     io::{BufRead, BufReader},
@@ -11,13 +11,13 @@ use hardlog_kv::{client::Connection, members::Members};
 
 use crate::harness::{PROGRAM, until};
 
-/// `hardlog-kv cluster`, running.
+/// A running `hardlog-kv cluster` process.
 struct Running {
     child: Child,
     out: BufReader<ChildStdout>,
     /// `HOST:PORT` of each node.
     nodes: Vec<String>,
-    /// What it printed until all nodes ran.
+    /// Its output up to the point at which all nodes were running.
     said: String,
 }
 
@@ -33,7 +33,7 @@ impl Running {
         let mut running = Self { child, out, nodes: Vec::new(), said: String::new() };
         loop {
             let mut line = String::new();
-            assert_ne!(running.out.read_line(&mut line).unwrap(), 0, "it ended");
+            assert_ne!(running.out.read_line(&mut line).unwrap(), 0, "the process exited");
             running.said.push_str(&line);
             if let Some((_, rest)) = line.split_once(": ")
                 && line.starts_with("node ")
@@ -59,18 +59,20 @@ impl Running {
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
     }
 
-    /// Nobody listens any more.
+    /// Waits until no node accepts connections.
     fn await_silence(&self) {
         for node in &self.nodes {
             let address = node.parse().unwrap();
-            until("the end of the nodes", || Connection::open(address).is_err().then_some(()));
+            until("the nodes to stop listening", || {
+                Connection::open(address).is_err().then_some(())
+            });
         }
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -93,7 +95,7 @@ fn a_cluster_stops_with_ctrl_c_and_goes_on_with_its_data() {
     std::io::Read::read_to_string(&mut first.out, &mut rest).unwrap();
     assert_eq!(rest, "stopping\n");
     let said = std::fs::read_to_string(dir.path().join("node-1.out")).unwrap();
-    // All stop at once, so the leader finds nobody to hand over to and says so in between.
+    // All nodes stop together, so the leader may report a failed transfer between these two lines.
     assert!(said.contains("node 1: stopping: standard input was closed\n"), "{said}");
     assert!(said.ends_with("node 1: stopped\n"), "{said}");
 
@@ -104,7 +106,8 @@ fn a_cluster_stops_with_ctrl_c_and_goes_on_with_its_data() {
     second.await_silence();
 }
 
-/// A second start wrote other ports beside the logs, and the nodes never found each other again.
+/// Regression test: a second start overwrote the ports in the cluster file, which left the nodes
+/// unable to reach each other.
 #[test]
 fn a_second_start_is_refused_and_harms_nothing() {
     let dir = tempfile::tempdir().unwrap();
@@ -139,7 +142,7 @@ fn ports_that_other_programs_took_are_named_and_replaced_and_the_data_is_there()
     let file = std::fs::read_to_string(dir.path().join("cluster")).unwrap();
     let members = file.lines().find_map(|line| line.strip_prefix("nodes ")).unwrap();
     let members: Members = members.parse().unwrap();
-    // All ports between the nodes, and one for clients.
+    // Occupy all Raft ports and one client port.
     let taken: Vec<SocketAddr> =
         members.iter().map(|(_, member)| member.raft()).chain(members.client(2)).collect();
     let _others: Vec<_> = taken.iter().map(|at| TcpListener::bind(at).unwrap()).collect();
@@ -185,7 +188,7 @@ fn nodes_do_not_outlive_a_cluster_that_is_killed() {
     assert_eq!(text(&cluster.client(&["SET", "greeting", "hello"])), "OK\n");
     cluster.child.kill().unwrap();
     cluster.child.wait().unwrap();
-    // At once: its nodes may still hold their ports and logs, and are waited for.
+    // Restart immediately. The new cluster must wait for the old nodes to release ports and logs.
     let again = Running::start(dir.path());
     assert_eq!(again.nodes, cluster.nodes);
     assert_eq!(text(&again.client(&["GET", "greeting"])), "hello\n");
@@ -228,7 +231,7 @@ fn the_client_s_exit_code_tells_a_refusal_and_an_absence() {
 
 #[test]
 fn the_demonstration_ends_well() {
-    // A directory that is named from where the program stands, as a person would.
+    // Use a relative path, as a user would.
     let here = tempfile::tempdir().unwrap();
     let mut demo = Command::new(PROGRAM);
     let output = demo.args(["demo", "--dir", "shown"]).current_dir(&here).output().unwrap();
@@ -248,8 +251,8 @@ fn the_demonstration_ends_well() {
     ] {
         assert!(said.contains(step), "{step:?} is not in\n{said}");
     }
-    // Any of the three may have led, and been torn and damaged. Its old file and the bytes that rotted
-    // may still be there.
+    // Any node may have been the damaged leader, and its old segment may still hold the corrupt
+    // bytes.
     let (_, verdicts) = said.split_once("all nodes stopped").unwrap();
     for node in ["| node 1: ", "| node 2: ", "| node 3: "] {
         let verdict = verdicts.lines().find(|line| line.contains(node)).unwrap_or_default();

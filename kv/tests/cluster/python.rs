@@ -1,12 +1,12 @@
-//! A cluster-aware client library finds the leader, and finds the next one.
+//! Tests that a cluster-aware client library finds the leader, including after a failover.
 
 use std::process::Command;
 
 use crate::harness::{TestCluster, info, skipped, until};
 
-/// Writes with each node as the first contact and prints where that went; then, once it is told to
-/// go on, until a write is taken. A client that lost the leader is made anew: this library cannot
-/// look again at nodes whose connections it holds.
+/// Writes with each node as the seed, and prints the port that served the write. After a line on
+/// standard input, retries a write until it succeeds. Each retry uses a new client, because the
+/// library does not refresh nodes that it still has connections to.
 const SCRIPT: &str = r#"
 import sys, time
 from redis.cluster import RedisCluster, ClusterNode
@@ -32,7 +32,7 @@ while True:
 print(client.get("after").decode(), client.get_node_from_key("after").port, flush=True)
 "#;
 
-/// Not a pyenv's own python, which has its own libraries.
+/// The system's Python, because a pyenv installation would not have the distribution's packages.
 const PYTHON: &str = "/usr/bin/python3";
 
 fn has_library() -> bool {
@@ -44,8 +44,8 @@ fn has_library() -> bool {
     found
 }
 
-/// An application that starts while there is no leader must not end for that: it connects, and only
-/// its commands fail.
+/// An application that starts while there is no leader must be able to connect. Only its commands
+/// may fail.
 #[test]
 fn a_cluster_client_in_python_connects_while_there_is_no_leader() {
     if !has_library() {
@@ -79,7 +79,7 @@ fn a_cluster_client_in_python_follows_the_leader() {
         .args(&ports)
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::piped())
-        // The library complains there of every connection that it loses.
+        // The library logs every lost connection to standard error.
         .stderr(std::process::Stdio::null())
         .spawn()
         .unwrap();

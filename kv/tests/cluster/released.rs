@@ -1,5 +1,5 @@
-//! A program that was written for version 0.1.0: it has a replica of its own, builds and matches
-//! everything that it can. What it uses never changes.
+//! A program written for version 0.1.0, which must keep compiling. It implements `Replica`,
+//! constructs the public structs and matches enums exhaustively.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,4 @@
-//! A node that never takes part again, since its disk was put back to an older copy.
+//! Tests a node that must be replaced because its disk was rolled back to an older copy.
 
 use std::{fs, ops::ControlFlow, path::Path, time::Duration};
 
@@ -61,7 +61,7 @@ fn a_node_whose_disk_was_put_back_stays_up_and_gives_the_only_sound_copy() {
     cluster.nodes.start_all().unwrap();
     assert_eq!(cluster.client().call(&["SET", "later", "x"]).unwrap(), Reply::OK);
     cluster.settle();
-    // What the node tells its peers after its start arrives within the moment in which it is asked.
+    // Give the peers time to learn the node's new incarnation.
     std::thread::sleep(Duration::from_millis(500));
     cluster.nodes.stop_all().unwrap();
     fs::remove_dir_all(&dir).unwrap();
@@ -76,7 +76,7 @@ fn a_node_whose_disk_was_put_back_stays_up_and_gives_the_only_sound_copy() {
     assert_eq!(cluster.client().call(&["GET", "later"]).unwrap(), Reply::text("x"));
     let is_replaced = |cluster: &TestCluster| {
         let address = cluster.address(1);
-        until("it to know", || (info(address, "standing")? == "replace").then_some(()));
+        until("the replace state", || (info(address, "standing")? == "replace").then_some(()));
         let http = http_address(cluster, 1);
         for path in ["/readyz", "/healthz"] {
             let (code, why) = get(http, "GET", path);
@@ -95,7 +95,7 @@ fn a_node_whose_disk_was_put_back_stays_up_and_gives_the_only_sound_copy() {
     for part in ["older copy of its disk", "serve --id 4", "RAFT ADD 4 NEW", "RAFT REMOVE 1\n"] {
         assert!(said.contains(part), "{part:?} is not in\n{said}");
     }
-    // With one other node it is no majority, also after a restart.
+    // The node does not count toward a majority, even after a restart.
     for id in 1..=3 {
         cluster.nodes.kill(id).unwrap();
     }

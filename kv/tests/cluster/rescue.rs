@@ -1,4 +1,4 @@
-//! A majority of a cluster is lost for good.
+//! Tests the `rescue` command after a permanent loss of quorum.
 
 use std::{fs, process::Command};
 

@@ -1,4 +1,4 @@
-//! Numbers that a seed decides.
+//! A seeded random number generator.
 
 #[derive(Debug)]
 pub(crate) struct Rng(u64);
@@ -8,7 +8,7 @@ impl Rng {
         Self(seed)
     }
 
-    /// Below `limit`, which is above 0 (splitmix64).
+    /// Returns a number below `limit`, which must be positive. The algorithm is SplitMix64.
     pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

@@ -1,4 +1,4 @@
-//! A node whose disk is full while it has to mend its log.
+//! Tests a node whose disk is full while it repairs its log from peers.
 
 use std::{
     fs,
@@ -9,12 +9,12 @@ use hardlog::{fs::disk::DiskFs, inspect, layout::segment_name};
 
 use crate::harness::{PROGRAM, TestCluster, info, skipped, until, write_surely};
 
-/// Ends with its test.
+/// A node process that is killed on drop.
 struct Node(Child);
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -39,7 +39,7 @@ fn a_node_waits_for_room_to_mend_its_log() {
     let segments = inspect::look(&DiskFs::new(&dir)).unwrap().segments;
     fs::remove_file(dir.join(segment_name(*segments.keys().nth(1).unwrap()))).unwrap();
 
-    // No file may grow to the size of a segment, which counts as a full disk.
+    // Limit files to less than a segment. The log treats the resulting error as a full disk.
     let limits = "trap '' XFSZ; ulimit -S -f 2000; exec \"$0\" \"$@\"";
     let output = cluster.nodes.node_output(2);
     let out = fs::File::options().append(true).open(&output).unwrap();
@@ -47,7 +47,7 @@ fn a_node_waits_for_room_to_mend_its_log() {
     command.args(["-c", limits, PROGRAM]).args(cluster.nodes.serve_arguments(2));
     let node = command.stdin(Stdio::null()).stdout(out.try_clone().unwrap()).stderr(out).spawn();
     let mut node = Node(node.unwrap());
-    until("it says so", || {
+    until("the full-disk message", || {
         assert!(node.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(&output).unwrap());
         fs::read_to_string(&output).unwrap().contains("waits for room").then_some(())
     });
@@ -55,6 +55,6 @@ fn a_node_waits_for_room_to_mend_its_log() {
     let process = node.0.id().to_string();
     let more = Command::new("prlimit").args(["--pid", &process, "--fsize=unlimited:"]).status();
     assert!(more.unwrap().success());
-    until("it is whole", || (info(cluster.address(2), "standing")? == "whole").then_some(()));
+    until("the repair", || (info(cluster.address(2), "standing")? == "whole").then_some(()));
     write_surely(&mut cluster.client(), &["SET", "end", "1"]);
 }

@@ -1,8 +1,8 @@
-//! Commands that come together share a sync: counted with the log's own counter of syncs.
+//! Uses the log's sync counter to check that concurrent commands share syncs.
 //!
-//! Counted are those of the leader while followers stay as they are; nothing else makes it sync:
-//! heartbeats carry no entries, and the commit index has no sync of its own. A leader whose
-//! disk lags replies before its own sync has completed, so the tests wait for that sync.
+//! The tests count the leader's syncs. Only writes cause them, because heartbeats have no entries
+//! and the commit index is not synced separately. A leader whose disk lags replies before its own
+//! sync has completed, so the tests wait for that sync.
 
 use std::{
     io::{Read, Write},
@@ -22,7 +22,7 @@ fn connect(address: SocketAddr) -> TcpStream {
     socket
 }
 
-/// Sends everything at once and takes as many times OK.
+/// Sends a pipeline in one write and expects `count` OK replies.
 fn write(socket: &mut TcpStream, pipeline: &str, count: usize) {
     socket.write_all(pipeline.as_bytes()).unwrap();
     let mut replies = vec![0; 5 * count];
@@ -54,7 +54,7 @@ fn what_comes_in_one_read_is_one_batch_and_one_sync() {
         spent.push((after.0 - before.0, after.1 - before.1));
     }
     println!("(syncs, batches) for 100 writes each: {spent:?}");
-    // One write of the client may still reach the server in two pieces, now and then.
+    // A single client write can occasionally arrive in two reads.
     let once = spent.iter().filter(|spent| **spent == (1.0, 1.0)).count();
     assert!(once >= 5 && spent.iter().all(|(syncs, _)| *syncs <= 4.0), "{spent:?}");
 }

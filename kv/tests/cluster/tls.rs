@@ -1,4 +1,4 @@
-//! Nodes that talk by TLS, with certificates from files.
+//! Tests of TLS between nodes, with certificates from files.
 
 use std::{path::Path, process::Command};
 
@@ -16,7 +16,7 @@ fn files(dir: &Path) -> [String; 3] {
     ]
 }
 
-/// An authority and one certificate for all three nodes of the cluster in `dir`.
+/// Creates a CA and one certificate that is valid for all three nodes of the cluster in `dir`.
 fn certify(dir: &Path) {
     let cluster = std::fs::read_to_string(dir.join("cluster")).unwrap();
     let cluster = cluster.lines().find_map(|line| line.strip_prefix("cluster ")).unwrap();
@@ -56,7 +56,7 @@ fn certificates_that_are_not_there_are_said_at_the_start() {
         .unwrap();
     let said = String::from_utf8(out.stderr).unwrap();
     assert!(!out.status.success() && said.contains("ca.pem"), "{said}");
-    assert!(!node.exists(), "nothing is made before that is known");
+    assert!(!node.exists(), "the directory must not be created");
 }
 
 #[test]
@@ -74,5 +74,5 @@ fn a_certificate_for_another_node_ends_the_start() {
     let said = String::from_utf8(out.stderr).unwrap();
     assert!(!out.status.success() && said.contains("node.pem is for node-1."), "{said}");
     assert!(said.contains("not for node-4.cluster-000000000000002a.hardlog"), "{said}");
-    assert!(!node.exists(), "nothing is made before that is known");
+    assert!(!node.exists(), "the directory must not be created");
 }

@@ -1,4 +1,4 @@
-//! `--trace`: what the processes of a cluster write of themselves, read as tools read it.
+//! Tests that the files written with `--trace` can be read by the trace reader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ fn every_process_writes_a_trace_and_messages_are_found_at_both_ends() {
         "ask-vote", "vote", "role", "send", "recv", "commit", "apply", "members", "write", "sync",
         "recover", "call", "return",
     ];
-    until("everything was told", || {
+    until("all event kinds", || {
         let mut kinds = BTreeSet::new();
         let (mut sent, mut came) = (BTreeMap::new(), Vec::new());
         for path in &paths {

@@ -1,4 +1,4 @@
-//! Clients that write, each when its last write is answered.
+//! A closed-loop load generator: each client has one write in flight.
 
 use std::{
     net::SocketAddr,
@@ -14,17 +14,17 @@ use tonic::{client::Grpc, transport::Channel};
 
 use crate::{Failure, nodes::System};
 
-/// Different keys that are written.
+/// The number of distinct keys.
 const KEYS: u64 = 100_000;
 
-/// What came of a load.
+/// The result of one run.
 pub(crate) struct Outcome {
     pub(crate) seconds: f64,
     /// Writes per second.
     pub(crate) rate: f64,
-    /// Seconds.
+    /// The median latency in seconds.
     pub(crate) p50: f64,
-    /// Seconds.
+    /// The 99th percentile latency in seconds.
     pub(crate) p99: f64,
 }
 
@@ -36,7 +36,7 @@ struct PutRequest {
     value: Vec<u8>,
 }
 
-/// Its fields are not needed.
+/// The response's fields are not needed.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
@@ -85,7 +85,7 @@ impl Client {
     }
 }
 
-/// Loads one node for a while.
+/// Sends writes to one node for the duration `length`.
 pub(crate) async fn run(
     system: System,
     address: SocketAddr,
@@ -105,7 +105,7 @@ pub(crate) async fn run(
             let mut took = Vec::new();
             let mut state = n as u64 + 1;
             while begun.elapsed() < length {
-                // A linear congruential step is as random as keys need to be.
+                // A linear congruential generator is random enough for choosing keys.
                 state = state
                     .wrapping_mul(6_364_136_223_846_793_005)
                     .wrapping_add(1_442_695_040_888_963_407);

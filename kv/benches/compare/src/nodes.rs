@@ -1,4 +1,4 @@
-//! The nodes of a system, and what they say of themselves. They end when this is dropped.
+//! Starts the nodes of a system, reads their metrics, and kills them on drop.
 
 use std::{
     io::{Read, Write},
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::{Arguments, Failure};
 
-/// What is measured.
+/// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum System {
     #[value(name = "hardlog-kv")]
@@ -20,7 +20,7 @@ pub(crate) enum System {
     /// Another build of hardlog-kv.
     Other,
     Etcd,
-    /// One process: its replicas would not make a write safer, since it waits for none.
+    /// A single process. Replication is asynchronous, so replicas would not make a write safer.
     Redis,
 }
 
@@ -45,22 +45,22 @@ struct Node {
     metrics: SocketAddr,
 }
 
-/// Counters since the nodes began.
+/// Cumulative counters.
 pub(crate) struct Counters {
-    /// Not a number for Redis, which does not count them.
+    /// NaN for Redis, which does not count syncs.
     pub(crate) syncs: f64,
     pub(crate) sync_seconds: f64,
     pub(crate) leader_cpu: f64,
     pub(crate) follower_cpu: f64,
     pub(crate) own_cpu: f64,
-    /// Of everything on this machine.
+    /// The CPU time of the entire machine.
     pub(crate) all_cpu: f64,
     /// Bytes sent over loopback.
     pub(crate) network: f64,
 }
 
 impl Counters {
-    /// Processor time of everything that is measured.
+    /// Returns the CPU time of the nodes and the load generator.
     pub(crate) fn ours(&self) -> f64 {
         self.leader_cpu + self.follower_cpu + self.own_cpu
     }
@@ -107,7 +107,7 @@ impl Cluster {
         self.system
     }
 
-    /// Where clients reach the leader.
+    /// Returns the leader's client address.
     pub(crate) fn leader(&self) -> SocketAddr {
         self.nodes[self.leader].client
     }
@@ -135,7 +135,7 @@ impl Cluster {
         })
     }
 
-    /// Whether a node says that it leads; a single one does so once it answers.
+    /// Returns whether a node reports being the leader. Redis counts as leader once it responds.
     fn leads(&self, node: &Node) -> bool {
         let metric = match self.system {
             System::Hardlog | System::Other => "raft_server_is_leader",
@@ -164,7 +164,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            // Gone already is as good.
+            // The process may have exited already.
             let _ = node.child.kill();
             let _ = node.child.wait();
         }
@@ -203,7 +203,7 @@ fn etcd(arguments: &Arguments, node: usize, ports: &[[u16; 3]], data: &Path) -> 
     command
 }
 
-/// Each write is synced before it is answered, and there are no snapshots beside that.
+/// Configures Redis to sync every write before replying, and to take no snapshots.
 fn redis(arguments: &Arguments, port: u16, data: &Path) -> Command {
     let mut command = Command::new(&arguments.redis_server);
     command
@@ -214,7 +214,7 @@ fn redis(arguments: &Arguments, port: u16, data: &Path) -> Command {
 }
 
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
-    // Held together, so that no port comes twice.
+    // Keep all listeners open together, so that the ports are distinct.
     let listeners: Result<Vec<_>, _> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
     let ports: Result<Vec<_>, _> =
@@ -222,7 +222,7 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     ports
 }
 
-/// How many syncs there were, and their seconds.
+/// Returns the number of syncs and their total duration in seconds.
 fn fsyncs(node: &Node, metric: &str) -> Result<(f64, f64), Failure> {
     let text = scrape(node.metrics)?;
     let number = |name: String| value(&text, &name).ok_or(format!("no metric {name}"));
@@ -233,7 +233,7 @@ fn scrape(address: SocketAddr) -> Result<String, Failure> {
     ask(address, "GET /metrics HTTP/1.0\r\nHost: x\r\nConnection: close\r\n\r\n")
 }
 
-/// All that is answered until the connection ends.
+/// Sends a request and reads until the connection closes.
 fn ask(address: SocketAddr, request: &str) -> Result<String, Failure> {
     let mut socket = TcpStream::connect(address)?;
     socket.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -256,7 +256,7 @@ fn cpu_seconds(process: &str) -> Result<f64, Failure> {
     Ok((ticks(11).ok_or("no user time")? + ticks(12).ok_or("no system time")?) / 100.0)
 }
 
-/// Processor time that was not idle, of all processors; what interrupts took is counted here alone.
+/// Returns the busy time of all CPUs, which includes interrupts, unlike the per-process times.
 fn all_cpu_seconds() -> Result<f64, Failure> {
     let stat = std::fs::read_to_string("/proc/stat")?;
     let line = stat.lines().next().ok_or("no processor times")?;

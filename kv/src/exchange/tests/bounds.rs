@@ -1,4 +1,4 @@
-//! What one client, or many, can make a server hold.
+//! Tests of the limits on memory that clients can make the server use.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn small() -> Bounds {
     Bounds { client_memory: 4 << 20, ..Bounds::default() }
 }
 
-/// A SET in the form that takes any bytes.
+/// Encodes a SET as a RESP array, which unlike an inline command can be large.
 fn set(key: &str, len: usize) -> String {
     let value = "v".repeat(len);
     format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${len}\r\n{value}\r\n", key.len())
@@ -47,7 +47,7 @@ fn a_write_behind_a_read_that_waits_for_its_turn_is_not_seen_by_it() {
         talk.exchange.take(event);
     }
     talk.exchange.advance();
-    assert_eq!(talk.replica.propose_calls(), 1, "the write has not begun");
+    assert_eq!(talk.replica.propose_calls(), 1, "the write must not have started");
     assert!(talk.exchange.output.len() > 1_400_000);
     talk.exchange.output.clear();
     assert_eq!(talk.say(""), ":700000\r\n+OK\r\n");
@@ -57,7 +57,7 @@ fn a_write_behind_a_read_that_waits_for_its_turn_is_not_seen_by_it() {
 fn a_client_that_holds_too_much_is_let_go_and_others_are_not() {
     let mut talk = Talk::within(small());
     let (mut one, mut other) = (talk.another(), talk.another());
-    // Requests that are never finished.
+    // Two requests that are never completed.
     let header = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 8 << 20);
     for hog in [&mut one, &mut other] {
         assert_eq!(hog.say(&header), "");
@@ -68,7 +68,7 @@ fn a_client_that_holds_too_much_is_let_go_and_others_are_not() {
     one.exchange.advance();
     assert!(one.exchange.is_over());
     drop(one);
-    assert_eq!(other.say(&"x".repeat(1_000_000)), "", "there is room again");
+    assert_eq!(other.say(&"x".repeat(1_000_000)), "", "the memory was released");
     drop(other);
     assert_eq!(talk.used(), 0);
     assert_eq!(talk.say(&set("k", 2 << 20)), "+OK\r\n");
@@ -94,7 +94,7 @@ fn long_replies_to_writes_that_nobody_reads_find_no_room_in_the_end() {
     talk.replica.hold();
     talk.say(&"SET k v NX GET\r\n".repeat(100));
     talk.replica.release();
-    // Nothing is taken in: all answers wait.
+    // The connection has not handled any events, so all replies are still reserved.
     assert!((3 << 20..=4 << 20).contains(&talk.used()), "{}", talk.used());
     let said: String =
         std::iter::repeat_with(|| talk.say("")).take_while(|said| !said.is_empty()).collect();
@@ -123,7 +123,7 @@ fn a_full_store_takes_only_what_makes_it_smaller() {
         assert!(said.contains("-OOM the data has reached"), "{more}: {said}");
     }
     assert_eq!(talk.say("STRLEN k\r\nDEL k\r\n"), ":1000\r\n:1\r\n");
-    // What is applied counts, so not before the answer to that.
+    // The limit uses the applied size, so this write is sent only after the DEL's reply.
     assert_eq!(talk.say("SET a 1\r\n"), "+OK\r\n");
 }
 

@@ -1,11 +1,11 @@
-//! What clients are told about the cluster, by a node that leads, follows, or knows of no leader.
+//! Tests of the topology reported by a leader, a follower and a node without a leader.
 
 use super::*;
 
 const NO_LEADER: Refusal = Refusal::NotLeader { leader: None };
 const FOLLOWS: Refusal = Refusal::NotLeader { leader: Some(2) };
 
-/// The ports that CLUSTER SLOTS names, the master's first.
+/// Returns the ports in CLUSTER SLOTS, starting with the master's.
 fn ports(talk: &mut Talk) -> Vec<u16> {
     let said = talk.say("CLUSTER SLOTS\r\n");
     assert!(said.starts_with("*1\r\n*4\r\n:0\r\n:16383\r\n"), "{said}");
@@ -47,7 +47,7 @@ fn a_command_without_a_key_is_answered_by_the_node_that_is_asked() {
         assert_eq!(talk.say("SCAN 0\r\n"), "*2\r\n$1\r\n0\r\n*1\r\n$3\r\nfoo\r\n", "{refusal:?}");
         assert!(talk.say("GET foo\r\n").starts_with('-'), "{refusal:?}");
     }
-    // One that is stopping answers nothing more.
+    // A stopping node serves no reads.
     talk.replica.refuse(Refusal::Stopped);
     assert!(talk.say("DBSIZE\r\n").starts_with("-CLUSTERDOWN "));
 }
@@ -72,7 +72,7 @@ fn info_names_the_role_as_redis_does_and_raft_s_beside_it() {
     ] {
         assert!(follows.contains(line), "{line:?} is not in {follows}");
     }
-    // RAFT INFO is nobody's but ours.
+    // RAFT INFO need not be compatible with Redis, so it reports the Raft role.
     assert!(talk.say("RAFT INFO\r\n").contains("# Replication\r\nrole:follower\r\n"));
     talk.replica.refuse(NO_LEADER);
     let waits = talk.say("INFO replication\r\n");
@@ -84,7 +84,7 @@ fn info_has_what_redis_cli_shows_with_stat() {
     let mut talk = Talk::new();
     talk.say("SET a 12\r\n");
     let info = talk.say("INFO\r\n");
-    // As redis-cli looks: the first place where the name stands, whatever stands around it.
+    // Search as redis-cli does: use the first substring match.
     let shown = |name: &str| {
         let rest = &info[info.find(name)? + name.len() + 1..];
         rest[..rest.find(['\r', ','])?].parse::<u64>().ok()

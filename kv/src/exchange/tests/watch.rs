@@ -1,9 +1,9 @@
-//! WATCH: a transaction that does nothing if what it watched is not as it was.
+//! Tests of WATCH, which aborts a transaction if a watched key has changed.
 
 use super::*;
 
 const DONE: &str = "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n";
-/// In version 2 of the protocol this is a null array, not a null string.
+/// RESP2 uses a null array here, not a null bulk string.
 const NOT_DONE: &str = "+OK\r\n+QUEUED\r\n*-1\r\n";
 const SET_B: &str = "MULTI\r\nSET b 1\r\nEXEC\r\n";
 
@@ -15,7 +15,7 @@ fn a_transaction_is_carried_out_while_the_watched_keys_are_as_they_were() {
     assert_eq!(talk.say("WATCH a missing\r\n"), "+OK\r\n");
     other.say("SET c 1\r\n");
     assert_eq!(talk.say(SET_B), DONE);
-    // It was for that transaction alone.
+    // EXEC clears the watch.
     other.say("SET a 2\r\n");
     assert_eq!(talk.say(SET_B), DONE);
 }
@@ -30,7 +30,7 @@ fn a_key_that_was_changed_removed_or_made_stops_it() {
         other.say(&format!("{change}\r\n"));
         assert_eq!(talk.say(SET_B), NOT_DONE, "{change}");
         assert_eq!(talk.say("EXISTS b\r\n"), ":0\r\n", "{change}");
-        assert_eq!(talk.say(SET_B), DONE, "it was for that transaction alone");
+        assert_eq!(talk.say(SET_B), DONE, "an aborted EXEC clears the watch");
     }
 }
 
@@ -49,7 +49,7 @@ fn what_counts_is_what_was_found_first_and_unwatch_or_discard_end_it() {
         assert_eq!(talk.say(SET_B), DONE, "{end}");
     }
     talk.say("MULTI\r\n");
-    assert!(talk.say("WATCH a\r\n").starts_with("-ERR "), "too late");
+    assert!(talk.say("WATCH a\r\n").starts_with("-ERR "), "WATCH is not allowed inside MULTI");
     talk.say("DISCARD\r\nHELLO 3\r\nWATCH a\r\n");
     other.say("INCR a\r\n");
     assert_eq!(talk.say(SET_B), NOT_DONE.replace("*-1", "_"));
@@ -60,7 +60,7 @@ fn in_one_pipeline_each_waits_for_the_one_before() {
     let mut talk = Talk::new();
     talk.replica.hold();
     assert_eq!(talk.say(&format!("WATCH a\r\n{SET_B}WATCH a\r\nUNWATCH\r\nGET b\r\n")), "");
-    // The read of the WATCH alone is under way.
+    // Only the WATCH's read is in flight.
     assert_eq!((talk.replica.held(), talk.replica.propose_calls()), (1, 0));
     talk.replica.view();
     let mut said = String::new();
@@ -80,7 +80,7 @@ fn a_transaction_with_what_it_watched_is_bounded_in_bytes() {
         assert_eq!(talk.say(&set), "+OK\r\n");
     }
     talk.say("WATCH a b c\r\n");
-    assert!(talk.used() > 16 << 20, "they are this client's to keep: {}", talk.used());
+    assert!(talk.used() > 16 << 20, "watched values count against the budget: {}", talk.used());
     let said = talk.say(SET_B);
     assert!(said.contains("-ERR transaction and watched values longer"), "{said}");
     talk.say("PING\r\n");

@@ -1,5 +1,5 @@
-//! Clients that read and write a few keys, each with one request at a time, and remember what they
-//! saw. They go from node to node, follow the leader, and give a request up after a second.
+//! Clients that read and write a few keys and record a history. Each has one request in flight,
+//! follows redirects, moves to another node on errors, and times out after one second.
 
 use std::{
     net::SocketAddr,
@@ -14,16 +14,16 @@ use std::{
 use super::model::{History, Op, Operation, Outcome};
 use crate::rng::Rng;
 
-/// How many there are.
+/// The number of clients.
 const WORKERS: usize = 6;
-/// Operations after which all go over to the next few keys: the checker's work grows with the
-/// operations of a key.
+/// The number of operations after which all clients switch to new keys. This bounds the checker's
+/// work, which grows with the operations per key.
 const EPOCH: u64 = 1200;
-/// Keys at a time.
+/// The number of keys in use at a time.
 const KEYS: u64 = 4;
 
 pub(super) mod exchange {
-    //! One connection, and what its replies mean.
+    //! A connection, and the interpretation of its replies.
 
     use std::{
         io::{self, BufReader, Write},
@@ -61,7 +61,7 @@ pub(super) mod exchange {
         }
     }
 
-    /// What the reply to an operation says.
+    /// Interprets the reply to an operation.
     pub(crate) fn outcome(op: Op, reply: &Reply) -> Outcome {
         if let Reply::Error(why) = reply {
             let refused = [&b"MOVED"[..], b"CLUSTERDOWN", b"TRYAGAIN"];
@@ -81,7 +81,7 @@ pub(super) mod exchange {
         Outcome::Done(done.unwrap_or_else(|| panic!("{op:?} was answered {reply:?}")))
     }
 
-    /// What the reply to a read says.
+    /// Interprets the reply to a read.
     pub(crate) fn read_outcome(reply: &Reply) -> Outcome {
         outcome(Op::Read(None), reply)
     }
@@ -94,7 +94,7 @@ pub(super) struct Workers<'a> {
     seed: u64,
     stop: &'a AtomicBool,
     begun: Instant,
-    /// Operations begun by all; also makes every value that is written another one.
+    /// The number of operations started, which also makes every written value unique.
     count: AtomicU64,
     history: Mutex<History>,
 }
@@ -111,7 +111,7 @@ impl<'a> Workers<'a> {
         }
     }
 
-    /// Everything that was seen, and all keys.
+    /// Returns the history and all keys.
     pub(super) fn finish(self) -> (History, Vec<String>) {
         let epochs = self.count.into_inner() / EPOCH;
         let keys = (0..=epochs).flat_map(|epoch| (0..KEYS).map(move |n| key(epoch, n)));
@@ -144,7 +144,7 @@ impl<'a> Workers<'a> {
                         last = (key, value);
                     }
                 }
-                // A read without an answer says nothing.
+                // A read without a reply does not constrain the history.
                 Outcome::Unknown if op.written().is_none() => {}
                 Outcome::Unknown => add(None, op),
                 Outcome::Refused => {
@@ -152,13 +152,13 @@ impl<'a> Workers<'a> {
                     std::thread::sleep(Duration::from_millis(5));
                 }
             }
-            // A little time between operations, so that more of them meet the faults.
+            // Pause briefly, so that a larger share of the operations overlaps with faults.
             std::thread::sleep(Duration::from_micros(rng.below(3000)));
         }
         self.history.lock().unwrap().append(history);
     }
 
-    /// One try at one node; on the way it may find a better one.
+    /// Sends an operation once. After a redirect, connects to the leader for the next operation.
     fn attempt(&self, socket: &mut Option<Socket>, node: &mut usize, key: &str, op: Op) -> Outcome {
         let mut open = match socket.take() {
             Some(open) => open,

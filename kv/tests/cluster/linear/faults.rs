@@ -1,4 +1,4 @@
-//! What is done to a cluster while clients use it, one thing at a time, each for a while.
+//! Injects faults into a running cluster, one at a time.
 
 use std::{collections::BTreeMap, fmt, thread::sleep, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::{
     rng::Rng,
 };
 
-/// The things that can happen.
+/// The kinds of fault.
 const KINDS: [&str; 12] = [
     "leader killed",
     "node killed",
@@ -18,9 +18,9 @@ const KINDS: [&str; 12] = [
     "node stopped",
     "leader held",
     "leader cut off",
-    "leader unheard",
-    "leader deaf",
-    "two apart",
+    "leader cannot send",
+    "leader cannot receive",
+    "one link cut",
     "slow links",
     "torn frames",
 ];
@@ -28,7 +28,7 @@ const KINDS: [&str; 12] = [
 #[derive(Debug)]
 pub(super) struct Faults {
     rng: Rng,
-    /// Those of [`KINDS`] that have yet to come before any comes again.
+    /// The kinds that remain in this cycle. Every kind occurs once before any is repeated.
     bag: Vec<&'static str>,
     happened: BTreeMap<&'static str, u64>,
 }
@@ -42,7 +42,7 @@ impl Faults {
         self.happened.values().sum()
     }
 
-    /// Lets one thing happen, undoes it, and gives the cluster a moment.
+    /// Injects one fault, undoes it and pauses briefly.
     pub(super) fn one(&mut self, cluster: &mut TestCluster, proxy: &Proxy) {
         if self.bag.is_empty() {
             self.bag = KINDS.to_vec();
@@ -70,9 +70,9 @@ impl Faults {
             }
             "leader held" => proxy.set_around(node, true, true, Rule::Hold),
             "leader cut off" => proxy.set_around(node, true, true, Rule::Cut),
-            "leader unheard" => proxy.set_around(node, true, false, Rule::Hold),
-            "leader deaf" => proxy.set_around(node, false, true, Rule::Hold),
-            "two apart" => {
+            "leader cannot send" => proxy.set_around(node, true, false, Rule::Hold),
+            "leader cannot receive" => proxy.set_around(node, false, true, Rule::Hold),
+            "one link cut" => {
                 proxy.set(node, other, Rule::Cut);
                 proxy.set(other, node, Rule::Cut);
             }
@@ -89,7 +89,7 @@ impl Faults {
         sleep(Duration::from_millis(100 + self.rng.below(400)));
     }
 
-    /// As long as a fault lasts: shorter and longer than an election takes.
+    /// Sleeps for the duration of a fault, which may be shorter or longer than an election.
     fn last(&mut self) {
         sleep(Duration::from_millis(200 + self.rng.below(1200)));
     }

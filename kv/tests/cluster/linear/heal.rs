@@ -1,9 +1,9 @@
-//! Bytes rot on the disks of nodes that are down, and these get them back from the others, while
-//! clients go on and check what they see.
+//! Corrupts the logs of stopped nodes and checks that they are repaired from peers, while clients
+//! record a history that must be linearizable.
 //!
-//! Each kind of damage befalls each node in turn, and then all nodes at once, in different places. One of
-//! them is killed once more while it heals.
-//! `HARDLOG_HEAL_ROUNDS` sets how often, and `HARDLOG_SEED` where.
+//! Each kind of damage is applied to each node in turn. Then all nodes are damaged at once in
+//! different places, and one is killed again during its repair. `HARDLOG_HEAL_ROUNDS` sets the
+//! number of rounds, and `HARDLOG_SEED` determines the locations.
 
 use std::{
     fs, net::SocketAddr, ops::ControlFlow, path::Path, sync::atomic::AtomicBool, time::Duration,
@@ -24,13 +24,13 @@ use crate::{
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
-    /// An entry.
+    /// An entry's payload.
     Payload,
-    /// The head of a batch, which names its entries.
+    /// A batch header, which identifies the batch's entries.
     Head,
     /// A snapshot.
     Snapshot,
-    /// A whole file in the middle of the log.
+    /// An entire sealed segment.
     Segment,
 }
 
@@ -42,8 +42,8 @@ fn flip(file: &Path, at: u64) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Damages the log of a node that is down, and says what it did. `third` is the part of the log where:
-/// what one node lacks the others have.
+/// Damages a stopped node's log and describes the damage. `third` selects a third of the log, so
+/// that different nodes lose different data.
 fn damage(dir: &Path, kind: Kind, third: u64, rng: &mut Rng) -> String {
     let disk = DiskFs::new(dir);
     let found = inspect::look(&disk).unwrap();
@@ -74,7 +74,7 @@ fn damage(dir: &Path, kind: Kind, third: u64, rng: &mut Rng) -> String {
             format!("a payload at {offset:#x} of segment {segment}")
         }
         Kind::Head => {
-            // Not the last ones: of an end that nothing proves Raft takes care.
+            // Skip the last batches. Damage there would look like a torn write, which Raft handles.
             let (segment, offset) = heads[place(heads.len() - 20)];
             flip(&dir.join(segment_name(segment)), offset + 17);
             format!("the head at {offset:#x} of segment {segment}")
@@ -100,7 +100,7 @@ fn snapshot(address: SocketAddr) {
     assert_eq!(taken.unwrap(), Reply::OK);
 }
 
-/// Enough for several files of the log, each entry known by its bytes; and a snapshot on each node.
+/// Writes several segments of distinguishable entries, and takes a snapshot on each node.
 fn fill(cluster: &TestCluster) {
     let mut client = cluster.client();
     for n in 0..160 {
@@ -114,8 +114,8 @@ fn fill(cluster: &TestCluster) {
     }
 }
 
-/// What an operator would have to see to. The head of a sealed batch that brought no entry stays bad in its
-/// file until the log is trimmed behind it, and nothing is lacking.
+/// Returns the findings that would need an operator. W201 is excluded: the corrupt header of a
+/// sealed batch without entries remains until the log is trimmed past it, but no data is missing.
 fn errors(dir: &Path) -> Vec<Finding> {
     let report = inspect::verify(&DiskFs::new(dir), VerifyOptions::new(), &mut |_| {}).unwrap();
     let matters =
@@ -123,10 +123,10 @@ fn errors(dir: &Path) -> Vec<Finding> {
     report.findings.into_iter().filter(matters).collect()
 }
 
-/// Waits until no node lacks anything. What nobody reads is found by the scrubber, in a few seconds.
+/// Waits until all nodes are healthy. The scrubber finds damage in unread data within seconds.
 fn whole(cluster: &TestCluster) {
     for (id, _) in cluster.nodes.members().iter() {
-        until("a node that is whole", || {
+        until("the node to become healthy", || {
             let whole = info(cluster.address(id), "standing")? == "whole";
             (whole && errors(&cluster.nodes.node_dir(id)).is_empty()).then_some(())
         });
@@ -160,7 +160,7 @@ fn what_rots_on_any_disk_is_healed_while_clients_see_nothing_of_it() {
                 println!("with the others, node {id} lost {what}");
             }
             cluster.nodes.start_all().unwrap();
-            // Its snapshot is on the way.
+            // Interrupt node 3 while it is fetching its snapshot.
             cluster.nodes.kill(3).unwrap();
             cluster.nodes.start(3).unwrap();
             whole(&cluster);
@@ -179,6 +179,6 @@ fn what_rots_on_any_disk_is_healed_while_clients_see_nothing_of_it() {
     let report = inspect::diff(&disks).unwrap();
     assert!(report.is_consistent(), "{:?}", report.differences);
     for dir in dirs {
-        assert!(errors(&dir).is_empty(), "it wants an operator: {:#?}", errors(&dir));
+        assert!(errors(&dir).is_empty(), "unrepaired damage: {:#?}", errors(&dir));
     }
 }

@@ -1,12 +1,12 @@
-//! Whether what clients of real processes saw is linearizable, while nodes are killed, stopped and
-//! cut off from each other.
+//! Checks that client histories are linearizable while real nodes are killed, paused and
+//! partitioned.
 //!
 //! ```text
 //!   clients ── RESP ──▶ hardlog-kv × 3 ── proxy ── each other
 //!      └─▶ history ─▶ checker (a crate)        ▲ kill -9, SIGSTOP, partitions
 //! ```
-//! The default run is short; `HARDLOG_LINEAR_SECONDS` sets for how long there are faults, and
-//! `HARDLOG_SEED` which. A seed fixes what is tried, not what the processes make of it.
+//! The default run is short. `HARDLOG_LINEAR_SECONDS` sets its duration, and `HARDLOG_SEED` selects
+//! the faults. The seed does not determine the timing of the processes.
 
 mod clients;
 mod faults;
@@ -31,14 +31,14 @@ use self::{
 };
 use crate::harness::{TestCluster, until};
 
-/// Seconds of faults if nobody says otherwise.
+/// The default duration in seconds.
 const SECONDS: u64 = 12;
 
 fn option(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
-/// A cluster whose nodes reach each other through a proxy only.
+/// Starts a cluster whose nodes communicate only through a proxy.
 fn behind_a_proxy(arguments: &[&str]) -> (TestCluster, Proxy) {
     let mut proxy = None;
     let cluster = TestCluster::start_prepared(
@@ -55,7 +55,7 @@ fn behind_a_proxy(arguments: &[&str]) -> (TestCluster, Proxy) {
     (cluster, proxy.unwrap())
 }
 
-/// What every node holds of the keys, which must be the same.
+/// Asserts that all nodes have the same values for `keys`.
 fn equal_states(cluster: &TestCluster, keys: &[String]) {
     cluster.settle();
     let mut states = Vec::new();
@@ -82,7 +82,7 @@ fn what_clients_see_is_linearizable_while_nodes_are_killed_stopped_and_cut_off()
     let deadline = Instant::now() + Duration::from_secs(seconds);
     std::thread::scope(|scope| {
         workers.begin(scope);
-        // Also when the faults fail: nobody else ends the clients.
+        // The guard stops the clients even if fault injection panics.
         let end = StopAtEnd(&stop);
         while Instant::now() < deadline {
             faults.one(&mut cluster, &proxy);
@@ -90,15 +90,19 @@ fn what_clients_see_is_linearizable_while_nodes_are_killed_stopped_and_cut_off()
         drop(end);
     });
     let (history, keys) = workers.finish();
-    println!("seed {seed}, {seconds} s: {}; {faults}, {} pieces torn", history, proxy.torn());
+    println!(
+        "seed {seed}, {seconds} s: {}; {faults}, {} chunks under the tear rule",
+        history,
+        proxy.torn()
+    );
     history.check();
     equal_states(&cluster, &keys);
-    // Histories in which little is done prove little.
+    // A nearly empty history would pass trivially.
     assert!(history.done() > 40 * usize::try_from(seconds).unwrap(), "{history}");
     assert!(faults.count() > seconds / 3, "{faults}");
 }
 
-/// Ends the clients, also when the test fails.
+/// Stops the clients on drop, even if the test fails.
 struct StopAtEnd<'a>(&'a AtomicBool);
 
 impl Drop for StopAtEnd<'_> {
@@ -107,9 +111,9 @@ impl Drop for StopAtEnd<'_> {
     }
 }
 
-/// A leader is cut off and paused, another is elected and takes a write, and a read that waits at
-/// the first one is answered when that goes on: cut off still, so that nobody tells it before it
-/// has read. The history of this, once.
+/// Records the history of a potential stale read. The leader is partitioned and paused, and a new
+/// leader accepts a write. The old leader then resumes with a read waiting in its socket. It is
+/// still partitioned, so it cannot learn of the new term first.
 fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> History {
     let begun = Instant::now();
     let at = || u64::try_from(begun.elapsed().as_nanos()).unwrap();
@@ -147,7 +151,7 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
         let key = key.to_owned();
         move || waiting.call(&["GET", &key])
     });
-    // The request is in the socket before the old leader goes on.
+    // Let the request reach the socket before the old leader resumes.
     std::thread::sleep(Duration::from_millis(20));
     drop(go_on);
     if let Ok(reply) = reading.join().unwrap()
@@ -159,7 +163,7 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
     history
 }
 
-/// Lets a stopped node go on, also when the test fails.
+/// Resumes a paused node on drop, even if the test fails.
 struct Continue<'a>(&'a TestCluster, u64);
 
 impl Drop for Continue<'_> {
@@ -198,11 +202,11 @@ fn a_leader_cut_off_from_the_others_answers_no_read_until_it_is_back() {
     let reply = node.call(&["GET", "foo"]).unwrap();
     let Reply::Error(why) = &reply else { panic!("{reply:?}") };
     assert!(why.starts_with(b"CLUSTERDOWN") || why.starts_with(b"TRYAGAIN"), "{reply:?}");
-    // Others elected a leader meanwhile, and what they answer is the newest.
+    // The majority elects a new leader and keeps accepting writes.
     let others = (1..=3).filter(|id| *id != leader).map(|id| cluster.address(id)).collect();
     let mut client = hardlog_kv::client::Client::new(others, crate::harness::PATIENCE);
     assert_eq!(client.call(&["SET", "foo", "2"]).unwrap(), Reply::OK);
-    let ill = until("an ill node", || {
+    let ill = until("the node to report unhealthy", || {
         let (code, why) = crate::monitor::healthz(&cluster, leader);
         (code == 503).then_some(why)
     });

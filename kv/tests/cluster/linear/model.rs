@@ -1,9 +1,9 @@
-//! Histories, and what they are held against: one register for each key, checked alone, since
-//! linearizability is local.
+//! Histories and the model that they are checked against. Each key is a separate register, because
+//! linearizability is compositional.
 //!
-//! A write whose outcome nobody knows may happen at any time after its call, or never: it returns
-//! after everything else. It is not left out where nobody saw its value: a compare and set that failed
-//! may have met it.
+//! A write with an unknown outcome may take effect at any time after its call, or never, so it is
+//! modeled as returning last. It must be kept even if no read saw its value, because it may explain
+//! a failed compare-and-set.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,12 +18,12 @@ use todc_utils::{
     specifications::Specification,
 };
 
-/// What a client did to a register, and what it was told. `None`: it was told nothing.
+/// An operation on a register, with its result. `old` and `done` are `None` if there was no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Op {
     Write(u64),
     Read(Option<u64>),
-    /// A write that tells what was there before.
+    /// A write that returns the previous value.
     Swap {
         new: u64,
         old: Option<Option<u64>>,
@@ -37,7 +37,7 @@ pub(super) enum Op {
 }
 
 impl Op {
-    /// The value that it may leave.
+    /// Returns the value that the operation may write.
     pub(super) fn written(&self) -> Option<u64> {
         match self {
             Self::Write(new) | Self::Swap { new, .. } | Self::Cas { new, .. } => Some(*new),
@@ -46,19 +46,19 @@ impl Op {
     }
 }
 
-/// What became of an attempt.
+/// The outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It was carried out, with this result.
+    /// The operation completed with this result.
     Done(Op),
-    /// Nobody knows.
+    /// The operation may or may not have taken effect.
     Unknown,
-    /// The server says that nothing was done.
+    /// The operation was rejected and had no effect.
     Refused,
 }
 
-/// One operation. Times are nanoseconds since the history began; `returned` is `None` for one whose
-/// outcome nobody knows.
+/// One operation. Times are in nanoseconds since the history began, and `returned` is `None` if the
+/// outcome is unknown.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) key: String,
@@ -67,11 +67,11 @@ pub(super) struct Operation {
     pub(super) op: Op,
 }
 
-/// Everything that all clients did.
+/// The operations of all clients.
 #[derive(Debug, Default)]
 pub(super) struct History {
     operations: Vec<Operation>,
-    /// Attempts of which the server said that nothing was done.
+    /// The number of rejected attempts.
     pub(super) refused: usize,
 }
 
@@ -85,12 +85,12 @@ impl History {
         self.refused += other.refused;
     }
 
-    /// Operations with a result.
+    /// Returns the number of completed operations.
     pub(super) fn done(&self) -> usize {
         self.operations.iter().filter(|operation| operation.returned.is_some()).count()
     }
 
-    /// A key whose operations have no order that explains them, with those.
+    /// Returns a key whose history is not linearizable, with its operations.
     pub(super) fn violation(&self) -> Option<(&str, Vec<&Operation>)> {
         let mut registers: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
         for operation in &self.operations {
@@ -99,7 +99,7 @@ impl History {
         registers.into_iter().find(|(_, operations)| !is_one_register(operations))
     }
 
-    /// Panics if there is no such order.
+    /// Panics if the history is not linearizable.
     pub(super) fn check(&self) {
         if let Some((key, mut operations)) = self.violation() {
             operations.sort_by_key(|operation| operation.called);
@@ -146,8 +146,8 @@ impl Specification for Register {
 fn is_one_register(operations: &[&Operation]) -> bool {
     let mut actions = Vec::new();
     for (number, operation) in operations.iter().enumerate() {
-        // Each operation as a client of its own: one that is never answered must not stand in the
-        // way of the next. At the same instant calls come before returns: more is concurrent then.
+        // Model each operation as a separate client, so that an unanswered one does not block the
+        // next. On a tie, calls sort before returns, which treats the operations as concurrent.
         actions.push(((operation.called, 0, number), Action::Call(operation.op)));
         let returned = operation.returned.unwrap_or(u64::MAX);
         actions.push(((returned, 1, number), Action::Response(operation.op)));
@@ -175,23 +175,23 @@ fn the_checker_accepts_what_has_an_order_and_nothing_else() {
     assert!(holds(&[]));
     assert!(holds(&[wrote, (11, Some(12), read(Some(7)))]));
     assert!(!holds(&[wrote, (11, Some(12), read(None))]), "a stale read");
-    assert!(holds(&[wrote, (5, Some(12), read(None))]), "it was under way");
-    assert!(!holds(&[wrote, (11, Some(12), read(Some(8)))]), "nobody wrote that");
-    // A write that was given up may be seen late, and then not unseen again.
+    assert!(holds(&[wrote, (5, Some(12), read(None))]), "the write was concurrent");
+    assert!(!holds(&[wrote, (11, Some(12), read(Some(8)))]), "8 was never written");
+    // A timed-out write may become visible late, but cannot disappear again.
     let lost = (0, None, Op::Write(7));
     assert!(holds(&[lost, (50, Some(51), read(None)), (60, Some(61), read(Some(7)))]));
     assert!(!holds(&[lost, (50, Some(51), read(Some(7))), (60, Some(61), read(None))]));
-    // The same of a compare and set, and the two outcomes of one.
+    // The same holds for a compare-and-set, whose result must match the register.
     let cas = |done| Op::Cas { expected: 7, new: 8, done };
     assert!(holds(&[wrote, (11, None, cas(None)), (20, Some(21), read(Some(8)))]));
     assert!(holds(&[wrote, (11, Some(12), cas(Some(true))), (20, Some(21), read(Some(8)))]));
     assert!(!holds(&[wrote, (11, Some(12), cas(Some(false)))]));
     assert!(!holds(&[(11, Some(12), cas(Some(true)))]), "it was never 7");
-    // What it found in place of 7 may be what nobody ever saw, but not what came later.
+    // A failed compare-and-set can be explained by an earlier unseen write, but not by a later one.
     let other = |called| (called, None, Op::Write(9));
     let (fails, next) = ((30, Some(31), cas(Some(false))), (40, Some(41), Op::Write(10)));
     assert!(holds(&[wrote, (11, Some(12), read(Some(7))), other(20), fails, next]));
-    assert!(holds(&[wrote, (11, None, cas(None)), fails]), "it was done before");
+    assert!(holds(&[wrote, (11, None, cas(None)), fails]), "the timed-out CAS took effect");
     assert!(!holds(&[wrote, other(32), fails, next]));
     assert!(!holds(&[wrote, other(20), fails, (40, Some(41), read(Some(7)))]), "7 came back");
     let swap = |new, old| Op::Swap { new, old: Some(old) };
