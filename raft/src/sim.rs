@@ -1,19 +1,28 @@
-//! Whole clusters in one thread, in virtual time, from one seed.
+//! A deterministic simulator that runs a cluster on one thread, in virtual time, from one seed.
 //!
 //! ```text
-//!   campaign ─▶ play ─▶ clients, faults ─▶ stage ─▶ machine: core, driver, log, applier, courier
+//!   campaign ─▶ play ─▶ clients, faults ─▶ stage ─▶ machine: core, driver, log, applier
 //!                                            │         │
-//!                                         network   fs::sim (a disk of its own for each node)
-//!                                            └──▶ watch: every rule, after every step
+//!                                         network   fs::sim (one disk per node)
+//!                                            └──▶ watch: checks the rules after every event
 //! ```
-//! The nodes are the real ones without their threads and sockets; only time, network and disks are
-//! made up. The same seed gives the same run to the last bit, and its trace has the same digest.
+//! The nodes run the production code without its threads and sockets. Only time, the network and
+//! the disks are simulated. A seed always produces the same run, with the same trace digest.
 //!
-//! It is for the tests of this package and for those who break it on purpose; nothing of it is
-//! linked into a program that does not ask for it. It promises no stable interface.
+//! The simulator uses these terms:
 //!
-//! What it does not do: threads that race within a process (that is for a model checker), bytes on
-//! a wire (the transport has its own tests), clocks that jump (there is none to jump).
+//! - The *stage* is the cluster and its event queue.
+//! - A *host* is a node's disk and the other state that outlives a restart.
+//! - A *machine* is the node process that runs on a host.
+//! - A *round* is one iteration of that process's Raft thread.
+//! - A *rule* is a numbered invariant (see [`watch`]), and a *breach* is a violation of one.
+//! - A *retired* node has been shut down permanently.
+//!
+//! The module exists for this crate's tests and for fault injection tools such as raft-lab. Its
+//! interface is not stable, and programs that do not use it do not link it.
+//!
+//! It does not simulate races between threads (a model checker covers those), the wire encoding
+//! (the transport has its own tests) or clock jumps (nodes do not depend on the wall clock).
 
 mod book;
 pub mod campaign;
@@ -40,7 +49,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Virtual time, in microseconds.
 pub type Micros = u64;
 
-/// Takes a mutex; there is one thread, so nobody left it half changed.
+/// Locks a mutex and ignores poisoning, because only one thread accesses a run's state.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,10 +1,9 @@
-//! Campaigns of the cluster simulator: `sim --seeds A..B [--minutes M]`.
+//! Runs the cluster simulator over a range of seeds: `sim --seeds A..B [--minutes M]`.
 //!
-//! Prints a line of progress while it runs. When a rule is broken it prints the seed, the rule and
-//! the command that replays it, and writes the trace, its timeline (a page for a browser) and each
-//! node's directory.
+//! Prints progress while it runs. If a rule is violated, it prints the seed, the rule and the
+//! command that replays the run, and saves the trace, an HTML timeline and each node's directory.
 
-// Forbidden to the pure core, and free elsewhere.
+// These lints keep clocks and I/O out of the Raft core. They do not apply to this program.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 use std::{
@@ -38,7 +37,7 @@ const USAGE: &str =
 --bug      put a bug into the core or the log; --bug list names them
 --wrong    do something wrong around it; --wrong list names that";
 
-/// What was asked for.
+/// The command-line arguments.
 struct Args {
     seeds: Range<u64>,
     one: bool,
@@ -138,10 +137,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the campaign with a live line of progress.
+/// Runs the campaign and reports its progress on stderr.
 fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> Sum {
     let all = campaign.seeds.end - campaign.seeds.start;
-    // A line that is written over where somebody watches, now and then a line in a file.
+    // On a terminal, overwrite one line every second. Otherwise append a line every 20 seconds.
     let live = std::io::stderr().is_terminal();
     let pause = Duration::from_secs(if live { 1 } else { 20 });
     thread::scope(|scope| {
@@ -175,7 +174,7 @@ fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> Sum {
     })
 }
 
-/// Says what a run came to; writes what is left of it if it failed.
+/// Prints the result of a run, and saves its artifacts if it failed.
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 fn report(args: &Args, outcome: &Outcome) -> ExitCode {
     let Some(breach) = &outcome.breach else {

@@ -1,9 +1,7 @@
-//! The service of the simulated clusters: a few registers, and a digest of all that was applied.
+//! The state machine of random runs: a few registers and a digest of all applied commands.
 //!
-//! What was applied at an index, and the state after it, must be the same on every node and for
-//! ever; the nodes compare themselves in a `Library`.
-//!
-//! Above: `play`. Below: the trait that every service implements.
+//! The command at an index, and the state after it, must be the same on every node at all times
+//! (rule 4). Each node checks this against a shared `AppliedHistory`.
 
 use std::{
     collections::BTreeMap,
@@ -21,12 +19,12 @@ use super::{
 };
 use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
 
-/// Bytes of a command before its padding: a register and a value.
+/// The size of a command without padding: a key and a value.
 const COMMAND_BYTES: usize = 9;
-/// Value that the last write carries; no client writes it.
+/// The value of the final write of a run. No client writes it.
 pub(super) const LAST_VALUE: u64 = u64::MAX;
 
-/// A command that sets a register, padded.
+/// Encodes a command that sets a register, followed by `padding` bytes.
 pub(super) fn encode(key: u8, value: u64, padding: usize) -> Bytes {
     let mut bytes = vec![key];
     bytes.extend_from_slice(&value.to_le_bytes());
@@ -40,26 +38,26 @@ fn decode(data: &[u8]) -> Option<(u8, u64)> {
     Some((*key, u64::from_le_bytes(*value)))
 }
 
-/// What one node's registers hold.
+/// The state of one node's registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Page {
-    /// Index of the last command.
+    /// The index of the last applied command.
     pub(super) last: Index,
     pub(super) digest: u64,
     pub(super) values: BTreeMap<u8, u64>,
 }
 
-/// What was applied anywhere: by index, the value and the digest after it.
+/// The value and the resulting digest at each index that any node has applied.
 #[derive(Debug, Default)]
 pub(super) struct Library {
     pub(super) applied: BTreeMap<Index, (u64, u64)>,
-    /// Where each value was written: no client writes one twice.
+    /// The index at which each value was written. Clients use each value only once.
     places: BTreeMap<u64, Index>,
     pub(super) breach: Option<Breach>,
 }
 
 impl Library {
-    /// Rule 13: however often a client sends a command, it is applied at one index.
+    /// Checks rule 13: a command is applied at only one index, however often it is sent.
     fn once(&mut self, index: Index, value: u64) {
         let place = *self.places.entry(value).or_insert(index);
         if place != index && value != LAST_VALUE {

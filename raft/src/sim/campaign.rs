@@ -1,6 +1,6 @@
-//! Many seeds, on as many threads as are asked for.
+//! Runs a range of seeds on several threads.
 //!
-//! A run that panics is a run that broke a rule: the panic is caught and told like any breach.
+//! A panic in a run is caught and reported as a violation of rule 0.
 
 use std::{
     ops::Range,
@@ -19,17 +19,17 @@ use super::{
 };
 use crate::trace::Recording;
 
-/// Rule of a run that panicked.
+/// The rule number that is reported for a panic.
 const PANICKED: u8 = 0;
 
-/// Seeds to run.
+/// A range of seeds to run, and the progress so far.
 #[derive(Debug)]
 pub struct Campaign {
-    /// Which.
+    /// The seeds.
     pub seeds: Range<u64>,
-    /// On how many threads.
+    /// The number of worker threads.
     pub threads: usize,
-    /// What is asked of each.
+    /// The options for every run.
     pub ask: Ask,
     next: AtomicU64,
     done: AtomicU64,
@@ -37,17 +37,17 @@ pub struct Campaign {
     state: Mutex<Sum>,
 }
 
-/// What came of a campaign so far.
+/// The accumulated results of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Sum {
-    /// Sums over all runs.
+    /// Totals over all runs.
     pub tally: Tally,
-    /// The failed run of the lowest seed.
+    /// The failed run with the lowest seed.
     pub failed: Option<Outcome>,
 }
 
 impl Campaign {
-    /// A campaign that is about to begin.
+    /// Creates a campaign without starting it.
     #[must_use]
     pub fn new(seeds: Range<u64>, threads: usize, ask: Ask) -> Self {
         Self {
@@ -61,7 +61,7 @@ impl Campaign {
         }
     }
 
-    /// Runs seeds until all are done, one failed, or somebody says stop.
+    /// Runs seeds until all are done, one fails or [`Self::stop`] is called.
     pub fn run(&self) -> Sum {
         thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
@@ -71,17 +71,17 @@ impl Campaign {
         lock(&self.state).clone()
     }
 
-    /// Seeds done so far.
+    /// Returns the number of completed seeds.
     pub fn done(&self) -> u64 {
         self.done.load(Ordering::Relaxed)
     }
 
-    /// Begins no further seeds.
+    /// Prevents further seeds from starting. Runs in progress complete.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// What came of it so far.
+    /// Returns the results so far.
     pub fn so_far(&self) -> Sum {
         lock(&self.state).clone()
     }
@@ -105,7 +105,7 @@ impl Campaign {
     }
 }
 
-/// Runs the cluster of a seed; a panic is a breach.
+/// Runs one seed, and converts a panic into a rule violation.
 #[must_use]
 pub fn run_caught(seed: u64, ask: &Ask) -> Outcome {
     let mut recording = None;

@@ -1,12 +1,12 @@
-//! Clients of a simulated cluster, each with one operation at a time, and what they saw.
+//! Simulated clients, each with at most one operation in flight, and their history.
 //!
-//! A client that hears nothing for a while gives up: its write may still happen at any time after,
-//! and it goes on under another name, as a client that was restarted would. One with a session
-//! sends its command again instead, with the same serial, to whoever leads: it must be applied once
-//! (rule 13), and each answer to it must be the same.
+//! A client without a session gives up after a timeout. Its write may still take effect at any
+//! later time, so it continues under a new id, like a restarted client. A client with a session
+//! instead retries the command with the same serial number. The command must be applied only once,
+//! and all replies to it must be equal (rule 13).
 //!
-//! Checked here at once: a read sees each write that was completed before it began. The whole
-//! [`History`] is for a linearizability checker.
+//! This module checks that a read sees every write that completed before it began (rule 12). The
+//! complete [`History`] is the input for a linearizability checker.
 
 use std::{
     collections::BTreeMap,
@@ -34,24 +34,24 @@ use crate::{
     trace::{Text, Tracer, What},
 };
 
-/// How often a command is sent again.
+/// The maximum number of retries of a command.
 const AGAIN_MAX: u32 = 6;
 
-/// What a client did to a register.
+/// An operation on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Set it.
+    /// A write.
     Write {
-        /// Which register.
+        /// The register.
         key: u8,
-        /// To what; each value is written once.
+        /// The new value, which is unique within the run.
         value: u64,
     },
-    /// Read it.
+    /// A read.
     Read {
-        /// Which register.
+        /// The register.
         key: u8,
-        /// What stood there, if anything.
+        /// The value that was read, if the register had one.
         found: Option<u64>,
     },
 }
@@ -59,26 +59,26 @@ pub enum Op {
 /// One operation of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who: no client has two operations at a time.
+    /// The client's id. One client's operations never overlap.
     pub client: u64,
-    /// When it was called.
+    /// The time of the call.
     pub called: Micros,
-    /// When it returned; a write that never did may have happened or not.
+    /// The time of the reply. A write without a reply may or may not have taken effect.
     pub returned: Option<Micros>,
-    /// What.
+    /// The operation and its result.
     pub op: Op,
 }
 
-/// Everything that clients did, in the order in which it returned or was given up.
+/// All client operations, in the order in which they completed or were abandoned.
 pub type History = Vec<Operation>;
 
-/// An answer: for a write its index, for a read how far the node was and what it found.
+/// A reply: the index of a write, or the node's last command index and the value for a read.
 #[derive(Clone, Copy, Debug)]
 enum Reply {
     Written(Index),
     Found(Index, Option<u64>),
     Opened(u64),
-    /// The session is forgotten, or the reply: what became of the command is not known.
+    /// The session or its cached reply has expired, so the command's outcome is unknown.
     Forgotten,
     Refused(ProposeError),
 }
@@ -97,7 +97,7 @@ impl Reply {
     }
 }
 
-/// What a client waits for.
+/// The kind of a pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Task {
     Open,
@@ -109,12 +109,12 @@ enum Task {
 struct Waiting {
     number: u64,
     called: Micros,
-    /// When it was sent the last time, and how often before.
+    /// The time of the latest attempt. `again` counts the attempts before it.
     sent: Micros,
     again: u32,
     key: u8,
     task: Task,
-    /// Highest index of a write that had completed by then.
+    /// The highest index of any write that completed before the call.
     floor: Index,
 }
 
@@ -127,39 +127,38 @@ struct Client {
     serial: u64,
 }
 
-/// What clients were told.
+/// The replies that clients have received.
 #[derive(Debug, Default)]
 struct Told {
     replies: BTreeMap<u64, (Micros, Reply)>,
-    /// Where each value was written, as it was told first.
+    /// The index that was first reported for each written value.
     places: BTreeMap<u64, Index>,
     breach: Option<Breach>,
 }
 
 type Answers = Arc<Mutex<Told>>;
 
-/// How clients behave.
+/// The client workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Habits {
-    /// How many at a time.
+    /// The number of concurrent clients.
     pub clients: u64,
-    /// Registers that they use.
+    /// The number of registers.
     pub keys: u64,
-    /// Shortest and longest pause between two looks.
+    /// The minimum and maximum time between two actions of a client.
     pub pause: (Micros, Micros),
-    /// Reads among their operations, in percent.
+    /// The percentage of operations that are reads.
     pub reads: u64,
-    /// Bytes of padding in a command, at most.
+    /// The maximum padding of a command, in bytes.
     pub padding: u64,
-    /// Time after which they give up.
+    /// The time after which a client retries or gives up.
     pub patience: Micros,
     /// Whether commands go through sessions.
     pub sessions: bool,
-    /// Commands are sent again although nothing remembers them: wrong, and for tests of what
-    /// notices it.
+    /// Retries commands without deduplication. This is deliberately incorrect, to test the checks.
     pub plain_retries: bool,
-    /// Reads are served by whoever thinks that it leads, without asking anybody: wrong, and for
-    /// tests of what notices it.
+    /// Reads from any node that considers itself leader, without confirmation. This is deliberately
+    /// incorrect, to test the checks.
     pub local_reads: bool,
 }
 
@@ -174,7 +173,7 @@ pub(super) struct Clients {
     /// Index and value of each write that completed.
     pub(super) acked: BTreeMap<Index, u64>,
     pub(super) reads_done: u64,
-    /// Commands that were sent again.
+    /// The number of retried or duplicated commands.
     pub(super) again: u64,
 }
 
@@ -201,12 +200,12 @@ impl Clients {
         }
     }
 
-    /// When the next of them looks at its answer or begins something.
+    /// Returns the time of the next client action.
     pub(super) fn next_at(&self) -> Micros {
         self.clients.iter().map(|client| client.next_at).min().unwrap_or(Micros::MAX)
     }
 
-    /// Lets those act whose time has come.
+    /// Lets each client that is due poll for its reply or start an operation.
     pub(super) fn act(&mut self, stage: &mut Stage, pages: &BTreeMap<NodeId, Arc<Mutex<Page>>>) {
         let now = stage.now();
         if let Some(breach) = lock(&self.answers).breach.take() {
@@ -224,7 +223,7 @@ impl Clients {
         }
     }
 
-    /// Nobody waits for answers any more.
+    /// Abandons all pending operations.
     pub(super) fn finish(&mut self) {
         for at in 0..self.clients.len() {
             if let Some(waiting) = self.clients[at].waiting {
@@ -260,7 +259,7 @@ impl Clients {
             op: op(key, task),
         });
         let floor = self.acked.last_key_value().map_or(0, |(index, _)| *index);
-        // Somebody doubles what a client says.
+        // Occasionally duplicate the request, as a network or proxy might.
         let is_write = matches!(task, Task::Write { .. });
         let doubled = self.habits.sessions && is_write && chance(&mut stage.rng, 50);
         let again = u32::from(doubled);
@@ -312,7 +311,7 @@ impl Clients {
         stage.round_soon(node);
     }
 
-    /// The bytes that are proposed; none for a read.
+    /// Returns the command to propose, or `None` for a read.
     fn command(&self, at: usize, waiting: Waiting) -> Option<Bytes> {
         let Client { session, serial, .. } = self.clients[at];
         let data = match waiting.task {
@@ -384,16 +383,16 @@ impl Clients {
         }
     }
 
-    /// Nothing happened this time; what was sent before may still happen.
+    /// Handles a rejection. This attempt had no effect, but an earlier one still may.
     fn refused(&mut self, at: usize, waiting: Waiting) {
         self.clients[at].waiting = None;
         if waiting.again > 0 {
-            // Looked at again at once, since its time is over.
+            // Mark the operation as timed out, so that the next poll retries it.
             self.clients[at].waiting = Some(Waiting { sent: 0, ..waiting });
         }
     }
 
-    /// A command of a session is sent again, any other given up.
+    /// Retries a session write, up to the retry limit. Abandons any other operation.
     fn try_again(
         &mut self,
         at: usize,
@@ -414,7 +413,7 @@ impl Clients {
     fn give_up(&mut self, at: usize, waiting: Waiting) {
         self.clients[at].waiting = None;
         if let Waiting { called, key, task: Task::Write { value, .. }, .. } = waiting {
-            // Its next command is of another session: nothing is said of this one any more.
+            // The next command uses a new session, so this one is never referred to again.
             self.clients[at].session = None;
             self.record(at, called, None, Op::Write { key, value });
         }
@@ -428,7 +427,7 @@ impl Clients {
     }
 }
 
-/// An operation, for the trace.
+/// Describes an operation for the trace.
 fn op(key: u8, task: Task) -> Text {
     match task {
         Task::Open => "open a session".into(),
@@ -446,7 +445,8 @@ fn other(stage: &mut Stage) -> NodeId {
     ids[stage.rng.below(ids.len())]
 }
 
-/// Notes an answer and its time; a second one to the same command must be the same.
+/// Returns a callback that records a reply and its time, and checks that all replies to a write
+/// report the same index.
 fn answering(
     answers: &Answers,
     clock: Arc<AtomicU64>,
@@ -464,7 +464,7 @@ fn answering(
                 told.breach = breach::<()>(13, what).err();
             }
         }
-        // The first that says what happened counts.
+        // Keep the first reply that is not an error.
         let known = told.replies.get(&waiting.number);
         if known.is_none_or(|(_, known)| matches!(known, Reply::Refused(_))) {
             tracer.note(0, || reply.told(client, waiting.number));
@@ -473,7 +473,7 @@ fn answering(
     }
 }
 
-/// What an answer of a session means to a client.
+/// Decodes a reply from the session layer.
 fn said(reply: &Bytes) -> Reply {
     match Answer::decode(reply) {
         Ok(Answer::Reply(reply)) => Reply::Written(index_in(&reply)),

@@ -1,4 +1,4 @@
-//! The state machine of a node that nobody asks for anything, such as a copy that runs elsewhere.
+//! A state machine that ignores its commands, for nodes without clients, such as clones.
 
 use std::io::{self, Read, Write};
 

@@ -1,7 +1,8 @@
-//! Faults as they befall a running cluster.
+//! Injects faults into a running cluster.
 //!
-//! Damage to bytes is kept to so few disks that the others are a majority of every configuration in
-//! force, so that they must go on. Everything else may hit all nodes at once.
+//! Arbitrary corruption is limited to so few disks that the others form a majority of every
+//! configuration in force, so the cluster must remain able to make progress. Other faults may
+//! affect all nodes at once.
 
 use hardlog::fs::{
     Dir,
@@ -18,7 +19,7 @@ use super::{
 use crate::{driver::admin::AdminRequest, message::NodeId, trace::What};
 
 impl Stage {
-    /// One of these befalls the cluster now.
+    /// Injects a fault of the given kind, choosing its target at random.
     pub(super) fn befall(&mut self, kind: Kind) {
         let ids = self.ids();
         let id = ids[self.rng.below(ids.len())];
@@ -57,7 +58,7 @@ impl Stage {
             Kind::Wipe => drop(self.wipe(id)),
             Kind::RollBack => drop(self.roll_back(id)),
             Kind::Beside => self.start_beside(id),
-            // An operator's business.
+            // `Operator` handles these.
             Kind::Members | Kind::Transfer => {}
         }
         if self.network.cuts() != cuts {
@@ -128,7 +129,7 @@ impl Stage {
         let calls = self.rng.next_u64() % 25;
         let Some(seat) = self.seats.get_mut(&id) else { return };
         if seat.cut_at.is_some_and(|at| at <= seat.disk.ops()) {
-            // It is off already.
+            // The power is already off.
             return;
         }
         let at = seat.disk.ops() + calls;
@@ -186,7 +187,7 @@ impl Stage {
         seat.has_faults();
     }
 
-    /// The disk works again, and has room.
+    /// Ends a disk's slowness, capacity limit and I/O errors. Corruption remains.
     pub(super) fn mend(&mut self, id: NodeId) {
         let Some(seat) = self.seats.get_mut(&id) else { return };
         (seat.slowness, seat.sync_delay) = (1, 0);
@@ -196,7 +197,7 @@ impl Stage {
         }
     }
 
-    /// Snapshots on several nodes, again and again.
+    /// Requests a snapshot on every running node.
     fn snapshots(&mut self, ids: &[NodeId]) {
         for id in ids {
             if let Some(machine) = self.machine(*id) {
@@ -206,10 +207,10 @@ impl Stage {
         }
     }
 
-    // ---- bytes
+    // ---- corruption
 
     fn damage(&mut self, id: NodeId) {
-        // Whatever stands on the others is on a majority.
+        // The remaining nodes must form a majority, so that committed data survives.
         if !self.can_spare(Some(id), None) {
             return;
         }
@@ -240,7 +241,7 @@ impl Stage {
                 disk.inject(Fault::once(next, Effect::Lie));
             }
             _ => {
-                // A misdirected write: missing here, and over something else there.
+                // A misdirected write: one write is lost, and an unrelated sector is overwritten.
                 let next = When::Kind(Call::Write, disk.count(Call::Write));
                 disk.inject(Fault::once(next, Effect::Lie));
                 misdirect(disk, (dir, name), offset / 512, at >> 16);
@@ -249,8 +250,8 @@ impl Stage {
         self.checks.doubt(id);
     }
 
-    /// All faults stop. Who is down comes back, who is out stays out; and disks that lost more than the
-    /// bytes of entries are out.
+    /// Ends all faults. Crashed nodes restart and retired nodes stay down. Nodes whose disks
+    /// suffered arbitrary corruption, as opposed to repairable damage, are retired.
     pub(super) fn end_of_faults(&mut self, calm: super::network::Weather) {
         self.trace.note(self.now(), &[21], || "faults stop".to_owned());
         self.setting.tracer.note(0, || What::mark("note", "faults stop"));
@@ -274,14 +275,14 @@ impl Stage {
             if seat.cut_at.is_some() {
                 self.end(id, End::PowerCut);
             } else if !seat.owed.is_empty() && seat.machine.is_some() {
-                // What no process has read since is found by the next.
+                // Restart the node so that recovery finds corruption that no read has hit yet.
                 self.end(id, End::Kill);
             }
         }
     }
 }
 
-/// A sector of the file, whole and right, stands where another should.
+/// Overwrites one sector of a file with a copy of another.
 fn misdirect(disk: &SimFs, (dir, name): (Dir, &str), sector: u64, choice: u64) {
     let Some(mut bytes) = disk.read_file(dir, name) else { return };
     let sectors = bytes.len() / 512;

@@ -1,8 +1,8 @@
-//! A cluster as the courses' test suites see it: servers that are connected, cut off, crashed and
-//! restarted, commands that are submitted and found applied. In virtual time; every rule of the
-//! simulator is checked besides, and a broken one is a panic.
+//! A test harness in the style of the Raft course test suites. Tests connect, disconnect, crash and
+//! restart servers, submit commands and inspect what was applied.
 //!
-//! Above: the suites in the tests of this package. Below: `stage`.
+//! The cluster runs in virtual time. All of the simulator's rules are checked as well, and a
+//! violation causes a panic.
 
 pub mod aim;
 pub mod hands;
@@ -39,35 +39,35 @@ use crate::{
     trace::{Tracer, What},
 };
 
-/// A cluster for a suite. Servers are counted from 0.
+/// A simulated cluster for a test suite. Servers are numbered from 0.
 pub struct Lab {
     stage: Stage,
-    /// What each server applied, unless the service is the suite's own.
+    /// The commands that each server applied. Empty if the test supplies its own state machine.
     shelves: Arc<Mutex<BTreeMap<NodeId, Shelf>>>,
     everywhere: Shelf,
-    /// Some entries are no commands.
+    /// Whether the membership has changed, so that command indexes may have gaps.
     gaps: Arc<AtomicBool>,
     unreliable: bool,
     reordering: bool,
-    /// Commands submitted.
+    /// The number of commands submitted.
     submitted: u64,
 }
 
-/// When a server takes a snapshot, and what stays in its log then.
+/// When a server takes a snapshot, and how much of its log it retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// Bytes of entries after which a snapshot is taken.
+    /// The bytes of entries after which a server takes a snapshot.
     pub every_bytes: u64,
-    /// Entries that stay behind it.
+    /// The number of entries to retain although the snapshot covers them.
     pub keep_behind: u64,
 }
 
-/// What a run is drawn from, and who is told of it.
+/// The random seed of a run, and its tracer.
 #[derive(Clone, Debug)]
 pub struct Seed {
-    /// The number.
+    /// The seed.
     pub number: u64,
-    /// Where everything worth seeing is told. Its time must be virtual.
+    /// The receiver of trace events. It must use virtual time.
     pub tracer: Tracer,
 }
 
@@ -78,7 +78,7 @@ impl From<u64> for Seed {
 }
 
 impl Lab {
-    /// `size` servers with reliable links.
+    /// Creates a cluster of `size` servers on a reliable network.
     #[must_use]
     pub fn new(size: usize, config: Config, compaction: Compaction, seed: impl Into<Seed>) -> Self {
         let shelves = Arc::<Mutex<BTreeMap<NodeId, Shelf>>>::default();
@@ -95,7 +95,8 @@ impl Lab {
         Self { shelves, everywhere, gaps, ..lab }
     }
 
-    /// The same with a service of the suite's own; what asks for applied commands finds none.
+    /// Like [`Self::new`], with a custom state machine. The methods that report applied commands
+    /// then return nothing.
     #[must_use]
     pub fn with_service(
         size: usize,
@@ -124,22 +125,22 @@ impl Lab {
         }
     }
 
-    /// How many servers.
+    /// Returns the number of servers.
     #[must_use]
     pub fn size(&self) -> usize {
         self.stage.seats.len()
     }
 
-    /// Milliseconds since the beginning.
+    /// Returns the virtual time in milliseconds.
     #[must_use]
     pub fn now(&self) -> u64 {
         self.stage.now() / 1000
     }
 
-    /// Time passes.
+    /// Runs the cluster for `millis` milliseconds of virtual time.
     ///
     /// # Panics
-    /// If a rule is broken meanwhile.
+    /// Panics if a rule is violated.
     pub fn sleep(&mut self, millis: u64) {
         self.stage.run_until(self.stage.now() + millis * 1000);
         if let Some(breach) = &self.stage.breach {
@@ -147,12 +148,12 @@ impl Lab {
         }
     }
 
-    /// A number below `n`, from the seed.
+    /// Returns a random number below `n`, derived from the seed.
     pub fn random(&mut self, n: u64) -> u64 {
         self.stage.rng.next_u64() % n
     }
 
-    /// Where events are told, for marks of a test.
+    /// Returns the tracer, so that a test can add its own marks.
     #[must_use]
     pub fn tracer(&self) -> &Tracer {
         &self.stage.setting.tracer
@@ -160,7 +161,7 @@ impl Lab {
 
     // ---- the network
 
-    /// The server hears and is heard.
+    /// Reconnects a server to the network.
     pub fn connect(&mut self, server: usize) {
         if !self.is_connected(server) {
             self.tell("connect", server);
@@ -169,7 +170,7 @@ impl Lab {
         self.stage.network.unplugged.retain(|unplugged| *unplugged != id);
     }
 
-    /// Nobody hears the server, and it hears nobody.
+    /// Disconnects a server in both directions.
     pub fn disconnect(&mut self, server: usize) {
         if self.is_connected(server) {
             self.tell("disconnect", server);
@@ -181,25 +182,25 @@ impl Lab {
         self.tracer().note(0, || What::fault(what, [id(server)]));
     }
 
-    /// Whether it is connected.
+    /// Returns whether a server is connected.
     #[must_use]
     pub fn is_connected(&self, server: usize) -> bool {
         !self.stage.network.unplugged.contains(&id(server))
     }
 
-    /// Whether messages are delayed, and a tenth of them lost.
+    /// Sets whether the network delays messages and drops a tenth of them.
     pub fn set_unreliable(&mut self, unreliable: bool) {
         self.unreliable = unreliable;
         self.set_weather();
     }
 
-    /// Whether two thirds of the answers come 200 to 2200 ms late.
+    /// Sets whether two thirds of the replies are delayed by 200 to 2200 ms.
     pub fn set_reordering(&mut self, reordering: bool) {
         self.reordering = reordering;
         self.set_weather();
     }
 
-    /// Nothing that the server says gets through, though it hears others.
+    /// Drops all messages from a server. It still receives messages.
     pub fn mute(&mut self, server: usize) {
         let cuts = self.stage.network.cuts();
         for other in self.stage.ids() {
@@ -208,7 +209,7 @@ impl Lab {
         self.stage.tell_links(&cuts);
     }
 
-    /// Only servers of the same group hear each other; a server in none hears nobody.
+    /// Partitions the network into `groups`. A server that is in no group is isolated.
     pub fn partition(&mut self, groups: &[&[usize]]) {
         let cuts = self.stage.network.cuts();
         self.stage.network.heal();
@@ -223,7 +224,7 @@ impl Lab {
         self.stage.tell_links(&cuts);
     }
 
-    /// All links that were cut one way, or by a partition, are mended.
+    /// Restores all links that were cut by [`Self::mute`] or [`Self::partition`].
     pub fn unmute(&mut self) {
         let cuts = self.stage.network.cuts();
         self.stage.network.heal();
@@ -247,7 +248,7 @@ impl Lab {
         self.stage.network.weather = weather;
     }
 
-    /// What was sent so far.
+    /// Returns the traffic counters.
     #[must_use]
     pub fn traffic(&self) -> &Traffic {
         &self.stage.traffic
@@ -255,7 +256,7 @@ impl Lab {
 
     // ---- the servers
 
-    /// The process ends: it is killed, or its machine loses power.
+    /// Stops a server with either a kill or a power cut, chosen at random.
     pub fn crash(&mut self, server: usize) {
         let end = if chance(&mut self.stage.rng, 500) { End::Kill } else { End::PowerCut };
         if let Some(seat) = self.stage.seats.get_mut(&id(server)) {
@@ -264,7 +265,7 @@ impl Lab {
         self.stage.end(id(server), end);
     }
 
-    /// The process starts again, with what its disk holds.
+    /// Restarts a server from its disk, unless it is running.
     pub fn restart(&mut self, server: usize) {
         if let Some(seat) = self.stage.seats.get_mut(&id(server)) {
             seat.stays_down = false;
@@ -274,20 +275,20 @@ impl Lab {
         }
     }
 
-    /// Whether the process runs.
+    /// Returns whether a server is running.
     #[must_use]
     pub fn is_up(&self, server: usize) -> bool {
         self.stage.seats.get(&id(server)).is_some_and(|seat| seat.machine.is_some())
     }
 
-    /// The term it is in and whether it believes to lead it, if it runs.
+    /// Returns a running server's term, and whether it considers itself leader.
     #[must_use]
     pub fn state(&self, server: usize) -> Option<(Term, bool)> {
         let machine = self.stage.seats.get(&id(server))?.machine.as_ref()?;
         Some((machine.core().term(), machine.is_leader()))
     }
 
-    /// Term and vote on its disk, as a process would find them.
+    /// Returns the term and vote in a running server's log.
     #[must_use]
     pub fn saved(&self, server: usize) -> Option<(Term, Option<usize>)> {
         let machine = self.stage.seats.get(&id(server))?.machine.as_ref()?;
@@ -296,13 +297,14 @@ impl Lab {
         Some((hard_state.term, vote))
     }
 
-    /// Submits a command; where it will stand if it commits. None if the server does not lead.
+    /// Submits a command, and returns the index and term that it will have if it commits. Returns
+    /// `None` if the server is not the leader or rejects the command.
     pub fn submit(&mut self, server: usize, command: &[u8]) -> Option<(Index, Term)> {
         self.propose(server, &Bytes::copy_from_slice(command), |_| {})
     }
 
-    /// The same for a caller that wants the reply, or what prevented it: `done` is called once,
-    /// unless the server does not lead.
+    /// Like [`Self::submit`], but calls `done` once with the reply or the error. `done` is not
+    /// called if the server is not the leader.
     pub fn propose(
         &mut self,
         server: usize,
@@ -320,7 +322,8 @@ impl Lab {
         taken
     }
 
-    /// The suites do not wait for answers: what is told back is where the command will stand.
+    /// Traces a submission. The suites do not wait for replies, so the traced result is the
+    /// command's position in the log.
     fn tell_submitted(&mut self, command: &[u8], taken: Option<(Index, Term)>) {
         self.submitted += 1;
         let serial = self.submitted;
@@ -331,9 +334,9 @@ impl Lab {
         self.tracer().note(0, || What::Return { client: 0, serial, ok, result: result() });
     }
 
-    // ---- who takes part
+    // ---- membership
 
-    /// One server more starts, and waits to be added.
+    /// Starts a new server that waits to be added, and returns its number.
     pub fn join(&mut self) -> usize {
         self.gaps.store(true, Ordering::Relaxed);
         let server = self.size();
@@ -341,13 +344,13 @@ impl Lab {
         server
     }
 
-    /// A server is told to add another one, which votes once it has caught up.
+    /// Asks `leader` to add `server` as a learner, and to promote it once it has caught up.
     pub fn add(&mut self, leader: usize, server: usize) {
         let (id, member) = (id(server), Member::default());
         self.change(leader, Change::AddLearner { id, member, promote: true });
     }
 
-    /// A server is told to remove one, which may be itself.
+    /// Asks `leader` to remove `server`, which may be the leader itself.
     pub fn remove(&mut self, leader: usize, server: usize) {
         self.change(leader, Change::Remove { id: id(server) });
     }
@@ -361,8 +364,8 @@ impl Lab {
         }
     }
 
-    /// The server hands over to another one, if it leads: what came of it is told to nobody but the
-    /// trace. False if it does not run or stands still.
+    /// Asks `server` to transfer leadership to `to`. The outcome appears only in the trace. Returns
+    /// false if the server is down or paused.
     pub fn transfer(&mut self, server: usize, to: usize) -> bool {
         let Some(machine) = self.stage.machine(id(server)) else { return false };
         let call = Call::new(&Arc::default(), |_| {});
@@ -371,7 +374,7 @@ impl Lab {
         true
     }
 
-    /// Who votes, by the newest configuration in a server's log.
+    /// Returns the voters of the newest configuration in a server's log.
     #[must_use]
     pub fn voters(&self, server: usize) -> Vec<usize> {
         let seat = self.stage.seats.get(&id(server));
@@ -380,9 +383,9 @@ impl Lab {
         voters.into_iter().flat_map(Voters::iter).filter_map(server_of).collect()
     }
 
-    // ---- what became of it
+    // ---- results
 
-    /// What the server applied, also before it crashed.
+    /// Returns the command that a server applied at `index`. A crashed server keeps reporting it.
     #[must_use]
     pub fn applied(&self, server: usize, index: Index) -> Option<Bytes> {
         let shelves = lock(&self.shelves);
@@ -390,7 +393,7 @@ impl Lab {
         lock(shelf).get(&index).cloned()
     }
 
-    /// Index of the last command that the server applied.
+    /// Returns the index of the last command that a server applied.
     #[must_use]
     pub fn last_applied(&self, server: usize) -> Index {
         let shelves = lock(&self.shelves);
@@ -398,19 +401,19 @@ impl Lab {
         last.unwrap_or(0)
     }
 
-    /// Everything that was applied anywhere.
+    /// Returns all commands that any server has applied.
     #[must_use]
     pub fn everything(&self) -> Applied {
         lock(&self.everywhere).clone()
     }
 
-    /// The files of each server's disk, as readers would see them.
+    /// Returns the files on each server's disk, including unsynced writes.
     #[must_use]
     pub fn disks(&self) -> BTreeMap<NodeId, Vec<(String, Vec<u8>)>> {
         files(&self.stage)
     }
 
-    /// Bytes of log, term and vote that the server would have to keep: logical ones, not of files.
+    /// Returns the logical size of a server's log, term and vote in bytes, not the file size.
     #[must_use]
     pub fn state_size(&self, server: usize) -> u64 {
         let seat = self.stage.seats.get(&id(server));
@@ -418,7 +421,7 @@ impl Lab {
         machine.map_or(0, |machine| machine.log().live_bytes() + 24)
     }
 
-    /// Index of the server's newest snapshot.
+    /// Returns the index of a server's newest snapshot, or 0 if it has none.
     #[must_use]
     pub fn snapshot(&self, server: usize) -> Index {
         let seat = self.stage.seats.get(&id(server));
@@ -426,7 +429,7 @@ impl Lab {
         mark.map_or(0, |mark| mark.id.index)
     }
 
-    /// Bytes of the server's newest snapshot, 0 without one.
+    /// Returns the size in bytes of a server's newest snapshot, or 0 if it has none.
     #[must_use]
     pub fn snapshot_size(&self, server: usize) -> u64 {
         let seat = self.stage.seats.get(&id(server));

@@ -1,9 +1,8 @@
-//! One node without threads: the real core, driver, log, applier and courier over a simulated disk.
+//! A node process without threads: the production core, driver, log, applier and snapshot transfer
+//! worker on a simulated disk.
 //!
-//! What a running node does on four threads is done here when it is told to: a round of the raft
-//! thread, a job of the applier, a job of the courier, a snapshot written out.
-//!
-//! Above: `stage`, which decides when. Below: the crate as it is.
+//! A real node runs these on four threads. Here `stage` calls each unit of work explicitly: a round
+//! of the Raft thread, an apply task, a transfer task or the writing of a snapshot.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -42,24 +41,24 @@ use crate::{
     view::View,
 };
 
-/// Name of every simulated cluster.
+/// The id of every simulated cluster.
 const CLUSTER: u64 = 7;
-/// How fast nodes heal: ten ticks are a second, so that more happens in a run.
+/// The repair rate. Ten ticks count as a second, so that a run covers more repair activity.
 pub(super) const PACE: repair::RepairRate =
     repair::RepairRate { ticks_per_second: 10, bytes_per_second: 1 << 20 };
 
-/// A node, and a number for each of its processes.
+/// A node id and a generation, which together identify one process.
 pub(super) type Process = (NodeId, u64);
 
-/// What a node is started with.
+/// The parameters with which a process starts.
 pub(super) struct Birth {
     pub(super) id: NodeId,
-    /// Whom the cluster begins with; nobody for a node that is to be added.
+    /// The initial voters. Empty for a node that will join an existing cluster.
     pub(super) voters: Vec<NodeId>,
     pub(super) config: Config,
     pub(super) policy: Policy,
     pub(super) options: Options,
-    /// Whether it fetches what its log lacks.
+    /// Whether the node repairs its log from peers.
     pub(super) heals: bool,
     pub(super) disk: SimFs,
     pub(super) machine: Box<dyn StateMachine>,
@@ -70,20 +69,20 @@ pub(super) struct Birth {
     pub(super) voice: Voice,
 }
 
-/// What a node and others say to each other about what they lack.
+/// Outgoing repair messages and peer states.
 #[derive(Default)]
 struct Talk {
-    /// What it asks for.
+    /// Repair requests, with their receivers.
     asks: Vec<(NodeId, RepairRequest)>,
-    /// Its state, and the peers to send it to.
+    /// This node's state, with the peers to send it to.
     states: Vec<(NodeId, PeerState)>,
-    /// What it answers.
+    /// Repair responses, with their receivers.
     gives: Vec<(Process, RepairResponse)>,
-    /// The process of each other node that asked last.
+    /// For each peer, the generation of the process that sent its latest request.
     askers: BTreeMap<NodeId, u64>,
 }
 
-/// One of the threads beside the raft thread.
+/// A background thread of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Worker {
     Applier,
@@ -95,7 +94,7 @@ impl Worker {
     pub(super) const ALL: [Self; 3] = [Self::Applier, Self::Courier, Self::Photographer];
 }
 
-/// A node.
+/// A running node process.
 pub(super) struct Machine {
     disk: SimFs,
     config: Config,
@@ -103,30 +102,30 @@ pub(super) struct Machine {
     applier: Applier<Box<dyn StateMachine>>,
     courier: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
-    /// Last index of the newest snapshot that came from a leader.
+    /// The last index of the newest snapshot received from a leader.
     installed: Arc<AtomicU64>,
     views: Receiver<SnapshotJob>,
     busy: Arc<AtomicBool>,
     applies: VecDeque<ApplyTask>,
     carries: VecDeque<TransferTask>,
     photos: VecDeque<SnapshotJob>,
-    /// What it says of itself to others, and what it remembers of them.
+    /// The node's identity, and its record of its peers' identities.
     pub(super) acquaintance: Handshaker,
-    /// New numbers of its own, and who is to hear them.
+    /// New rollback counter values, with the peers to send them to.
     numbers: Vec<(NodeId, u64)>,
-    /// Entries that its log lacked when it was opened. It finds more when it reads.
+    /// The entries known to be faulty when the log was opened. Reads may discover more.
     pub(super) lacked: BTreeSet<EntryId>,
     talk: Talk,
-    /// The state machine waits for an entry that is lacking; it is tried again at the next tick.
+    /// Whether the applier is blocked on a faulty entry. It retries at the next tick.
     applier_waits: bool,
-    /// Its disk is or was full, or took less than it was given: it may have given up what the disk
-    /// did not take, and what was committed with it.
+    /// Whether a disk fault, such as a full disk or a short write, was injected. If so, the node
+    /// may have discarded unwritten entries, and its commit index may have moved back with them.
     pub(super) was_full: bool,
     failed: Option<Error>,
 }
 
 impl Machine {
-    /// Opens the log and starts the node, as a process would.
+    /// Opens the log and starts the node, as a real process does.
     pub(super) fn start(birth: Birth) -> Result<(Self, RecoveryReport), Error> {
         let Birth { id, config, policy, disk, .. } = birth;
         let (mut log, report) = open(&disk, birth.options, birth.heals)?;
@@ -200,7 +199,7 @@ impl Machine {
         Ok((machine, report))
     }
 
-    // ---- what it says of itself
+    // ---- accessors
 
     pub(super) fn core(&self) -> &Core<View> {
         self.driver.core()
@@ -218,7 +217,7 @@ impl Machine {
         self.applier.status_cell.applied()
     }
 
-    /// Up to where its state machine stands, or will once it has taken what a leader sent.
+    /// Returns the applied index, or the index of a snapshot being installed if that is higher.
     pub(super) fn reaches(&self) -> Index {
         self.applied().max(self.installed())
     }
@@ -228,7 +227,7 @@ impl Machine {
         self.installed.load(Ordering::Acquire)
     }
 
-    /// Why it stopped, if it did.
+    /// Returns the error that stopped the process, if any.
     pub(super) fn failed(&self) -> Option<&Error> {
         self.failed.as_ref()
     }
@@ -237,7 +236,7 @@ impl Machine {
         self.core().role() == RoleName::Leader
     }
 
-    /// Whether something is written that the log does not know to be durable.
+    /// Returns whether the log has writes that it does not yet know to be durable.
     pub(super) fn wants_sync(&self) -> bool {
         self.log().written() > self.log().durable()
     }
@@ -250,14 +249,14 @@ impl Machine {
         }
     }
 
-    // ---- the raft thread
+    // ---- the Raft thread
 
-    /// So much waits to be written that there should be a round before the next message.
+    /// Returns whether so much data is unwritten that a round should precede the next message.
     pub(super) fn is_pressed(&self) -> bool {
         self.driver.has_write_backlog(self.config.unsaved_bytes_max)
     }
 
-    /// A message came.
+    /// Handles an incoming message.
     pub(super) fn step(&mut self, message: Message) {
         self.driver.step(message);
     }
@@ -266,7 +265,8 @@ impl Machine {
         let mut out = Output::default();
         self.applier_waits = false;
         if !self.lacked.is_empty() {
-            // What has come may rot again, and then nobody knows it before it is read.
+            // Forget repaired entries. If one is corrupted again, the node cannot know until it
+            // reads it.
             let lacks = self.log().lacks();
             self.lacked.retain(|id| lacks.iter().any(|lack| lack.id == *id));
         }
@@ -286,19 +286,19 @@ impl Machine {
         self.driver.read(Call::new(&Arc::new(AtomicUsize::new(0)), done));
     }
 
-    /// What an operator wants.
+    /// Handles an admin request, and returns the messages to send.
     pub(super) fn order(&mut self, order: AdminRequest) -> Vec<Message> {
         let mut out = Output::default();
         self.driver.admin_request(order, &mut out);
         self.hand_out(out)
     }
 
-    /// More time passed than ticks were made for.
+    /// Tells the driver that more time has passed than its ticks account for.
     pub(super) fn time_was_lost(&mut self) {
         self.driver.time_was_lost();
     }
 
-    /// One round of the raft thread. Returns what is to be sent.
+    /// Runs one iteration of the Raft thread, and returns the messages to send.
     pub(super) fn round(&mut self) -> Vec<Message> {
         if self.failed.is_some() {
             return Vec::new();
@@ -331,7 +331,7 @@ impl Machine {
         out.send
     }
 
-    /// Its new numbers, and who is to hear them.
+    /// Takes the new rollback counter values, with the peers to send them to.
     pub(super) fn take_numbers(&mut self) -> Vec<(NodeId, u64)> {
         std::mem::take(&mut self.numbers)
     }
@@ -351,19 +351,19 @@ impl Machine {
         status
     }
 
-    // ---- healing
+    // ---- repair from peers
 
-    /// What it asks others for.
+    /// Takes the outgoing repair requests.
     pub(super) fn take_asks(&mut self) -> Vec<(NodeId, RepairRequest)> {
         std::mem::take(&mut self.talk.asks)
     }
 
-    /// Its answers to others.
+    /// Takes the outgoing repair responses.
     pub(super) fn take_gives(&mut self) -> Vec<(Process, RepairResponse)> {
         std::mem::take(&mut self.talk.gives)
     }
 
-    /// Another node asks. What only the driver knows is answered in its next round.
+    /// Serves a repair request. The driver answers last-index requests in its next round.
     pub(super) fn answer(&mut self, by: Process, ask: &RepairRequest) {
         let (from, life) = by;
         self.talk.askers.insert(from, life);
@@ -376,14 +376,14 @@ impl Machine {
         self.talk.gives.push((by, give));
     }
 
-    /// Another node answered.
+    /// Passes a peer's repair response to the driver.
     pub(super) fn take(&mut self, from: NodeId, give: RepairResponse) {
         self.inbox.report(Report::RepairResponse { from, give });
     }
 
-    // ---- the other threads
+    // ---- background threads
 
-    /// Everything that its state machine is.
+    /// Returns the serialized state of the state machine.
     pub(super) fn service(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let written = self.applier.machine.snapshot().write_to(&mut bytes);
@@ -391,7 +391,7 @@ impl Machine {
         bytes
     }
 
-    /// Does one job of a worker. Whether the raft thread has reason to look.
+    /// Runs one job of `worker`. Returns whether the Raft thread should run a round.
     pub(super) fn work(&mut self, worker: Worker) -> bool {
         match worker {
             Worker::Applier => {
@@ -427,10 +427,10 @@ impl Machine {
         }
     }
 
-    /// The disk catches up with what was written.
+    /// Syncs everything that the log has written.
     pub(super) fn sync(&mut self) {
         if self.failed.is_none() {
-            // Who asked for it is told by the log's callback, with the error if there is one.
+            // The log's callback delivers the result, including any error, to the driver.
             let _told_by_the_callback = self.log().sync();
         }
     }
@@ -463,8 +463,8 @@ fn photographer(
     )
 }
 
-/// What the transport of a node knows of itself and of others. Its peers are not its own choice
-/// here: everybody may talk to everybody.
+/// Builds a node's handshake state. The peer set starts empty, and the simulator adds each peer as
+/// it connects, so any two nodes may talk.
 fn acquaintance(
     id: NodeId,
     log: &Log,

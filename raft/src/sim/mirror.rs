@@ -1,13 +1,11 @@
-//! A copy of one node's log as chained digests, and which of its states are durable.
+//! A copy of one node's log as a chain of digests, with a record of which states are durable.
 //!
-//! Each entry's digest covers its term, its bytes and the digest of the entry before it: two logs
-//! with the same digest at an index are equal up to there. So log matching, leader completeness
-//! and "what is committed stays" are each one comparison.
+//! Each entry's digest covers its term, its payload and the previous entry's digest, so two logs
+//! with the same digest at an index are equal up to that index. Log matching, leader completeness
+//! and the immutability of committed entries each take one comparison.
 //!
-//! A log passes through *records*: its state after each batch. After a crash it must be found in
-//! one of those that lie between the last durable one and the last written one.
-//!
-//! Above: `watch`. Below: the log of a node, read like anybody would.
+//! A *record* is the state of the log after a batch. Recovery after a crash must produce one of the
+//! records from the last durable one to the last written one.
 
 use std::collections::VecDeque;
 
@@ -15,9 +13,9 @@ use hardlog::{Entry, EntryId, Error, HardState, Index, Log, Term};
 
 use crate::payload::Payload;
 
-/// Digest of an empty log.
+/// The digest of an empty log.
 pub(super) const EMPTY: u64 = 0x6861_7264_6c6f_6721;
-/// Entries read at once, in bytes.
+/// The maximum number of bytes to read at once.
 const READ_BYTES: u64 = 1 << 20;
 
 /// Mixes a number into a digest.
@@ -26,8 +24,8 @@ pub(super) const fn mix(sum: u64, word: u64) -> u64 {
     (x ^ (x >> 29)).rotate_left(17)
 }
 
-/// Of an entry, and all before it. The lowest bit says whether it changes the membership, so that this is
-/// known of an entry whose bytes are bad.
+/// Returns the digest of an entry and all entries before it. The lowest bit marks a membership
+/// entry, so that this remains known if the payload is later corrupted.
 fn digest(before: u64, entry: &Entry) -> u64 {
     let sum = chained(before, entry);
     sum & !1 | u64::from(Payload::is_membership(entry))
@@ -43,14 +41,14 @@ fn chained(before: u64, entry: &Entry) -> u64 {
 /// A state of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
-    /// Calls of the disk with a lower number made it.
+    /// The number of disk calls that had been made when the log reached this state.
     pub(super) ops: u64,
     pub(super) hard_state: HardState,
     pub(super) last: EntryId,
-    /// Up to where the log as it is now still is what it was then.
+    /// The index up to which the current log still matches this state.
     pub(super) shared: Index,
-    /// The same where the log began anew after a snapshot: up to where it was still the same before that. What
-    /// was acknowledged then is true all the same.
+    /// Like `shared`, but not cleared when a snapshot resets the log, because earlier
+    /// acknowledgements remain valid.
     pub(super) acknowledged: Index,
 }
 
@@ -60,30 +58,30 @@ impl Record {
     }
 }
 
-/// The copy.
+/// The digests and recent states of one node's log.
 #[derive(Debug)]
 pub(super) struct Mirror {
-    /// Index just before the first of `chain`.
+    /// The index before the first element of `chain`.
     base: Index,
     base_digest: u64,
     chain: Vec<(Term, u64)>,
-    /// Entries that change the membership.
+    /// The indexes of membership entries.
     memberships: Vec<Index>,
-    /// States, the newest that is known to be durable first.
+    /// The newest state that is known to be durable, followed by all later ones.
     pub(super) records: VecDeque<Record>,
 }
 
-/// Why a log cannot be copied.
+/// The reason why a log cannot be mirrored.
 #[derive(Debug)]
 pub(super) enum Unreadable {
-    /// It begins after an entry that no log ever held.
+    /// The log starts after an entry that no node has ever held.
     Unknown(EntryId),
     /// An entry cannot be read.
     Damaged(hardlog::Error),
 }
 
 impl Mirror {
-    /// A copy of a log as recovery left it: all durable. `known` gives the digest of an entry.
+    /// Mirrors a recovered log, which counts as entirely durable. `known` looks up entry digests.
     pub(super) fn of(
         log: &Log,
         ops: u64,
@@ -100,7 +98,7 @@ impl Mirror {
         Ok(mirror)
     }
 
-    /// Index just before the first entry that it holds.
+    /// Returns the index before the first mirrored entry.
     pub(super) fn base(&self) -> Index {
         self.base
     }
@@ -109,7 +107,7 @@ impl Mirror {
         self.base + self.chain.len() as u64
     }
 
-    /// Digest at an index that the copy reaches.
+    /// Returns the digest at `index`, if it is within the mirrored range.
     pub(super) fn digest_at(&self, index: Index) -> Option<u64> {
         if index == self.base {
             return Some(self.base_digest);
@@ -122,13 +120,13 @@ impl Mirror {
         self.chain.get(offset).copied()
     }
 
-    /// Ids and digests of all entries.
+    /// Returns the ids and digests of all entries.
     pub(super) fn entries(&self) -> impl Iterator<Item = (EntryId, u64)> + '_ {
         let ids = (self.base + 1..).zip(&self.chain);
         ids.map(|(index, (term, digest))| (EntryId::new(index, *term), *digest))
     }
 
-    /// The log changed: takes over the difference, tells each new entry, and notes the state.
+    /// Updates the mirror from the log, calls `new` for each new entry and adds a record.
     pub(super) fn catch_up(
         &mut self,
         log: &Log,
@@ -163,7 +161,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// The log begins anew after an installed snapshot.
+    /// Resets the mirror to continue after an installed snapshot.
     fn begin_after(
         &mut self,
         id: EntryId,
@@ -189,7 +187,7 @@ impl Mirror {
                 let before = self.chain.last().map_or(self.base_digest, |(_, digest)| *digest);
                 let (id, digest) = match entry {
                     Ok(entry) => (entry.id, digest(before, &entry)),
-                    // Its bytes are bad. It is still the entry that it was.
+                    // The payload is corrupt, but the entry keeps its earlier digest.
                     Err(Error::Faulty { id }) if known(id).is_some() => {
                         (id, known(id).unwrap_or_default())
                     }
@@ -205,7 +203,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Every call of the disk below `ops` is durable.
+    /// Marks all disk calls before `ops` as durable, and drops the superseded records.
     pub(super) fn durable(&mut self, ops: u64) {
         while self.records.get(1).is_some_and(|next| next.ops <= ops) {
             self.records.pop_front();
@@ -217,15 +215,15 @@ impl Mirror {
         *self.records.front().expect("a copy begins with a record and keeps one")
     }
 
-    /// Whether the log up to this entry is durable.
+    /// Returns whether the log durably contains this entry and all earlier ones.
     pub(super) fn holds(&self, id: EntryId) -> bool {
-        // Under a snapshot stands only what is committed.
+        // A snapshot covers only committed entries, so their terms need no check.
         let term = self.at(id.index).map(|(term, _)| term);
         let same = id.index <= self.base || term == Some(id.term);
         id.index <= self.durable_record().shared && same
     }
 
-    /// The newest entry that changes the membership, unless a snapshot covers it.
+    /// Returns the index of the newest membership entry, unless a snapshot covers it.
     pub(super) fn newest_membership(&self) -> Option<Index> {
         self.memberships.last().copied()
     }

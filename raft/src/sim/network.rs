@@ -1,7 +1,7 @@
-//! The network: what becomes of a message, drawn from the seed.
+//! The simulated network, which delays, drops and duplicates messages according to the seed.
 //!
-//! A link is one direction between two nodes. It may be cut, or clogged: then everything waits until
-//! it is free again. Rates are in thousandths; all may be zero.
+//! A link is one direction between two nodes. A cut link drops all messages, and a clogged link
+//! delays them until the clog ends. Probabilities are in thousandths and may be zero.
 
 use std::collections::BTreeMap;
 
@@ -10,39 +10,39 @@ use hardlog::fs::sim::Rng;
 use super::Micros;
 use crate::message::{Body, Message, NodeId};
 
-/// How the network treats messages, rates in thousandths.
+/// Network conditions. Probabilities are in thousandths.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Weather {
-    /// Shortest and longest delay.
+    /// The minimum and maximum delay.
     pub delay: (Micros, Micros),
-    /// Messages that vanish.
+    /// The probability that a message is dropped.
     pub loss: u64,
-    /// Answers that vanish, besides.
+    /// The additional probability that a reply is dropped.
     pub reply_loss: u64,
-    /// Messages that come twice.
+    /// The probability that a message is delivered twice.
     pub doubled: u64,
-    /// Messages that take up to ten times as long, and so are overtaken.
+    /// The probability that a message takes up to ten times as long, so that others overtake it.
     pub late: u64,
-    /// Answers that take 200 to 2200 ms.
+    /// The probability that a reply is delayed by another 200 to 2200 ms.
     pub reply_late: u64,
 }
 
 impl Weather {
-    /// Nothing is lost or late.
+    /// A reliable network with short delays.
     #[must_use]
     pub fn fine() -> Self {
         Self { delay: (100, 1000), loss: 0, reply_loss: 0, doubled: 0, late: 0, reply_late: 0 }
     }
 }
 
-/// What was sent.
+/// Counters of the messages sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Requests to each node.
+    /// The number of requests sent to each node.
     pub requests: BTreeMap<NodeId, u64>,
-    /// Pieces of snapshots, offers among them.
+    /// The number of snapshot messages, including offers.
     pub snapshots: u64,
-    /// Bytes of all messages, as the codec writes them.
+    /// The encoded size of all messages, in bytes.
     pub bytes: u64,
 }
 
@@ -60,16 +60,16 @@ pub(super) struct Route {
     pub(super) reply: bool,
 }
 
-/// All links.
+/// The state of all links.
 #[derive(Debug)]
 pub(super) struct Network {
     pub(super) weather: Weather,
     links: BTreeMap<(NodeId, NodeId), Link>,
-    /// Nodes that nobody hears and that hear nobody.
+    /// Nodes that can neither send nor receive.
     pub(super) unplugged: Vec<NodeId>,
 }
 
-/// Whether a message answers another.
+/// Returns whether a message is a reply.
 pub(super) fn is_reply(body: &Body) -> bool {
     matches!(
         body,
@@ -81,12 +81,12 @@ pub(super) fn is_reply(body: &Body) -> bool {
     )
 }
 
-/// A chance in thousandths.
+/// Returns true with the given probability, in thousandths.
 pub(super) fn chance(rng: &mut Rng, thousandths: u64) -> bool {
     thousandths > 0 && (rng.next_u64() % 1000) < thousandths
 }
 
-/// A number of `low..=high`.
+/// Returns a random number in `low..=high`.
 pub(super) fn between(rng: &mut Rng, (low, high): (u64, u64)) -> u64 {
     low + rng.next_u64() % (high - low + 1)
 }
@@ -104,23 +104,23 @@ impl Network {
         self.links.entry((from, to)).or_default().clogged_until = until;
     }
 
-    /// Mends all links.
+    /// Restores all cut and clogged links.
     pub(super) fn heal(&mut self) {
         self.links.clear();
     }
 
-    /// Links through which nothing gets.
+    /// Returns the links that are cut.
     pub(super) fn cuts(&self) -> Vec<(NodeId, NodeId)> {
         self.links.iter().filter(|(_, link)| link.cut).map(|(ends, _)| *ends).collect()
     }
 
-    /// Whether a message that arrives now gets through.
+    /// Returns whether the link currently delivers messages.
     pub(super) fn lets_through(&self, from: NodeId, to: NodeId) -> bool {
         let unplugged = self.unplugged.contains(&from) || self.unplugged.contains(&to);
         !unplugged && !self.links.get(&(from, to)).is_some_and(|link| link.cut)
     }
 
-    /// When the message arrives: never, once or twice.
+    /// Returns the arrival times of a message: none if it is lost, and two if it is duplicated.
     pub(super) fn arrivals(
         &self,
         message: &Message,
@@ -131,7 +131,7 @@ impl Network {
         self.arrivals_on(route, now, rng)
     }
 
-    /// The same for anything else that is sent over a link.
+    /// Like [`Self::arrivals`], for packets other than Raft messages.
     pub(super) fn arrivals_on(
         &self,
         route: Route,

@@ -1,10 +1,8 @@
-//! Somebody who changes the cluster while it runs: adds nodes, removes them, hands the leadership
-//! over. A wish is tried at every node that believes to lead, until one that leads takes it.
+//! A simulated operator who adds nodes, removes them and transfers leadership. Each intended change
+//! is retried on every node that considers itself leader, until the newest leader accepts it.
 //!
-//! An operator may be clumsy, but leaves a majority of every configuration to nodes that can be
-//! counted on: nothing can help a cluster whose majority is gone.
-//!
-//! Above: `play`. Below: `stage`.
+//! The operator may make unwise changes, but always leaves a reliable majority in every
+//! configuration, because no cluster can recover from the loss of its majority.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -20,40 +18,40 @@ use crate::{
     message::NodeId,
 };
 
-/// Time between two tries.
+/// The time between two attempts.
 const PATIENCE: Micros = 15_000;
-/// Time after which a wish is forgotten.
+/// The time after which a pending change is abandoned.
 const WISH_LIFE: Micros = 2_000_000;
-/// Wishes at a time.
+/// The maximum number of pending changes.
 const WISHES_MAX: usize = 4;
 
-/// What an operator is likely to want.
+/// The mix of membership changes that the operator makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Churn {
-    /// Everything.
+    /// All kinds of change.
     Any,
-    /// To remove a voter of four, and to bring back the fourth.
+    /// Remove one of four voters, or add a fourth.
     AroundFour,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wish {
-    /// A new node comes, or one that was removed comes back.
+    /// Add a new node, or one that was removed earlier.
     Grow,
-    /// A node is added that nobody can reach.
+    /// Add a node that is never started.
     Ghost,
-    /// A learner gets a vote.
+    /// Promote a learner to voter.
     Promote,
     Remove,
     RemoveLeader,
-    /// Other voters, all at once.
+    /// Replace the set of voters through joint consensus.
     Joint,
-    /// One of four is removed, or the fourth comes back.
+    /// Remove one of four voters, or add a fourth.
     AroundFour,
     Transfer,
 }
 
-/// The operator.
+/// The operator's pending changes and statistics.
 #[derive(Debug)]
 pub(super) struct Operator {
     churn: Churn,
@@ -68,7 +66,7 @@ impl Operator {
         Self { churn, wishes: VecDeque::new(), next_at: Micros::MAX, changes: 0, transfers: 0 }
     }
 
-    /// Begins to want something.
+    /// Queues a membership change or a leadership transfer, depending on `kind`.
     pub(super) fn wish(&mut self, kind: Kind, stage: &mut Stage) {
         let wish = match (kind, self.churn) {
             (Kind::Transfer, _) => Wish::Transfer,
@@ -92,7 +90,7 @@ impl Operator {
         }
     }
 
-    /// Tries what it wants, if its time has come.
+    /// Attempts the oldest pending change, if an attempt is due.
     pub(super) fn act(&mut self, stage: &mut Stage) {
         if self.next_at > stage.now() {
             return;
@@ -112,7 +110,7 @@ impl Operator {
         }
     }
 
-    /// Asks a leader. Whether it took it.
+    /// Submits a change to `leader`. Returns true if it was accepted or does not apply.
     fn ask(&mut self, wish: Wish, leader: NodeId, stage: &mut Stage) -> bool {
         let Some(machine) = stage.machine(leader) else { return false };
         let membership = machine.core().membership().clone();
@@ -124,7 +122,7 @@ impl Operator {
             self.transfers += u64::from(taken);
             return taken;
         }
-        // A new node is started only where it would be taken.
+        // A pending change would block this one, so avoid starting a new node for it.
         if machine.core().configurations().len() > 1 {
             return false;
         }
@@ -134,8 +132,8 @@ impl Operator {
         taken
     }
 
-    /// What is left to do once faults have stopped: those that are gone for good are removed, and
-    /// new ones take their place. Whether nothing is left.
+    /// Performs one step of the cleanup after faults have stopped: removes a permanently lost
+    /// member, or adds a replacement. Returns true once no work remains.
     pub(super) fn tidy(&mut self, stage: &mut Stage) -> bool {
         let Some(leader) = stage.leader() else { return false };
         let Some(machine) = stage.machine(leader) else { return false };
@@ -159,7 +157,7 @@ impl Operator {
     }
 }
 
-/// What the wish comes to at this leader; none if it makes no sense there.
+/// Turns an intent into a concrete change, or returns `None` if it does not apply.
 fn pick(wish: Wish, membership: &Membership, leader: NodeId, stage: &mut Stage) -> Option<Change> {
     let members: Vec<NodeId> = membership.members().keys().copied().collect();
     let voters: Vec<NodeId> = membership.voters().iter().collect();
@@ -193,7 +191,7 @@ fn pick(wish: Wish, membership: &Membership, leader: NodeId, stage: &mut Stage) 
     })
 }
 
-/// A node that is no member: one that was removed and still runs, or a new one.
+/// Returns a node to add: a reliable non-member, or else a newly started node.
 fn newcomer(membership: &Membership, stage: &mut Stage) -> Option<NodeId> {
     let back = stage.ids().into_iter().find(|id| !membership.contains(*id) && stage.is_sound(*id));
     match back {
@@ -203,7 +201,8 @@ fn newcomer(membership: &Membership, stage: &mut Stage) -> Option<NodeId> {
     }
 }
 
-/// Whether the leader took the change. Not tried where too few would be left that can be counted on.
+/// Submits a change, unless it would leave no reliable majority. Returns whether the leader
+/// accepted it.
 fn change(stage: &mut Stage, leader: NodeId, now: &Membership, change: Change) -> bool {
     let Ok(next) = now.after(&change) else { return false };
     if !stage.can_spare(None, Some(&next)) {

@@ -1,6 +1,6 @@
-//! The plan of a run, drawn from its seed: cluster, limits, network, disks, clients and faults.
-//! Each kind of fault may be absent, since a run with all faults at once hides what one fault alone
-//! would show.
+//! The plan of a run, drawn from its seed: the cluster, limits, network, disks, clients and faults.
+//! Each kind of fault is omitted from some runs, because combining all faults can mask bugs that a
+//! single one would expose.
 
 mod incidents;
 
@@ -29,59 +29,59 @@ use crate::{
     trace::Tracer,
 };
 
-/// Keeps the draws of healing apart from all others.
+/// Derives a separate random stream for the choices that concern repair.
 const ROT: u64 = 0x726f_7474_656e_2121;
 
-/// What can befall a cluster.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// One node is cut off, or the cluster falls in two.
+    /// One node is isolated, or the cluster is split in two.
     Partition,
-    /// One direction between two nodes, or both, or all directions of one node one way.
+    /// One link is cut in one or both directions, or all of a node's links in one direction.
     Link,
-    /// What is sent over a link waits for a while.
+    /// One link delays its messages for a while.
     Clog,
-    /// All links are mended.
+    /// All links are restored.
     Heal,
-    /// The power of one node fails.
+    /// One node loses power.
     Power,
     /// A process is killed.
     Kill,
-    /// The leader ends, stands still, or nobody hears it any more.
+    /// The leader crashes, is paused or can no longer send.
     Leader,
-    /// Several or all nodes end at once.
+    /// Several or all nodes crash at once.
     Many,
-    /// The power fails at one of the next calls of the file system.
+    /// The power fails during one of the next file system calls.
     Cut,
-    /// A node stands still for a while.
+    /// A process is paused for a while.
     Pause,
-    /// A disk is slow, or answers no sync for a while.
+    /// A disk becomes slow, or stalls its syncs for a while.
     Slow,
-    /// A call of the file system fails.
+    /// A file system call fails.
     Fail,
     /// A disk is full.
     Full,
-    /// A log loses its end, and the node knows that it did.
+    /// A log loses its tail, and the node detects the loss.
     LostEnd,
-    /// The middle of a log goes: the node knows neither what stood there nor that it was less.
+    /// Corruption leaves a gap in a log, so that even the ids of the lost entries are unknown.
     Gap,
-    /// A disk loses, garbles or misplaces bytes.
+    /// A disk loses, corrupts or misdirects data.
     Damage,
-    /// Entries rot, on one node or on all, and each stands somewhere else.
+    /// Payloads are corrupted on one or all nodes, but each entry keeps an intact copy.
     Rot,
-    /// Disks work again and have room.
+    /// Slow, failing and full disks return to normal.
     Mend,
-    /// Snapshots are taken, due or not.
+    /// All nodes take a snapshot, whether or not one is due.
     Snapshots,
     /// A disk is replaced by an empty one.
     Wipe,
-    /// A disk is copied, and later put back to that copy.
+    /// A disk is copied, and later rolled back to that copy.
     RollBack,
     /// A copy of a disk is started elsewhere by mistake.
     Beside,
-    /// Somebody changes who takes part.
+    /// The operator changes the membership.
     Members,
-    /// Somebody hands the leadership over.
+    /// The operator transfers leadership.
     Transfer,
     /// A power cut destroys synced entries, and leaves only `maybe_lost` as evidence.
     TornTail,
@@ -113,18 +113,18 @@ impl Kind {
     ];
 }
 
-/// A bug that is put in on purpose, to see whether it is found.
+/// A deliberately planted bug, which tests that the simulator detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// One in the protocol.
+    /// A bug in the Raft core.
     Core(Mutation),
-    /// A sync that is left out.
+    /// An omitted sync.
     Omitted(SyncPoint),
-    /// One in the numbers by which peers know a node's disk.
+    /// A bug in the rollback counters.
     Numbers(NumbersBug),
-    /// That a log lost its end is not written down: the next start does not know it.
+    /// A lost tail is not persisted, so the next start does not know of it.
     LossForgotten,
-    /// One in how a log with a gap is mended.
+    /// A bug in the repair of a log that has a gap.
     Patient(PatientBug),
     /// A node with `maybe_lost` votes like any other.
     MaybeLostIgnored,
@@ -133,7 +133,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All of them, by name.
+    /// All bugs, with their command-line names.
     pub const ALL: [(&'static str, Self); 22] = [
         ("ack-before-sync", Self::Omitted(SyncPoint::Batches)),
         ("self-vote-not-persisted", Self::Core(Mutation::SelfVoteNotSaved)),
@@ -161,35 +161,35 @@ impl Bug {
 }
 
 impl Bug {
-    /// Whether it can show only where bytes rot.
+    /// Returns whether the bug can appear only in runs with repair from peers.
     fn is_of_healing(self) -> bool {
         matches!(self, Self::Core(Mutation::RefilledByIndex | Mutation::HoleAcknowledged))
             || self.is_of_losses()
             || matches!(self, Self::Patient(_))
     }
 
-    /// Whether it can show only where logs lose their ends.
+    /// Returns whether the bug can appear only after a lost tail.
     fn is_of_losses(self) -> bool {
         matches!(self, Self::Core(Mutation::VoteAfterLoss) | Self::LossForgotten)
     }
 }
 
-/// A run before it begins.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) setting: Setting,
     pub(super) habits: Habits,
-    /// Faults that may happen, each as often as it is likely.
+    /// The possible faults. Each is repeated in proportion to its probability.
     pub(super) kinds: Vec<Kind>,
-    /// Shortest and longest time between two faults.
+    /// The minimum and maximum time between two faults.
     pub(super) gap: (Micros, Micros),
-    /// How long faults go on.
+    /// The duration of the fault phase.
     pub(super) length: Micros,
-    /// What an operator is likely to do.
+    /// The mix of membership changes.
     pub(super) churn: Churn,
-    /// Commands of clients are applied once, however often they are sent: how much is remembered.
+    /// The limits of the session table, if clients use sessions to deduplicate retries.
     pub(super) sessions: Option<Limits>,
-    /// Only a majority stays when the faults end.
+    /// Whether only a majority of the nodes keeps running after the fault phase.
     pub(super) core_only: bool,
     /// A scripted incident that replaces the random faults.
     pub(super) situation: Option<Situation>,
@@ -202,7 +202,7 @@ impl Plan {
             let weight = if chance(rng, 500) { 0 } else { 1 + rng.below(4) };
             kinds.extend(std::iter::repeat_n(kind, weight));
         }
-        // Drawn by itself: what else a seed means stays.
+        // Use a separate generator, so that these draws do not change the rest of a seed's plan.
         let mut own = Rng::new(rng.clone().next_u64() ^ ROT);
         let heals = bug.is_some_and(Bug::is_of_healing) || chance(&mut own, 700);
         if matches!(bug, Some(Bug::Numbers(_))) {
@@ -221,7 +221,7 @@ impl Plan {
             situation: None,
         };
         let course = match (rng.below(100), bug) {
-            // It shows in one course of events alone, and there seldom: all its seeds go there.
+            // This bug appears in only one scenario, and rarely, so all its seeds use that one.
             (_, Some(Bug::Core(Mutation::ChangeBeforeOwnCommit))) => 10,
             (drawn, _) => drawn,
         };
@@ -252,8 +252,8 @@ impl Plan {
         Self { habits: Habits { sessions: plan.sessions.is_some(), ..plan.habits }, ..plan }
     }
 
-    /// What Figure 8 of the paper needs and other plans hardly ever bring together: leaders that are
-    /// lost with entries that few have, again and again, and hardly a new command in between.
+    /// Sets up Figure 8 of the Raft paper, which other plans rarely produce: leaders repeatedly
+    /// fail with entries that few nodes have, and few new commands arrive in between.
     fn figure_8(mut self, rng: &mut Rng) -> Self {
         let config = &mut self.setting.config;
         (config.pre_vote, config.check_quorum, config.leader_no_op) = (false, false, false);
@@ -271,7 +271,8 @@ impl Plan {
         self
     }
 
-    /// Who acknowledged an entry loses it, and who committed it is lost: the third one must not lead.
+    /// Targets lost tails. If a follower loses an acknowledged entry and the leader that committed
+    /// it fails, the third node must not be elected.
     fn losses(mut self, rng: &mut Rng) -> Self {
         self.setting.size = if chance(rng, 800) { 3 } else { 5 };
         self.setting.restart_after = (10_000, 600_000);
@@ -285,8 +286,8 @@ impl Plan {
         self
     }
 
-    /// Logs with gaps, while deposed leaders hold entries that nobody committed, and the new one does not
-    /// reach them.
+    /// Targets gaps that are repaired while deposed leaders hold uncommitted entries and are cut
+    /// off from the new leader.
     fn gaps(mut self, rng: &mut Rng) -> Self {
         self.setting.size = if chance(rng, 800) { 3 } else { 5 };
         self.setting.restart_after = (10_000, 400_000);
@@ -301,8 +302,8 @@ impl Plan {
         self
     }
 
-    /// What the flaw of 2015 in single-server changes needs: two leaders, one after the other, that
-    /// each remove another node of an even number, and few that hear of either.
+    /// Sets up the single-server membership bug that was published in 2015: two consecutive leaders
+    /// of an even-sized cluster each remove a different node, and few nodes learn of either change.
     fn two_changes(mut self, rng: &mut Rng) -> Self {
         let config = &mut self.setting.config;
         (config.check_quorum, config.pre_vote) = (false, false);
@@ -325,7 +326,7 @@ impl Plan {
         self
     }
 
-    /// Who takes part changes all the time.
+    /// Adds frequent membership changes.
     fn much_churn(mut self) -> Self {
         self.kinds.extend([Kind::Members; 8]);
         self.kinds.push(Kind::Transfer);
@@ -333,7 +334,7 @@ impl Plan {
         self
     }
 
-    /// Something is done wrong on purpose, where it may show.
+    /// Adds a deliberate misuse, and the conditions under which it becomes visible.
     pub(super) fn go_wrong(&mut self, wrong: Wrong) {
         match wrong {
             Wrong::LocalReads => {
@@ -353,7 +354,7 @@ impl Plan {
         }
     }
 
-    /// Reads by lease, with clocks that run apart as far as the lease allows for.
+    /// Enables lease reads, with as much clock drift as the lease tolerates.
     fn lease(mut self, rng: &mut Rng) -> Self {
         let (percent, rates) =
             [(10, (960, 1040)), (20, (900, 1100)), (40, (800, 1250))][rng.below(3)];
@@ -364,7 +365,7 @@ impl Plan {
         self
     }
 
-    /// The same with clocks that run apart much further than the lease allows for.
+    /// Enables lease reads, with far more clock drift than the lease tolerates.
     fn break_lease(&mut self) {
         let config = &mut self.setting.config;
         (config.check_quorum, config.lease_drift_percent) = (true, Some(10));
@@ -442,7 +443,7 @@ fn config(rng: &mut Rng) -> Config {
     let mut config = Config {
         tick: Duration::from_millis(20),
         snapshot_chunk_bytes: [24, 64, 4096][rng.below(3)],
-        // With a command they must fit a batch, which is half of a small segment.
+        // These limits plus one command must fit in a batch, which is half of a small segment.
         unsaved_bytes_max: 6000,
         append_bytes_max: 4000,
         ..profile

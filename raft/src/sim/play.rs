@@ -1,7 +1,5 @@
-//! One run: a plan, a cluster, clients, faults, and then peace, in which everything must come right.
-//!
-//! Above: `campaign` and the tests. Below: `stage`, `faults`,
-//! `client`.
+//! Executes one run. It draws a plan, runs clients against the cluster while injecting faults, then
+//! stops the faults and checks that the cluster converges.
 
 mod situations;
 
@@ -33,39 +31,39 @@ use crate::{
     trace::{Header, Recording, Tracer},
 };
 
-/// Time in which a healthy cluster must come to agree.
+/// The time within which the cluster must converge after faults have stopped.
 const PEACE: Micros = 60_000_000;
 
-/// What is asked of a run besides its seed.
+/// The options of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Ask {
-    /// A bug to put in.
+    /// A bug to plant.
     pub bug: Option<Bug>,
-    /// Whether the trace is kept as text.
+    /// Whether to keep the text trace.
     pub text: bool,
-    /// Whether the trace for tools is kept.
+    /// Whether to keep the structured trace.
     pub events: bool,
-    /// Whether each node's files are kept as they are when the faults end.
+    /// Whether to capture each node's files at the end of the fault phase.
     pub disks: bool,
-    /// What is broken on purpose besides.
+    /// A deliberate misuse to add.
     pub wrong: Option<Wrong>,
 }
 
-/// Something that is done wrong outside of the core, to see whether it is noticed.
+/// A deliberate misuse of the Raft core, which tests that the checks detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// Leaders serve reads without asking anybody.
+    /// Leaders serve reads without confirming their leadership.
     LocalReads,
-    /// Clocks run apart further than the bound of the leases that reads rest on.
+    /// Clocks drift by more than lease reads allow for.
     Drift,
-    /// Nodes take those whose disk was wiped or put back for what they were.
+    /// Nodes accept peers whose disk was wiped or rolled back.
     Identity,
-    /// Clients send commands again that nothing remembers.
+    /// Clients retry commands without session deduplication.
     Retries,
 }
 
 impl Wrong {
-    /// All of them, by name.
+    /// All variants, with their command-line names.
     pub const ALL: [(&'static str, Self); 4] = [
         ("local-reads", Self::LocalReads),
         ("drift", Self::Drift),
@@ -74,36 +72,36 @@ impl Wrong {
     ];
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Its seed.
+    /// The seed.
     pub seed: u64,
-    /// The rule that was broken, if one was.
+    /// The first rule violation, if any.
     pub breach: Option<Breach>,
-    /// Digest of everything that happened.
+    /// The digest of the trace.
     pub trace: u64,
-    /// What clients saw.
+    /// The operations that clients observed.
     pub history: History,
-    /// Sums, to show that something happened.
+    /// Statistics that show what the run exercised.
     pub tally: Tally,
-    /// The trace as text, if it was asked for.
+    /// The text trace, if requested.
     pub lines: Vec<String>,
-    /// The trace for tools (see [`crate::trace`]), if it was asked for.
+    /// The structured trace (see [`crate::trace`]), if requested.
     pub events: Vec<u8>,
-    /// The files of each node's disk: after a breach as they are then; as the faults end if asked for.
+    /// Each node's files after a violation or, if requested, at the end of the fault phase.
     pub disks: Disks,
 }
 
-/// Of each node the files, by their path within its directory.
+/// Each node's files, as paths relative to its directory and contents.
 pub type Disks = BTreeMap<NodeId, Vec<(String, Vec<u8>)>>;
 
-/// What happened in a run, or in many.
+/// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Entries that were committed.
     pub committed: u64,
-    /// Writes that clients were told are done.
+    /// Acknowledged client writes.
     pub writes: u64,
     /// Reads that were answered.
     pub reads: u64,
@@ -111,11 +109,11 @@ pub struct Tally {
     pub terms: u64,
     /// Processes that were started.
     pub starts: u64,
-    /// Faults.
+    /// Faults that were drawn, including those that could not be applied.
     pub faults: u64,
-    /// Entries that rotted.
+    /// Entries whose payload was corrupted.
     pub rotten: u64,
-    /// Logs that lost their end.
+    /// Logs that lost their tail.
     pub lost_ends: u64,
     /// Power cuts that destroyed synced entries.
     pub torn_tails: u64,
@@ -123,26 +121,26 @@ pub struct Tally {
     pub situations: u64,
     /// Logs that had a gap.
     pub torn: u64,
-    /// Disks that were damaged beyond use.
+    /// Nodes that were shut down permanently.
     pub retired: u64,
-    /// Nodes that end with a snapshot.
+    /// Nodes that have a snapshot at the end.
     pub snapshots: u64,
-    /// Changes of the membership that a leader took.
+    /// Membership changes that a leader accepted.
     pub changes: u64,
-    /// Leadership transfers that were begun.
+    /// Leadership transfers that were started.
     pub transfers: u64,
-    /// Disks that were wiped or put back.
+    /// Disks that were wiped or rolled back.
     pub wiped: u64,
-    /// Commands of sessions that were sent again.
+    /// Session commands that were retried or duplicated.
     pub again: u64,
-    /// Runs in which reads rested on leases.
+    /// Runs that used lease reads.
     pub leases: u64,
     /// Virtual time, in milliseconds.
     pub millis: u64,
 }
 
 impl Tally {
-    /// Adds another's sums.
+    /// Adds `other` to these totals.
     pub fn add(&mut self, other: &Self) {
         self.committed += other.committed;
         self.writes += other.writes;
@@ -179,13 +177,13 @@ struct Play {
     disks: Disks,
 }
 
-/// Runs the cluster of a seed.
+/// Runs the simulation for one seed.
 #[must_use]
 pub fn run(seed: u64, ask: &Ask) -> Outcome {
     run_into(seed, ask, &mut None)
 }
 
-/// The same; what was recorded is in `recording` also if the run panics.
+/// Like [`run`], but stores the trace in `recording` so that it survives a panic.
 pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) -> Outcome {
     let mut rng = Rng::new(seed);
     let mut plan = Plan::draw(&mut rng, ask.bug);
@@ -243,7 +241,7 @@ impl Play {
         Self { stage, plan, clients, operator, pages, library, tally, disks }
     }
 
-    /// Faults and clients, for as long as the plan says.
+    /// Runs the clients and injects random faults for the planned duration.
     fn chaos(&mut self) {
         let end = self.plan.length;
         let mut next_fault = self.gap();
@@ -283,7 +281,7 @@ impl Play {
         }
     }
 
-    /// Faults stop: whoever is left must agree, and take a write and a read.
+    /// Stops the faults. The remaining nodes must then converge, and serve a write and a read.
     fn peace(&mut self) {
         if self.plan.core_only {
             self.keep_a_majority();
@@ -307,7 +305,7 @@ impl Play {
                 let seen = self.describe();
                 self.stage.judge(breach(19, seen));
             }
-            // Asked again, should the leader have gone meanwhile.
+            // Retry periodically, because the leader may have changed.
             if asked == Micros::MAX || next - asked > 3_000_000 {
                 asked = next;
                 self.ask(&done);
@@ -338,7 +336,7 @@ impl Play {
         }
     }
 
-    /// A random majority, of each configuration in force, stays; the others never come back.
+    /// Permanently stops random nodes, keeping a majority of each configuration in force.
     fn keep_a_majority(&mut self) {
         let mut ids = self.stage.ids();
         self.stage.rng.shuffle(&mut ids);
@@ -352,7 +350,7 @@ impl Play {
         }
     }
 
-    /// A write, and a read after it.
+    /// Submits a write and then a read. `done` reaches 2 once both have succeeded.
     fn ask(&mut self, done: &Arc<std::sync::atomic::AtomicU64>) {
         let sessions = self.plan.sessions.is_some();
         let Some(leader) = self.stage.leader() else { return };
@@ -373,7 +371,8 @@ impl Play {
         self.stage.round_soon(leader);
     }
 
-    /// There is one leader, no change is under way, and all members that are there are equal.
+    /// Returns whether there is one leader, no membership change is in progress, and all remaining
+    /// members have identical logs and state machines.
     fn agreed(&self) -> bool {
         let Some(leader) = self.stage.leader() else { return false };
         let seats = &self.stage.seats;
@@ -391,12 +390,12 @@ impl Play {
         let service = leading.service();
         for (id, seat) in seats.iter().filter(|(id, _)| core.membership().contains(**id)) {
             match &seat.machine {
-                Some(_) if seat.amnesiac => return false, // Nobody noticed yet.
+                Some(_) if seat.amnesiac => return false, // Not rejected yet.
                 Some(machine) => {
                     let core = machine.core();
                     let same = (core.last_id(), core.commit(), machine.applied()) == state;
                     let leads = core.role() == RoleName::Leader;
-                    // A leader of version 3 cannot say where its log ends.
+                    // A leader that uses protocol version 3 cannot report its last index.
                     let answers = !self.stage.seats[&leader].is_old;
                     let bug = self.plan.setting.forgets_losses;
                     let forgetful = seat.forgetful && answers && !bug;
@@ -445,7 +444,7 @@ impl Play {
         text
     }
 
-    /// Each write that somebody was told is done is in the state machines.
+    /// Checks that every acknowledged write was applied at its index (rule 5).
     fn all_is_there(&mut self) {
         let library = Arc::clone(&self.library);
         let library = lock(&library);
@@ -458,7 +457,7 @@ impl Play {
         }
     }
 
-    /// Every log lacks nothing, and its disk holds what it held.
+    /// Checks that no member has faulty entries and that every log is unchanged on disk (rule 23).
     fn all_is_whole(&mut self) {
         if !self.plan.setting.heals || self.stage.breach.is_some() {
             return;
@@ -514,11 +513,11 @@ impl Play {
     }
 }
 
-/// All files of all disks, as readers see them.
+/// Returns the files on all disks, including unsynced writes.
 pub(super) fn files(stage: &Stage) -> Disks {
     let of = |seat: &super::stage::Seat| {
         let mut files = files_of(&seat.disk, "");
-        // As the log itself keeps what peers gave.
+        // Put the staging log where a real node keeps it.
         files.extend(seat.given().iter().flat_map(|disk| files_of(disk, "healing/")));
         files
     };

@@ -1,12 +1,12 @@
-//! Writes the remains of a failed run: the trace, its timeline, and each node's directory.
+//! Saves the artifacts of a failed run: the trace, its timeline and each node's directory.
 //!
 //! ```text
-//!   DIR/trace.ndjson    what happened (see `TRACE.md`)
-//!   DIR/timeline.html   the same as a page for a browser
-//!   DIR/node-1/…        the files of a node's disk
+//!   DIR/trace.ndjson    the events (see `docs/trace.md`)
+//!   DIR/timeline.html   the same events as an HTML page
+//!   DIR/node-1/…        the files on a node's disk
 //! ```
-//! Above: the binary `sim`, and the tests. Below: the writer of pages, which nothing else of this
-//! package knows.
+//! The `sim` binary and the tests call this module. It is the crate's only user of
+//! `raft_lab_timeline`.
 
 use std::{
     fs, io,
@@ -15,11 +15,11 @@ use std::{
 
 use super::play::Disks;
 
-/// Writes it all into a directory, which is made if it is not there. Returns what was written, in
-/// words: a line for the trace, the timeline and each node.
+/// Writes the artifacts to `dir`, creating it if necessary. Returns a summary with one line each
+/// for the trace, the timeline and every node.
 ///
 /// # Errors
-/// If something cannot be written.
+/// Fails if a file or directory cannot be written.
 pub fn write(dir: &Path, trace: &[u8], disks: &Disks) -> io::Result<String> {
     fs::create_dir_all(dir)?;
     let path = dir.join("trace.ndjson");
@@ -39,7 +39,7 @@ pub fn write(dir: &Path, trace: &[u8], disks: &Disks) -> io::Result<String> {
     Ok(said)
 }
 
-/// The path from the root, which a browser wants, where there is one.
+/// Returns the absolute path, which a browser needs, or `path` if it cannot be resolved.
 fn openable(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }

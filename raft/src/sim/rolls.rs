@@ -1,10 +1,8 @@
-//! Who takes part, as each node sees it: the configurations in its log, and rule 11 about them.
+//! Tracks the configurations in each node's log, and checks rule 11.
 //!
-//! A configuration is *in force* if nobody is known to have committed a newer one: a leader may
-//! count by it now or later. What must not be lost is held by a majority of each of those, so
-//! damage and operators ask here what a majority is.
-//!
-//! Above: `watch`, `faults`, `operator`. Below: the memberships of the core.
+//! A configuration is *in force* if no newer one is known to be committed, so a leader may use it
+//! for quorums now or later. Committed data must survive on a majority of each such configuration.
+//! Fault injection and the operator therefore consult this module before they take a node away.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,20 +15,20 @@ use crate::{
     view::View,
 };
 
-/// Learners that are looked at: more never wait to vote.
+/// The maximum number of learners whose promotion is considered. No run has more waiting.
 const LEARNERS_MAX: usize = 8;
 
 /// The configurations of all nodes.
 #[derive(Debug)]
 pub(super) struct Rolls {
-    /// Of each node the newest committed one and those after it, as it last showed them.
+    /// For each node, its newest committed configuration and all later ones, as last observed.
     stacks: BTreeMap<NodeId, Vec<Configuration>>,
-    /// When each was looked at: where its configurations stood, and where its log ended. Two logs
-    /// with the same last entry are equal (rule 2), so no more needs to be compared.
+    /// For each node, the indexes of its first and last configuration and its last entry, as last
+    /// observed. Logs with the same last entry are equal (rule 2), so this detects every change.
     seen: BTreeMap<NodeId, (Option<Index>, Option<Index>, EntryId)>,
-    /// Those that are committed, as far as any node showed them.
+    /// The configurations that any node has been seen to commit.
     committed: BTreeMap<Index, Membership>,
-    /// The highest index that any node knows as committed.
+    /// The highest commit index of any node.
     commit: Index,
 }
 
@@ -40,8 +38,8 @@ impl Rolls {
         Self { stacks: BTreeMap::new(), seen: BTreeMap::new(), committed, commit: 0 }
     }
 
-    /// Rule 11: at most one uncommitted configuration, neighbours overlap, what is committed stays,
-    /// a removed node never leads.
+    /// Checks rule 11: a leader has at most one uncommitted configuration, the majorities of
+    /// consecutive configurations overlap, committed ones never change, and no removed node leads.
     pub(super) fn observe(&mut self, id: NodeId, core: &Core<View>) -> Check {
         let all = core.configurations();
         if core.role() == RoleName::Leader {
@@ -51,7 +49,8 @@ impl Rolls {
             if all.len() == 1 && !core.membership().contains(id) {
                 return breach(11, format!("node {id} leads and is removed: {all:?}"));
             }
-            // A learner may have to, since others count on it, but only until that is not needed.
+            // A learner may have to lead because others still count it as a voter, but only until
+            // it has committed an entry in its term.
             let done = core.term_at(core.commit()) == Slot::Present(core.term());
             if all.len() == 1 && core.membership().is_learner(id) && done {
                 return breach(11, format!("node {id} goes on leading and has no vote: {all:?}"));
@@ -69,7 +68,7 @@ impl Rolls {
             return breach(11, format!("majorities at node {id} need not overlap: {pair:?}"));
         }
         let Some(base) = all.first().filter(|base| !base.membership.is_empty()) else {
-            return Ok(()); // A node that waits to be added.
+            return Ok(()); // The node has not been added yet.
         };
         let known = self.committed.entry(base.index).or_insert_with(|| base.membership.clone());
         if *known != base.membership {
@@ -78,8 +77,8 @@ impl Rolls {
         Ok(())
     }
 
-    /// The newest configuration that is known to be committed, and all that may follow it. One that a node still
-    /// has at an index where another entry was committed never will.
+    /// Returns the newest committed configuration and all that may still follow it. This excludes
+    /// any at an index where a different entry has been committed.
     pub(super) fn in_force(&self) -> Vec<&Membership> {
         let Some((newest, committed)) = self.committed.last_key_value() else { return Vec::new() };
         let lowest = *newest.max(&self.commit);
@@ -93,13 +92,13 @@ impl Rolls {
         all
     }
 
-    /// Everybody who has a vote or may get one.
+    /// Returns the voters and learners of all configurations in force.
     pub(super) fn members_in_force(&self) -> BTreeSet<NodeId> {
         self.in_force().into_iter().flat_map(|m| m.members().keys().copied()).collect()
     }
 
-    /// Whether those that are there alone can decide, by every configuration that is in force or may
-    /// soon be, `next` among them, and those that come of learners which may catch up.
+    /// Returns whether the nodes for which `there` is true form a quorum of every configuration in
+    /// force, of `next`, and of every configuration that these may turn into automatically.
     pub(super) fn can_decide(
         &self,
         next: Option<&Membership>,
@@ -112,8 +111,8 @@ impl Rolls {
     }
 }
 
-/// The membership now, and all that may come of it by itself: a joint one is left, and those among
-/// its learners that are to vote and may catch up do, in any order.
+/// Returns `membership` and all memberships that can follow without an operator: by leaving a joint
+/// configuration, and by promoting any subset of the eligible learners.
 fn soon(
     membership: &Membership,
     may_catch_up: &dyn Fn(NodeId) -> bool,
@@ -130,7 +129,7 @@ fn soon(
     std::iter::once(membership.clone()).chain(some)
 }
 
-/// Whether no majority that decides in one can miss all that decide in the other: tried out.
+/// Returns whether every quorum of `a` intersects every quorum of `b`, by exhaustive search.
 fn overlap(a: &Membership, b: &Membership) -> bool {
     let voters = |m: &Membership| m.voters().iter().chain(m.outgoing().iter()).collect::<Vec<_>>();
     let ids: BTreeSet<NodeId> = voters(a).into_iter().chain(voters(b)).collect();

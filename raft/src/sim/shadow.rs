@@ -1,12 +1,11 @@
-//! A second opinion on what is durable, by watching the calls that the disk was really asked for.
+//! Determines independently what is durable, by observing the calls on the simulated disk.
 //!
-//! The log says what is durable by its watermark. Here the same question is answered from below:
-//! a write counts once a sync of its file came after it, and a segment's name once a sync of the
-//! directory did. A watermark that rises without a sync, or too early, then shows.
+//! The log reports durability through its watermark. This module does not trust that: it considers
+//! a write durable once its file has been synced, and a segment's name once the directory has been
+//! synced. That exposes a watermark that advances too early or without a sync.
 //!
-//! It also notices a write to a file whose sync had failed.
-//!
-//! Above: `watch`. Below: the hook of [`hardlog::fs::sim::SimFs`].
+//! It also detects writes to a file whose sync has failed (rule 17). Its input comes from the step
+//! hook of [`hardlog::fs::sim::SimFs`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,29 +16,29 @@ use hardlog::fs::{
 
 type Key = (Dir, String);
 
-/// What one process has asked of its disk since it opened it.
+/// The unsynced and failed disk calls of one process.
 #[derive(Debug, Default)]
 pub(super) struct Shadow {
-    /// Segments with the number of their first call that is not synced.
+    /// For each segment with unsynced writes, the call number of the first one.
     pending: BTreeMap<Key, u64>,
-    /// The first rename of a segment whose directory is not synced.
+    /// The call number of the first segment rename since the last directory sync.
     names_pending: Option<u64>,
-    /// Segments in which a write or a sync failed: a successor takes over what they held.
+    /// Segments in which a write or sync failed. Their successor receives a copy of their data.
     failed: BTreeSet<Key>,
     sync_failed: BTreeSet<Key>,
-    /// What was written to a file after its sync had failed.
+    /// A description of a write to a file whose sync had failed.
     pub(super) misdeed: Option<String>,
 }
 
 impl Shadow {
-    /// Every call with a lower number is durable, as far as segments go.
+    /// Returns a call number before which all changes to segments are durable.
     pub(super) fn durable_before(&self) -> u64 {
         let named = self.pending.iter().filter(|((dir, _), _)| *dir == Dir::Root);
         let pending = named.map(|(_, number)| *number).chain(self.names_pending);
         pending.min().unwrap_or(u64::MAX)
     }
 
-    /// A call was made.
+    /// Records a disk call.
     pub(super) fn saw(&mut self, step: &Step) {
         if step.call == Call::SyncDir {
             if step.dir == Dir::Root && !step.failed {
@@ -79,15 +78,15 @@ impl Shadow {
         }
     }
 
-    /// A successor could not be made. The one that can be takes over what is not synced by then, as
-    /// it does after a failed write.
+    /// Handles a failure to create a successor. The next successor that is created receives a copy
+    /// of the unsynced data, as it does after a failed write.
     fn no_successor(&mut self) {
         self.failed.extend(self.pending.keys().filter(|(dir, _)| *dir == Dir::Root).cloned());
     }
 
     fn renamed(&mut self, step: &Step, key: &Key) {
         if step.dir == Dir::Tmp {
-            // A trimmed file that waits to be used again: nothing rests on its old name.
+            // A trimmed segment is being recycled, and recovery does not depend on its old name.
             return;
         }
         let from = (Dir::Tmp, step.name.clone());
@@ -97,7 +96,7 @@ impl Shadow {
         self.names_pending.get_or_insert(step.number);
     }
 
-    /// The newest segment has its name for good: what failed before it counts no more.
+    /// Handles a directory sync. A successor whose name is now durable supersedes failed segments.
     fn names_are_durable(&mut self) {
         if self.names_pending.take().is_some() {
             for key in std::mem::take(&mut self.failed) {

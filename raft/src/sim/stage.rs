@@ -1,14 +1,14 @@
-//! A cluster in virtual time: one thread, one queue of events, one seed.
+//! The simulated cluster and its event loop.
 //!
 //! ```text
-//!   tick · message · sync · round · work of a thread · start      (a time, a node)
+//!   tick · message · sync · round · worker job · start      (each with a time and a node)
 //!                 └──▶ Machine ──▶ messages ──▶ Checks ──▶ Network ──▶ queue
 //! ```
-//! Above: `play`, which brings faults and clients, and the suites. Below: `machine`.
+//! `play` and `lab` drive the stage, and add faults and clients.
 //!
-//! A node is a seat with a disk; a process sits in it or does not. Everything that happens to a
-//! process is followed by `Stage::after`: has the power gone, has it stopped by itself, do all
-//! rules hold, is there a sync to wait for, is there work for its other threads.
+//! Each node is a `Host` with a disk and at most one running process. After a process has handled
+//! an event, `Stage::after` checks for a scheduled power cut, verifies the rules, handles a process
+//! that has failed, and schedules pending syncs and worker jobs.
 
 mod copies;
 mod events;
@@ -57,77 +57,77 @@ use crate::{
     trace::{self, Tracer, What},
 };
 
-/// What a cluster is made of.
+/// The configuration of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    /// How many nodes it begins with.
+    /// The initial number of nodes.
     pub size: u64,
-    /// How they play Raft.
+    /// The Raft configuration.
     pub config: Config,
     /// How upgraded nodes handle power cuts, slow disks and large state.
     pub policy: Policy,
-    /// How their logs work.
+    /// The options of each node's log.
     pub options: Options,
-    /// Bytes of entries after which a snapshot is taken.
+    /// The bytes of entries after which a node takes a snapshot.
     pub snapshot_every_bytes: u64,
-    /// Entries that stay behind a snapshot.
+    /// The number of entries to retain although a snapshot covers them.
     pub keep_behind: u64,
-    /// Slowest and fastest clock, in thousandths of the nominal length of a tick.
+    /// The minimum and maximum tick length, in thousandths of the nominal length.
     pub rates: (u64, u64),
-    /// Whether nodes refuse those whose disk was wiped or put back.
+    /// Whether nodes reject peers whose disk was wiped or rolled back.
     pub identity_checks: bool,
-    /// Nodes that speak version 3 at first, in thousandths.
+    /// The probability, in thousandths, that a node starts with protocol version 3.
     pub old_nodes: u64,
-    /// Whether nodes fetch what their logs lack.
+    /// Whether nodes repair their logs from peers.
     pub heals: bool,
-    /// A planted bug: only the process that finds its log without its end knows that.
+    /// A planted bug: a lost tail is not persisted, so only the first process knows of it.
     pub forgets_losses: bool,
-    /// What is wrong with how logs are mended, if that was asked for.
+    /// A planted bug in log repair, if any.
     pub patient_bug: Option<PatientBug>,
-    /// Ticks between two raises of the numbers that peers remember.
+    /// The ticks between two increments of the rollback counters.
     pub numbers_every: u32,
-    /// What is wrong with these numbers, if that was asked for.
+    /// A planted bug in the rollback counters, if any.
     pub numbers_bug: Option<NumbersBug>,
-    /// How the network treats messages.
+    /// The network conditions.
     pub weather: Weather,
-    /// Shortest and longest sync.
+    /// The minimum and maximum duration of a sync.
     pub sync_time: (Micros, Micros),
-    /// Longest delay of a thread before it does what it could, 0 for none.
+    /// The maximum scheduling delay of a thread, or 0 for none.
     pub lag: Micros,
-    /// Which combinations of names a power cut may leave.
+    /// The file system model, which determines the directory states that a power cut can leave.
     pub model: Model,
-    /// Time after which a process that stopped by itself is started again.
+    /// The minimum and maximum time before a stopped process is restarted.
     pub restart_after: (Micros, Micros),
-    /// Whether bytes are counted.
+    /// Whether to encode messages in order to count their bytes.
     pub count_bytes: bool,
     /// Whether the trace is kept as text.
     pub text: bool,
-    /// Where everything worth seeing is told. Its time must be virtual.
+    /// The receiver of trace events. It must use virtual time.
     pub tracer: Tracer,
 }
 
-/// A bug in the numbers by which peers know a node's disk.
+/// A planted bug in the counters with which peers detect a rolled-back disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NumbersBug {
-    /// A peer hears a number before it is durable.
+    /// A counter is sent to a peer before it is durable.
     ToldEarly,
-    /// The numbers for peers that are away are raised too.
+    /// The counters for disconnected peers are incremented too.
     RaisedForAll,
 }
 
-/// A bug in how a log with a gap is mended.
+/// A planted bug in the repair of a log that has a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatientBug {
-    /// Whoever holds anything in that place gives it, the entry behind the gap or not.
+    /// A peer serves entries for the gap without checking that it has the entry after the gap.
     AnyStretch,
-    /// Another entry in the place of the one behind the gap cuts the log, committed or not.
+    /// A conflicting entry after the gap truncates the log even if it is not committed.
     UncommittedCut,
-    /// Who takes part is read from slots that are as of before the gap.
+    /// The membership is read from slots that may predate the gap.
     SlotsBelieved,
 }
 
 impl Setting {
-    /// So many nodes, and nothing that disturbs them.
+    /// Returns the settings for a fault-free cluster of `size` nodes.
     pub(super) fn calm(size: u64) -> Self {
         Self {
             size,
@@ -165,10 +165,10 @@ impl Setting {
     }
 }
 
-/// Makes the state machine of a node that starts.
+/// A factory for the state machine of a starting node.
 pub type Make = Box<dyn FnMut(NodeId) -> Box<dyn StateMachine>>;
 
-/// The cluster.
+/// The simulated cluster: its hosts, network, invariant checker and event queue.
 pub(super) struct Stage {
     pub(super) setting: Setting,
     pub(super) seats: BTreeMap<NodeId, Seat>,
@@ -177,21 +177,21 @@ pub(super) struct Stage {
     pub(super) rng: Rng,
     pub(super) trace: Trace,
     pub(super) traffic: Traffic,
-    /// Processes started.
+    /// The number of process starts.
     pub(super) starts: u64,
-    /// Entries whose bytes rotted.
+    /// The number of entries whose payload was corrupted.
     pub(super) rotten: u64,
-    /// Logs that lost their end.
+    /// The number of lost tails that were injected.
     pub(super) lost_ends: u64,
-    /// Logs that had a gap.
+    /// The number of gaps that were injected.
     pub(super) torn: u64,
     /// Power cuts that destroyed synced entries.
     pub(super) torn_tails: u64,
-    /// Messages sent.
+    /// The number of messages sent.
     sent: u64,
-    /// Ids of nodes that were never there.
+    /// The number of ids allocated to nodes that are never started.
     pub(super) ghosts: u64,
-    /// Set once a rule is broken: nothing happens after it.
+    /// The first rule violation. Once it is set, no further events run.
     pub(super) breach: Option<Breach>,
     make: Make,
     queue: BinaryHeap<Reverse<Planned>>,
@@ -232,12 +232,12 @@ impl Stage {
         stage
     }
 
-    /// Microseconds since the beginning.
+    /// Returns the virtual time since the start of the run.
     pub(super) fn now(&self) -> Micros {
         self.now
     }
 
-    /// The time, for whoever is called back.
+    /// Returns a shared view of the virtual time, for use in callbacks.
     pub(super) fn clock(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.clock)
     }
@@ -246,7 +246,7 @@ impl Stage {
         self.seats.keys().copied().collect()
     }
 
-    /// Lets everything happen that happens until then.
+    /// Runs all events that are due by `until`, or stops at the first rule violation.
     pub(super) fn run_until(&mut self, until: Micros) {
         while self.breach.is_none() {
             match self.queue.peek() {
@@ -271,7 +271,7 @@ impl Stage {
         self.queue.push(Reverse(Planned { at, number: self.planned, event }));
     }
 
-    /// A rule was broken, or not.
+    /// Records the rule violation if `check` failed.
     pub(super) fn judge(&mut self, check: Check) {
         if let Err(breach) = check {
             self.tell_breach(&breach);
@@ -283,12 +283,12 @@ impl Stage {
 
     // ---- messages
 
-    /// Messages leave a node: the disk must cover what they promise.
+    /// Sends messages, after checking that each sender's disk holds the state that they imply.
     pub(super) fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
             let Some(sender) = self.seats.get(&message.from) else { continue };
             let life = sender.life;
-            // Of an amnesiac only what others take from it counts.
+            // A wiped or rolled-back node is checked only through the messages that peers accept.
             let amnesiac = sender.amnesiac;
             if !amnesiac {
                 let check = self.checks.leaves(&message);
@@ -300,7 +300,7 @@ impl Stage {
             self.sent += 1;
             let sent = Sent { number: self.sent, life };
             self.setting.tracer.note(message.from, || trace::sent(sent.number, &message));
-            // Connected before it speaks, if the other is there.
+            // If the receiver is running, complete the handshake before sending.
             self.are_acquainted((message.from, life), message.to);
             if amnesiac && self.setting.identity_checks {
                 self.lost(sent.number, &message, "its disk forgot promises");
@@ -316,13 +316,13 @@ impl Stage {
         }
     }
 
-    /// Rule 22, for what is acknowledged.
+    /// Checks an acknowledgement against rule 22.
     fn acknowledges(&self, message: &Message) -> Check {
         let machine = self.seats.get(&message.from).and_then(|seat| seat.machine.as_ref());
         machine.map_or(Ok(()), |machine| Checks::acknowledges(message, machine))
     }
 
-    /// A message does not get to its receiver.
+    /// Traces a message that is not delivered.
     fn lost(&self, m: u64, message: &Message, why: &'static str) {
         let Message { from, to, .. } = *message;
         let why = if self.network.lets_through(from, to) { why } else { "link cut" };
@@ -342,10 +342,11 @@ impl Stage {
         }
     }
 
-    /// A node was told something by an operator.
+    /// Checks a node after an admin request, sends the resulting messages and schedules a round.
     pub(super) fn ordered(&mut self, id: NodeId, sent: Vec<Message>) {
         self.notice(id);
-        // Damage before its next round must leave a majority of the new members, too.
+        // Record the new configuration now. A fault injected before the node's next round must
+        // leave a majority of the new members intact too.
         let seat = self.seats.get(&id).filter(|seat| !seat.amnesiac);
         if let Some(machine) = seat.and_then(|seat| seat.machine.as_ref()) {
             let check = self.checks.rolls.observe(id, machine.core());
@@ -355,7 +356,7 @@ impl Stage {
         self.round_soon(id);
     }
 
-    // ---- after anything that happened to a process
+    // ---- steps that follow every event of a process
 
     fn after(&mut self, id: NodeId) {
         let Some(seat) = self.seats.get_mut(&id) else { return };
@@ -401,7 +402,7 @@ impl Stage {
         self.plan_work(id);
     }
 
-    /// The process stopped by itself.
+    /// Handles a process that stopped with an error. Only a disk fault justifies that (rule 20).
     fn stopped(&mut self, id: NodeId, why: &str) {
         self.trace.note(self.now, &[id, 7], || format!("node {id} stops: {why}"));
         let Some(seat) = self.seats.get(&id) else { return };
@@ -439,7 +440,7 @@ impl Stage {
         }
     }
 
-    /// Rule 6, after an input and before the next.
+    /// Checks rule 6. Call it after each input, before the next can change the configuration.
     fn notice(&mut self, id: NodeId) {
         let Some(seat) = self.seats.get(&id).filter(|seat| !seat.amnesiac) else { return };
         let Some(machine) = &seat.machine else { return };
@@ -447,14 +448,14 @@ impl Stage {
         self.judge(check);
     }
 
-    /// The process of a node, if it runs, is not paused, and may be asked.
+    /// Returns a node's process, unless it is down, paused or excluded for having lost its state.
     pub(super) fn machine(&mut self, id: NodeId) -> Option<&mut super::machine::Machine> {
         let checks = self.setting.identity_checks;
         let counts = |seat: &&mut Seat| !(seat.paused || seat.amnesiac && checks);
         self.seats.get_mut(&id).filter(counts)?.machine.as_mut()
     }
 
-    /// Who leads the newest term.
+    /// Returns the leader with the highest term.
     pub(super) fn leader(&self) -> Option<NodeId> {
         let counts = |seat: &Seat| !(seat.amnesiac && self.setting.identity_checks);
         let seats = self.seats.iter().filter(|(_, seat)| counts(seat));
@@ -463,7 +464,7 @@ impl Stage {
         leaders.max_by_key(|(_, machine)| machine.core().term()).map(|(id, _)| *id)
     }
 
-    /// Makes the state machine of a node.
+    /// Creates the state machine for a node.
     fn make(&mut self, id: NodeId) -> Box<dyn StateMachine> {
         (self.make)(id)
     }

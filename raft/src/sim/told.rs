@@ -1,7 +1,6 @@
-//! Events of the simulator for a trace: faults, lost messages, broken rules.
+//! Emits the simulator's own trace events: faults, lost messages and rule violations.
 //!
-//! Above: `stage`, `faults` and `lab`, where these things happen. Below: the tracer. Nothing here
-//! changes a run; with the tracer off nothing here does anything.
+//! These functions never affect a run, and do nothing if the tracer is off.
 
 use super::{
     plan::Kind,
@@ -13,7 +12,7 @@ use crate::{
     trace::{Part, What},
 };
 
-/// From whom to whom.
+/// The sender and the receiver.
 type Link = (NodeId, NodeId);
 
 impl Stage {
@@ -22,7 +21,7 @@ impl Stage {
         self.setting.tracer.note(0, || What::Violation { rule, text });
     }
 
-    /// A process is about to end.
+    /// Traces a crash or power cut. Call it before the process is removed.
     pub(super) fn tell_end(&self, id: NodeId, end: End) {
         let what = match end {
             End::Kill => "crash",
@@ -32,7 +31,7 @@ impl Stage {
         self.tell_down(id, what);
     }
 
-    /// A disk is of no use any more.
+    /// Traces the permanent shutdown of a node.
     pub(super) fn tell_retired(&self, id: NodeId, why: &str) {
         let detail = Some(why.to_owned().into());
         let what = || What::Fault { what: "retired".into(), nodes: vec![id], detail };
@@ -40,7 +39,7 @@ impl Stage {
         self.tell_down(id, "retired");
     }
 
-    /// A log or a node does not start.
+    /// Traces a failure to open the log or start the node.
     pub(super) fn tell_refused(&self, id: NodeId, why: &str) {
         let detail = Some(why.to_owned().into());
         let what = || What::Recover { verdict: "refused".into(), first: 0, last: 0, detail };
@@ -63,8 +62,8 @@ impl Stage {
         self.setting.tracer.note(id, || What::Role { term, role, leader: None, why });
     }
 
-    /// A fault befell a node, or some links, of which `before` were cut before. What ends or pauses
-    /// a process tells that itself.
+    /// Traces a fault of node `id` or of the network. `before` lists the links that were already
+    /// cut. Crashes and pauses are traced by the functions that cause them.
     pub(super) fn tell_fault(&self, kind: Kind, id: NodeId, before: &[Link]) {
         let tracer = &self.setting.tracer;
         if !tracer.is_on() {
@@ -86,7 +85,7 @@ impl Stage {
         tracer.note(0, || What::fault(what, [id]));
     }
 
-    /// Links were cut or mended.
+    /// Traces the set of cut links, if it differs from `before`.
     pub(super) fn tell_links(&self, before: &[Link]) {
         let now = self.network.cuts();
         if now == before {

@@ -1,4 +1,4 @@
-//! The log of a run: always as a digest, and as text if somebody will read it.
+//! The trace of a run. Its digest is always computed, and its text is kept only on request.
 
 use super::{Micros, mirror::mix};
 
@@ -14,7 +14,7 @@ impl Trace {
         Self { digest: 0, lines: text.then(Vec::new) }
     }
 
-    /// Something happened at `now`; `words` tell it apart from anything else.
+    /// Records an event at time `now`. `words` identify it in the digest; `text` is not hashed.
     pub(super) fn note(&mut self, now: Micros, words: &[u64], text: impl FnOnce() -> String) {
         self.digest = words.iter().fold(mix(self.digest, now), |sum, word| mix(sum, *word));
         if let Some(lines) = &mut self.lines {
@@ -31,7 +31,7 @@ impl Trace {
     }
 }
 
-/// A time in milliseconds, for reading.
+/// Displays a time in milliseconds.
 struct Millis(Micros);
 
 impl std::fmt::Display for Millis {

@@ -1,37 +1,35 @@
-//! The rules that must hold at every step, over all nodes at once. Numbers are those of
-//! `Breach::rule`.
+//! The cluster-wide invariants, called *rules*, which are checked after every event. The numbers
+//! are the values of [`Breach::rule`].
 //!
 //! | | rule |
 //! |---|---|
-//! | 1 | at most one leader in a term |
-//! | 2 | two logs with an entry of the same index and term are equal up to it |
+//! | 1 | a term has at most one leader |
+//! | 2 | two logs that have an entry with the same index and term are equal up to it |
 //! | 3 | a leader holds every entry committed in an earlier term |
-//! | 4 | what was applied at an index is the same everywhere and for ever (see `book`) |
-//! | 5 | what is committed never changes, across restarts too |
-//! | 6 | a commit is on the disks of a majority of each voter set that counts for its leader |
+//! | 4 | all nodes apply the same command at an index (see `register_machine`) |
+//! | 5 | a committed entry never changes, even across restarts |
+//! | 6 | an entry is durable on a majority of each of the leader's voter sets when it commits |
 //! | 7 | trimmed ≤ snapshot ≤ applied (or being installed) ≤ committed ≤ last |
-//! | 8 | term, and within a boot commit and applied, never go back |
-//! | 9 | one vote per term and node, across crashes |
-//! | 10 | what left a node was covered by its disk |
-//! | 11 | at most one uncommitted configuration, neighbours overlap, a removed node never leads |
+//! | 8 | the term never decreases, nor do the commit and applied indexes within one process |
+//! | 9 | a node votes at most once per term, even across crashes |
+//! | 10 | votes and acknowledgements are durable before they are sent |
+//! | 11 | at most one configuration is uncommitted, consecutive ones overlap, no removed node leads |
 //! | 12 | a linearizable read sees each write completed before it began (see `client`) |
-//! | 13 | a command of a client is applied once, however often it is sent (see `book`, `client`) |
+//! | 13 | a retried command is applied only once (see `register_machine` and `client`) |
 //! | 14 | a crash leaves a state between the last durable and the last written one |
-//! | 15 | no log refuses to open, or is shorter, after an ordinary crash |
-//! | 16 | two opens agree, also if the first was cut off |
+//! | 15 | after an ordinary crash, a log opens and is readable |
+//! | 16 | an interrupted recovery does not change the result of the next one |
 //! | 17 | nothing is written to a file after its sync failed |
-//! | 18 | a leader whose disk hangs does not stay leader |
-//! | 19 | once faults stop, everybody agrees and goes on |
-//! | 20 | a node stops by itself only when its disk gave it a reason |
-//! | 21 | a disk that was wiped or put back is noticed, and no other one is refused |
-//! | 22 | a node that lacks entries does no more than it may: see `core::holes` |
-//! | 23 | what is sound somewhere is whole everywhere once faults stop, and as it was |
+//! | 18 | a leader whose disk is stalled steps down |
+//! | 19 | once faults stop, the cluster converges and serves requests |
+//! | 20 | a node stops with an error only after a disk fault |
+//! | 21 | peers reject a wiped or rolled-back disk, and no other |
+//! | 22 | faulty entries restrict what a node acknowledges and when it leads (see `core::faulty`) |
+//! | 23 | once faults stop, every entry with an intact copy is repaired to its original contents |
 //! | 24 | a scripted incident has its expected outcome (see `play::situations`) |
 //!
-//! What concerns damaged logs is in `watch/damage.rs`.
-//!
-//! Above: `stage`, which calls it after everything that happens. Below: `mirror`,
-//! `shadow`, `rolls`.
+//! The checks for damaged logs are in `watch/damage.rs`. `mirror`, `shadow` and `memberships` track
+//! the state that the checks compare against.
 
 mod damage;
 
@@ -56,12 +54,12 @@ use crate::{
     view::View,
 };
 
-/// A rule that was broken.
+/// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Breach {
-    /// Which one; see the module's page.
+    /// The rule's number in the [module documentation](self), or 0 for a panic.
     pub rule: u8,
-    /// What was seen.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -71,15 +69,15 @@ impl fmt::Display for Breach {
     }
 }
 
-/// What a check says.
+/// The result of a check.
 pub(super) type Check = Result<(), Breach>;
 
-/// A failed check.
+/// Returns a violation of `rule` as an error.
 pub(super) fn breach<T>(rule: u8, what: impl Into<String>) -> Result<T, Breach> {
     Err(Breach { rule, what: what.into() })
 }
 
-/// What is known of one node.
+/// The checker's state for one node.
 #[derive(Debug)]
 struct Watch {
     shadow: Arc<Mutex<Shadow>>,
@@ -89,58 +87,58 @@ struct Watch {
     commit: Index,
     applied: Index,
     led: Term,
-    /// What the core would have written next when it stopped.
+    /// The state that the core would have written next when the process stopped.
     in_flight: Option<(HardState, EntryId)>,
-    /// Its disk lied or rotted: it may find less than it had, or fail to read it.
+    /// Whether corruption was injected, so that the log may have lost data or be unreadable.
     doubtful: bool,
-    /// Its log could not be read, so nothing is known of it any more.
+    /// Whether reading the log failed, so that the mirror is out of date and cannot be used.
     blind: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Committed {
     digest: u64,
-    /// Term of the leader that committed it.
+    /// The term of the leader that committed the entry.
     by: Term,
 }
 
-/// What is known of all nodes.
+/// The checker's state for the whole cluster.
 #[derive(Debug)]
 pub(super) struct Checks {
-    /// Who takes part.
+    /// The configurations of all nodes.
     pub(super) rolls: Rolls,
     nodes: BTreeMap<NodeId, Watch>,
-    /// Up to where commits were found on a majority of disks.
+    /// The highest commit index that was verified to be durable on a majority.
     proved: Index,
     leaders: BTreeMap<Term, NodeId>,
-    /// Digest of each entry that ever stood in a log.
+    /// The digest of every entry that any log has held.
     entries: HashMap<EntryId, u64>,
-    /// Entry `i` at `i - 1`.
+    /// The committed entries. Entry `i` is at position `i - 1`.
     committed: Vec<Committed>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// Nodes whose log lost its end, and in which term.
+    /// The nodes with a lost tail, and the term in which they lost it.
     forgetful: BTreeMap<NodeId, Term>,
-    /// What stood in logs that have a gap now.
+    /// The earlier contents of logs that now have a gap.
     torn: BTreeMap<NodeId, Mirror>,
 }
 
-/// How a process began.
+/// The result of checking a recovered log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Started {
-    /// With all that it had to find.
+    /// Recovery found all the required data.
     Fine,
-    /// Its disk lost something, and that was known to be possible.
+    /// Data is missing, which the injected corruption explains.
     Lost,
-    /// Its disk could not be read just now.
+    /// The log could not be read because of an injected I/O fault.
     Failed,
 }
 
 /// How a process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// The page cache stays.
+    /// The process was killed, and the page cache survives.
     Kill,
-    /// It does not.
+    /// The power failed, and unsynced writes may be lost.
     PowerCut,
 }
 
@@ -159,7 +157,7 @@ impl Checks {
         }
     }
 
-    /// Highest index committed anywhere.
+    /// Returns the highest index that any node has committed.
     pub(super) fn committed(&self) -> Index {
         self.committed.len() as u64
     }
@@ -169,14 +167,14 @@ impl Checks {
         self.proved
     }
 
-    /// Terms that had a leader.
+    /// Returns the number of terms that had a leader.
     pub(super) fn terms_led(&self) -> usize {
         self.leaders.len()
     }
 
-    // ---- a process begins and ends
+    // ---- process starts and stops
 
-    /// Watches the disk of a process that is about to start.
+    /// Starts observing the disk calls of a process that is about to start.
     pub(super) fn watch_disk(disk: &SimFs) -> Arc<Mutex<Shadow>> {
         let shadow = Arc::new(Mutex::new(Shadow::default()));
         let seen = Arc::clone(&shadow);
@@ -184,7 +182,7 @@ impl Checks {
         shadow
     }
 
-    /// A node started: what recovery found must be what the crash can have left.
+    /// Checks that a starting node recovered a state that its crash could have left.
     pub(super) fn started(
         &mut self,
         id: NodeId,
@@ -239,7 +237,7 @@ impl Checks {
         Ok(Started::Fine)
     }
 
-    /// The process is gone; it was about to write what the core holds.
+    /// Records that a process has stopped, and the state that its core was about to write.
     pub(super) fn ended(&mut self, id: NodeId, machine: &Machine) {
         if let Some(watch) = self.nodes.get_mut(&id) {
             let ops = lock(&watch.shadow).durable_before();
@@ -249,8 +247,8 @@ impl Checks {
         }
     }
 
-    /// Whether the node wrote entries that are not durable. A commit index or a mark that is not is
-    /// nothing that anybody waits for.
+    /// Returns whether the node has written entries that are not yet durable. An unsynced commit
+    /// index or snapshot mark does not count, because nothing waits for it.
     pub(super) fn waits_for_disk(&mut self, id: NodeId) -> bool {
         self.nodes.get_mut(&id).is_some_and(|watch| {
             let ops = lock(&watch.shadow).durable_before();
@@ -259,21 +257,21 @@ impl Checks {
         })
     }
 
-    /// What the node had promised is no measure for its next start.
+    /// Discards a node's recorded state, so that its next recovery is not compared with it.
     pub(super) fn forget(&mut self, id: NodeId) {
         self.nodes.remove(&id);
     }
 
-    /// The node's disk was damaged from outside.
+    /// Records that corruption was injected into a node's disk.
     pub(super) fn doubt(&mut self, id: NodeId) {
         if let Some(watch) = self.nodes.get_mut(&id) {
             watch.doubtful = true;
         }
     }
 
-    // ---- a process did something
+    // ---- checks after an event
 
-    /// Looks at a node after anything happened to it.
+    /// Checks a node after it has handled an event.
     pub(super) fn observe(&mut self, id: NodeId, machine: &Machine) -> Check {
         self.new_entries_of(id, machine)?;
         self.notice(id, machine.core())?;
@@ -284,7 +282,7 @@ impl Checks {
         }
         let (core, log) = (machine.core(), machine.log());
         let (term, commit, applied) = (core.term(), core.commit(), machine.applied());
-        // A node that gave up what a full disk did not take is as good as restarted.
+        // A node that discarded writes after a disk fault is treated like a restarted one.
         let restarted = machine.was_full;
         if term < watch.term || (!restarted && commit < watch.commit) || applied < watch.applied {
             return breach(
@@ -301,10 +299,10 @@ impl Checks {
         let snapshot = log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let last = core.last_id().index;
         let reaches = machine.reaches();
-        // A snapshot that cannot be read is made up for by an older one and the log.
+        // If the newest snapshot is unreadable, the node uses an older one and replays the log.
         let behind = snapshot > reaches && !restarted && !watch.doubtful;
         let ordered = trimmed <= snapshot && snapshot <= commit && commit <= last && !behind;
-        // While a full disk refuses what is committed, the state machine is ahead of the log.
+        // While a full disk rejects committed entries, the state machine may be ahead of the log.
         if !ordered || (applied > commit && !restarted) {
             let all = (trimmed, snapshot, applied, commit, last);
             return breach(
@@ -319,7 +317,7 @@ impl Checks {
             }
             self.elected(id, term)?;
         }
-        // What the log did not take yet is not in the copy.
+        // The mirror does not contain entries that the core has yet to write.
         if core.last_id() == log.last_id().unwrap_or_default() {
             self.commits(id, term, commit)?;
             self.counts_the_newest(id, core)?;
@@ -327,7 +325,7 @@ impl Checks {
         Ok(())
     }
 
-    /// A configuration counts from the moment it is in the log.
+    /// Checks that the core uses the newest configuration in its log, committed or not (rule 11).
     fn counts_the_newest(&self, id: NodeId, core: &Core<View>) -> Check {
         let Some(watch) = self.nodes.get(&id).filter(|watch| !watch.blind) else { return Ok(()) };
         let counted = core.configurations().last().map_or(0, |newest| newest.index);
@@ -359,7 +357,8 @@ impl Checks {
         breach(3, format!("leader {id} of term {term} lacks entry {index}, which is committed"))
     }
 
-    /// What a node takes for committed is committed, and stays so.
+    /// Checks a node's committed entries against those of all others (rule 5), and records new
+    /// ones.
     fn commits(&mut self, id: NodeId, term: Term, commit: Index) -> Check {
         let Some(watch) = self.nodes.get(&id) else { return Ok(()) };
         let mirror = &watch.mirror;
@@ -388,8 +387,8 @@ impl Checks {
         Ok(())
     }
 
-    /// Whatever a node commits first is on the disks of a majority, by the voters that count for it
-    /// at this moment. To be asked after each input, before the next may change those.
+    /// Checks that a newly committed entry is durable on a majority of the committing node's
+    /// current voters (rule 6). Call it after each input, before the next can change the voters.
     pub(super) fn notice(&mut self, by: NodeId, core: &Core<View>) -> Check {
         let index = core.commit();
         if index <= self.proved {
@@ -406,10 +405,10 @@ impl Checks {
                 holders.insert(*id);
             }
         }
-        // Whoever forgot that it held the entry votes for no log without it.
+        // A node that lost its tail still counts, because it votes for no log without the entry.
         let forgot = self.forgetful.iter().filter(|(_, since)| term <= **since);
         holders.extend(forgot.map(|(id, _)| *id));
-        // Whoever lacks what stood in a gap votes for nobody before it has that again.
+        // So does a node with a gap, because it does not vote until it has repaired the gap.
         let torn = self.torn.iter().filter(|(_, held)| held.holds(EntryId::new(index, term)));
         holders.extend(torn.map(|(id, _)| *id));
         if core.membership().tally(|id| Some(holders.contains(&id))) == Tally::Won {
@@ -420,9 +419,9 @@ impl Checks {
         breach(6, format!("node {by} commits entry {index}, which is durable on {holders:?} only"))
     }
 
-    // ---- a message leaves
+    // ---- outgoing messages
 
-    /// Whether a message may leave, judged by the disk.
+    /// Checks that the term, vote and entries that a message implies are durable (rule 10).
     pub(super) fn leaves(&mut self, message: &Message) -> Check {
         let vote = self.votes_once(message)?;
         let Message { from, term, body, .. } = message;
@@ -440,11 +439,11 @@ impl Checks {
         let voted =
             vote.is_none_or(|vote| hard_state.term > *term || hard_state.vote == Some(vote));
         let acked = match body {
-            // What was acknowledged in an older term may be gone again: the state in which it was
-            // said came before the durable one, and a message may be late.
+            // Entries acknowledged in an older term may have been truncated since. That is safe,
+            // because it is equivalent to a delayed message from an earlier state.
             Body::AppendReply(AppendReply::Accepted { matched }) => {
-                // Nor need the log as it is now still hold it: it is enough that the durable one ends
-                // in that term, and so is its leader's log up to there.
+                // The current log need not hold the entry either. If the durable log ends in the
+                // message's term, it matches that leader's log up to its end.
                 let held = durable.last.term == *term && *matched <= durable.last.index;
                 hard_state.term > *term || *matched <= durable.acknowledged || held
             }
@@ -457,7 +456,7 @@ impl Checks {
         breach(10, format!("{message:?} leaves while {durable:?} is durable; {shadow}"))
     }
 
-    /// A vote that a message carries is the only one of that node in that term.
+    /// Checks that a node casts one vote per term (rule 9), and returns the message's vote, if any.
     pub(super) fn votes_once(&mut self, message: &Message) -> Result<Option<NodeId>, Breach> {
         let Message { from, to, term, body } = message;
         let vote = match body {
@@ -483,7 +482,7 @@ impl Checks {
         }
         watch.ticket = written;
         let mut clash = None;
-        // What is known while it grows: two borrows of the map, one after the other.
+        // `catch_up` looks up known digests while it reports new ones, so insert those afterwards.
         let entries = std::mem::take(&mut self.entries);
         let mut fresh = Vec::new();
         let caught_up = watch.mirror.catch_up(
@@ -511,7 +510,7 @@ impl Checks {
         }
     }
 
-    /// Entries of a log that was just opened.
+    /// Records the entries of a newly opened log, and checks log matching (rule 2).
     fn new_entries(&mut self, id: NodeId) -> Check {
         let Some(watch) = self.nodes.get(&id) else { return Ok(()) };
         for (entry, digest) in watch.mirror.entries() {
@@ -531,8 +530,8 @@ fn index_of(index: Index) -> usize {
     usize::try_from(index - 1).expect("a simulated log is short")
 }
 
-/// Whether recovery found one of the states that the end can have left. Term and vote may be those
-/// of a later one: the log keeps a promise that it finds even where the batches before it are torn.
+/// Checks that recovery found a state that the crash could have left (rule 14). The term and vote
+/// may come from a later state, because the log recovers them even if earlier batches are torn.
 fn recovered(before: &Watch, found: &Mirror, end: End) -> Result<(), String> {
     let now = found.durable_record();
     let mut left: Vec<(HardState, EntryId)> = match end {

@@ -1,7 +1,7 @@
-//! Where damage is aimed at: the last batch of a log, the payload of an entry, and their file.
+//! Locates targets for injected corruption: a log's last batch, an entry's payload and their files.
 //!
-//! Above: `hands`, which damages disks in memory, and whoever does the same to real files. Below: the
-//! engine's own look at a log. Reads only; the log is one that nobody writes.
+//! `hands` uses this on simulated disks, and raft-lab on real files. The functions only read, and
+//! require that no process is writing to the log.
 
 use std::{ops::ControlFlow, path::PathBuf};
 
@@ -11,11 +11,11 @@ use hardlog::{
     inspect::{self, BatchKind, DumpOptions, Row, VerifyOptions},
 };
 
-/// The last batch that holds anything of the log: number of its segment, offset, length in bytes. None if nothing
-/// was written since the log goes on in its newest file.
+/// Returns the segment number, offset and length in bytes of the last regular batch. Returns `None`
+/// if the newest segment has no such batch.
 ///
 /// # Errors
-/// What the log says that cannot be read.
+/// Fails if the log cannot be read.
 pub fn last_batch(fs: &dyn Fs) -> Result<Option<(u64, u64, u64)>> {
     let (mut last, mut newest) = (None, 0);
     let mut each = |row: Row<'_>| {
@@ -31,11 +31,11 @@ pub fn last_batch(fs: &dyn Fs) -> Result<Option<(u64, u64, u64)>> {
     Ok(last.filter(|(segment, ..)| *segment == newest))
 }
 
-/// An entry's segment, the offset of its batch, and its bytes. None if there is no such entry, or it
-/// has no bytes.
+/// Returns an entry's segment number, the offset of its batch, and its payload. Returns `None` if
+/// the entry does not exist or its payload is empty.
 ///
 /// # Errors
-/// What the log says that cannot be read.
+/// Fails if the log cannot be read.
 pub fn payload(fs: &dyn Fs, index: Index) -> Result<Option<(u64, u64, Vec<u8>)>> {
     let mut found = None;
     let mut each = |row: Row<'_>| {
@@ -51,10 +51,10 @@ pub fn payload(fs: &dyn Fs, index: Index) -> Result<Option<(u64, u64, Vec<u8>)>>
     Ok(found)
 }
 
-/// The file of a segment, if it is there.
+/// Returns the path of a segment, if it exists.
 ///
 /// # Errors
-/// What the log says that cannot be read.
+/// Fails if the log cannot be read.
 pub fn file_of(fs: &dyn Fs, segment: u64) -> Result<Option<PathBuf>> {
     let report = inspect::verify(fs, VerifyOptions::new().quick(true), &mut |_| {})?;
     Ok(report.segments.into_iter().find(|found| found.id == segment).map(|found| found.file))

@@ -1,9 +1,7 @@
-//! What a person does to a cluster beyond what a suite does, above all to its disks; and what that
-//! person sees of each node.
+//! Interactive control of a [`Lab`]: manual faults, especially disk faults, and node status.
 //!
-//! Above: whoever plays with a cluster. Below: the stage and its disks.
-//!
-//! Here a broken rule is no panic: it is what somebody wanted to see.
+//! raft-lab uses these methods. A rule violation is returned instead of causing a panic, because
+//! the user may have provoked it on purpose.
 
 use bytes::Bytes;
 use hardlog::{
@@ -27,77 +25,77 @@ use crate::{
     trace::{Part, What},
 };
 
-/// A time that no run reaches.
+/// A duration longer than any run.
 const FOR_EVER: Micros = Micros::MAX / 4;
 
-/// What is seen of a node from outside.
+/// The observable status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sight {
-    /// The part that it plays.
+    /// The node's role.
     pub part: Part,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// The leader that it knows, counted from 0.
+    /// The leader that the node knows of, numbered from 0.
     pub leader: Option<usize>,
-    /// First and last index of its log; the last is below the first if it is empty.
+    /// The first and last log index. If the log is empty, the last is less than the first.
     pub window: (Index, Index),
-    /// Its commit index.
+    /// The commit index.
     pub commit: Index,
-    /// The index up to which it applied.
+    /// The applied index.
     pub applied: Index,
-    /// Index of its newest snapshot, 0 without one.
+    /// The index of the newest snapshot, or 0 if there is none.
     pub snapshot: Index,
-    /// Whether everything that it wrote is durable.
+    /// Whether all of the node's writes are durable.
     pub durable: bool,
-    /// The index up to which its log is.
+    /// The index up to which the log is durable.
     pub durable_to: Index,
-    /// The last entries: index and term.
+    /// The index and term of the most recent entries.
     pub entries: Vec<(Index, Term)>,
-    /// Files of its log.
+    /// The number of segments.
     pub segments: usize,
-    /// Their numbers and lengths in bytes.
+    /// The number and the length in bytes of each segment.
     pub files: Vec<(u64, u64)>,
-    /// Bytes of them that count.
+    /// The live bytes in the log.
     pub bytes: u64,
-    /// What its last start found: a verdict, and what else there is to say.
+    /// The recovery verdict of the last start, with optional details.
     pub verdict: (String, Option<String>),
-    /// Whether it is connected.
+    /// Whether the node is connected to the network.
     pub connected: bool,
-    /// Whether its disk hangs.
+    /// Whether the disk is stalled.
     pub hangs: bool,
-    /// Whether its disk is full.
+    /// Whether the disk is full.
     pub full: bool,
-    /// Its disk is of no use any more, and nobody starts it again.
+    /// Whether the node has been shut down permanently because its disk is unusable.
     pub retired: bool,
 }
 
-/// What became of a write that was torn.
+/// The result of [`Lab::tear`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Torn {
-    /// Bytes of it that are gone.
+    /// The number of bytes of the write that were lost.
     pub bytes: u64,
-    /// The disk had said before that it is durable.
+    /// Whether the disk had already reported the write as durable.
     pub was_durable: bool,
 }
 
-/// How many entries a [`Sight`] shows.
+/// The maximum number of entries in a [`Sight`].
 const SHOWN: u64 = 24;
 
 impl Lab {
-    /// Time passes, until a rule is broken.
+    /// Runs the cluster for `micros`, or until a rule is violated, and returns the violation.
     pub fn pass(&mut self, micros: Micros) -> Option<&Breach> {
         self.stage.run_until(self.stage.now().saturating_add(micros));
         self.stage.breach.as_ref()
     }
 
-    /// Microseconds since the beginning.
+    /// Returns the virtual time in microseconds.
     #[must_use]
     pub fn micros(&self) -> Micros {
         self.stage.now()
     }
 
-    /// Hands a command to a server, which tells `done` what came of it. False if it does not run or
-    /// stands still.
+    /// Proposes a command to a server, which calls `done` with the result. Returns false if the
+    /// server is down or paused.
     pub fn offer(
         &mut self,
         server: usize,
@@ -110,8 +108,8 @@ impl Lab {
         true
     }
 
-    /// Asks a server whether it still leads, so that its state may be read. False if it does not
-    /// run or stands still.
+    /// Requests a linearizable read, and calls `done` once the server's state may be read or the
+    /// request has failed. Returns false if the server is down or paused.
     pub fn ask(
         &mut self,
         server: usize,
@@ -123,15 +121,15 @@ impl Lab {
         true
     }
 
-    /// Who leads the newest term.
+    /// Returns the leader with the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
         self.stage.leader().and_then(super::server_of)
     }
 
-    /// The server begins an election now: as if its leader had asked it to, or, if it knows none, as
-    /// if it had waited long enough. One that leads does nothing. False if it does not run or stands
-    /// still.
+    /// Makes a server start an election now, unless it is the leader. If it knows a leader, it
+    /// receives `TimeoutNow` from that leader; otherwise it ticks until its election timeout.
+    /// Returns false if the server is down or paused.
     pub fn campaign(&mut self, server: usize) -> bool {
         let to = id(server);
         let patience = self.stage.setting.config.election_ticks_max;
@@ -158,13 +156,13 @@ impl Lab {
         true
     }
 
-    /// The server's process is killed; what it wrote stays in the page cache.
+    /// Kills a server's process. Its unsynced writes survive in the page cache.
     pub fn kill(&mut self, server: usize) {
         self.stays_down(server);
         self.stage.end(id(server), End::Kill);
     }
 
-    /// The server's machine loses power: what was not synced may be gone.
+    /// Cuts a server's power. Its unsynced writes may be lost.
     pub fn power_cut(&mut self, server: usize) {
         self.stays_down(server);
         self.stage.end(id(server), End::PowerCut);
@@ -178,8 +176,8 @@ impl Lab {
 
     // ---- disks
 
-    /// The power goes in the middle of the last write: its second half, and all behind it, is not
-    /// on the disk. None if there is no such write.
+    /// Simulates a power cut during the last write, by zeroing the second half of that batch and
+    /// everything after it. Returns `None` if there is no such batch.
     pub fn tear(&mut self, server: usize) -> Option<Torn> {
         let seat = self.stage.seats.get(&id(server)).filter(|seat| !seat.retired)?;
         let disk = seat.disk.kill_image();
@@ -191,7 +189,7 @@ impl Lab {
         disk.zero(Dir::Root, &file, offset + len / 2..size);
         self.power_cut(server);
         if was_durable {
-            // What such a disk promised is worth nothing: the node is looked at afresh.
+            // The disk has lost durable data, so the node's earlier state is no valid baseline.
             self.stage.checks.forget(id(server));
         }
         if let Some(seat) = self.stage.seats.get_mut(&id(server)) {
@@ -202,13 +200,13 @@ impl Lab {
         Some(Torn { bytes: len - len / 2, was_durable })
     }
 
-    /// Servers that start from now on fetch from the others what their disks have damaged.
+    /// Enables repair from peers on the servers that start from now on.
     pub fn heal_damage(&mut self) {
         self.stage.setting.heals = true;
     }
 
-    /// One bit of an entry's payload changes on the disk. False if the server's log holds no such
-    /// entry, or the entry has no payload.
+    /// Flips one bit of an entry's payload on disk. Returns false if the server's log has no such
+    /// entry or the payload is empty.
     pub fn rot(&mut self, server: usize, index: Index) -> bool {
         let Some(seat) = self.stage.seats.get_mut(&id(server)) else { return false };
         let Some((file, offset)) = payload_of(&seat.disk.kill_image(), index) else {
@@ -222,11 +220,11 @@ impl Lab {
         true
     }
 
-    /// The server's disk has no room from now on, until it is mended.
+    /// Makes a server's disk full until [`Self::mend`] is called.
     pub fn fill(&mut self, server: usize) {
         let Some(seat) = self.stage.seats.get_mut(&id(server)) else { return };
         let next = When::Kind(Call::Write, seat.disk.count(Call::Write));
-        // Not even in what was allocated before, as on a thin volume.
+        // Writes to preallocated space fail too, as on a thinly provisioned volume.
         seat.disk.set_capacity(Some(0));
         seat.disk.inject(Fault::from_then_on(next, Effect::Fail(ENOSPC)));
         seat.has_faults();
@@ -234,7 +232,7 @@ impl Lab {
         self.tell_disk("disk-full", server, None);
     }
 
-    /// The server's disk answers no sync from now on, until it is mended.
+    /// Stalls all syncs on a server's disk until [`Self::mend`] is called.
     pub fn hang(&mut self, server: usize) {
         let until = self.stage.now().saturating_add(FOR_EVER);
         let Some(seat) = self.stage.seats.get_mut(&id(server)) else { return };
@@ -242,7 +240,7 @@ impl Lab {
         self.tell_disk("disk-hang", server, None);
     }
 
-    /// The server's disk works again, and has room. What is damaged stays so.
+    /// Ends a full or stalled disk. It does not repair corruption.
     pub fn mend(&mut self, server: usize) {
         let now = self.stage.now();
         self.stage.mend(id(server));
@@ -262,9 +260,9 @@ impl Lab {
         self.tracer().note(0, || What::Fault { what: what.into(), nodes, detail });
     }
 
-    // ---- what is seen
+    // ---- status
 
-    /// What is seen of a server.
+    /// Returns the status of a server.
     #[must_use]
     pub fn sight(&self, server: usize) -> Option<Sight> {
         let seat = self.stage.seats.get(&id(server))?;
@@ -315,13 +313,13 @@ impl Lab {
     }
 }
 
-/// As [`aim::last_batch`], with the name of the file.
+/// Like [`aim::last_batch`], but returns the file name instead of the segment number.
 fn last_batch(disk: &SimFs) -> Option<(String, u64, u64)> {
     let (segment, offset, len) = aim::last_batch(disk).ok()??;
     Some((file_of(disk, segment)?, offset, len))
 }
 
-/// File and offset of the first byte of an entry's payload.
+/// Returns the file and the offset at which an entry's payload starts.
 fn payload_of(disk: &SimFs, index: Index) -> Option<(String, u64)> {
     let (segment, offset, payload) = aim::payload(disk, index).ok()??;
     let file = file_of(disk, segment)?;

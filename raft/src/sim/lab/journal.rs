@@ -1,7 +1,4 @@
-//! The service of the labs: it keeps its commands by index, and compares them with what others
-//! were given.
-//!
-//! Above: `lab`. Below: the trait that every service implements.
+//! The default state machine of a `Lab`.
 
 use std::{
     collections::BTreeMap,
@@ -25,11 +22,11 @@ pub type Applied = BTreeMap<Index, Bytes>;
 
 pub(super) type Shelf = Arc<Mutex<Applied>>;
 
-/// A service that keeps its commands, and compares them with what others were given.
+/// A state machine that records commands by index, and asserts that all nodes apply the same ones.
 pub(super) struct Journal {
     pub(super) applied: Shelf,
     pub(super) everywhere: Shelf,
-    /// The membership was changed, so some entries are no commands.
+    /// Whether the membership has changed, so that command indexes may have gaps.
     pub(super) gaps: Arc<AtomicBool>,
 }
 

@@ -1,7 +1,8 @@
-//! Disks that are wiped, copied, and put back; copies that somebody starts elsewhere.
+//! Wipes disks, rolls them back to earlier copies, and starts clones of running nodes.
 //!
-//! What such a node promises counts for nobody here: its messages are dropped, and no client asks it.
-//! Who knew it better must turn it away all the same, whoever it met before and however often it starts (rule 21).
+//! A wiped or rolled-back node cannot affect the cluster here: its messages are dropped and clients
+//! avoid it. Every peer that knew a newer state of its disk must still reject it, regardless of
+//! which peers it contacted first and how often it restarts (rule 21).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,11 +24,11 @@ use crate::{
     transport::VERSION,
 };
 
-/// Ticks for which a copy runs elsewhere.
+/// The number of ticks for which a clone runs.
 const BESIDE_TICKS: u32 = 60;
 
 impl Stage {
-    /// The others of whose disks something is true that makes them know this node.
+    /// Returns the running, undamaged peers of `id` whose fully synced log satisfies `knows`.
     fn who_knows(&self, id: NodeId, knows: impl Fn(NodeId, &Log) -> bool) -> BTreeSet<NodeId> {
         let others = self.seats.iter().filter(|(other, seat)| **other != id && !seat.damaged);
         let running = others.filter_map(|(other, seat)| Some((*other, seat.machine.as_ref()?)));
@@ -35,8 +36,9 @@ impl Stage {
         sure.filter(|(other, machine)| knows(*other, machine.log())).map(|(id, _)| id).collect()
     }
 
-    /// The disk of a node is replaced by an empty one, and the node is started as if new. Only
-    /// where others know it: nobody can notice what nobody had seen.
+    /// Replaces a node's disk with an empty one and restarts it as a new node. Does so only if a
+    /// peer has recorded the old disk, because the wipe is otherwise undetectable. Returns whether
+    /// it did.
     pub(in crate::sim) fn wipe(&mut self, id: NodeId) -> bool {
         let Some(machine) = self.seats.get(&id).and_then(|seat| seat.machine.as_ref()) else {
             return false;
@@ -49,15 +51,16 @@ impl Stage {
         self.replace_disk(id, disk, known_by, "wiped")
     }
 
-    /// The disk of a node is copied; or, if it was and somebody has heard a newer number since, put
-    /// back to that copy. It may have been started any number of times meanwhile.
+    /// Copies a node's disk or, if a copy exists and a peer has since seen a higher rollback
+    /// counter, restores that copy. The node may have restarted any number of times in between.
+    /// Returns whether the disk was rolled back.
     pub(in crate::sim) fn roll_back(&mut self, id: NodeId) -> bool {
         let Some(seat) = self.seats.get_mut(&id).filter(|seat| can_be_copied(seat)) else {
             return false;
         };
         let Some(backup) = seat.backup.take() else {
             seat.backup = Some(copy(&seat.disk));
-            // Somebody may miss what the node does from now on.
+            // Let one peer miss the node's later activity.
             let ids = self.ids();
             let other = ids[self.rng.below(ids.len())];
             self.part(id, BTreeSet::from([other]));
@@ -65,7 +68,7 @@ impl Stage {
         };
         let known_by = self.who_knows_newer(id, &backup);
         if self.replace_disk(id, backup.kill_image(), known_by.clone(), "put-back") {
-            // Then the copy first meets those who know no better.
+            // Let the rolled-back node first contact the peers that cannot detect it.
             self.part(id, known_by);
             return true;
         }
@@ -78,7 +81,7 @@ impl Stage {
         false
     }
 
-    /// Cuts the links between a node and others, or leaves them as they are.
+    /// Cuts the links between `id` and `others`, with a probability of one half.
     fn part(&mut self, id: NodeId, others: BTreeSet<NodeId>) {
         if chance(&mut self.rng, 500) {
             for other in others.into_iter().filter(|other| *other != id) {
@@ -88,7 +91,7 @@ impl Stage {
         }
     }
 
-    /// Those who heard a higher number from the node than the copy of its disk holds for them.
+    /// Returns the peers that have seen a higher counter from the node than `copy` stores for them.
     fn who_knows_newer(&self, id: NodeId, copy: &SimFs) -> BTreeSet<NodeId> {
         let options = self.setting.options.clone();
         let Ok((log, _)) = Log::open_on(Arc::new(copy.kill_image()), options) else {
@@ -126,8 +129,9 @@ impl Stage {
         true
     }
 
-    /// A copy of a healthy disk is started elsewhere by mistake, and stopped after a while. It
-    /// reaches the others, and nobody reaches it. The node itself must not suffer.
+    /// Runs a clone of a healthy node for a while, as if a copy had been started by mistake. The
+    /// clone can connect to the peers, but they cannot connect to it. The original must be
+    /// unaffected.
     pub(in crate::sim) fn start_beside(&mut self, id: NodeId) {
         let seed = self.rng.next_u64();
         let fresh = chance(&mut self.rng, 500);
@@ -153,7 +157,7 @@ impl Stage {
             voice: Tracer::off().of(id),
         });
         let Ok((mut beside, _)) = born else { return };
-        // A lone voter needs nobody: its copy leads, and nothing can tell the two apart.
+        // The clone of a sole voter elects itself, and cannot be told from the original.
         let alone = |c: &Configuration| c.membership.voters().iter().eq([id]);
         if beside.core().configurations().iter().any(alone) {
             return;
@@ -167,7 +171,7 @@ impl Stage {
                 continue;
             }
             if shake_hands(&beside.acquaintance, &machine.acquaintance, VERSION).is_some() {
-                return; // It is told that the node is newer, and stops.
+                return; // The peer rejects the outdated clone, which stops.
             }
             connected.push(beside.acquaintance.counters.connected(*other));
         }
@@ -183,13 +187,13 @@ impl Stage {
     }
 }
 
-/// Only a disk that holds for good what its files show: a copy must not be newer than what the next
-/// power cut leaves.
+/// Returns whether a node is running and fully synced. Otherwise a copy could be newer than the
+/// state that the next power cut leaves.
 fn can_be_copied(seat: &Seat) -> bool {
     seat.machine.as_ref().is_some_and(|machine| !machine.wants_sync())
 }
 
-/// A disk as its files are now. On a full one a log would open for reading only.
+/// Copies a disk without its capacity limit, because a log on a full disk would open read-only.
 fn copy(disk: &SimFs) -> SimFs {
     let copy = disk.kill_image();
     copy.set_capacity(None);

@@ -15,11 +15,10 @@ use crate::{
     trace::{self, What},
 };
 
-/// Ticks that are made up for after a pause, as in a running node.
+/// The maximum number of missed ticks that are replayed after a pause, as in a real node.
 const LATE_TICKS_MAX: u32 = 3;
 
-/// Something that will happen. The number beside a node is the life of the process that it is
-/// meant for.
+/// A scheduled event. The number after a node id is the generation of the target process.
 #[derive(Debug)]
 pub(super) enum Event {
     Tick(NodeId, u64),
@@ -29,24 +28,24 @@ pub(super) enum Event {
     Work(NodeId, u64, Worker),
     Start(NodeId, u64),
     Resume(NodeId, u64),
-    /// A tick of a node that takes no part yet.
+    /// A tick of a node in recovery mode.
     Nurse(NodeId, u64),
-    /// A process asks a node for something.
+    /// A repair request from a process reaches a node.
     Ask(Process, NodeId, Box<RepairRequest>),
-    /// A node gives it.
+    /// A repair response from a node reaches a process.
     Give(NodeId, Process, Box<RepairResponse>),
     /// The state of a process reaches a node.
     State(Process, NodeId, Box<PeerState>),
 }
 
-/// A message on its way: its number in the trace, and the life of the process that sent it.
+/// The trace number of a message in flight, and the generation of its sender.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct Sent {
     pub(in crate::sim) number: u64,
     pub(in crate::sim) life: u64,
 }
 
-/// An event and its time; events of the same time happen in the order in which they were planned.
+/// An event and its time. Simultaneous events run in the order in which they were scheduled.
 #[derive(Debug)]
 pub(super) struct Planned {
     pub(super) at: Micros,
@@ -100,7 +99,7 @@ impl Stage {
         }
     }
 
-    /// The seat, if the process that the event is meant for still sits there.
+    /// Returns the host, if the process of that generation is still running.
     fn seat(&mut self, id: NodeId, life: u64) -> Option<&mut Seat> {
         self.seats.get_mut(&id).filter(|seat| seat.life == life && seat.machine.is_some())
     }
@@ -119,7 +118,7 @@ impl Stage {
         self.round_soon(to);
     }
 
-    /// A message is there: its process takes it, if it is there and talks to the sender.
+    /// Passes a message to its receiver, if that is running and has accepted the sender.
     fn take(&mut self, sent: Sent, message: Message) {
         let (from, to) = (message.from, message.to);
         if self.are_acquainted((from, sent.life), to) {
@@ -212,7 +211,7 @@ impl Stage {
         self.trace.note(self.now, &[id, 8], || format!("node {id} goes on"));
         self.setting.tracer.note(0, || What::fault("resume", [id]));
         self.meet(id);
-        // As in a running node: what waits in the inbox, the ticks that were missed, one round.
+        // Like a real node, handle the queued messages, then the missed ticks, then run a round.
         for (sent, message) in backlog {
             if self.network.lets_through(message.from, id) {
                 self.take(sent, message);
@@ -235,7 +234,7 @@ impl Stage {
 
     // ---- rounds
 
-    /// The raft thread looks at its inbox now.
+    /// Runs a round of a node's Raft thread now, and sends its output.
     pub(in crate::sim) fn round(&mut self, id: NodeId) {
         let Some(machine) = self.seats.get_mut(&id).and_then(|seat| seat.machine.as_mut()) else {
             return;
@@ -253,7 +252,7 @@ impl Stage {
         self.after(id);
     }
 
-    /// The raft thread looks at its inbox now, or a little later and then at more of it.
+    /// Runs a round now, or schedules one shortly so that more input can accumulate.
     pub(in crate::sim) fn round_soon(&mut self, id: NodeId) {
         let lag = self.setting.lag;
         if lag == 0 || chance(&mut self.rng, 500) {

@@ -1,7 +1,7 @@
-//! Questions of nodes that lack something, and the answers of others, on their way.
+//! Delivers repair requests and responses.
 //!
-//! They have connections of their own, and only between nodes that speak the newest version. What is
-//! lost is asked again by the node itself.
+//! They use separate connections, and only between nodes with the newest protocol version. The
+//! requesting node retries if a message is lost.
 
 use hardlog::EntryId;
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Stage {
-    /// A node asks others.
+    /// Sends a node's repair requests.
     pub(super) fn ask(&mut self, id: NodeId, asks: Vec<(NodeId, RepairRequest)>) {
         let Some(life) = self.seats.get(&id).map(|seat| seat.life) else { return };
         for (to, ask) in asks {
@@ -28,7 +28,7 @@ impl Stage {
         }
     }
 
-    /// When something between the two arrives, if it does.
+    /// Returns the arrival time of a repair message, or `None` if it is lost.
     fn heals_at(&mut self, from: NodeId, to: NodeId) -> Option<u64> {
         let weather = &self.network.weather;
         let (delay, late, loss) = (weather.delay, weather.late, weather.loss);
@@ -38,7 +38,7 @@ impl Stage {
         (!lost).then_some(self.now + delay * factor)
     }
 
-    /// A question is there.
+    /// Delivers a repair request, altering it first if a planted bug calls for that.
     pub(super) fn asked(&mut self, by: Process, id: NodeId, ask: &RepairRequest) {
         let is_let_in = self.is_patient(by.0) || self.are_acquainted(by, id);
         if !is_let_in || !self.are_linked(by.0, id) {
@@ -52,7 +52,7 @@ impl Stage {
         let own = |id: &mut EntryId| *id = log.id_at(id.index).unwrap_or(*id);
         match &mut ask {
             RepairRequest::Between { anchor, .. } if any_stretch => {
-                // As far as it goes.
+                // Anchor the request at the server's own entry, or its last one.
                 anchor.index = anchor.index.min(log.next_log_index().saturating_sub(1));
                 own(anchor);
             }
@@ -66,7 +66,7 @@ impl Stage {
         self.round_soon(id);
     }
 
-    /// A node answers others.
+    /// Sends a node's repair responses.
     pub(super) fn give(&mut self, id: NodeId, gives: Vec<(Process, RepairResponse)>) {
         for (to, give) in gives {
             if let Some(at) = self.heals_at(id, to.0) {
@@ -75,7 +75,7 @@ impl Stage {
         }
     }
 
-    /// An answer is there.
+    /// Delivers a repair response.
     pub(super) fn given(&mut self, from: NodeId, (id, life): Process, give: RepairResponse) {
         self.trace.note(self.now, &[from, id, 30], || format!("{from} gives {id}: {give:?}"));
         let there = self.seats.get(&id).is_some_and(|seat| seat.life == life && !seat.paused);

@@ -1,8 +1,8 @@
-//! Logs that lose their end. The node knows that it did, since a marker behind the end proves it: so a
-//! repair cuts the log here, and the slot is written that an open without the end writes.
+//! Injects a lost tail that the node knows about, as when a later marker proves the loss. The fault
+//! truncates the log with a repair, and writes the slots that a node writes in that case.
 //!
-//! Until the node has everything again it counts as little as one that lost its disk: only so many lose
-//! something that the others decide.
+//! Until the node has caught up, it is treated like one that lost its disk. The fault is therefore
+//! injected only if the other nodes form a majority.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::Stage;
 use crate::{boot, message::NodeId, sim::watch::End, trace::What};
 
 impl Stage {
-    /// The log of a node loses some entries at its end, and the node starts again.
+    /// Removes entries from the end of a node's log, and restarts the node.
     pub(in crate::sim) fn lose_end(&mut self, id: NodeId) {
         if !self.setting.heals || !self.can_spare(Some(id), None) {
             return;
@@ -45,7 +45,7 @@ impl Stage {
         self.setting.tracer.note(0, || What::fault("lost-end", [id]));
     }
 
-    /// A node may have everything again.
+    /// Clears a node's lost-tail state once the node has durably recorded that it caught up.
     pub(super) fn look_for_loss(&mut self, id: NodeId) {
         let Some(seat) = self.seats.get_mut(&id).filter(|seat| seat.forgetful) else { return };
         let settled = seat.machine.as_ref().filter(|machine| !machine.wants_sync());
@@ -57,7 +57,7 @@ impl Stage {
     }
 }
 
-/// A planted bug: the log says nothing of the loss any more.
+/// A planted bug: erases the log's record of its lost tail.
 pub(super) fn forget(disk: &SimFs, options: &Options) {
     if let Ok((mut log, _)) = Log::open_on(Arc::new(disk.clone()), options.clone()) {
         let (slot, _) = boot::tail_lost_slot(0);
@@ -76,7 +76,7 @@ pub(super) fn truncate(disk: &SimFs, options: &Options, from: Index) -> Option<L
     Log::open_on(disk, options.clone()).ok().map(|(log, _)| log)
 }
 
-/// Cuts a log before an entry. Returns the term that it had reached.
+/// Removes the entries from `from` on and records a lost tail. Returns the log's term.
 fn cut_off(disk: &SimFs, options: &Options, from: Index) -> Option<Term> {
     let mut log = truncate(disk, options, from)?;
     let term = log.hard_state().term;

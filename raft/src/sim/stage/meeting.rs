@@ -1,10 +1,11 @@
-//! Processes that connect to each other, with the transport's own judgement of who is who.
+//! Simulates connection handshakes, using the transport's own identity checks.
 //!
-//! Two processes shake hands once. A process that ended can do so no more, but what it said over
-//! an earlier connection may still arrive.
+//! Each pair of processes performs one handshake. A stopped process cannot start one, but messages
+//! that it sent over an established connection may still arrive.
 //!
-//! A node whose disk was wiped, or put back to an older copy, is an *amnesiac*: it forgot promises.
-//! Everybody who knew it better must turn it away, and nobody may turn another away (rule 21).
+//! A node whose disk was wiped or rolled back may have lost votes and acknowledgements. Every peer
+//! that knew a newer state of that disk must reject it, and no other node may be rejected (rule
+//! 21).
 
 use super::{Seat, Stage};
 use crate::{
@@ -13,19 +14,19 @@ use crate::{
     transport::{Handshaker, Lane, VERSION, VERSION_3, Verdict},
 };
 
-/// A node that turned out to be another than it was, who noticed, and why.
+/// A failed handshake: the rejected node, the peer that rejected it, and the reason.
 pub(super) struct Stranger {
     who: NodeId,
     by: NodeId,
     verdict: Verdict,
 }
 
-/// `one` connects to `other`: hellos, judgement and greetings as on a real connection.
+/// Connects `one` to `other`, exchanging hellos and rollback counters as a real connection does.
 pub(super) fn shake_hands(one: &Handshaker, other: &Handshaker, version: u16) -> Option<Stranger> {
     for (known, stranger) in [(one, other.id), (other, one.id)] {
         lock(&known.peers).insert(stranger);
     }
-    // Who connects speaks first, and is not answered if it is refused.
+    // The initiator sends its hello first, and receives none if it is rejected.
     for (hearer, speaker) in [(other, one), (one, other)] {
         let hello = speaker.hello(version, hearer.id, Lane::Control, Verdict::Welcome);
         let verdict = hearer.check_hello(&hello);
@@ -49,12 +50,12 @@ pub(super) fn shake_hands(one: &Handshaker, other: &Handshaker, version: u16) ->
 }
 
 impl Stage {
-    /// Whether messages get through in both directions.
+    /// Returns whether messages are delivered in both directions.
     pub(super) fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
         self.network.lets_through(one, other) && self.network.lets_through(other, one)
     }
 
-    /// A process has started, or links were mended: it connects to everybody whom it can reach.
+    /// Connects a node to all reachable peers, after it has started or the links have changed.
     pub(in crate::sim) fn meet(&mut self, id: NodeId) {
         let Some(life) = self.seats.get(&id).map(|seat| seat.life) else { return };
         for other in self.ids() {
@@ -65,14 +66,15 @@ impl Stage {
         }
     }
 
-    /// Whether `to` takes what that process of `from` says.
+    /// Returns whether `to` accepts messages from this process of `from`, and performs the
+    /// handshake if they have not connected yet.
     pub(super) fn are_acquainted(&mut self, (from, life): (NodeId, u64), to: NodeId) -> bool {
         let (Some(a), Some(b)) = (self.seats.get(&from), self.seats.get(&to)) else { return false };
         if let Some(known) = b.met.get(&(from, life)) {
             return *known;
         }
         let (Some(one), Some(other)) = (&a.machine, &b.machine) else { return false };
-        // One that stands still completes no handshake.
+        // A stopped or paused process cannot complete a handshake.
         if a.life != life || a.paused || b.paused {
             return false;
         }
@@ -92,7 +94,7 @@ impl Stage {
             }
         }
         if let Some(Stranger { who, by, verdict }) = refused.filter(|_| !welcome) {
-            // It hears that at the latest when it connects itself.
+            // A real node learns of the rejection at the latest when it initiates a connection.
             let machine = self.seats.get(&who).and_then(|seat| seat.machine.as_ref());
             machine.into_iter().for_each(|machine| (machine.acquaintance.on_rejected)(by));
             self.is_refused(who, verdict);
@@ -104,7 +106,7 @@ impl Stage {
         welcome
     }
 
-    /// A node's new number gets to a peer, or not.
+    /// Delivers a new rollback counter to a peer, if the peer is reachable.
     pub(super) fn tell_number(&mut self, from: NodeId, to: NodeId, number: u64) {
         let Some(life) = self.seats.get(&from).map(|seat| seat.life) else { return };
         if self.are_linked(from, to) && self.are_acquainted((from, life), to) {
@@ -115,7 +117,7 @@ impl Stage {
         }
     }
 
-    /// Whether there is still somebody who knows that this node lost its disk.
+    /// Returns whether a running, undamaged peer can still detect that this node lost its state.
     pub(super) fn can_be_noticed(&self, id: NodeId) -> bool {
         let Some(seat) = self.seats.get(&id) else { return false };
         let counts = |other: &Seat| other.machine.is_some() && !other.damaged;

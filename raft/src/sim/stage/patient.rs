@@ -1,10 +1,9 @@
-//! Logs with a gap: a head of a batch rots, or a sealed segment vanishes. The node takes no part, fetches
-//! what stood there from the others, mends its log and starts.
+//! Injects gaps by corrupting a batch header or deleting a sealed segment. The node then enters
+//! recovery mode, fetches the missing entries from its peers, repairs its log and starts. The
+//! repair uses the engine's [`Patient`] and the production `LogRepair`.
 //!
-//! Meanwhile it counts as little as one that lost its disk. So it happens only where the others decide,
-//! and only while they can prove what stood in the gap.
-//!
-//! Above: `faults`. Below: the log's [`Patient`], and the node's own way to treat it.
+//! Until then the node is treated like one that lost its disk. The fault is therefore injected only
+//! if the other nodes form a majority and can prove which entries the gap held.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -26,16 +25,17 @@ use crate::{
     trace::What,
 };
 
-/// Entries at the end that may not be committed yet. Each write of the others settles one.
+/// The maximum number of uncommitted entries at the end of the log. Each write by the other nodes
+/// resolves one of them.
 const OPEN_MAX: u64 = 3;
 
-/// Places that are tried until damage leaves a gap.
+/// The number of locations to try in order to produce a gap.
 const TRIES_MAX: usize = 4;
-/// Bytes at the end of a segment that are damaged more often than others: there stands what others may
-/// not have, or have in another term.
+/// The size of the region at the end of a segment that is corrupted more often, because peers may
+/// not have its entries, or may have them with another term.
 const END_BYTES: u64 = 4096;
 
-/// A node whose log does not open, and what it has got so far.
+/// A log that cannot be opened, and the progress of its repair.
 pub(in crate::sim) struct Bed {
     patient: Box<Patient>,
     progress: LogRepair,
@@ -43,7 +43,7 @@ pub(in crate::sim) struct Bed {
 }
 
 impl Stage {
-    /// Bytes in the middle of a log go, and the node starts again.
+    /// Creates a gap in a node's log, and restarts the node.
     pub(in crate::sim) fn tear(&mut self, id: NodeId) {
         let old = self.seats.values().any(|seat| seat.is_old);
         if !self.setting.heals || old || !self.can_spare(Some(id), None) {
@@ -61,7 +61,7 @@ impl Stage {
         let mut tries = (0..TRIES_MAX).map(|_| self.rng.next_u64());
         let torn = tries.find_map(|choice| {
             let disk = seat.disk.kill_image();
-            // Whatever else comes of such damage has its own faults.
+            // Other kinds of fault cover damage that leaves no repairable gap.
             let leaves_gap = damage(&disk, choice) && has_gap(&disk, &self.setting.options);
             leaves_gap.then_some((disk, choice))
         });
@@ -76,7 +76,8 @@ impl Stage {
         self.setting.tracer.note(0, || What::fault("gap", [id]));
     }
 
-    /// A node with a gap starts. False if it is a patient now.
+    /// Examines the log of a starting node that had a gap. Returns false if the node cannot start
+    /// yet, normally because it has entered recovery mode.
     pub(super) fn is_ready(&mut self, id: NodeId) -> bool {
         let Some(seat) = self.seats.get_mut(&id) else { return true };
         let Some(aside) = seat.torn.as_ref().map(SimFs::kill_image) else { return true };
@@ -90,7 +91,7 @@ impl Stage {
                 self.plan(self.now, Event::Nurse(id, life));
                 false
             }
-            // It was mended before it ended.
+            // The repair completed before the process stopped.
             Ok(opened) => {
                 let lost = match &opened {
                     Examined::Open(log, _) => boot::tail_lost_term(log),
@@ -112,7 +113,7 @@ impl Stage {
         }
     }
 
-    /// Time passes for a patient.
+    /// Handles a tick of a node in recovery mode.
     pub(super) fn nurse(&mut self, id: NodeId, life: u64) {
         let Some(seat) = self.seats.get_mut(&id).filter(|seat| seat.life == life) else { return };
         let (Some(bed), tick) = (&mut seat.bed, seat.tick) else { return };
@@ -121,7 +122,7 @@ impl Stage {
         self.treat(id);
     }
 
-    /// A patient asks for what is missing, or is whole and starts.
+    /// Requests the missing data, or finishes the repair if none is missing.
     fn treat(&mut self, id: NodeId) {
         let gives = |other: &NodeId| {
             let seat = &self.seats[other];
@@ -143,7 +144,7 @@ impl Stage {
         }
     }
 
-    /// A patient gets an answer.
+    /// Handles a repair response for a node in recovery mode.
     pub(super) fn treated(&mut self, id: NodeId, from: NodeId, give: RepairResponse) {
         let Some(seat) = self.seats.get_mut(&id) else { return };
         let Some(bed) = &mut seat.bed else { return };
@@ -161,7 +162,7 @@ impl Stage {
         self.treat(id);
     }
 
-    /// Everything has come: the log is mended, and the node starts.
+    /// Repairs the log with the fetched data, and starts the node.
     fn mended(&mut self, id: NodeId) {
         let Some(seat) = self.seats.get_mut(&id) else { return };
         let Some(Bed { patient, progress, .. }) = seat.bed.take() else { return };
@@ -175,7 +176,7 @@ impl Stage {
                 self.judge(breach(23, format!("the log of node {id} is not what the others gave")));
             }
             Ok((log, _)) => {
-                // It may have lost its end before, too.
+                // The log may also have lost its tail before this repair.
                 let lost = boot::tail_lost_term(&log);
                 drop(log);
                 (seat.torn, seat.forgetful, seat.knows_loss) = (None, lost.is_some(), false);
@@ -192,13 +193,13 @@ impl Stage {
         }
     }
 
-    /// What a patient asks is no message of a process that takes part.
+    /// Returns whether a node is in recovery mode. Its requests then skip the simulated handshake.
     pub(super) fn is_patient(&self, id: NodeId) -> bool {
         self.seats.get(&id).is_some_and(|seat| seat.bed.is_some())
     }
 }
 
-/// A sealed segment vanishes, or some bytes of a segment turn to garbage. False if there is none.
+/// Deletes a sealed segment or corrupts 64 bytes of a segment. Returns false if no target exists.
 fn damage(disk: &SimFs, choice: u64) -> bool {
     let names = disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
     let names: Vec<String> = names.collect();
@@ -222,7 +223,7 @@ fn damage(disk: &SimFs, choice: u64) -> bool {
     true
 }
 
-/// Whether the log can be mended, and needs it.
+/// Returns whether the log needs a repair from peers and has not lost its vote.
 fn has_gap(disk: &SimFs, options: &Options) -> bool {
     let found = examine(&disk.kill_image(), &SimFs::new(0), options);
     matches!(found, Ok(Examined::Patient(patient)) if !patient.vote_in_doubt())

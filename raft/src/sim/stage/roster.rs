@@ -1,4 +1,4 @@
-//! Adds nodes to a simulated cluster and takes them out, but never those that must stay.
+//! Adds and retires nodes, and decides which nodes the cluster can afford to lose.
 
 use hardlog::fs::sim::SimFs;
 
@@ -9,13 +9,13 @@ use crate::{
     sim::network::{between, chance},
 };
 
-/// Nodes that may join a cluster in one run.
+/// The maximum number of nodes that join in one run.
 const JOINERS_MAX: usize = 6;
-/// Ids from here on are of nodes that nobody ever starts.
+/// Ids above this belong to nodes that are never started.
 const GHOSTS: NodeId = 1000;
 
 impl Stage {
-    /// A new node, with an empty disk and an id that nobody had.
+    /// Starts a new node with an empty disk and an unused id.
     pub(in crate::sim) fn recruit(&mut self) -> NodeId {
         let id = self.seats.keys().next_back().map_or(1, |last| last + 1);
         let disk = SimFs::new(self.rng.next_u64());
@@ -36,18 +36,19 @@ impl Stage {
         id
     }
 
-    /// Whether another node may come.
+    /// Returns whether another node may be added in this run.
     pub(in crate::sim) fn has_room(&self) -> bool {
         self.seats.len() < usize::try_from(self.setting.size).unwrap_or(0) + JOINERS_MAX
     }
 
-    /// The id of a node that is never there.
+    /// Allocates the id of a node that is never started.
     pub(in crate::sim) fn ghost(&mut self) -> NodeId {
         self.ghosts += 1;
         GHOSTS + self.ghosts
     }
 
-    /// Whether the node can be counted on: it is there, or will be, with all that it promised.
+    /// Returns whether a node is running or will restart, and has kept its votes and its log.
+    /// Corrupt payloads are tracked separately.
     pub(in crate::sim) fn is_sound(&self, id: NodeId) -> bool {
         let sound = |seat: &Seat| {
             let out = seat.damaged || seat.retired || seat.stays_down;
@@ -56,8 +57,8 @@ impl Stage {
         self.seats.get(&id).is_some_and(sound)
     }
 
-    /// Whether those that can be counted on decide, also without `lost` and by `next`, and have all
-    /// entries that others lack.
+    /// Returns whether the reliable nodes other than `lost` form a quorum of every configuration in
+    /// force and of `next`, and hold an intact copy of every corrupted entry.
     pub(in crate::sim) fn can_spare(
         &self,
         lost: Option<NodeId>,
@@ -69,8 +70,8 @@ impl Stage {
             && self.can_all_be_healed(lost, next)
     }
 
-    /// Takes out nodes whose disk was wiped or put back, once somebody noticed, or nobody is
-    /// left who could.
+    /// Retires each wiped or rolled-back node that a peer has rejected, or that no remaining peer
+    /// can detect.
     pub(in crate::sim) fn retire_the_noticed(&mut self) {
         for id in self.ids() {
             let Some(seat) = self.seats.get(&id).filter(|seat| seat.amnesiac) else { continue };
@@ -81,7 +82,8 @@ impl Stage {
         }
     }
 
-    /// Turns off nodes that nobody counts on any more: removed ones, and those that never joined.
+    /// Retires the nodes that are in no configuration in force: removed ones, and those never
+    /// added.
     pub(in crate::sim) fn turn_off_strangers(&mut self) {
         let members = self.checks.rolls.members_in_force();
         for id in self.ids() {

@@ -1,9 +1,8 @@
-//! Entries whose bytes rot, on as many nodes as may be, and never the last sound copy.
+//! Corrupts entry payloads (bit rot) on any number of nodes, but never the last intact copy.
 //!
-//! A rotten entry is *owed* to its node until a start has read it from the disk again. Meanwhile
-//! somebody who counts holds it. So whoever wants to damage a node, remove it or keep it down asks here.
-//!
-//! Above: `faults`. Below: the disks, and what `watch` knows to stand on them.
+//! An entry stays in `Host::corrupt_entries` until a later process finds it repaired. Until then a
+//! reliable member must keep an intact copy, so every fault or change that damages, removes or
+//! stops a node permanently consults `Stage::all_repairable` first.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,13 +21,13 @@ use crate::{
     trace::What,
 };
 
-/// Entries that rot at once on a node.
+/// The maximum number of entries that one fault corrupts on a node.
 const ENTRIES_MAX: usize = 4;
-/// Bytes below which a payload may stand in a file by chance.
+/// The minimum payload length. A shorter payload could match unrelated bytes in a file.
 const BYTES_MIN: usize = 10;
 
 impl Stage {
-    /// Bytes of some entries rot on one node, or on all of them at once, and perhaps they start again.
+    /// Corrupts some payloads on node `id` or on all nodes, and usually restarts the affected ones.
     pub(in crate::sim) fn rot(&mut self, id: NodeId) {
         let ids = if chance(&mut self.rng, 400) { self.ids() } else { vec![id] };
         let end = chance(&mut self.rng, 700);
@@ -45,7 +44,7 @@ impl Stage {
         let (log, disk) = (machine.log(), seat.disk.clone());
         let (first, last) = (log.first_log_index(), log.last_id());
         let count = usize::try_from(log.next_log_index() - first).unwrap_or(0);
-        // Those at the end may not be committed yet.
+        // Often target the last entries, which may be uncommitted.
         let from = if chance(&mut self.rng, 500) { count.saturating_sub(ENTRIES_MAX) } else { 0 };
         let mut draw = |_| first + (from + self.rng.below(count - from)) as Index;
         let drawn: BTreeSet<Index> = (0..ENTRIES_MAX.min(count)).map(&mut draw).collect();
@@ -64,8 +63,9 @@ impl Stage {
             }
         };
         flip();
-        // Only these may be missing. What nothing proves to have been there would be a lost end, and a
-        // command that was sent again stands in two entries.
+        // Undo the fault unless only these entries become faulty. Corrupting a batch that is not
+        // proven durable would lose the tail, and a retried command has the same payload in two
+        // entries.
         let mut may_lack = seat.owed.clone();
         may_lack.extend(chosen.iter().map(|entry| entry.id));
         if chosen.is_empty() || !lacks_only(&disk, &self.setting.options, last, &may_lack) {
@@ -84,15 +84,15 @@ impl Stage {
         true
     }
 
-    /// Whether a node beside `id` holds the entry soundly and stays: also without the node, and by the
-    /// membership, that may come next.
+    /// Returns whether a reliable node other than `id` and `lost` can serve an intact copy of the
+    /// entry, and is a member of every configuration in force and of `next`.
     fn stands_beside(
         &self,
         id: NodeId,
         entry: EntryId,
         (lost, next): (Option<NodeId>, Option<&Membership>),
     ) -> bool {
-        // A joint membership is left by itself.
+        // A joint configuration ends automatically, so consider its successor.
         let in_force = self.checks.rolls.in_force();
         let memberships: Vec<_> =
             in_force.into_iter().chain(next).map(Membership::leave_joint).collect();
@@ -106,7 +106,7 @@ impl Stage {
         })
     }
 
-    /// Whether everybody can still be given what rotted, also after this.
+    /// Returns whether all corrupted entries remain repairable without `lost` and under `next`.
     pub(super) fn can_all_be_healed(
         &self,
         lost: Option<NodeId>,
@@ -120,7 +120,7 @@ impl Stage {
         })
     }
 
-    /// What a start has read from the disk again is owed no more.
+    /// Stops tracking the corrupted entries that a restarted process no longer reports as faulty.
     pub(in crate::sim) fn settle_debts(&mut self) {
         for seat in self.seats.values_mut().filter(|seat| !seat.owed.is_empty()) {
             let (began, life) = (seat.owed_in, seat.life);
@@ -133,13 +133,14 @@ impl Stage {
     }
 }
 
-/// Only a disk that holds for good what its files show, of a node that heals.
+/// Returns whether a node supports repair and has a fully synced disk without other faults.
 fn can_rot(seat: &Seat) -> bool {
     let settled = seat.machine.as_ref().is_some_and(|machine| !machine.wants_sync());
     settled && !seat.is_old && !seat.disk_had_faults() && !seat.retired && !seat.full
 }
 
-/// All places where one of the payloads stands, with its length: a batch may have been written again.
+/// Returns the file, offset and length of every copy of the payloads. A batch may have been written
+/// more than once.
 fn find(disk: &SimFs, payloads: &[Bytes]) -> Vec<(String, u64, u64)> {
     let mut places = Vec::new();
     for name in disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal")) {
@@ -155,7 +156,8 @@ fn find(disk: &SimFs, payloads: &[Bytes]) -> Vec<(String, u64, u64)> {
     places
 }
 
-/// Whether a start would find a log that ends there, and lacks no other entries.
+/// Returns whether recovery would find a log that ends at `last` and has no faulty entries other
+/// than `entries`.
 fn lacks_only(
     disk: &SimFs,
     options: &Options,
@@ -163,7 +165,7 @@ fn lacks_only(
     entries: &BTreeSet<EntryId>,
 ) -> bool {
     let (options, image) = (options.clone().on_damage(OnDamage::Faulty), disk.kill_image());
-    // So that it reads the segments themselves: what looks like a payload may stand in the head of a batch.
+    // Delete the index files to force a scan, because the matched bytes may be in a batch header.
     let names = image.names(Dir::Root).into_iter();
     names
         .filter(|name| name.ends_with(".idx"))

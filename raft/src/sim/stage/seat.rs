@@ -1,4 +1,4 @@
-//! Processes that start and end, and the disks that they leave behind.
+//! Starts and stops processes, and computes the disk state that each crash leaves.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,84 +30,84 @@ use crate::{
     trace::What,
 };
 
-/// States of a disk after a power cut to choose from.
+/// The number of crash images from which a power cut chooses.
 const IMAGES_MAX: usize = 6;
-/// Ticks that a leader gets to notice that its disk hangs, beyond what it was configured to wait.
+/// The ticks, beyond its configured limit, that a leader has to detect a stalled disk.
 const NOTICE_TICKS: u64 = 3;
 
-/// A node's place: its disk, and the process if one runs.
+/// A node's disk, its process if one is running, and its fault state.
 pub(in crate::sim) struct Seat {
     pub(in crate::sim) machine: Option<Machine>,
     pub(in crate::sim) disk: SimFs,
-    /// Grows with each start and end, so that what was planned for another process is not for this.
+    /// Incremented at each start and stop, so that events for an earlier process are ignored.
     pub(in crate::sim) life: u64,
-    /// Length of its tick: clocks run at different rates.
+    /// The length of this node's tick. Clocks run at different rates.
     pub(in crate::sim) tick: Micros,
     pub(in crate::sim) ticks: u64,
     pub(in crate::sim) paused: bool,
     pub(in crate::sim) late_ticks: u32,
     pub(in crate::sim) backlog: Vec<(Sent, Message)>,
-    /// Processes that it shook hands with, and whether they talk to each other since.
+    /// The processes with which a handshake was made, and whether it succeeded.
     pub(super) met: BTreeMap<(NodeId, u64), bool>,
-    /// Nodes that it can tell numbers.
+    /// The connected peers that can receive rollback counters.
     pub(super) connected: BTreeMap<NodeId, Connected>,
     pub(in crate::sim) round_planned: bool,
     pub(in crate::sim) round_missed: bool,
     pub(in crate::sim) syncing: bool,
     pub(in crate::sim) working: Vec<Worker>,
-    /// The disk answers no sync before then.
+    /// The disk completes no sync before this time.
     pub(in crate::sim) hangs_until: Micros,
-    /// The tick since which the same write has been waiting for its sync, and what is durable.
+    /// The tick since which a stalled sync has been pending, and the durable watermark at that
+    /// tick.
     hangs_since: Option<(u64, Ticket)>,
-    /// Factor of the time that a sync takes.
+    /// The factor by which syncs are slowed.
     pub(in crate::sim) slowness: u64,
     /// Time added to every sync.
     pub(in crate::sim) sync_delay: Micros,
     /// Losses that only `maybe_lost` protects.
     pub(super) torn_tails: Vec<TornTail>,
-    /// The call at which the power goes.
+    /// The number of the disk call at which the power fails.
     pub(in crate::sim) cut_at: Option<u64>,
-    /// A log was made here, so the next start must find it.
+    /// Whether a log was created on this disk, so that the next start must find it.
     pub(super) born: bool,
     how_it_ended: End,
-    /// Faults were planned for this disk since it was last mended.
+    /// Whether an I/O fault has been injected since the last crash.
     pub(in crate::sim) faulted: bool,
-    /// Bytes of it were damaged: it may refuse to open, and then it is out of the game.
+    /// Whether the disk was corrupted arbitrarily. If its log fails to open, the node is retired.
     pub(in crate::sim) damaged: bool,
-    /// Entries whose bytes rotted, until a later start has read them from the disk again.
+    /// The entries whose payloads were corrupted, until a later process finds them repaired.
     pub(in crate::sim) owed: BTreeSet<EntryId>,
-    /// The process at the time.
+    /// The generation of the process that was running when they were corrupted.
     pub(super) owed_in: u64,
-    /// Its log lost its end, and it has not got everything again: it counts as little as one that lost
-    /// its disk.
+    /// Whether the node lost its tail and has not caught up. Until then it is not reliable.
     pub(in crate::sim) forgetful: bool,
-    /// A process has found that since.
+    /// Whether a process has started since the tail was lost.
     pub(super) knows_loss: bool,
-    /// Its log has a gap: what others gave so far lies on a disk of its own.
+    /// The disk of the staging log, present while the node's log has a gap.
     pub(super) torn: Option<SimFs>,
-    /// It lies ill, and is no process that takes part.
+    /// The repair in progress while the node is in recovery mode and has no `machine`.
     pub(super) bed: Option<Bed>,
-    /// Its disk was wiped or put back: it forgot what it promised.
+    /// Whether the disk was wiped or rolled back, so that votes and acknowledgements may be lost.
     pub(in crate::sim) amnesiac: bool,
-    /// Those who then knew its disk better.
+    /// The peers that knew a newer state of the disk at that time, and so must reject it.
     pub(super) known_by: BTreeSet<NodeId>,
-    /// Somebody noticed that.
+    /// Whether a peer has rejected the wiped or rolled-back disk.
     pub(in crate::sim) noticed: bool,
-    /// A copy of its disk as it was once.
+    /// An earlier copy of the disk.
     pub(in crate::sim) backup: Option<SimFs>,
-    /// It speaks version 3 between nodes, as version 0.1.0 does, until it is upgraded.
+    /// It uses protocol version 3, as release 0.1.0 does, until it is upgraded.
     pub(in crate::sim) is_old: bool,
     /// It runs either earlier release: it votes despite `maybe_lost` and exchanges no peer states.
     pub(in crate::sim) is_legacy: bool,
-    /// It began without knowing of any cluster.
+    /// Whether the node started without a membership, to be added later.
     pub(super) joining: bool,
-    /// It is out of the game for good.
+    /// Whether the node has been shut down permanently.
     pub(in crate::sim) retired: bool,
-    /// Nobody starts it again by itself.
+    /// Whether automatic restarts are disabled.
     pub(in crate::sim) stays_down: bool,
-    /// Its disk was filled by hand.
+    /// Whether `Lab::fill` has made the disk full.
     pub(in crate::sim) full: bool,
-    /// What the last start found, and what else there is to say.
+    /// The recovery verdict of the last start, with optional details.
     pub(in crate::sim) verdict: (String, Option<String>),
 }
 
@@ -158,7 +158,7 @@ impl Seat {
         }
     }
 
-    /// What others gave for a log with a gap.
+    /// Returns the disk of the staging log, if the node's log has a gap.
     pub(in crate::sim) fn given(&self) -> Option<&SimFs> {
         self.torn.as_ref()
     }
@@ -167,7 +167,7 @@ impl Seat {
         self.faulted || self.damaged
     }
 
-    /// A fault was planned for the disk.
+    /// Records that an I/O fault was injected into the disk.
     pub(in crate::sim) fn has_faults(&mut self) {
         self.faulted = true;
         if let Some(machine) = &mut self.machine {
@@ -175,7 +175,7 @@ impl Seat {
         }
     }
 
-    /// What a process had and its successor has not.
+    /// Resets all per-process state, and returns the process if one was running.
     fn vacate(&mut self) -> Option<Machine> {
         self.life += 1;
         self.bed = None;
@@ -195,13 +195,13 @@ impl Seat {
 }
 
 impl Stage {
-    /// A process ends, and is started again after a while.
+    /// Stops a process, and schedules its restart after a random delay.
     pub(in crate::sim) fn end(&mut self, id: NodeId, end: End) {
         let wait = between(&mut self.rng, self.setting.restart_after);
         self.end_for(id, end, wait);
     }
 
-    /// A process ends, and is started again after `wait`.
+    /// Stops a process, and schedules its restart after `wait` unless the node must stay down.
     pub(in crate::sim) fn end_for(&mut self, id: NodeId, end: End, wait: Micros) {
         self.tell_end(id, end);
         self.is_left(id);
@@ -209,7 +209,7 @@ impl Stage {
         if let Some(machine) = seat.vacate() {
             self.checks.ended(id, &machine);
             seat.how_it_ended = end;
-            // Whoever waits for it is told that the outcome is unknown.
+            // Dropping the process tells pending callers that their outcome is unknown.
             drop(machine);
         } else if end == End::PowerCut {
             seat.how_it_ended = end;
@@ -232,12 +232,12 @@ impl Stage {
         }
     }
 
-    /// The connections of a process end with it.
+    /// Closes the peers' connections to a stopping process.
     fn is_left(&mut self, id: NodeId) {
         self.seats.values_mut().for_each(|seat| drop(seat.connected.remove(&id)));
     }
 
-    /// A process starts.
+    /// Starts a node's process, or its recovery mode if its log has a gap.
     pub(in crate::sim) fn start(&mut self, id: NodeId) {
         if !self.is_ready(id) {
             return;
@@ -328,7 +328,7 @@ impl Stage {
         self.judge(breach(15, text));
     }
 
-    /// The node is out of the game: an operator would replace it by another.
+    /// Shuts a node down permanently. An operator would replace it.
     pub(in crate::sim) fn retire(&mut self, id: NodeId, why: &str) {
         self.trace.note(self.now, &[id, 12], || format!("node {id} is retired: {why}"));
         self.tell_retired(id, why);
@@ -339,7 +339,8 @@ impl Stage {
         }
     }
 
-    /// Recovery is cut off somewhere and run again: it must come to what it comes to at once.
+    /// Sometimes checks, on a copy of the disk, that an interrupted and repeated recovery has the
+    /// same result as an uninterrupted one (rule 16).
     fn rehearse(&mut self, id: NodeId) {
         if !chance(&mut self.rng, 300) {
             return;
@@ -350,7 +351,7 @@ impl Stage {
         let again = seat.disk.kill_image();
         again.cut_at(self.rng.next_u64() % calls.max(1));
         drop(look(&again, &options));
-        // After a kill the page cache holds what a power cut may still take away.
+        // After a kill, the expected state includes unsynced data that a power cut could lose.
         let left = if seat.how_it_ended == End::Kill || chance(&mut self.rng, 500) {
             again.kill_image()
         } else {
@@ -364,7 +365,7 @@ impl Stage {
         }
     }
 
-    /// A leader whose disk hangs must not stay leader.
+    /// Checks that a leader with a stalled disk steps down in time (rule 18).
     pub(super) fn hung_leader(&mut self, id: NodeId) {
         let (now, max) = (self.now, self.setting.config.disk_ticks_max);
         let Some(seat) = self.seats.get_mut(&id) else { return };
@@ -375,7 +376,7 @@ impl Stage {
             seat.hangs_since = None;
             return;
         };
-        // A rotation syncs the old segment, whatever else waits.
+        // A rotation syncs the old segment even during a stall, which restarts the count.
         let (since, _) = match seat.hangs_since {
             Some((since, before)) if before == durable => (since, before),
             _ => (seat.ticks, durable),
@@ -387,7 +388,7 @@ impl Stage {
         }
     }
 
-    /// A node stands still and then goes on as if nothing had been.
+    /// Pauses a process for `length`. It then resumes with its state intact.
     pub(in crate::sim) fn pause(&mut self, id: NodeId, length: Micros) {
         let now = self.now;
         let Some(seat) = self.seats.get_mut(&id) else { return };
@@ -401,10 +402,10 @@ impl Stage {
     }
 }
 
-/// What a log is found to hold.
+/// The hard state, last id, first index and entry fingerprints of a log.
 type Found = (hardlog::HardState, Option<hardlog::EntryId>, u64, Vec<u64>);
 
-/// Opens a log and says what it holds, and how many calls that took.
+/// Opens a log, and returns its contents and the number of disk calls made.
 fn look(disk: &SimFs, options: &Options) -> Option<(Found, u64)> {
     let (log, _) = Log::open_on(Arc::new(disk.clone()), options.clone()).ok()?;
     let range = log.first_log_index()..log.next_log_index();
@@ -417,8 +418,8 @@ fn look(disk: &SimFs, options: &Options) -> Option<(Found, u64)> {
     Some((found, disk.ops()))
 }
 
-/// One of the states that a power cut leaves. One with a sector that went bad in a failed writeback
-/// only where damage is allowed for: such a log may refuse to open.
+/// Chooses one of the states that a power cut can leave. States with a sector corrupted by a failed
+/// writeback are eligible only if `damage` is set, because such a log may fail to open.
 fn survivor(disk: &SimFs, damage: bool, setting: &super::Setting, rng: &mut Rng) -> SimFs {
     let at = rng.below(IMAGES_MAX);
     let mut images = disk

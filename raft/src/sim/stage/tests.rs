@@ -1,4 +1,4 @@
-//! Courses of events that random runs meet seldom.
+//! Tests of scenarios that random runs rarely produce.
 
 use hardlog::fs::sim::{Call, EIO, Effect, Fault, When};
 
@@ -7,7 +7,7 @@ use crate::sim::copy::Nobody;
 
 const DAY: Micros = 86_400_000_000;
 
-/// Three nodes that nobody starts again by himself.
+/// Returns a three-node cluster with a leader and without automatic restarts.
 fn stage() -> Stage {
     let setting = Setting { restart_after: (DAY, DAY), ..Setting::calm(3) };
     let mut stage = Stage::new(setting, 7, Box::new(|_| Box::new(Nobody)));

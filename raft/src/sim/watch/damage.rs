@@ -1,4 +1,4 @@
-//! Rules 22 and 23: what a node may do whose log is damaged, and what becomes of the log.
+//! Rules 22 and 23: what a node with a damaged log may do, and what its repair must restore.
 
 use hardlog::{EntryId, Term};
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Checks {
-    /// The log of a node lost its end in this term; None once that is made up for.
+    /// Records that a node lost its tail in `term`, or with `None` that it has caught up again.
     pub(in crate::sim) fn lost_end(&mut self, id: NodeId, term: Option<Term>) {
         match term {
             Some(term) => {
@@ -20,14 +20,15 @@ impl Checks {
         }
     }
 
-    /// The log of a node has a gap.
+    /// Records that a node's log has a gap.
     pub(in crate::sim) fn torn(&mut self, id: NodeId) {
         if let Some(watch) = self.nodes.remove(&id) {
             self.torn.insert(id, watch.mirror);
         }
     }
 
-    /// Rule 23, for a mended log: it holds what it held, unless others have committed something else.
+    /// Checks rule 23 for a repaired log: its entries are unchanged, unless the cluster has
+    /// committed different ones or the node has lost its tail.
     pub(super) fn regained(&self, id: NodeId, before: &Mirror, found: &Mirror) -> Check {
         let last = before.last();
         let common = last.min(self.committed());
@@ -41,7 +42,7 @@ impl Checks {
         breach(23, format!("the mended log of node {id} is not what it was up to {last}"))
     }
 
-    /// Rule 22: nothing is acknowledged from the first entry above the commit index on that is lacking.
+    /// Checks rule 22: a node acknowledges nothing at or after its first uncommitted faulty entry.
     pub(in crate::sim) fn acknowledges(message: &Message, machine: &Machine) -> Check {
         let Body::AppendReply(AppendReply::Accepted { matched }) = message.body else {
             return Ok(());
@@ -54,13 +55,13 @@ impl Checks {
         }
     }
 
-    /// Whether an entry stands durably in a node's log, or a snapshot covers it.
+    /// Returns whether an entry is durable in a node's log or covered by its snapshot.
     pub(in crate::sim) fn holds(&self, id: NodeId, entry: EntryId) -> bool {
         self.nodes.get(&id).is_some_and(|watch| !watch.blind && watch.mirror.holds(entry))
     }
 
-    /// Rule 23: a log that is read from its disk is what it was. That of a member lacks nothing; to others
-    /// nobody gives.
+    /// Checks rule 23 by rereading a log from disk. Only members must be free of faulty entries,
+    /// because peers do not serve repairs to other nodes.
     pub(in crate::sim) fn is_whole(&self, id: NodeId, machine: &Machine, member: bool) -> Check {
         let Some(watch) = self.nodes.get(&id).filter(|watch| !watch.blind) else { return Ok(()) };
         let log = machine.log();
@@ -76,7 +77,7 @@ impl Checks {
     }
 }
 
-/// What the log has lacked since it was opened.
+/// Returns the entries that have been faulty since the log was opened.
 pub(super) fn lacks_still(machine: &Machine) -> impl Iterator<Item = &EntryId> {
     let lacks = if machine.lacked.is_empty() { Vec::new() } else { machine.log().lacks() };
     machine.lacked.iter().filter(move |id| lacks.iter().any(|lack| lack.id == **id))
