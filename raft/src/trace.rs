@@ -1,25 +1,23 @@
-//! One trace of everything worth seeing: typed events, a line of JSON for each.
+//! Structured tracing of Raft activity: typed events, written as one line of JSON each.
 //!
 //! ```text
-//!   core: notes ─▶ driver ─┐
+//!   core ─▶ driver ────────┐
 //!   transport, applier ────┼─▶ Voice ─▶ Tracer ─▶ file, memory, or `tracing`
 //!   simulator, service ────┘                        │
-//!                                                   └─▶ Reader ─▶ whoever looks at it
+//!                                                   └─▶ Reader ─▶ tools
 //! ```
-//! The format is described in `TRACE.md` beside this crate's manifest; its version stands in the
-//! first line. The same events come out of the simulator, of running nodes and of the suites, so
-//! one set of tools reads them all.
+//! `docs/trace.md` specifies the format, and the first line of a trace contains its version. The
+//! simulator, real nodes and the test suites emit the same events, so the same tools read them all.
 //!
-//! A tracer that is off costs one comparison for each event: what an event says is built in a
-//! closure, which is not called then. The core knows no clock and no file: it keeps notes, and
-//! whoever drives it takes them away.
+//! A disabled tracer costs one branch per event, because events are built in a closure that it does
+//! not call. The core has no clock and does no I/O, so it buffers events for the driver to collect.
 //!
-//! INVARIANT: events stand in a file in the order of their numbers, and their times never go back.
-//! INVARIANT: each event is one whole line, written in one piece: a process that is killed leaves
-//! whole lines. A last line that is torn all the same (by a power cut) is no event.
+//! INVARIANT: events appear in a file in order of their numbers, and timestamps never decrease.
+//! INVARIANT: each event is one line, written in a single call, so a killed process leaves only
+//! complete lines. Readers ignore a last line that was torn by a power cut.
 //!
-//! What it does not do: it never holds the payload of an entry, and it promises nothing. When its
-//! file cannot be written, tracing ends and the node goes on.
+//! A trace never contains entry payloads, and is not durable. If its file cannot be written,
+//! tracing stops and the node continues.
 
 #[cfg(feature = "tracing")]
 mod bridge;
@@ -41,5 +39,5 @@ pub use self::{
 /// The version that this crate writes, and the newest that it reads.
 pub const VERSION: u32 = 1;
 
-/// What the first line of a trace begins with, before the version.
+/// The format name, which precedes the version in a trace's header.
 const NAME: &str = "hardlog.trace/";

@@ -1,12 +1,11 @@
-//! The same events for subscribers of `tracing`, with the same names and fields.
+//! Forwards events to `tracing` subscribers, with the same names and fields as in a trace file.
 //!
-//! Above: the tracer. Below: the facade, whose fields have to be named where they are written; so
-//! every kind has a line of its own here, and a new one that forgets its line does not compile.
-//! A field that has no value is left out, as in the file.
+//! `tracing` needs field names at compile time, so each kind of event has its own match arm, and a
+//! new kind does not compile without one. As in the file, fields without a value are omitted.
 
 use super::{Event, Sent, What};
 
-/// Target of the events.
+/// Emits a `tracing` event with the common fields and the given ones.
 macro_rules! say {
     ($event:expr, $kind:literal $(, $name:ident = $value:expr)* $(,)?) => {
         tracing::debug!(
@@ -157,7 +156,7 @@ mod tests {
 
     use crate::trace::{Reader, Tracer};
 
-    /// Keeps the fields of each event.
+    /// A subscriber that records the fields of each event.
     #[derive(Clone, Default)]
     struct Keep(Arc<Mutex<Vec<Map<String, Value>>>>);
 
@@ -194,7 +193,7 @@ mod tests {
 
     #[test]
     fn subscribers_see_the_fields_of_the_file() {
-        let page = include_str!("../../TRACE.md");
+        let page = include_str!("../../../docs/trace.md");
         let lines = page.lines().filter(|line| line.starts_with('{'));
         let mut lines: Vec<_> = lines.collect();
         lines.remove(1); // The second header.
@@ -212,7 +211,7 @@ mod tests {
         for (seen, line) in seen.iter().zip(&lines[1..]) {
             let mut expected: Map<String, Value> = serde_json::from_str(line).unwrap();
             let mut seen = seen.clone();
-            // The tracer has a clock of its own.
+            // The tracer assigns its own timestamps.
             assert!(seen.remove("t").is_some());
             expected.remove("t");
             assert_eq!(seen, expected);

@@ -1,7 +1,6 @@
-//! What can be said: the header of a trace and its events.
+//! The header and the events of a trace.
 //!
-//! Above: everything that writes or reads a trace. Below: serde, which makes the names below the
-//! names in the file. A field that is `None` is left out of the line.
+//! The serde names of these types define the file format. Fields that are `None` are omitted.
 
 use std::borrow::Cow;
 
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{NAME, VERSION};
 use crate::{membership::Configuration, message::NodeId, role::RoleName};
 
-/// A few words.
+/// A short string in an event.
 pub type Text = Cow<'static, str>;
 
 /// The first line of a trace.
@@ -19,38 +18,38 @@ pub type Text = Cow<'static, str>;
 pub struct Header {
     /// Format and version.
     trace: String,
-    /// What wrote it: `sim`, `kv`, `suite`, or the name of a service.
+    /// The producer: `sim`, `kv`, `suite`, or the name of a service.
     pub source: Text,
-    /// The seed of a run in the simulator.
+    /// The seed, if the trace is from a simulator run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
-    /// The nodes that are known when it begins.
+    /// The nodes that were known at the start of the trace.
     pub nodes: Vec<NodeId>,
-    /// What its times are.
+    /// The clock that the timestamps come from.
     pub clock: Time,
-    /// Microseconds since 1970 when it began; only where [`Header::clock`] is [`Time::Unix`].
+    /// The start time in microseconds since 1970. Set only if [`Header::clock`] is [`Time::Unix`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_unix_us: Option<u64>,
 }
 
-/// What the times of a trace are.
+/// The clock of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Time {
-    /// The simulator's own.
+    /// Simulated time.
     Virtual,
-    /// Those of the machine.
+    /// Real time.
     Unix,
 }
 
 impl Header {
-    /// Of a run of the simulator.
+    /// Creates the header for a simulator run.
     #[must_use]
     pub fn of_run(source: impl Into<Text>, seed: u64, nodes: Vec<NodeId>) -> Self {
         Self { seed: Some(seed), ..Self::now(source, nodes, Time::Virtual, None) }
     }
 
-    /// Of something that begins now on this machine.
+    /// Creates the header for a real-time trace that starts now.
     #[must_use]
     pub fn of_process(source: impl Into<Text>, nodes: Vec<NodeId>) -> Self {
         let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -69,43 +68,43 @@ impl Header {
     }
 }
 
-/// Something that happened, when and where.
+/// An event, with its time and node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Microseconds since the trace began.
     #[serde(rename = "t")]
     pub at: u64,
-    /// The node; 0 for the world around: tests, clients, the network.
+    /// The node, or 0 for the environment: tests, clients and the network.
     #[serde(rename = "n")]
     pub node: NodeId,
-    /// Its number in the trace, from 1.
+    /// The event's sequence number in the trace, starting at 1.
     #[serde(rename = "q")]
     pub number: u64,
-    /// What.
+    /// The kind of event and its fields.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// The part that a node plays, as a reader wants to see it.
+/// A node's role in a trace. Unlike [`RoleName`], it distinguishes learners and stopped nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Part {
-    /// It follows a leader, or waits for one.
+    /// The node follows a leader or is waiting for one.
     Follower,
-    /// It asks whether it would be elected.
+    /// The node is requesting pre-votes.
     PreCandidate,
-    /// It asks to be elected.
+    /// The node is requesting votes.
     Candidate,
-    /// It leads.
+    /// The node is the leader.
     Leader,
-    /// It is sent everything and has no vote.
+    /// The node receives the log but is not a voter.
     Learner,
-    /// Its process does not run.
+    /// The node is not running.
     Down,
 }
 
 impl Part {
-    /// As it stands in the file.
+    /// Returns the name used in trace files.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -120,7 +119,7 @@ impl Part {
 }
 
 impl Part {
-    /// What a core plays, given whether it votes.
+    /// Converts the core's role. A follower is a learner unless `votes` is true.
     #[must_use]
     pub fn of(role: RoleName, votes: bool) -> Self {
         match role {
@@ -133,53 +132,54 @@ impl Part {
     }
 }
 
-/// A message, as far as it matters to whoever looks.
+/// A summary of a sent message, without its payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sent {
-    /// Its id: the same in what is said of its arrival. See [`message_id`](super::message_id).
+    /// The message id, which its `recv` or `lost` event repeats. See
+    /// [`message_id`](super::message_id).
     pub m: u64,
-    /// To whom.
+    /// The receiver.
     pub to: NodeId,
-    /// Which kind.
+    /// The message type, such as `append`.
     pub kind: Text,
     /// The sender's term.
     pub term: Term,
-    /// Index of the entry before those that are sent.
+    /// The index of the entry that precedes the entries sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev: Option<Index>,
-    /// First index that is sent.
+    /// The index of the first entry sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first: Option<Index>,
-    /// Last index that is sent, acknowledged, or that the sender's log holds.
+    /// The last index sent or acknowledged. In a vote request, the sender's last index.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<Index>,
     /// The sender's commit index.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub commit: Option<Index>,
-    /// Whether an answer says no.
+    /// Whether a reply is a rejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reject: Option<bool>,
-    /// Term of the entry that stands where another should.
+    /// The term of the follower's conflicting entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflict_term: Option<Term>,
-    /// First index of that term, or where to go on from.
+    /// The first index of that term, or otherwise the index from which the leader should retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflict_index: Option<Index>,
-    /// Where a piece of a snapshot begins, or the next is to begin.
+    /// The offset of a snapshot chunk. In a reply, the offset of the next chunk expected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
-    /// Bytes of entries or of a snapshot in it.
+    /// The number of bytes of entry payloads or snapshot data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
 }
 
-/// What happened. `TRACE.md` says more of each.
+/// The kind of an event, with its fields. `docs/trace.md` describes each one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "e", rename_all = "kebab-case")]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the fields are described in TRACE.md, one by one")]
+#[expect(missing_docs, reason = "the fields are documented in docs/trace.md")]
 pub enum What {
-    /// A node plays another part, or the same in another term or under another leader.
+    /// A node's role, term or leader changed.
     Role {
         term: Term,
         role: Part,
@@ -188,9 +188,9 @@ pub enum What {
         #[serde(skip_serializing_if = "Option::is_none")]
         why: Option<Text>,
     },
-    /// A node begins to ask for votes, or whether it would get them.
+    /// A node started to request votes or pre-votes.
     AskVote { term: Term, pre: bool, last_index: Index, last_term: Term },
-    /// A node was asked for its vote.
+    /// A node granted or refused a vote or pre-vote.
     Vote {
         term: Term,
         #[serde(rename = "for")]
@@ -200,19 +200,19 @@ pub enum What {
         #[serde(skip_serializing_if = "Option::is_none")]
         why: Option<Text>,
     },
-    /// A message leaves.
+    /// A message was sent.
     Send(Sent),
-    /// A message came.
+    /// A message was received.
     Recv { m: u64, from: NodeId, kind: Text },
-    /// A message did not come.
+    /// A message was lost.
     Lost { m: u64, to: NodeId, why: Text },
-    /// The commit index rose.
+    /// The commit index advanced.
     Commit { index: Index, term: Term },
     /// Entries were applied.
     Apply { first: Index, last: Index },
-    /// Something about a snapshot: `taken`, `sending`, `received`, `installed`.
+    /// A snapshot changed state: `taken`, `sending`, `received` or `installed`.
     Snapshot { what: Text, index: Index, term: Term },
-    /// Who takes part changed.
+    /// The membership changed.
     Members {
         index: Index,
         voters: Vec<NodeId>,
@@ -221,7 +221,7 @@ pub enum What {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         learners: Vec<NodeId>,
     },
-    /// A batch was handed to the log; it is not durable yet.
+    /// A batch was written to the log, but is not durable yet.
     Write {
         #[serde(skip_serializing_if = "Option::is_none")]
         first: Option<Index>,
@@ -233,15 +233,15 @@ pub enum What {
         vote: Option<NodeId>,
         batch: u64,
     },
-    /// Batches became durable; microseconds since the oldest of them was handed over.
+    /// Batches became durable, `us` microseconds after the oldest of them was written.
     Sync { us: u64 },
-    /// The log goes on in another file.
+    /// The log rotated to a new segment.
     Rotate { segment: u64 },
-    /// The log now ends after this index.
+    /// The entries after this index were truncated.
     TrimTail { after: Index },
-    /// The log now begins at this index.
+    /// The entries before this index were trimmed.
     TrimPrefix { first: Index },
-    /// The log was opened, or went back to what it held.
+    /// The log was opened, or the node reloaded its state from the log.
     Recover {
         verdict: Text,
         first: Index,
@@ -249,7 +249,7 @@ pub enum What {
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Text>,
     },
-    /// Something was broken on purpose, or mended.
+    /// A fault was injected or ended.
     Fault {
         what: Text,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -257,9 +257,9 @@ pub enum What {
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Text>,
     },
-    /// A client asked for something.
+    /// A client sent a request.
     Call { client: u64, serial: u64, op: Text },
-    /// A client was answered.
+    /// A client received a response.
     Return {
         client: u64,
         serial: u64,
@@ -267,27 +267,27 @@ pub enum What {
         #[serde(skip_serializing_if = "Option::is_none")]
         result: Option<Text>,
     },
-    /// A rule of Raft or of the log was broken.
+    /// An invariant of Raft or of the log was violated.
     Violation { rule: Text, text: Text },
-    /// Something that a test or a person wants to be seen: `test`, `pass`, `fail`, `note`.
+    /// An annotation from a test or a user: `test`, `pass`, `fail` or `note`.
     Mark { what: Text, text: Text },
-    /// A kind that this version does not know. A [`Reader`](super::Reader) leaves it out.
+    /// A kind that this version does not know. A [`Reader`](super::Reader) skips it.
     #[serde(other)]
     Unknown,
 }
 
 impl What {
-    /// A fault of some nodes.
+    /// Creates a [`What::Fault`] event that affects `nodes`.
     pub fn fault(what: impl Into<Text>, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self::Fault { what: what.into(), nodes: nodes.into_iter().collect(), detail: None }
     }
 
-    /// A mark.
+    /// Creates a [`What::Mark`] event.
     pub fn mark(what: impl Into<Text>, text: impl Into<Text>) -> Self {
         Self::Mark { what: what.into(), text: text.into() }
     }
 
-    /// What opening a log found.
+    /// Creates a [`What::Recover`] event from the report of opening a log.
     #[must_use]
     pub fn recovered(report: &RecoveryReport) -> Self {
         let (first, next) = report.window;
@@ -313,7 +313,7 @@ impl What {
         }
     }
 
-    /// Who takes part, by a configuration.
+    /// Creates a [`What::Members`] event from a configuration.
     #[must_use]
     pub fn members(configuration: &Configuration) -> Self {
         let membership = &configuration.membership;

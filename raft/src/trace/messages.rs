@@ -1,21 +1,20 @@
-//! Describes messages in a trace.
-//!
-//! Above: the transport and the simulator's network. Below: the messages themselves, of which
-//! nothing but numbers gets into a trace.
+//! Converts Raft messages to trace events, for the transport and the simulated network. Payloads
+//! are never included.
 
 use super::{Sent, Text, What};
 use crate::message::{AppendReply, Body, Message, NodeId};
 
-/// Names a message between running nodes: by its sender, by how often the sender's log had been
-/// opened, and by a number that the sender counts. Below 2^53, so that it is exact wherever numbers
-/// are floating-point; the same for different messages only where nodes are 64 apart, or one was
-/// opened 1,024 times within a trace.
+/// Returns the trace id of a message between real nodes, built from the sender's id, its
+/// incarnation and its message counter.
+///
+/// The id is below 2^53, so JSON readers that use floating point represent it exactly. Ids collide
+/// only if node ids are equal modulo 64, incarnations modulo 1,024, and counters modulo 2^37.
 #[must_use]
 pub fn message_id(from: NodeId, incarnation: u64, number: u64) -> u64 {
     ((from % 64) << 47) | ((incarnation % 1024) << 37) | (number % (1 << 37))
 }
 
-/// A message leaves under this id.
+/// Returns the event for sending `message` with id `m`.
 pub(crate) fn sent(m: u64, message: &Message) -> What {
     let Message { to, term, .. } = *message;
     let sent = Sent { m, to, term, kind: kind(&message.body), ..Sent::default() };
@@ -57,7 +56,7 @@ pub(crate) fn sent(m: u64, message: &Message) -> What {
     })
 }
 
-/// A message that left under this id came.
+/// Returns the event for receiving `message` with id `m`.
 pub(crate) fn received(m: u64, message: &Message) -> What {
     What::Recv { m, from: message.from, kind: kind(&message.body) }
 }

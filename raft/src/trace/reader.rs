@@ -1,7 +1,6 @@
-//! Reads a trace, event by event, also one that is still being written.
+//! Reads a trace one event at a time, even while it is still being written.
 //!
-//! Above: tools. Below: anything that has lines. A line longer than [`LINE_MAX`] is an error and
-//! never held whole.
+//! A line longer than [`LINE_MAX`] is an error, and is never fully buffered.
 
 use std::io::{self, BufRead, Read};
 
@@ -9,44 +8,46 @@ use serde::Deserialize;
 
 use super::{Event, Header, NAME, VERSION, What};
 
-/// Bytes of a line at most.
+/// The maximum length of a line, in bytes.
 pub const LINE_MAX: u64 = 1 << 20;
 
-/// Why a trace, or a line of it, cannot be read.
+/// An error from reading a trace or one of its lines.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The source said no.
+    /// The underlying reader failed.
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// The first line is not that of a trace.
+    /// The first line is not a trace header.
     #[error("not a trace of hardlog: its first line does not say \"{NAME}{VERSION}\"")]
     NotATrace,
-    /// A newer program wrote it.
+    /// The trace has a newer format version.
     #[error("a trace of version {0}; this program reads up to {VERSION}: use a newer one")]
     Newer(u32),
-    /// A line that is no event.
+    /// A line is malformed or too long.
     #[error("line {line}: {why}")]
     Line {
-        /// Which one, from 1.
+        /// The line number, starting at 1.
         line: u64,
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
 }
 
-/// The events of a trace. After the last one it gives `None`, and goes on from there when it is
-/// asked again and more was written meanwhile. After an error in one line it goes on with the next.
+/// An iterator over the events of a trace.
+///
+/// It returns `None` at the end of the input, but resumes if it is called again after more has been
+/// written. After an error in one line, it continues with the next.
 #[derive(Debug)]
 pub struct Reader<R> {
     from: R,
     header: Header,
     line: u64,
-    /// The begin of a line that is not written to its end yet.
+    /// The start of a line whose newline has not been read yet.
     partial: Vec<u8>,
 }
 
-/// Of the first line only what says which trace it is.
+/// The header's format field alone, so that the version can be checked before parsing the rest.
 #[derive(Deserialize)]
 struct Name {
     trace: String,
@@ -56,7 +57,7 @@ impl<R: BufRead> Reader<R> {
     /// Reads the header.
     ///
     /// # Errors
-    /// If it is none that this version can read, or is not written to its end yet.
+    /// Fails if the header is incomplete, malformed or of an unsupported version.
     pub fn new(mut from: R) -> Result<Self, ReadError> {
         let mut first = Vec::new();
         if !read_line(&mut from, &mut first, 1)? {
@@ -74,7 +75,7 @@ impl<R: BufRead> Reader<R> {
         Ok(Self { from, header, line: 1, partial: Vec::new() })
     }
 
-    /// The first line.
+    /// Returns the trace's header.
     #[must_use]
     pub fn header(&self) -> &Header {
         &self.header
@@ -112,7 +113,7 @@ impl<R: BufRead> Iterator for Reader<R> {
     }
 }
 
-/// Adds to `line` up to the end of the line, which is left out. False if that has not come yet.
+/// Appends to `line` up to the next newline, which is dropped. Returns `false` if none is found.
 fn read_line(from: &mut impl BufRead, line: &mut Vec<u8>, number: u64) -> Result<bool, ReadError> {
     let room = (LINE_MAX + 1).saturating_sub(line.len() as u64);
     from.by_ref().take(room).read_until(b'\n', line)?;

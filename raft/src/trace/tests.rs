@@ -1,4 +1,4 @@
-//! The format, by the examples of its page.
+//! Tests of the trace format, based on the examples in `docs/trace.md`.
 
 use std::{
     collections::BTreeSet,
@@ -7,9 +7,9 @@ use std::{
 
 use super::*;
 
-/// Lines of the examples in TRACE.md: headers, events.
+/// Returns the example lines in `docs/trace.md`, split into headers and events.
 fn examples() -> (Vec<&'static str>, Vec<&'static str>) {
-    let page = include_str!("../../TRACE.md");
+    let page = include_str!("../../../docs/trace.md");
     let lines = page.lines().filter(|line| line.starts_with('{'));
     lines.partition(|line| line.starts_with("{\"trace\""))
 }
@@ -147,7 +147,7 @@ fn the_trace_of_an_earlier_start_is_kept() {
 
 #[test]
 fn a_trace_that_cannot_be_written_ends_and_nobody_else_notices() {
-    /// Takes so many writes.
+    /// A writer that fails after the given number of writes.
     struct Full(u32);
     impl Write for Full {
         fn write(&mut self, buf: &[u8]) -> std::io::Result<usize> {

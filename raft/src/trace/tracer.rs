@@ -1,9 +1,7 @@
-//! Writes a trace, and tells the time.
+//! Writes trace events to a file, to memory or to `tracing`, and provides their clock.
 //!
-//! Above: everything in which something happens. Below: a file, memory, or `tracing`.
-//!
-//! The time of an event is taken under the lock that orders events, so times never go back in a
-//! file. A tracer has a clock also when it is off: durations are measured with it either way.
+//! An event's timestamp is taken under the lock that orders events, so timestamps never decrease
+//! within a file. A disabled tracer also has a clock, because callers use it to measure durations.
 
 use std::{
     fs::File,
@@ -19,14 +17,14 @@ use std::{
 use super::{Event, Header, Time, What};
 use crate::message::NodeId;
 
-/// Where events go, if anywhere. Cheap to clone; all clones write the same trace.
+/// A destination for events, which may be disabled. Cheap to clone; clones share one trace.
 #[derive(Clone, Debug)]
 pub struct Tracer {
     clock: Clock,
     book: Option<Arc<Mutex<Book>>>,
 }
 
-/// A tracer in the name of one node.
+/// A [`Tracer`] that is bound to one node id.
 #[derive(Clone, Debug)]
 pub struct Voice {
     tracer: Tracer,
@@ -39,9 +37,9 @@ pub struct Recording(Arc<Mutex<Vec<u8>>>);
 
 #[derive(Clone, Debug)]
 enum Clock {
-    /// Microseconds since then.
+    /// Real time since this instant.
     Real(Instant),
-    /// Whatever the simulator set.
+    /// The time that the simulator last set.
     Virtual(Arc<AtomicU64>),
 }
 
@@ -55,7 +53,7 @@ enum To {
     Writer(Box<dyn Write + Send>),
     #[cfg(feature = "tracing")]
     Tracing,
-    /// It could not be written.
+    /// A write failed, so further events are discarded.
     Nowhere,
 }
 
@@ -66,32 +64,32 @@ impl Default for Tracer {
 }
 
 impl Tracer {
-    /// Writes nothing.
+    /// Creates a disabled tracer.
     #[must_use]
     pub fn off() -> Self {
         Self { clock: Clock::Real(Instant::now()), book: None }
     }
 
-    /// Writes nothing, and its time is set by hand.
+    /// Creates a disabled tracer whose clock is set with [`Tracer::set_time`].
     #[must_use]
     pub fn off_in_virtual_time() -> Self {
         Self { clock: Clock::Virtual(Arc::default()), book: None }
     }
 
-    /// Writes to a new file; one that is there is replaced.
+    /// Creates a tracer that writes to `path`, replacing any existing file.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Fails if the file cannot be created or the header cannot be written.
     pub fn to_file(path: impl AsRef<Path>, header: &Header) -> io::Result<Self> {
-        // No buffer in between: what is written is out of the process's hands.
+        // Unbuffered, so that recorded events survive a crash of the process.
         Self::to_writer(File::create(path)?, header)
     }
 
-    /// Writes to `path`, or, if that is taken by the trace of an earlier start, to `path.2`,
-    /// `path.3` and so on. Returns which.
+    /// Creates a tracer that writes to the first of `path`, `path.2`, `path.3` and so on that does
+    /// not exist, which preserves the traces of earlier runs. Also returns the chosen path.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Fails if the file cannot be created or the header cannot be written.
     pub fn to_new_file(path: impl AsRef<Path>, header: &Header) -> io::Result<(Self, PathBuf)> {
         let mut at = path.as_ref().to_owned();
         for number in 2.. {
@@ -108,10 +106,10 @@ impl Tracer {
         Err(io::ErrorKind::AlreadyExists.into())
     }
 
-    /// Writes to anything; each line in one piece.
+    /// Creates a tracer that writes to `to`, with one `write_all` and one `flush` per line.
     ///
     /// # Errors
-    /// If the header cannot be written.
+    /// Fails if the header cannot be written.
     pub fn to_writer(to: impl Write + Send + 'static, header: &Header) -> io::Result<Self> {
         let mut to: Box<dyn Write + Send> = Box::new(to);
         let mut line = serde_json::to_vec(header)?;
@@ -121,7 +119,7 @@ impl Tracer {
         Ok(Self::with(Clock::of(header), To::Writer(to)))
     }
 
-    /// Keeps the trace in memory.
+    /// Creates a tracer that records in memory.
     #[must_use]
     pub fn to_memory(header: &Header) -> (Self, Recording) {
         let recording = Recording::default();
@@ -129,8 +127,8 @@ impl Tracer {
         (tracer.expect("memory takes everything"), recording)
     }
 
-    /// Hands each event to `tracing`, with the same fields, at level DEBUG and under the target
-    /// `hardlog::trace`.
+    /// Creates a tracer that forwards each event to `tracing` with the same fields, at level DEBUG
+    /// and with the target `hardlog::trace`.
     #[cfg(feature = "tracing")]
     #[must_use]
     pub fn to_tracing() -> Self {
@@ -142,7 +140,7 @@ impl Tracer {
         Self { clock, book: Some(Arc::new(Mutex::new(book))) }
     }
 
-    /// Whether anything is written.
+    /// Returns whether the tracer is enabled.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.book.is_some()
@@ -157,14 +155,15 @@ impl Tracer {
         }
     }
 
-    /// Sets the time, where that is virtual.
+    /// Sets a virtual clock, in microseconds. Has no effect on a real clock.
     pub fn set_time(&self, now: u64) {
         if let Clock::Virtual(time) = &self.clock {
             time.store(now, Ordering::Relaxed);
         }
     }
 
-    /// Something happened to a node, or with 0 in the world around.
+    /// Records an event for `node`, or for the environment if it is 0. Calls `what` only if the
+    /// tracer is enabled.
     #[inline]
     pub fn note(&self, node: NodeId, what: impl FnOnce() -> What) {
         if let Some(book) = &self.book {
@@ -174,13 +173,13 @@ impl Tracer {
 
     #[cold]
     fn write(&self, book: &Mutex<Book>, node: NodeId, what: What) {
-        // A panic in here leaves at most a line half built, which the next one clears.
+        // Poisoning is harmless: the next write clears any partial line that a panic left.
         let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
         let at = self.now();
         book.write(at, node, what);
     }
 
-    /// The same in the name of one node.
+    /// Returns a tracer that is bound to `node`.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Voice {
         Voice { tracer: self.clone(), node }
@@ -188,13 +187,13 @@ impl Tracer {
 }
 
 impl Voice {
-    /// Something happened to the node.
+    /// Records an event for this node. Calls `what` only if the tracer is enabled.
     #[inline]
     pub fn note(&self, what: impl FnOnce() -> What) {
         self.tracer.note(self.node, what);
     }
 
-    /// Whether anything is written.
+    /// Returns whether the tracer is enabled.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.tracer.is_on()
@@ -216,13 +215,13 @@ impl Clock {
     }
 }
 
-/// When the trace began, as its header says it: a file may have been made since, and the traces of
-/// several processes are put in one order by these times.
+/// Converts the header's start time to an `Instant`. Time may have passed since the header was
+/// built, for example to create the file, and tools merge traces by these timestamps.
 fn beginning(header: &Header) -> Instant {
     let now = Instant::now();
     let start = header.start_unix_us.map(Duration::from_micros);
     let began = start.and_then(|start| UNIX_EPOCH.checked_add(start));
-    // The system's clock may have been put back meanwhile.
+    // The system clock may have moved backwards since then.
     let passed = began.and_then(|began| began.elapsed().ok());
     passed.and_then(|passed| now.checked_sub(passed)).unwrap_or(now)
 }
@@ -260,17 +259,17 @@ impl std::fmt::Debug for Book {
 
 impl Recording {
     fn lock(&self) -> MutexGuard<'_, Vec<u8>> {
-        // Bytes are only ever added.
+        // Poisoning is harmless, because bytes are only appended.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was written so far.
+    /// Returns everything written so far.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
         self.lock().clone()
     }
 
-    /// What was written behind the first `taken` bytes.
+    /// Returns everything written after the first `taken` bytes.
     #[must_use]
     pub fn bytes_behind(&self, taken: usize) -> Vec<u8> {
         self.lock().get(taken..).unwrap_or_default().to_vec()

@@ -1,11 +1,11 @@
-//! What two nodes of version 4 tell each other after their hellos: see `rollback`.
+//! The rollback counters that two version 4 nodes exchange after their hellos. See `rollback`.
 //!
 //! ```text
 //!  0     2     6       14    22
 //!  │ len │ crc │ heard │ own │ …
 //! ```
-//! Little-endian. The length counts what follows the checksum, which covers it. A newer node may say
-//! more; what is not known here is passed over.
+//! All fields are little-endian. `len` and `crc` cover the bytes after `crc`. A newer node may
+//! append fields, which this version ignores.
 
 use std::io::{self, Read};
 
@@ -15,7 +15,7 @@ use crate::rollback::CounterExchange;
 const HEAD_LEN: usize = 6;
 const KNOWN_LEN: u16 = 16;
 const GREETING_LEN: usize = HEAD_LEN + KNOWN_LEN as usize;
-/// Bytes that a newer node may send.
+/// The maximum body length, which leaves space for future fields.
 const LEN_MAX: u16 = 1024;
 
 impl CounterExchange {

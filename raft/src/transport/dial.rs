@@ -1,5 +1,4 @@
-//! Opens connections to one peer: tries one place after the other until the node that is meant
-//! answers.
+//! Opens connections to one peer, trying each of its endpoints until the expected node responds.
 
 use std::{
     io,
@@ -18,7 +17,7 @@ use crate::message::NodeId;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is needed to reach a peer.
+/// Opens connections of one purpose to one peer.
 #[derive(Clone)]
 pub(super) struct Dialler {
     pub(super) handshaker: Arc<Handshaker>,
@@ -26,7 +25,7 @@ pub(super) struct Dialler {
     pub(super) route: Arc<Route>,
     pub(super) purpose: Purpose,
     pub(super) security: Option<Arc<dyn Security>>,
-    /// Addresses beyond loopback are allowed.
+    /// Whether non-loopback addresses are allowed.
     pub(super) allow_remote: bool,
 }
 
@@ -41,7 +40,7 @@ pub(super) struct Connection {
 }
 
 impl Dialler {
-    /// Tries one place after the other until the peer answers.
+    /// Tries each endpoint in turn and returns the first connection whose handshake succeeds.
     pub(super) fn dial(&self) -> io::Result<Connection> {
         let mut failures: Vec<(String, io::Error)> = Vec::new();
         for place in self.route.endpoints() {
@@ -71,10 +70,11 @@ impl Dialler {
         })
     }
 
-    /// Whether the peer, as it runs now, has not left the connection.
+    /// Returns whether the connection is still usable: the peer has not restarted, moved or closed
+    /// it, and no probe has timed out since it was opened.
     pub(super) fn is_current(&self, open: &mut Connection) -> bool {
-        // One that was started again has said so by its own connection; this one may have
-        // ended without a word, as when a machine loses its power.
+        // After a power cut, the peer never closes this connection. We detect the restart from the
+        // incarnation in the hello of a newer connection.
         self.handshaker.is_same_incarnation(self.peer, open.peer.incarnation)
             && self.route.has(&open.endpoint)
             && self.route.generation() == open.generation

@@ -1,8 +1,8 @@
-//! The place of a node: an address, or a host name that is looked up for each connection.
+//! A node's endpoint: a socket address, or a host name that is resolved for each connection.
 //!
-//! A look-up may take as long as the system likes, and nobody can give it up. So it has a thread of
-//! its own, one for each name at a time; who wants to connect waits for it a moment and then takes
-//! what was found before.
+//! The system resolver can block indefinitely and cannot be cancelled. Each lookup therefore runs
+//! on a separate thread, with at most one in flight per name. The connecting thread waits briefly
+//! for the result, and then falls back to the last known addresses.
 
 use std::{
     io,
@@ -12,20 +12,20 @@ use std::{
     time::Duration,
 };
 
-/// How long a connection waits for a look-up.
+/// How long a connection attempt waits for a DNS lookup.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Where a node may be.
+/// A location at which a node may be listening.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Endpoint {
-    /// There.
+    /// A fixed socket address.
     At(SocketAddr),
-    /// Wherever the name leads at the moment.
+    /// A host name, resolved for each connection.
     Named(Host),
 }
 
 impl Endpoint {
-    /// The addresses to try; none where a name leads nowhere.
+    /// Returns the addresses to try. The list is empty if a host name has not been resolved.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         match self {
             Self::At(address) => vec![*address],
@@ -43,7 +43,7 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-/// A host name and a port. Cheap to clone; clones share what was found.
+/// A host name and port. Cheap to clone; clones share the last lookup result.
 #[derive(Clone)]
 pub(crate) struct Host(Arc<Inner>);
 
@@ -58,7 +58,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Found {
     addresses: Vec<SocketAddr>,
-    /// A look-up is under way.
+    /// Whether a lookup is in flight.
     asking: bool,
 }
 
@@ -69,7 +69,7 @@ impl Host {
         Self::with_resolver(format!("{name}:{port}"), look_up)
     }
 
-    /// With another way to look it up.
+    /// Creates a host with a custom resolver.
     pub(super) fn with_resolver(
         name: String,
         look_up: impl Fn() -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
@@ -93,7 +93,7 @@ impl Host {
 
 impl Inner {
     fn lock(&self) -> MutexGuard<'_, Found> {
-        // Each change of it is one step.
+        // Poisoning is harmless, because no update can panic halfway.
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -103,7 +103,7 @@ impl Inner {
         found.asking = false;
         match answer {
             Ok(addresses) => found.addresses = addresses,
-            // Where it was last is better than nowhere: a name server may be away for a while.
+            // Keep the previous addresses, because the DNS failure may be temporary.
             Err(error) => tracing::debug!(name = self.name, %error, "the name leads nowhere"),
         }
         drop(found);
@@ -148,7 +148,7 @@ mod tests {
             sender.send(answer).unwrap();
             assert_eq!(place.addresses(), expected);
         }
-        // Nobody answers for now: who connects goes on with what is known.
+        // The resolver blocks, so the caller falls back to the last known addresses.
         assert_eq!(place.addresses(), at(2));
         sender.send(Ok(at(3))).unwrap();
         assert_eq!(place.addresses(), at(3), "the same question, answered at last");

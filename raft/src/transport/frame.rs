@@ -1,19 +1,21 @@
-//! Frames on a stream: length, checksum, number, bytes.
+//! Splits a byte stream into checksummed frames.
 //!
 //! ```text
 //!   0        4        8              16
 //!   │ len    │ crc32  │ number       │ len bytes: one message, see `codec`
 //! ```
-//! Little-endian; the checksum covers number and bytes. The number is the sender's own count of its
-//! messages: a trace of both ends tells by it which message came. A length beyond the limit or a checksum that does
-//! not match ends the connection: there is no way to find the next frame.
+//! All fields are little-endian. The checksum covers `number` and the body. `number` is the
+//! sender's message counter, which lets a trace match each send with its receive.
+//!
+//! An oversized length or a checksum mismatch closes the connection, because the start of the next
+//! frame is then unknown.
 
 use std::io::{self, Read};
 
-/// Bytes before each message.
+/// The length of a frame header.
 pub(super) const HEAD_LEN: usize = 16;
 
-/// Appends a frame whose bytes `fill` writes. On its error nothing is appended.
+/// Appends a frame whose body `fill` writes. If `fill` fails, `to` is left unchanged.
 pub(super) fn append<E>(
     to: &mut Vec<u8>,
     number: u64,
@@ -34,7 +36,7 @@ pub(super) fn append<E>(
     Ok(())
 }
 
-/// Reads the next frame into `body`; its number, or none at the end of the stream.
+/// Reads the next frame into `body` and returns its number, or `None` at the end of the stream.
 pub(super) fn read(from: &mut impl Read, body: &mut Vec<u8>, max: u32) -> io::Result<Option<u64>> {
     let mut head = [0; HEAD_LEN];
     match from.read(&mut head[..1])? {
@@ -48,7 +50,7 @@ pub(super) fn read(from: &mut impl Read, body: &mut Vec<u8>, max: u32) -> io::Re
         return Err(bad(format!("a frame of {len} bytes, {max} allowed")));
     }
     body.clear();
-    // Grows with what arrives, not with what is claimed.
+    // The buffer grows with the bytes received, so a false length cannot force an allocation.
     let read = from.take(u64::from(len)).read_to_end(body)?;
     if read as u64 != u64::from(len) {
         return Err(io::ErrorKind::UnexpectedEof.into());

@@ -1,28 +1,29 @@
-//! What two nodes tell each other before the first message.
+//! The handshake that precedes the first message on a connection.
 //!
-//! The one that connects sends a hello, the other answers with a hello of its own and a verdict.
-//! Both sides check: same protocol, same cluster, the node that was meant, and that it is still the
-//! node it was.
+//! The initiator sends a hello. The acceptor replies with its own hello, which includes a verdict.
+//! Both sides check the protocol version, the cluster id and the node ids, and that the peer's
+//! data directory has not been wiped or rolled back.
 //!
 //! ```text
 //!  0       6     8        16      24      32        48            56     57        58     62
 //!  │ magic │ ver │ cluster │ from │ to    │ log id  │ incarnation │ lane │ verdict │ crc32 │
 //! ```
-//! Little-endian, 62 bytes, the checksum over all before it. Magic and version never move.
+//! A hello has 62 bytes and is little-endian. The checksum covers all preceding bytes. The magic
+//! and the version have the same offsets in every protocol version.
 //!
-//! Version 0.1.0 speaks version 3 and ends a connection that begins with another. It does not look
-//! at the verdict of whoever connects, as long as it is one that it knows. So every node connects
-//! with version 3, and one that speaks version 4 says [`SPEAKS_4`] in place of a verdict. If the
-//! other does too it answers with version 4. Both then exchange greetings (see `counter_exchange`), and may
-//! give each other notices (see `notice`) and what the other lacks (see `repair`). After the hellos
-//! the two versions are the same otherwise.
+//! Release 0.1.0 supports only version 3 and closes connections that start with another version.
+//! It ignores the verdict field of the initiator's hello, provided that the value is valid. Every
+//! node therefore initiates with version 3, and signals support for version 4 by setting that field
+//! to [`SUPPORTS_V4`]. An acceptor that also supports version 4 replies with it. The two then
+//! exchange rollback counters (`counter_exchange`), and may send notices (`notice`) and repair
+//! requests (`repair`). The versions are otherwise identical.
 //!
-//! A node whose disk was wiped or put back to an older copy has forgotten promises that it made.
-//! After a wipe its log id differs, and peers that knew it refuse it. An older copy is found by the
-//! numbers that peers remember: see `rollback`. Nodes of version 3 know none. Of them the incarnation
-//! is compared, which grows each time the log is opened. What peers know outlives their process.
-//! The node that is found out gives up for good: else peers that come later and never knew it would
-//! let it in.
+//! A node whose disk was wiped or rolled back has forgotten its votes and acknowledgements. A wipe
+//! changes its log id, so peers that knew the node reject it. A rollback is detected with the
+//! counters that peers store (see `rollback`). Version 3 nodes have no counters, so for them we
+//! compare the incarnation, which grows each time the log is opened. Peers persist all of these.
+//! A rejected node stops permanently, because members added later would not know its history and
+//! would accept it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,19 +46,19 @@ use crate::{
     rollback::{CounterExchange, RollbackCounters},
 };
 
-/// Version of hello, frames and codec.
+/// The protocol version, which covers the handshake, the framing and the codec.
 pub const VERSION: u16 = 4;
 
-/// The version with which every connection begins, and all that version 0.1.0 speaks.
+/// The version of every initiator's hello, and the only one that release 0.1.0 supports.
 pub(crate) const VERSION_3: u16 = 3;
 
-/// What stands in place of a verdict where a node connects that speaks version 4.
+/// The value of the verdict field with which an initiator signals support for version 4.
 pub(super) const SUPPORTS_V4: Verdict = Verdict::Certificate;
 
 const MAGIC: &[u8; 6] = b"hlraft";
 const LEN: usize = 62;
 
-/// What a node says of itself.
+/// The handshake message in which a node identifies itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(super) version: u16,
@@ -70,21 +71,21 @@ pub(crate) struct Hello {
     pub(super) verdict: Verdict,
 }
 
-/// Whether the other side is accepted.
+/// Whether a peer is accepted and, if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Welcome = 0,
-    /// Another cluster.
+    /// The peer belongs to another cluster.
     Cluster = 1,
-    /// The hello is meant for another node.
+    /// The hello is addressed to another node.
     Node = 2,
-    /// Not one of the peers.
+    /// The sender is not a known peer.
     Stranger = 3,
-    /// The same node over another log: its disk was replaced.
+    /// The peer's log id has changed, so its disk was wiped or replaced.
     Log = 4,
-    /// The same log, opened fewer times than before: an older copy of the disk.
+    /// The peer's incarnation has decreased, so its disk was rolled back.
     Incarnation = 5,
-    /// Its certificate is of another node.
+    /// The peer's certificate was issued for another node.
     Certificate = 6,
 }
 
@@ -189,35 +190,35 @@ fn number(hello: &[u8; LEN], at: usize) -> u64 {
     u64::from_le_bytes(number)
 }
 
-/// The hello with which a connection begins, for a proxy between two nodes: it passes the bytes on,
-/// and leaves it to the node to judge them.
+/// An unvalidated hello, for use by a proxy between two nodes. The proxy forwards the bytes
+/// unchanged, and the receiving node validates them.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct PassingHello {
-    /// As they came.
+    /// The hello as received.
     pub bytes: [u8; LEN],
-    /// Who connects.
+    /// The sender.
     pub from: NodeId,
-    /// To whom.
+    /// The intended receiver.
     pub to: NodeId,
 }
 
 impl PassingHello {
-    /// Takes it from a connection.
+    /// Reads a hello from `connection`.
     ///
     /// # Errors
-    /// What the connection said.
+    /// Returns any error from reading the connection.
     pub fn read(connection: &mut impl Read) -> io::Result<Self> {
         let mut bytes = [0; LEN];
         connection.read_exact(&mut bytes)?;
         Ok(Self { bytes, from: number(&bytes, 16), to: number(&bytes, 24) })
     }
 
-    /// Passes on what the node that connected says next, if this is the answer to its hello: two nodes
-    /// of version 4 greet each other before the first frame.
+    /// Forwards the initiator's rollback counters, which precede its first frame in version 4.
+    /// `self` must be the acceptor's reply. Does nothing if that reply selected version 3.
     ///
     /// # Errors
-    /// What the connections said.
+    /// Fails on an I/O error or if the counters are malformed.
     pub fn pass_greeting(&self, from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
         if u16::from_le_bytes([self.bytes[6], self.bytes[7]]) < VERSION {
             return Ok(());
@@ -226,25 +227,25 @@ impl PassingHello {
     }
 }
 
-/// What is remembered of peers from earlier runs, whom to tell of what is new, and what each peer is
-/// told of this node.
+/// The node's interface to the transport: stored information about peers, callbacks for peer
+/// events, and the information that the node announces about itself.
 pub(crate) struct PeerContext {
     pub(crate) seen_peers: BTreeMap<NodeId, (LogId, u64)>,
     pub(crate) on_peer_seen: Box<dyn Fn(NodeId, LogId, u64) + Send + Sync>,
-    /// A peer says that this node forgot what it promised.
+    /// Called when a peer reports that this node's directory was wiped or rolled back.
     pub(crate) on_rejected: Box<dyn Fn(NodeId) + Send + Sync>,
-    /// A peer gives notice of something.
+    /// Called when a peer sends a notice.
     pub(crate) on_notice: Box<dyn Fn(NodeId, Notice) + Send + Sync>,
-    /// What this node gives to a peer that lacks something.
+    /// Serves a peer's repair request.
     pub(crate) on_repair_request: RequestHandler,
-    /// A peer answered to what this node lacks.
+    /// Called with a peer's response to this node's repair request.
     pub(crate) on_repair_response: ResponseHandler,
-    /// Nodes that this one does not know may be newer members. Only one that takes no messages lets
-    /// them in.
+    /// Whether to reject unknown nodes. They may be members that were added recently, so a node
+    /// that processes no Raft messages sets this to `false` and accepts them.
     pub(crate) knows_all_members: bool,
-    /// Where this node is to be reached, if it knows.
+    /// This node's advertised addresses, if known.
     pub(crate) own_member: Option<Member>,
-    /// By which peers tell whether this disk is the one that they knew.
+    /// The counters with which nodes detect a rolled-back directory.
     pub(crate) counters: Arc<RollbackCounters>,
 }
 
@@ -268,22 +269,22 @@ impl Default for PeerContext {
     }
 }
 
-/// What the answer to a hello showed of a peer.
+/// What the handshake revealed about a peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerInfo {
     pub(super) incarnation: u64,
     pub(super) supports_v4: bool,
 }
 
-/// Who this node is, and what it remembers of its peers.
+/// Performs handshakes. Holds this node's identity and the last known identity of each peer.
 pub(crate) struct Handshaker {
     pub(crate) cluster: u64,
     pub(crate) id: NodeId,
     pub(crate) log_id: LogId,
     pub(crate) incarnation: u64,
-    /// Whether nobody else is a member.
+    /// Whether to reject nodes that are not in `peers`.
     pub(crate) knows_all_members: bool,
-    /// Those it talks to.
+    /// The nodes that this node currently communicates with.
     pub(crate) peers: Mutex<BTreeSet<NodeId>>,
     pub(crate) seen_peers: Mutex<BTreeMap<NodeId, (LogId, u64)>>,
     pub(crate) on_peer_seen: Box<dyn Fn(NodeId, LogId, u64) + Send + Sync>,
@@ -292,7 +293,7 @@ pub(crate) struct Handshaker {
 }
 
 impl Handshaker {
-    /// What this node says to `to`; both speak `version`.
+    /// Builds this node's hello for node `to`, with the given protocol `version`.
     pub(crate) fn hello(
         &self,
         version: u16,
@@ -305,8 +306,8 @@ impl Handshaker {
         Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict }
     }
 
-    /// Whether the other side may talk to this node. Remembers it, if so. The version is the one
-    /// that both speak.
+    /// Decides whether to accept the sender of `hello`, and records its identity if so.
+    /// `hello.version` must be the negotiated version.
     pub(crate) fn check_hello(&self, hello: &Hello) -> Verdict {
         if hello.cluster != self.cluster {
             return Verdict::Cluster;
@@ -314,15 +315,16 @@ impl Handshaker {
         if hello.to != self.id {
             return Verdict::Node;
         }
-        // What a thread that panicked left there is whole: it is written in one piece.
+        // Poisoning is harmless, because no update can panic halfway.
         let is_peer =
             self.peers.lock().unwrap_or_else(PoisonError::into_inner).contains(&hello.from);
         if !is_peer && self.knows_all_members {
             return Verdict::Stranger;
         }
         let now = (hello.log_id, hello.incarnation);
-        // A copy that was started elsewhere by mistake raises the incarnation, and the node itself
-        // would be refused. Its numbers do not have that flaw, once it has told any.
+        // Accidentally starting a copy of a directory raises the incarnation that peers have seen,
+        // which would lock out the original. The counters do not have this flaw, so they replace
+        // the incarnation check once we have one for the peer.
         let by_numbers = hello.version >= VERSION && self.counters.knows(hello.from);
         let mut seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
         match seen.get(&hello.from) {
@@ -335,26 +337,27 @@ impl Handshaker {
         }
         seen.insert(hello.from, now);
         if hello.version >= VERSION {
-            // Before its incarnation is written down: from now on that counts no more.
+            // Register a counter before the incarnation is persisted, so that the incarnation is
+            // not used to reject this peer from now on.
             self.counters.on_peer_counter(hello.from, 0);
         }
         (self.on_peer_seen)(hello.from, hello.log_id, hello.incarnation);
         Verdict::Welcome
     }
 
-    /// Whether a peer is known to run still as it did under `incarnation`, or nothing is known.
+    /// Returns `false` if `peer` is known to have restarted since `incarnation`.
     pub(super) fn is_same_incarnation(&self, peer: NodeId, incarnation: u64) -> bool {
         let seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
         seen.get(&peer).is_none_or(|(_, now)| *now <= incarnation)
     }
 
-    /// Whether a node of that number was met that has another log.
+    /// Returns whether we have seen the sender's node id with a different log id.
     fn is_another(&self, hello: &Hello) -> bool {
         let seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
         seen.get(&hello.from).is_some_and(|(log_id, _)| *log_id != hello.log_id)
     }
 
-    /// Says hello on a fresh connection to `to`, and hears it out.
+    /// Performs the initiator's side of the handshake on a new connection to node `to`.
     pub(super) fn initiate(
         &self,
         stream: &mut Box<dyn Wire>,
@@ -363,8 +366,8 @@ impl Handshaker {
     ) -> io::Result<PeerInfo> {
         self.hello(VERSION_3, to, purpose, SUPPORTS_V4).write(stream)?;
         let reply = Hello::read(stream)?;
-        // An address may have gone to a node of another cluster, with the same numbers even. What
-        // that one says of this node's past means nothing.
+        // The address may now belong to a node of another cluster, possibly with the same cluster
+        // and node ids. Ignore such a node's claim that our directory was wiped or rolled back.
         let disowns = matches!(reply.verdict, Verdict::Log | Verdict::Incarnation);
         if reply.from == to && disowns && !self.is_another(&reply) {
             (self.on_rejected)(to);
@@ -385,13 +388,13 @@ impl Handshaker {
         Ok(PeerInfo { incarnation: reply.incarnation, supports_v4: speaks_4 })
     }
 
-    /// Hears the hello of a fresh connection and answers it. Returns it with the version that both
-    /// speak.
+    /// Performs the acceptor's side of the handshake. Returns the peer's hello, with `version` set
+    /// to the negotiated version.
     pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<Hello> {
         let said = Hello::read(stream)?;
         let version = if said.verdict == SUPPORTS_V4 { VERSION } else { VERSION_3 };
         let hello = Hello { version, ..said };
-        // First, so that nobody is remembered under a name that is not shown to be its own.
+        // Authenticate first, so that `check_hello` never records an unproven identity.
         let verdict = match stream.is(hello.from, self.cluster) {
             true => self.check_hello(&hello),
             false => Verdict::Certificate,
@@ -404,7 +407,7 @@ impl Handshaker {
         Ok(hello)
     }
 
-    /// Both sides tell what they heard from each other. An error if this node forgot what it told.
+    /// Exchanges rollback counters. Fails if they show that this node was rolled back.
     fn greet(&self, stream: &mut Box<dyn Wire>, peer: NodeId) -> io::Result<()> {
         stream.write_all(&self.counters.exchange_for(peer).encode())?;
         if self.counters.compare(peer, CounterExchange::read(stream)?) {

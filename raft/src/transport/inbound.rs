@@ -1,11 +1,13 @@
-//! Connections that peers open: accept, hear the hello, hand each frame's message over.
+//! Accepts connections from peers, performs the handshake and delivers their messages to the node.
 //!
-//! A peer has one connection for each lane; a new one replaces the old, which may be the half-open
-//! rest of a machine that vanished.
-//! Connections that have not introduced themselves are few and short-lived, and where too many come
-//! the oldest of them goes: idle ones cannot keep a peer out.
-//! A connection that says what no correct node says is ended with the reason in the log and in
-//! [`Refusals`]; the other connections do not notice.
+//! Each peer has one connection per channel. A new connection replaces the old one, which may be
+//! half-open after the peer's machine crashed.
+//!
+//! Pending handshakes have a deadline and are limited in number. At the limit the oldest is closed,
+//! so idle connections cannot lock out a peer.
+//!
+//! A protocol violation closes only the offending connection. The reason is logged and recorded in
+//! [`Refusals`].
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,7 +37,7 @@ use crate::{
     trace::{self, Voice},
 };
 
-/// Connections that have not said hello yet.
+/// The maximum number of connections that have not completed the handshake.
 pub(super) const PENDING_HANDSHAKES_MAX: usize = 32;
 const READ_BUFFER: usize = 64 << 10;
 
@@ -50,22 +52,22 @@ pub(super) struct Inbound {
     refusals: Mutex<Refusals>,
 }
 
-/// Whom to tell of what comes in.
+/// The receivers of inbound messages and events.
 pub(super) struct Hooks {
     pub(super) deliver: Deliver,
     pub(super) on_notice: Box<dyn Fn(NodeId, Notice) + Send + Sync>,
     pub(super) on_repair_request: RequestHandler,
-    /// A peer that connects is there: whoever waits to reach it need not wait any longer.
+    /// Used to cut short the reconnect backoff for a peer that has just connected to us.
     pub(super) routes: Arc<Routes>,
 }
 
 #[derive(Default)]
 struct Connections {
-    /// Where the acceptor listens, to wake it.
+    /// The listening address, to which `stop` connects in order to wake the acceptor thread.
     listener: Option<SocketAddr>,
     count: u64,
     open: BTreeMap<(NodeId, Purpose), (u64, TcpStream)>,
-    /// Those that have not introduced themselves, oldest first.
+    /// Connections that have not completed the handshake, oldest first.
     strangers: VecDeque<(u64, TcpStream)>,
 }
 
@@ -97,28 +99,28 @@ impl Inbound {
         self.stopped.load(Ordering::SeqCst)
     }
 
-    /// Ends all connections and the acceptor.
+    /// Closes all connections and stops the acceptor thread.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
         let connections = self.connections();
         for (_, stream) in connections.open.values().chain(&connections.strangers) {
-            // It fails only if the connection is gone already.
+            // This fails only if the connection is already closed.
             let _gone = stream.shutdown(Shutdown::Both);
         }
         if let Some(address) = connections.listener {
-            // The acceptor waits in `accept`: a connection wakes it.
+            // Wake the acceptor thread, which is blocked in `accept`.
             let _woken = TcpStream::connect_timeout(&address, HELLO_TIMEOUT);
         }
     }
 
-    /// Connections that were ended for what they said.
+    /// Returns the count of rejected connections and the latest reason.
     pub(super) fn refusals(&self) -> Refusals {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn refuse(&self, peer: Option<NodeId>, error: &io::Error) {
         match error.kind() {
-            // A probe of the port, or a peer that gave up: it said nothing, so nothing is wrong.
+            // A port scan or a peer that gave up is not worth a warning.
             io::ErrorKind::UnexpectedEof => tracing::debug!(peer, %error, "a connection ended"),
             _ => tracing::warn!(peer, %error, "a connection is refused"),
         }
@@ -128,7 +130,7 @@ impl Inbound {
         refusals.last = Some((peer, error.to_string()));
     }
 
-    /// Ends the connections of a peer that is one no more.
+    /// Closes all inbound connections of a removed peer.
     pub(super) fn disconnect_peer(&self, peer: NodeId) {
         for ((of, _), (_, socket)) in &self.connections().open {
             if *of == peer {
@@ -137,7 +139,7 @@ impl Inbound {
         }
     }
 
-    /// Takes note of a fresh connection; its number.
+    /// Registers a new connection as pending, and returns its number.
     fn meet(&self, stream: &TcpStream) -> io::Result<u64> {
         let mut connections = self.connections();
         if connections.strangers.len() >= PENDING_HANDSHAKES_MAX
@@ -155,7 +157,8 @@ impl Inbound {
         self.connections().strangers.retain(|(of, _)| *of != number);
     }
 
-    /// Makes a connection the one of a peer's lane; false if the transport is stopping.
+    /// Makes `stream` the current connection for `key` and closes the previous one. Returns `false`
+    /// if the transport is stopping.
     fn register(&self, key: (NodeId, Purpose), number: u64, stream: TcpStream) -> bool {
         let mut connections = self.connections();
         if self.is_stopped() {
@@ -167,7 +170,7 @@ impl Inbound {
         true
     }
 
-    /// Whether the connection was still that of its peer's lane.
+    /// Removes connection `number`. Returns `false` if a newer one had already replaced it.
     fn forget(&self, key: (NodeId, Purpose), number: u64) -> bool {
         let mut connections = self.connections();
         let own = connections.open.get(&key).is_some_and(|(open, _)| *open == number);
@@ -189,7 +192,7 @@ fn accept(inbound: &Arc<Inbound>, listener: &TcpListener) {
         let stream = match listener.accept() {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // Out of descriptors, most likely: others will close some.
+                // Most likely out of file descriptors. Wait for other threads to close some.
                 tracing::warn!(%error, "accept failed");
                 thread::sleep(Duration::from_millis(50));
                 continue;
@@ -247,7 +250,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     ended
 }
 
-/// Who is there, shown as far as it can be shown.
+/// Performs the TLS handshake, if configured, and then the hello exchange.
 fn introduction(inbound: &Inbound, stream: TcpStream) -> io::Result<(Hello, Box<dyn Wire>)> {
     let socket = Socket::new(stream, HELLO_TIMEOUT)?;
     let mut wire: Box<dyn Wire> = match &inbound.security {

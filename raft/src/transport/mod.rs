@@ -1,21 +1,23 @@
-//! Carries messages between nodes over TCP.
+//! Sends Raft messages between nodes over TCP.
 //!
 //! ```text
-//!   node ── send ──▶ Outbox (peer, lane) ──▶ thread: connect, hello, frames ──▶ socket
+//!   node ── send ──▶ Outbox (peer, channel) ──▶ thread: connect, hello, frames ──▶ socket
 //!   node ◀─ deliver ── thread: frames ◀── hello ◀── accept ◀── socket
 //! ```
-//! Above: the node, which hands messages over without waiting and is handed those that come in.
-//! Below: the standard library's sockets, one thread for each connection, no runtime.
+//! Sending never blocks the node, and a callback delivers received messages. The transport uses the
+//! standard library's blocking sockets, with one thread per connection and no async runtime.
 //!
-//! Each pair of nodes has three lanes in each direction, each a connection of its own, so that a
-//! heartbeat or a vote never waits behind entries, nor entries behind a snapshot. A node that lacks
-//! something asks over one more: see `repair`.
-//! A message may be lost at any time and nothing here repeats it: Raft does. Messages of one lane
-//! do not overtake each other while a connection lasts.
+//! Each pair of nodes has three channels ([`Lane`]) in each direction. Each is a separate
+//! connection, so heartbeats and votes never wait for entries, and entries never wait for a
+//! snapshot. Repair requests use a fourth connection (see `repair`).
 //!
-//! INVARIANT: memory is bounded by [`Settings`], never by what a peer claims or sends.
-//! Without [`Settings::security`] there is neither encryption nor authentication, and addresses
-//! beyond loopback are refused unless [`Settings::insecure`] says otherwise.
+//! Any message may be lost. The transport leaves retransmission to Raft. Messages on one connection
+//! arrive in order.
+//!
+//! INVARIANT: memory use is bounded by [`Settings`], regardless of what a peer claims or sends.
+//!
+//! Without [`Settings::security`] there is no encryption or authentication, so non-loopback
+//! addresses are rejected unless [`Settings::insecure`] is set.
 
 mod counter_exchange;
 mod dial;
@@ -82,19 +84,19 @@ use crate::{
     trace::{self, Tracer},
 };
 
-/// For everything up to the answer to the hello.
+/// The deadline for the entire handshake, including TLS.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// A peer that takes no byte for this long is as good as gone.
+/// A connection is considered dead if a write makes no progress for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One of the connections between two nodes.
+/// A channel: one of the three connections over which a node sends messages to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Heartbeats, votes, answers.
+    /// Heartbeats, votes and all replies.
     Control = 0,
-    /// Entries.
+    /// Log entries.
     Log = 1,
-    /// Snapshots.
+    /// Snapshot chunks.
     Snapshot = 2,
 }
 
@@ -130,7 +132,7 @@ impl Lane {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Messages(Lane),
-    /// Only between nodes that speak version 4.
+    /// Repair requests and responses. Requires protocol version 4.
     Repair,
 }
 
@@ -156,33 +158,33 @@ impl From<Lane> for Purpose {
     }
 }
 
-/// Who this node is and whom it talks to.
+/// The identity of this node, its peers, and the limits of the transport.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its id.
+    /// This node's id.
     pub id: NodeId,
-    /// The cluster; nodes of another one are refused.
+    /// The cluster id. Nodes of other clusters are rejected.
     pub cluster: u64,
-    /// Names its log for ever.
+    /// The permanent id of this node's log.
     pub log_id: LogId,
-    /// How often the log was opened.
+    /// The number of times that the log has been opened.
     pub incarnation: u64,
-    /// All nodes; its own address is not used.
+    /// The address of each node. This node's own entry is ignored.
     pub peers: BTreeMap<NodeId, SocketAddr>,
-    /// Largest message, in bytes, below 4 GiB.
+    /// The maximum size of an encoded message, in bytes.
     pub message_bytes_max: u32,
-    /// Bytes that may wait for one lane of one peer.
+    /// The maximum number of bytes queued for a peer on each of the entry and snapshot channels.
     pub outbox_bytes_max: u64,
-    /// What protects connections and shows who is at the other end.
+    /// Encrypts connections and authenticates peers.
     pub security: Option<Arc<dyn Security>>,
-    /// Allow addresses beyond loopback without that.
+    /// Allows non-loopback addresses even without `security`.
     pub insecure: bool,
-    /// Where messages that leave, come or get lost are told.
+    /// Receives an event for each message that is sent, received or lost.
     pub tracer: Tracer,
 }
 
 impl Settings {
-    /// Whether addresses beyond loopback may be used.
+    /// Returns whether non-loopback addresses may be used.
     fn may_go_far(&self) -> bool {
         self.security.is_some() || self.insecure
     }
@@ -192,31 +194,31 @@ impl Settings {
     }
 }
 
-/// Connections that this node ended for what they said, since it started.
+/// The connections that this node has closed because of a failed handshake or a protocol violation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Refusals {
-    /// How many.
+    /// The number of such connections since the transport started.
     pub count: u64,
-    /// Who it was the last time, if it had said, and why.
+    /// The most recent one: the peer, if it completed the handshake, and the reason.
     pub last: Option<(Option<NodeId>, String)>,
 }
 
-/// What becomes of a message that came in. May wait: the peer then waits too. False ends the
-/// connection.
+/// The callback for received messages. It may block, which applies backpressure to the peer.
+/// Returning `false` closes the connection.
 pub(crate) type Deliver = Arc<dyn Fn(Message) -> bool + Send + Sync>;
 
-/// The running transport.
+/// A running transport. Dropping it closes all connections.
 pub struct Transport {
     settings: Settings,
-    /// Where this node is to be reached.
+    /// This node's advertised addresses.
     own_member: Option<Member>,
     handshaker: Arc<Handshaker>,
     routes: Arc<Routes>,
     outboxes: BTreeMap<(NodeId, Lane), Arc<Outbox>>,
-    /// To those who were asked for something.
+    /// One sender per peer, created by the first repair request to that peer.
     repair_senders: BTreeMap<NodeId, RequestSender>,
     on_repair_response: repair::ResponseHandler,
-    /// Messages sent.
+    /// The number to assign to the next message.
     number: AtomicU64,
     inbound: Arc<Inbound>,
     threads: Vec<JoinHandle<()>>,
@@ -224,16 +226,16 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Listens, and connects to peers as soon as there is something to tell them.
+    /// Starts accepting connections on `listener`, and connects to the peers in the background.
     ///
     /// # Errors
-    /// `InvalidInput` for an address beyond loopback without [`Settings::security`] or
-    /// [`Settings::insecure`]; whatever the system says about the listener or threads.
+    /// Returns `InvalidInput` for a non-loopback address without [`Settings::security`] or
+    /// [`Settings::insecure`]. Also fails if the listener is unusable or a thread cannot start.
     pub fn start(settings: &Settings, listener: TcpListener, deliver: Deliver) -> io::Result<Self> {
         Self::start_with_context(settings, listener, deliver, PeerContext::default())
     }
 
-    /// As [`Transport::start`], for a node that remembers its peers.
+    /// Like [`Transport::start`], but with the node's stored peer information and callbacks.
     pub(crate) fn start_with_context(
         settings: &Settings,
         listener: TcpListener,
@@ -290,17 +292,17 @@ impl Transport {
         Ok(transport)
     }
 
-    /// From now on these are the nodes to talk to, and nobody else. Connections to those that stay
-    /// where they are stay open. A peer at an address that is not allowed is left out.
+    /// Replaces the set of peers. Connections to peers with an unchanged address stay open. A peer
+    /// whose address is not allowed is skipped, and an error is logged.
     ///
     /// # Errors
-    /// If there is no thread for a connection.
+    /// Fails if a connection thread cannot be spawned.
     pub fn set_peers(&mut self, peers: &BTreeMap<NodeId, SocketAddr>) -> io::Result<()> {
         let places = peers.iter().map(|(id, address)| (*id, vec![Endpoint::At(*address)]));
         self.set_endpoints(&places.collect())
     }
 
-    /// As [`Transport::set_peers`], where each may be in several places.
+    /// Like [`Transport::set_peers`], but each peer may have several endpoints.
     pub(crate) fn set_endpoints(
         &mut self,
         peers: &BTreeMap<NodeId, Vec<Endpoint>>,
@@ -337,20 +339,20 @@ impl Transport {
         Ok(())
     }
 
-    /// Where a peer answered last.
+    /// Returns the address of the last successful connection to `peer`.
     pub(crate) fn last_address(&self, peer: NodeId) -> Option<SocketAddr> {
         self.routes.lock().get(&peer)?.last_address()
     }
 
-    /// Gives a peer notice of something, if it understands that. Never waits; it may get lost.
+    /// Queues a notice without blocking. It may be lost, and is not sent to a version 3 peer.
     pub(crate) fn send_notice(&self, peer: NodeId, notice: Notice) {
         if let Some(outbox) = self.outboxes.get(&(peer, Lane::Control)) {
             outbox.notice(notice);
         }
     }
 
-    /// Asks a peer for something. Never waits; what it gives, or that it gives nothing, is handed to
-    /// the node.
+    /// Queues a repair request without blocking. The response is passed to `on_repair_response`,
+    /// and is empty if the exchange fails. Requests to unknown or busy peers may be dropped.
     pub(crate) fn send_repair_request(
         &mut self,
         peer: NodeId,
@@ -421,14 +423,14 @@ impl Transport {
         Ok(())
     }
 
-    /// What is told of messages that do not get to a peer.
+    /// Returns the reporter for lost messages to `peer`.
     fn losses(&self, peer: NodeId) -> LossReporter {
         let Settings { id, incarnation, ref tracer, .. } = self.settings;
         let meter = Outgoing::to(peer);
         LossReporter { node_tracer: tracer.of(id), from: id, incarnation, to: peer, metrics: meter }
     }
 
-    /// Hands a message over. Never waits; whether it arrives is not known.
+    /// Queues a message without blocking. Delivery is not guaranteed.
     pub fn send(&self, message: Message) {
         let lane = Lane::for_body(&message.body);
         let number = self.number.fetch_add(1, Ordering::Relaxed);
@@ -441,19 +443,19 @@ impl Transport {
         }
     }
 
-    /// Messages that were dropped because too many waited for their peer.
+    /// Returns the number of messages to current peers that were dropped because a queue was full.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.outboxes.values().map(|outbox| outbox.dropped()).sum()
     }
 
-    /// Connections that were ended for what they said.
+    /// Returns the count of rejected connections and the latest reason.
     #[must_use]
     pub fn refusals(&self) -> Refusals {
         self.inbound.refusals()
     }
 
-    /// Ends all connections and threads. What waits is not sent.
+    /// Closes all connections and stops the threads. Queued messages are discarded.
     pub fn shutdown(&mut self) {
         self.outboxes.values().for_each(|outbox| outbox.close());
         self.repair_senders.clear();
@@ -466,10 +468,10 @@ impl Transport {
     }
 }
 
-/// What fuzzers try: bytes of a hello and of the frames after it. Not part of the API.
+/// The fuzzing entry point, which runs every decoder on `data`. Not part of the API.
 ///
-/// Whatever decodes must encode to the same bytes again, and what the guard lets through must have
-/// numbers with which arithmetic is safe.
+/// Anything that decodes must encode to the same bytes, and a message that passes validation must
+/// have a term that cannot overflow.
 #[doc(hidden)]
 pub fn fuzz(data: &[u8]) {
     const BYTES_MAX: u32 = 1 << 16;

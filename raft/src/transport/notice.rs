@@ -1,9 +1,8 @@
-//! Notices: hints between nodes that are no messages of Raft. Nothing depends on them, and lost
-//! ones are sent again.
+//! Notices: hints between nodes that are not Raft messages. Losing one does not affect safety, and
+//! their information is sent again later.
 //!
-//! Above: the node. Below: frames of the control lane, under a number that no message has. Only a
-//! peer that speaks version 4 is told any, and it passes over those of a kind that it does not know:
-//! so a newer node may say more.
+//! A notice is a frame on the control channel with a reserved frame number. Only version 4 peers
+//! receive notices. They ignore unknown kinds, so later releases can add more.
 
 use std::net::SocketAddr;
 
@@ -16,22 +15,22 @@ use crate::{
     message::NodeId,
 };
 
-/// The number of frames that hold a notice.
+/// The frame number that is reserved for notices.
 pub(super) const NUMBER: u64 = u64::MAX;
-/// Bytes of a notice at most.
+/// The maximum size of an encoded notice.
 const BYTES_MAX: u64 = 4096;
 
-/// Something that is worth knowing. Of each kind only the last one counts.
+/// A hint for a peer. A newer notice supersedes an older one of the same kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Notice {
-    /// Where the sender is to be reached, as it was told at its start.
+    /// The sender's addresses, as configured at its startup.
     Place(Member),
-    /// Where the sender reaches the receiver.
+    /// The address at which the sender reached the receiver.
     Reached(SocketAddr),
-    /// The members that the sender, which leads, does not hear.
+    /// Sent by the leader: the members that are not responding to it.
     Silent(Vec<NodeId>),
-    /// The sender's new number for the receiver: see `rollback`. A lost one is made up for by the
-    /// greeting of the next connection.
+    /// The sender's new rollback counter for the receiver (see `rollback`). If it is lost, the next
+    /// connection's counter exchange carries the value.
     Number(u64),
     /// The sender's log position and election state: see `core::peer_state`.
     State(PeerState),
@@ -40,7 +39,7 @@ pub(crate) enum Notice {
 }
 
 impl Notice {
-    /// Tells the kinds apart.
+    /// Returns the variant's discriminant.
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Self::Place(_) => 0,
@@ -52,12 +51,12 @@ impl Notice {
         }
     }
 
-    /// Its bytes, if they are within the limit.
+    /// Encodes the notice. Returns `None` if it exceeds the size limit.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         encode_small(self, BYTES_MAX)
     }
 
-    /// None for a kind that this version does not know.
+    /// Returns `None` if the notice is malformed or of an unknown kind.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         decode_small(bytes, BYTES_MAX)
     }

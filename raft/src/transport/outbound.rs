@@ -1,9 +1,10 @@
-//! One lane to one peer: connect, say hello, send frames; after a failure wait longer and longer
-//! before the next attempt, unless there is news of the peer.
+//! The sending thread of one channel to one peer. It connects, performs the handshake and writes
+//! frames. After a failure it retries with exponential backoff, or at once if the peer connects to
+//! us or its endpoints change.
 //!
-//! A peer that went away has closed its end, and the first bytes that are written to such a
-//! connection vanish without an error. So it is looked at before each write: what matters, such as
-//! a vote, goes over a new connection then.
+//! The first write to a connection that the peer has closed succeeds, but its data is lost. The
+//! thread therefore checks the connection before each write and reconnects if necessary, so that
+//! the first message to a restarted peer, such as a vote, arrives.
 
 use std::{
     io::{self, Write},
@@ -29,7 +30,7 @@ use crate::{
 
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// Frames are gathered up to here before they go to the socket.
+/// Frames are buffered up to this size before they are written to the socket.
 const GATHER_BYTES: usize = 256 << 10;
 
 pub(super) struct Link {
@@ -37,7 +38,7 @@ pub(super) struct Link {
     pub(super) channel: Lane,
     pub(super) outbox: Arc<Outbox>,
     pub(super) codec: Bincode,
-    /// Where this node is to be reached.
+    /// This node's advertised addresses.
     pub(super) own_member: Option<Member>,
 }
 
@@ -49,8 +50,8 @@ pub(super) fn spawn(link: Link) -> io::Result<JoinHandle<()>> {
 
 fn run(mut line: Line) {
     let (mut retry, mut told) = (RETRY_MIN, false);
-    // The control lane stands also while there is nothing to say: each node remembers every other
-    // then, and one that comes back without its disk is known to all.
+    // The control channel connects even if there is nothing to send. Every node thus learns every
+    // other's log id, and can reject a node that returns with a wiped disk.
     let always = line.link.channel == Lane::Control;
     if always {
         line.link.outbox.wake();
@@ -63,7 +64,7 @@ fn run(mut line: Line) {
         };
         let link = &line.link;
         link.outbox.lost(count, &numbers);
-        // Once for each time that the peer goes away, and not where it only starts again.
+        // Log once per outage, and only at maximum backoff, so that a quick restart is not logged.
         if !told && retry == RETRY_MAX {
             tracing::info!(peer = link.dialler.peer, lane = ?link.channel, %error, "not reachable");
             told = true;
@@ -78,18 +79,18 @@ fn run(mut line: Line) {
     }
 }
 
-/// A link, and its connection while there is one.
+/// A link and its current connection, if any.
 struct Line {
     link: Link,
     open: Option<Open>,
-    /// Whole frames that are to be written.
+    /// Complete frames that have not been written yet.
     buffer: Vec<u8>,
 }
 
 struct Open {
     to: Connection,
     prober: Prober,
-    /// The peer can be told numbers over this connection.
+    /// While this guard exists, the peer counts as able to receive rollback counters.
     _connected: Option<Connected>,
 }
 
@@ -126,7 +127,7 @@ impl Line {
         self.write()
     }
 
-    /// Whether there is a connection that the peer, as it runs now, has not left.
+    /// Returns whether there is a usable connection, and drops an unusable one.
     fn stands(&mut self) -> bool {
         let dialler = &self.link.dialler;
         let Some(open) = &mut self.open else { return false };
@@ -152,7 +153,8 @@ impl Line {
         self.greet(address)
     }
 
-    /// The first thing that a peer is told: where it was found, and where this node is to be found.
+    /// Starts a control connection by sending the address at which we reached the peer, and our own
+    /// advertised addresses.
     fn greet(&mut self, address: SocketAddr) -> io::Result<()> {
         if self.link.channel != Lane::Control {
             return Ok(());
@@ -176,12 +178,12 @@ impl Line {
             to.extend(bytes);
             Ok(())
         };
-        // Nothing in it fails.
+        // `fill` cannot fail.
         let _appended = frame::append(&mut self.buffer, notice::NUMBER, fill);
     }
 
-    /// Writes the gathered frames. Should the connection end right now they go over a new one: what
-    /// arrives twice does no harm.
+    /// Writes the buffered frames, and retries once on a new connection if that fails. The peer may
+    /// then receive duplicates, which Raft tolerates.
     fn write(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());

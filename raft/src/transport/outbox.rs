@@ -1,7 +1,7 @@
-//! Messages that wait for one lane of one peer.
+//! The send queue of one channel to one peer.
 //!
-//! Bounded in number and bytes: when it is full the oldest goes, since Raft sends again what
-//! matters and an old message is worth less than a new one. Pushing never waits.
+//! The queue is bounded by message count and by bytes, and pushing never blocks. A full queue drops
+//! its oldest message, because newer ones are more useful and Raft retransmits as needed.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,14 +16,14 @@ use crate::{
     trace::{self, Voice, What},
 };
 
-/// A message and its number among all that the node sent.
+/// A message and its sequence number among all messages that this node has sent.
 #[derive(Debug)]
 pub(super) struct Numbered {
     pub(super) number: u64,
     pub(super) message: Message,
 }
 
-/// Tells of messages that did not get to a peer.
+/// Reports undelivered messages to the trace and the metrics.
 #[derive(Clone, Debug)]
 pub(super) struct LossReporter {
     pub(super) node_tracer: Voice,
@@ -40,7 +40,7 @@ impl LossReporter {
     }
 }
 
-/// Bounds of an outbox.
+/// The capacity of an outbox.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub(super) messages: usize,
@@ -58,16 +58,16 @@ pub(super) struct Outbox {
 #[derive(Debug, Default)]
 struct Queue {
     messages: VecDeque<Numbered>,
-    /// The last one of each kind.
+    /// The latest notice of each kind.
     notices: BTreeMap<u8, Notice>,
     bytes: u64,
     dropped: u64,
-    /// There is news of the peer.
+    /// Set by `wake`, and cleared by `take`.
     woken: bool,
     closed: bool,
 }
 
-/// What there was to send; nothing if there is only news of the peer.
+/// The contents taken from an outbox. It is empty if the sending thread was only woken.
 #[derive(Debug, Default)]
 pub(super) struct SendBatch {
     pub(super) messages: VecDeque<Numbered>,
@@ -106,13 +106,13 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    /// There is news of the peer: its connection is looked at, also if nothing is to be sent.
+    /// Wakes the sending thread so that it checks its connection, even with nothing to send.
     pub(super) fn wake(&self) {
         self.lock().woken = true;
         self.changed.notify_one();
     }
 
-    /// Waits for something to send, or news of the peer; none once the outbox is closed.
+    /// Blocks until there is something to send or `wake` is called. Returns `None` once closed.
     pub(super) fn take(&self) -> Option<SendBatch> {
         let idle = |queue: &mut Queue| {
             let nothing = queue.messages.is_empty() && queue.notices.is_empty();
@@ -128,15 +128,15 @@ impl Outbox {
         Some(SendBatch { messages: std::mem::take(&mut queue.messages), notices })
     }
 
-    /// Waits for `time`, whatever is to be sent, but no longer than until there is news of the peer;
-    /// false once the outbox is closed.
+    /// Sleeps for `time`, or until `wake` is called. New messages do not end the sleep. Returns
+    /// `false` once the outbox is closed.
     pub(super) fn pause(&self, time: Duration) -> bool {
         let quiet = |queue: &mut Queue| !queue.closed && !queue.woken;
         let waited = self.changed.wait_timeout_while(self.lock(), time, quiet);
         !waited.unwrap_or_else(PoisonError::into_inner).0.closed
     }
 
-    /// The numbers of messages, if anybody wants to be told of those that are lost.
+    /// Returns the messages' numbers for a later call to `lost`, or none if tracing is off.
     pub(super) fn numbers(&self, messages: &VecDeque<Numbered>) -> Vec<u64> {
         match self.losses.node_tracer.is_on() {
             true => messages.iter().map(|message| message.number).collect(),
@@ -144,19 +144,18 @@ impl Outbox {
         }
     }
 
-    /// Bytes went out to the peer.
+    /// Records that `bytes` were written to the socket.
     pub(super) fn sent(&self, bytes: usize) {
         self.losses.metrics.bytes.increment(bytes as u64);
     }
 
-    /// So many were taken and did not get through, as far as is known here; which, if anybody wants
-    /// to be told.
+    /// Records that `count` messages from `take` may not have been sent, and traces `numbers`.
     pub(super) fn lost(&self, count: usize, numbers: &[u64]) {
         self.losses.metrics.failures.increment(count as u64);
         numbers.iter().for_each(|number| self.losses.record(*number, "connection lost"));
     }
 
-    /// Messages that were dropped because too many waited.
+    /// Returns the number of messages dropped because the queue was full.
     pub(super) fn dropped(&self) -> u64 {
         self.lock().dropped
     }

@@ -1,13 +1,14 @@
-//! The connection for healing: one node asks, the other gives. What is said stands in `crate::repair`.
+//! The connection for repair requests and responses, which are defined in `crate::repair`.
 //!
 //! ```text
-//!   node ── ask ──▶ thread of this peer ── question ──▶ thread of the connection ─▶ disk
-//!   node ◀─ given ─            checks   ◀── answer ───
+//!   node ── send ────────▶ worker thread ── request ──▶ peer's connection thread ─▶ disk
+//!   node ◀─ on_response ── (validates)   ◀─ response ──
 //! ```
-//! It is opened with the first question, to a peer that speaks version 4, and closed when there are
-//! none. Frames are those of messages; an answer has the number of its question. One question is open
-//! at a time, so memory is bounded by one answer for each peer, and whoever gives reads its disk on
-//! the connection's own thread. What was not asked for ends the connection.
+//! The first request opens the connection, which requires protocol version 4 and is closed when
+//! idle. It uses the same frames as messages, and a response has the frame number of its request.
+//! At most one request is in flight, which bounds memory to one response per peer. The server reads
+//! its disk on the connection's thread. A response that does not match the request closes the
+//! connection.
 
 use std::{
     io::{self, Write as _},
@@ -31,25 +32,25 @@ use crate::{
     repair::{REQUEST_BYTES_MAX, RepairData, RepairRequest, RepairResponse},
 };
 
-/// Whoever is silent for so long gives no answer.
+/// A request fails if the peer sends no data for this long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection without questions is closed after this.
+/// The connection is closed after this long without a request.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// What becomes of an answer.
+/// The callback that receives repair responses.
 pub(crate) type ResponseHandler = Arc<dyn Fn(NodeId, RepairResponse) + Send + Sync>;
 
-/// What a node answers to a question. May wait for the disk.
+/// The callback that serves repair requests. It may block on disk reads.
 pub(crate) type RequestHandler = Box<dyn Fn(NodeId, RepairRequest) -> RepairResponse + Send + Sync>;
 
-/// The way to a peer that is asked.
+/// The handle for sending requests to one peer. Dropping it stops the worker.
 #[derive(Debug)]
 pub(super) struct RequestSender {
     open: SyncSender<RepairRequest>,
     line: Arc<Mutex<Line>>,
 }
 
-/// The connection, to end it from another thread.
+/// The worker's socket, shared so that another thread can close it.
 #[derive(Debug, Default)]
 struct Line {
     socket: Option<TcpStream>,
@@ -57,12 +58,12 @@ struct Line {
 }
 
 fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
-    // Each change of it is one step.
+    // Poisoning is harmless, because no update can panic halfway.
     line.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl RequestSender {
-    /// Hands a question over. Never waits: one that finds another before it is not asked.
+    /// Queues a request without blocking. Drops it if another request is already queued.
     pub(super) fn send(&self, ask: RepairRequest) {
         if self.open.try_send(ask).is_err() {
             tracing::debug!("a question finds another before it");
@@ -80,13 +81,13 @@ impl Drop for RequestSender {
     }
 }
 
-/// Asks one peer.
+/// The thread that sends requests to one peer and reads the responses.
 pub(super) struct RequestWorker {
     pub(super) dialler: Dialler,
     pub(super) on_response: ResponseHandler,
-    /// Bytes of an answer.
+    /// The maximum size of a response.
     pub(super) bytes_max: u32,
-    /// Counts connections that are ended for what the peer said.
+    /// Used to record the peer's protocol violations.
     pub(super) inbound: Arc<Inbound>,
 }
 
@@ -181,7 +182,7 @@ fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::Result<()> 
     wire.flush()
 }
 
-/// Answers the questions that come over a connection until it ends.
+/// Serves requests until the connection closes or the handler returns `None`.
 pub(super) fn serve(
     mut wire: Box<dyn Wire>,
     bytes_max: u32,

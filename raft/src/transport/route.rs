@@ -1,8 +1,7 @@
-//! The way to one peer: the places where it may be, and where it answered last.
+//! The candidate endpoints of one peer, and the one that last worked.
 //!
-//! Above: the transport, which says what the places are. Beside: the three lanes, which try them
-//! and share what they find. Who answers must be the node that was meant, over the log that it had
-//! (see `handshake`), so a stranger at an old address is passed over.
+//! The transport sets the endpoints. The peer's channels try them, and share the result. The
+//! handshake checks the node id and the log id, so an unrelated node at an old address is skipped.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +12,7 @@ use std::{
 use super::{endpoint::Endpoint, outbox::Outbox};
 use crate::message::NodeId;
 
-/// The ways to all peers.
+/// The routes to all peers.
 #[derive(Debug, Default)]
 pub(super) struct Routes(Mutex<BTreeMap<NodeId, Arc<Route>>>);
 
@@ -22,7 +21,7 @@ impl Routes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// There is news of the peer.
+    /// Wakes the sending threads of `peer`. See [`Route::wake`].
     pub(super) fn wake(&self, peer: NodeId) {
         let route = self.lock().get(&peer).cloned();
         route.into_iter().for_each(|route| route.wake());
@@ -32,13 +31,13 @@ impl Routes {
 #[derive(Debug)]
 pub(super) struct Route {
     ways: Mutex<Ways>,
-    /// Those of its lanes.
+    /// The outboxes of the peer's channels.
     outboxes: Vec<Arc<Outbox>>,
 }
 
 #[derive(Debug)]
 struct Ways {
-    /// The most likely one first.
+    /// Ordered from most to least likely.
     endpoints: Vec<Endpoint>,
     answered: Option<(Endpoint, SocketAddr)>,
     /// Connections of an earlier generation are presumed dead.
@@ -54,11 +53,11 @@ impl Route {
     }
 
     fn lock(&self) -> MutexGuard<'_, Ways> {
-        // Each change of it is one step.
+        // Poisoning is harmless, because no update can panic halfway.
         self.ways.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on it may be there and nowhere else.
+    /// Replaces the endpoints, and wakes the sending threads if they changed.
     pub(super) fn set(&self, places: &[Endpoint]) {
         let mut ways = self.lock();
         if ways.endpoints == places {
@@ -70,7 +69,7 @@ impl Route {
         self.wake();
     }
 
-    /// The places to try, in this order.
+    /// Returns the endpoints to try, starting with the one that last worked.
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         let ways = self.lock();
         let last = ways.answered.as_ref().map(|(place, _)| place);
@@ -78,7 +77,7 @@ impl Route {
         last.into_iter().chain(others).cloned().collect()
     }
 
-    /// Whether it may still be there.
+    /// Returns whether the endpoint is still one of the peer's.
     pub(super) fn has(&self, place: &Endpoint) -> bool {
         self.lock().endpoints.contains(place)
     }
@@ -92,17 +91,17 @@ impl Route {
         self.lock().generation += 1;
     }
 
-    /// It answered there.
+    /// Records the endpoint and address of a successful connection.
     pub(super) fn record_success(&self, place: Endpoint, address: SocketAddr) {
         self.lock().answered = Some((place, address));
     }
 
-    /// Where it answered last.
+    /// Returns the address of the last successful connection.
     pub(super) fn last_address(&self) -> Option<SocketAddr> {
         self.lock().answered.as_ref().map(|(_, address)| *address)
     }
 
-    /// There is news of the peer: whoever waits to try again need not wait any longer.
+    /// Wakes the sending threads, which ends any reconnect backoff.
     pub(super) fn wake(&self) {
         self.outboxes.iter().for_each(|outbox| outbox.wake());
     }

@@ -1,4 +1,4 @@
-//! The transport between two and three nodes on loopback.
+//! Tests of the transport between two or three nodes on loopback.
 
 use std::{
     io::{Read, Write},
@@ -131,7 +131,7 @@ fn hostile_bytes_end_their_own_connection_only() {
         stream.write_all(bytes).unwrap();
         stream.set_read_timeout(Some(WAIT)).unwrap();
         let mut answer = Vec::new();
-        // Reset or closed, whichever the system makes of the bytes that nobody read.
+        // Closing with unread input may appear as a reset or as the end of the stream.
         let _reset = stream.read_to_end(&mut answer);
         assert!(answer.is_empty());
     }
@@ -149,7 +149,7 @@ fn a_heartbeat_overtakes_bulk_data_that_the_peer_does_not_take() {
     let (sender, at_two) = channel();
     let (gate_in, gate_out) = channel::<()>();
     let gate_out = Mutex::new(gate_out);
-    // Node 2 takes no entries until the gate opens.
+    // Node 2 blocks on entries until `gate_in` is dropped.
     let deliver = Arc::new(move |message: Message| {
         if matches!(message.body, Body::Append { .. }) {
             let _opened = gate_out.lock().unwrap().recv();

@@ -1,17 +1,16 @@
 //! Mutual TLS 1.3 between nodes.
 //!
-//! Each node has a certificate from the cluster's own authority, and that certificate says which
-//! node of which cluster it is: among its DNS names stands `node-ID.cluster-CLUSTER.hardlog`, the
-//! cluster in hexadecimal of 16 digits ([`Tls::name_of`]).
-//! The node that connects checks the name of the node it means; the node that accepts checks the
-//! name of the node that the hello claims, and that this one is a member now. So a certificate that
-//! was issued to a node that has left, or to a node of another cluster, opens nothing.
-//! [`Tls::check`] tells at the start whether this node's own certificate will be accepted.
+//! Each node has a certificate from the cluster's certificate authority (CA). The certificate
+//! identifies the node with the DNS name `node-ID.cluster-CLUSTER.hardlog`, in which `CLUSTER` is
+//! 16 hexadecimal digits ([`Tls::name_of`]).
 //!
-//! Above: `inbound` and `outbound` through [`Wire`]. Below: rustls, with ring.
+//! The initiator verifies the name of the node that it wants to reach. The acceptor verifies the
+//! name that the hello claims, and that this node is a current member. A certificate of a removed
+//! node or of another cluster therefore grants no access. [`Tls::check`] verifies the node's own
+//! certificate at startup.
 //!
-//! What it does not do: revocation lists (remove the member instead), and reading renewed files
-//! without a restart.
+//! This module implements [`Wire`] with rustls and ring. It does not support revocation lists
+//! (remove the member instead), or reloading certificates without a restart.
 
 mod files;
 mod reasons;
@@ -37,10 +36,10 @@ use rustls::{
 use super::{Security, Socket, Wire, frame::bad};
 use crate::message::NodeId;
 
-/// A certificate that expires within this time is warned of.
+/// [`Tls::check`] warns if the certificate expires within this time.
 const SOON: Duration = Duration::from_secs(14 * 86_400);
 
-/// The certificates of a node, checked and ready.
+/// A node's mutual TLS configuration: its certificate, its key and the CAs that it trusts.
 #[derive(Clone)]
 pub struct Tls {
     client: Arc<ClientConfig>,
@@ -48,7 +47,7 @@ pub struct Tls {
     own: Arc<Own>,
 }
 
-/// What this node shows, and what it believes.
+/// This node's certificate chain and trusted roots, kept for [`Tls::check`].
 struct Own {
     names: Names,
     chain: Vec<CertificateDer<'static>>,
@@ -57,8 +56,8 @@ struct Own {
 }
 
 impl Own {
-    /// Verifies the certificate as the other nodes will `at` that time, when this one connects to
-    /// them and when they connect to it.
+    /// Verifies the certificate as peers would at time `at`, both as a client certificate and as a
+    /// server certificate.
     fn verify(&self, name: &ServerName<'_>, at: UnixTime) -> Result<(), RustlsError> {
         let (first, others) =
             self.chain.split_first().ok_or(RustlsError::NoCertificatesPresented)?;
@@ -70,35 +69,36 @@ impl Own {
     }
 }
 
-/// What the parts are called in messages: their files, if they come from some.
+/// The names of the inputs in error messages. These are the paths if they were read from files.
 struct Names {
     authority: String,
     certificate: String,
     key: String,
 }
 
-/// Why certificates cannot be used.
+/// An error from loading or checking certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file that cannot be read, or is no valid PEM.
+    /// A file cannot be read or is not valid PEM.
     #[error("{path} cannot be read as PEM")]
     Pem {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// What is wrong with it.
+        /// The underlying error.
         source: pem::Error,
     },
-    /// Certificates and key do not fit together, or are not what TLS takes.
+    /// A certificate or key is unsuitable, or the key does not match the certificate.
     #[error("the certificates cannot be used: {0}")]
     Unusable(String),
 }
 
 impl Tls {
-    /// Reads the certificate of the authority that nodes are accepted from, this node's own
-    /// certificate with whatever stands between the two, and its private key; all in PEM.
+    /// Loads three PEM files: the trusted CA certificates, this node's certificate followed by any
+    /// intermediates, and its private key.
     ///
     /// # Errors
-    /// [`TlsError::Pem`] for a file, [`TlsError::Unusable`] for what is in it.
+    /// Returns [`TlsError::Pem`] if a file cannot be read or parsed, and [`TlsError::Unusable`] if
+    /// its contents are unsuitable.
     pub fn from_files(authority: &Path, chain: &Path, key: &Path) -> Result<Self, TlsError> {
         let names = Names {
             authority: authority.display().to_string(),
@@ -109,10 +109,10 @@ impl Tls {
         Self::named(names, authority, &chain, &files::key(key)?)
     }
 
-    /// The same from what the files hold.
+    /// Like [`Tls::from_files`], but takes DER-encoded certificates and a key.
     ///
     /// # Errors
-    /// [`TlsError::Unusable`].
+    /// Returns [`TlsError::Unusable`] if they are unsuitable or do not match.
     pub fn new(
         authority: Vec<CertificateDer<'static>>,
         chain: &[CertificateDer<'static>],
@@ -161,7 +161,8 @@ impl Tls {
             .with_client_cert_verifier(Arc::clone(&verifier))
             .with_single_cert(chain.to_vec(), key.clone_key())
             .map_err(of_pair)?;
-        // Nodes stay connected, and the one that connects reads nothing after the hello.
+        // Connections are long-lived, so session resumption is unnecessary. Unread tickets would
+        // also look like pending input to the initiator.
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -173,15 +174,15 @@ impl Tls {
         Ok(Self { client: Arc::new(client), server: Arc::new(server), own })
     }
 
-    /// Whether other nodes will accept the certificate of this one, which is `node` of `cluster`:
-    /// its name, its dates, and that it is for clients and servers alike. Without this a node with a
-    /// wrong certificate starts and never finds a leader.
+    /// Checks that peers will accept this certificate for `node` of `cluster`. It must have the
+    /// right name, be within its validity period, and allow both client and server authentication.
+    /// Without this check, a node with a bad certificate would start but never find a leader.
     ///
-    /// A certificate of another authority than this node believes is no error, since the others may
-    /// believe that one while an authority is replaced; a warning tells of it.
+    /// A certificate from a CA that this node does not trust causes only a warning, because peers
+    /// may trust that CA during a CA rotation. A certificate that expires soon also causes one.
     ///
     /// # Errors
-    /// [`TlsError::Unusable`].
+    /// Returns [`TlsError::Unusable`] if peers would reject the certificate.
     pub fn check(&self, node: NodeId, cluster: u64) -> Result<(), TlsError> {
         if let Some(doubt) = self.doubt(node, cluster)? {
             tracing::warn!("{doubt}");
@@ -189,7 +190,7 @@ impl Tls {
         Ok(())
     }
 
-    /// What an operator should know of a certificate that may be accepted.
+    /// Implements [`Tls::check`], but returns the warning, if any, instead of logging it.
     pub(super) fn doubt(&self, node: NodeId, cluster: u64) -> Result<Option<String>, TlsError> {
         let Names { authority, certificate: name, .. } = &self.own.names;
         let unusable = |what: String| TlsError::Unusable(format!("{name} {what}"));
@@ -223,7 +224,7 @@ impl Tls {
     }
 }
 
-/// Nothing of a key is ever shown.
+/// Omits all fields, so that key material is never printed.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls").finish_non_exhaustive()
@@ -257,14 +258,14 @@ fn server_name(node: NodeId, cluster: u64) -> io::Result<ServerName<'static>> {
     ServerName::try_from(Tls::name_of(node, cluster)).map_err(|error| bad(error.to_string()))
 }
 
-/// A connection that this node opened; its peer's name was checked by the handshake.
+/// A connection that this node opened. The TLS handshake has verified the peer's name.
 struct Outgoing(StreamOwned<ClientConnection, Socket>);
 
-/// A connection that a peer opened; its certificate is of the authority, its name not yet known.
+/// A connection that a peer opened. Its certificate is trusted, but its name is not yet verified.
 struct Incoming(StreamOwned<ServerConnection, Socket>);
 
 impl Wire for Outgoing {
-    /// The handshake ended well only with the name that was asked for.
+    /// Always true, because the TLS handshake succeeds only with the requested name.
     fn is(&self, _node: NodeId, _cluster: u64) -> bool {
         true
     }

@@ -1,14 +1,12 @@
-//! Refuses messages that no correct node sends.
+//! Rejects messages that a correct node would never send.
 //!
-//! A frame that decodes may still be the work of a broken or hostile peer: indexes at the end of
-//! their range, entries that do not follow each other, a leader whose term goes back. Each of these
-//! would cost more care in the core than here, where the connection can simply be ended.
+//! A buggy or malicious peer can send well-formed frames with indexes near overflow, non-contiguous
+//! entries or a decreasing leader term. It is simpler to close the connection here than to handle
+//! each case in the core. `inbound` keeps one [`MessageValidator`] per connection.
 //!
-//! Above: `inbound`, one [`MessageValidator`] for each connection. Below: nothing, a function of its arguments.
-//!
-//! Only what Raft rules out for messages of one lane, in order, is refused. A reply of an older
-//! term is not: it may have waited for the disk while the term rose. Nor is a `prev` that goes
-//! back: that is how a leader finds where two logs meet.
+//! Only sequences that Raft rules out on a single ordered channel are rejected. A reply from an
+//! older term is valid, because the term may have advanced while the reply waited for a sync. A
+//! decreasing `prev` is also valid, because a leader probes backwards to find where logs match.
 
 use hardlog::{Entry, EntryId, Index, Term};
 
@@ -17,17 +15,18 @@ use crate::{
     message::{AppendReply, Body, Message, SnapshotChunk},
 };
 
-/// Terms and indexes of correct nodes never come near it; arithmetic below it never overflows.
+/// The exclusive upper bound for terms and indexes. Correct nodes never approach it, and arithmetic
+/// on smaller values cannot overflow.
 pub(super) const NUMBER_MAX: u64 = TERM_MAX + 1;
 
-/// Remembers of one connection what may not go back.
+/// Validates the messages of one connection, and tracks the values that must not decrease.
 #[derive(Debug, Default)]
 pub(super) struct MessageValidator {
-    /// The term of the last message that only a leader sends, and that leader's commit index.
+    /// The term of the latest leader message, and the highest commit index appended in that term.
     led: Option<(Term, Index)>,
 }
 
-/// Why a connection is ended.
+/// The reason why a message was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidMessage {
     #[error("{what} {number} is impossibly high")]
@@ -47,7 +46,7 @@ pub(super) enum InvalidMessage {
 }
 
 impl MessageValidator {
-    /// Looks at the next message of the connection.
+    /// Validates the connection's next message.
     pub(super) fn check(&mut self, message: &Message) -> Result<(), InvalidMessage> {
         number("term", message.term)?;
         match &message.body {
@@ -71,8 +70,8 @@ impl MessageValidator {
         if message.body.is_from_leader() { self.leads(message) } else { Ok(()) }
     }
 
-    /// A leader's messages leave in the order in which they are made: its term never goes back, and
-    /// within a term neither does what it says is committed.
+    /// Checks that a leader's term never decreases, nor its commit index within a term. This holds
+    /// because a leader sends messages in the order in which it creates them.
     fn leads(&mut self, message: &Message) -> Result<(), InvalidMessage> {
         let now = message.term;
         let (before, commit) = self.led.unwrap_or((now, 0));
@@ -82,7 +81,7 @@ impl MessageValidator {
         let commit = if now == before { commit } else { 0 };
         let said = match &message.body {
             Body::Append { commit, .. } => *commit,
-            // A heartbeat's commit depends on what the receiver is known to have.
+            // Heartbeats are exempt, because their commit index depends on the receiver's progress.
             _ => commit,
         };
         if said < commit {

@@ -1,9 +1,7 @@
-//! The byte stream below a connection: a plain socket, or one with TLS.
+//! The byte stream of a connection: a plain socket or a TLS session, both used through [`Wire`].
 //!
-//! Above: `inbound` and `outbound`, which know only [`Wire`]. Below: the socket, or `tls`.
-//!
-//! A connection that has not introduced itself has a deadline for all of it together: a timeout for
-//! each read would let a peer that sends a byte now and then stay for ever.
+//! The handshake has a single overall deadline. With a timeout per read, a peer could hold a
+//! connection open indefinitely by sending one byte at a time.
 
 use std::{
     fmt::Debug,
@@ -14,34 +12,34 @@ use std::{
 
 use crate::message::NodeId;
 
-/// A connection between two nodes, protected or not.
+/// A connection between two nodes, with or without encryption.
 pub trait Wire: Read + Write + Send {
-    /// Whether the other end has shown that it is this node of this cluster. Asked before the first
-    /// message, after the hello said who it claims to be.
+    /// Returns whether the peer is authenticated as `node` of `cluster`. The acceptor calls this
+    /// with the node id that the hello claims, before it reads any message.
     fn is(&self, node: NodeId, cluster: u64) -> bool;
 
-    /// The socket under it.
+    /// Returns the underlying socket.
     fn socket(&mut self) -> &mut Socket;
 }
 
-/// Protects connections; [`Settings::security`](super::Settings::security).
+/// Encrypts and authenticates connections. See [`Settings::security`](super::Settings::security).
 ///
 /// Implemented by `transport::Tls` under feature `tls`.
 pub trait Security: Debug + Send + Sync {
-    /// Protects a connection that this node has opened to `node` of `cluster`.
+    /// Secures a connection that this node has opened to `node` of `cluster`.
     ///
     /// # Errors
-    /// If the other end is not that node, or whatever the socket says.
+    /// Fails if the peer is not that node, or on an I/O error.
     fn connect(&self, socket: Socket, node: NodeId, cluster: u64) -> io::Result<Box<dyn Wire>>;
 
-    /// Protects a connection that a peer has opened.
+    /// Secures a connection that a peer has opened.
     ///
     /// # Errors
-    /// If the peer is refused, or whatever the socket says.
+    /// Fails if the peer is rejected, or on an I/O error.
     fn accept(&self, socket: Socket) -> io::Result<Box<dyn Wire>>;
 }
 
-/// A TCP connection with a deadline or with timeouts.
+/// A TCP connection with an overall deadline during the handshake, and timeouts afterwards.
 #[derive(Debug)]
 pub struct Socket {
     stream: TcpStream,
@@ -49,14 +47,14 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Everything that is read and written must be done within `within`, until [`Socket::finish_handshake`].
+    /// Wraps `stream`. Until [`Socket::finish_handshake`], all I/O must complete within `within`.
     pub(super) fn new(stream: TcpStream, within: Duration) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         Ok(Self { stream, deadline: Some(Instant::now() + within) })
     }
 
-    /// The other end is known: it may be silent as long as it likes, but a write must not take
-    /// longer than `write`.
+    /// Removes the handshake deadline. Reads may then block indefinitely, and each write times out
+    /// after `write`.
     pub(super) fn finish_handshake(&mut self, write: Duration) -> io::Result<()> {
         self.deadline = None;
         #[cfg(target_os = "linux")]
@@ -70,18 +68,18 @@ impl Socket {
         self.stream.set_write_timeout(Some(write))
     }
 
-    /// The other end owes answers, each within this time.
+    /// Sets the read timeout, for use when the peer is expected to respond.
     pub(super) fn set_response_timeout(&self, time: Duration) -> io::Result<()> {
         self.stream.set_read_timeout(Some(time))
     }
 
-    /// The same connection once more, to end it from another thread.
+    /// Returns a second handle to the connection, with which another thread can close it.
     pub(super) fn handle(&self) -> io::Result<TcpStream> {
         self.stream.try_clone()
     }
 
-    /// Whether the other end has closed the connection: there is an end to be read then, or an error.
-    /// For a connection on which the other end says nothing any more.
+    /// Returns whether the peer has closed or reset the connection. Unread input hides a close, so
+    /// this is reliable only if the peer has nothing more to send.
     pub(super) fn is_closed(&self) -> bool {
         self.has_input().is_err()
     }
@@ -100,7 +98,7 @@ impl Socket {
         }
     }
 
-    /// What is left until the deadline.
+    /// Returns the time until the deadline, if there is one. Fails if it has passed.
     fn left(&self) -> io::Result<Option<Duration>> {
         let Some(deadline) = self.deadline else { return Ok(None) };
         let left = deadline.saturating_duration_since(Instant::now());
@@ -134,7 +132,7 @@ impl Write for Socket {
     }
 }
 
-/// Without protection the other end is who it says it is: for loopback.
+/// A plain socket accepts any claimed identity, so it is intended for loopback.
 impl Wire for Socket {
     fn is(&self, _node: NodeId, _cluster: u64) -> bool {
         true

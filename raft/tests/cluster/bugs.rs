@@ -1,14 +1,14 @@
-//! The simulator itself is tested: bugs that others had are put in one at a time, and each must be
-//! found within so many seeds. The seeds that it took are printed.
+//! Tests the simulator itself by injecting known Raft bugs one at a time. Each must be detected
+//! within a given number of seeds, and the seed that detects it is printed.
 
 use hardlog_raft::sim::{campaign::Campaign, plan::Bug, play::Ask};
 
-/// Runs seeds from 0 on until the bug is found.
+/// Runs seeds from 0 until the bug is detected.
 fn is_found(name: &str, within: u64) {
     is_found_from(0, name, within);
 }
 
-/// The same from another seed on: a rare bug is looked for close to where it is known to be.
+/// Like `is_found`, but starts at seed `first`, which is close to a seed known to hit a rare bug.
 fn is_found_from(first: u64, name: &str, within: u64) {
     let (_, bug) = *Bug::ALL.iter().find(|(known, _)| *known == name).expect("a bug of that name");
     let campaign =

@@ -1,5 +1,5 @@
-//! Thousands of seeds. Of one that fails the trace, its timeline and each node's directory are
-//! written out, where the test says; the command that it prints replays it.
+//! Runs the simulator with thousands of seeds. If one fails, the test saves the trace, the timeline
+//! and each node's directory, and prints their location and a command that replays the seed.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use hardlog_raft::sim::{
     remains,
 };
 
-/// `HARDLOG_CLUSTERS=N` makes it longer.
+/// Set `HARDLOG_CLUSTERS=N` to run more seeds.
 #[test]
 fn clusters_under_faults_keep_every_rule() {
     let clusters = std::env::var("HARDLOG_CLUSTERS");
@@ -29,7 +29,7 @@ fn clusters_under_faults_keep_every_rule() {
             left.unwrap_or_else(|error| format!("{}: {error}\n", dir.display()))
         );
     }
-    // A campaign in which nothing happens proves nothing.
+    // Check that the runs exercised enough activity and faults to be meaningful.
     let tally = sum.tally;
     assert!(tally.committed > 50_000 && tally.writes > 50_000 && tally.reads > 20_000, "{tally:?}");
     assert!(tally.torn_tails > 100 && tally.situations > 40, "{tally:?}");
@@ -47,7 +47,7 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
         assert_eq!(first, second, "seed {seed} is not deterministic");
         traces.push(first.trace);
     }
-    // The text changes nothing but the text.
+    // Enabling text output does not change the run.
     let text = run(100, &Ask { text: true, ..ask });
     assert_eq!(text.trace, traces[0]);
     assert!(text.lines.len() > 100);
@@ -58,24 +58,28 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
 
 #[test]
 fn seeds_that_once_failed_keep_every_rule() {
-    // 2222: a disk was put back to a copy that was full, and could not be told from what it was.
-    // 11015: peers had met the newer node, and did not have it on disk when they were killed.
-    // 47699: what was acknowledged was durable, and no longer in the log when the answer left.
-    // 58489: a full disk brought back configurations that were older than the committed one.
-    // 77371: the newest snapshot could not be read, so an older one and the log made up for it.
-    // 84521: a snapshot was marked ahead of a commit index that a full disk had taken back.
-    // 93176: a removed node's terms, ignored by one voter, took the other's vote from it for ever.
-    // 19601: a member that came back while it was told to go was believed to get a snapshot.
-    // 16503: a voter with a faster clock was in a later term whenever the one candidate asked it.
-    // 29508: a learner that the one candidate had made a voter had the log that others could elect.
-    // 2003277: a power cut left the slot that says that a mended log was read, and took what was found.
-    // 1004004: an acknowledgement that was kept back left while a snapshot took the place of the log.
-    // 1019673: a disk was damaged between an order to remove a voter and the next round of the leader.
-    // 1023030: a node that was no member any more lacked an entry that the others had replaced.
-    // 1033523: a snapshot that ended in a gap came from a node with another history than behind the gap.
-    // 1150436: a lost end brought back an entry that it had replaced, and a heartbeat committed it.
-    // 1054154: what a lost end had held was committed, and more damage hid that the node knew.
-    // 1061053: the State of a log was lost, and with it the id of the entry before the log.
+    // 2222: a disk was rolled back to a copy that was full, and the rollback was undetectable.
+    // 11015: peers were killed before they had persisted their record of the newer node.
+    // 47699: acknowledged entries were durable, but no longer in the log when the reply was sent.
+    // 58489: a full disk restored configurations that were older than the committed one.
+    // 77371: the newest snapshot was unreadable, so the node used an older one and the log.
+    // 84521: a snapshot was marked past a commit index that a full disk had rolled back.
+    // 93176: one voter ignored a removed node's rising terms and the other did not, so the first
+    //   could never get the second's vote.
+    // 19601: a member was added again while it was being notified of its removal, and the leader
+    //   assumed that it was receiving a snapshot.
+    // 16503: a voter with a faster clock was always in a later term than the only viable candidate.
+    // 29508: the only electable log was on a learner that the only candidate had promoted.
+    // 2003277: a power cut kept the slot that marks a repaired log as scanned, but lost the scan's
+    //   results.
+    // 1004004: a deferred acknowledgement was sent while a snapshot was replacing the log.
+    // 1019673: a disk was corrupted between a request to remove a voter and the leader's next round.
+    // 1023030: a removed node had a faulty entry that the other nodes had replaced.
+    // 1033523: a snapshot that ended inside a gap came from a node whose history differed from the
+    //   entries after the gap.
+    // 1150436: a lost tail brought back an entry that had been replaced; a heartbeat committed it.
+    // 1054154: a lost tail had held committed entries, and further damage hid that the node knew it.
+    // 1061053: a log's State record was lost, and with it the id of the entry that precedes the log.
     let seeds = [2222, 11_015, 47_699, 58_489, 77_371, 84_521, 93_176, 19_601, 16_503, 29_508];
     let mended =
         [2_003_277, 1_004_004, 1_019_673, 1_023_030, 1_033_523, 1_150_436, 1_054_154, 1_061_053];

@@ -1,7 +1,7 @@
-//! What clients of simulated clusters saw, for a linearizability checker.
+//! Checks that the client histories of simulated clusters are linearizable.
 //!
-//! Registers are independent, so each is checked alone. A write whose outcome nobody knows may
-//! happen at any time after its call: it returns after everything else.
+//! Registers are independent, so each is checked separately. A write with an unknown outcome may
+//! take effect at any time after its call, so it is modelled as returning last.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use todc_utils::{
     specifications::Specification,
 };
 
-/// A register that holds nothing at first.
+/// A register that is initially empty.
 struct Register;
 
 impl Specification for Register {
@@ -54,7 +54,7 @@ fn is_one_register(operations: &[Operation]) -> bool {
     let mut actions = Vec::new();
     for (number, operation) in operations.iter().enumerate() {
         let client = usize::try_from(operation.client).expect("clients are few");
-        // At the same instant calls come before returns: then more is concurrent, never less.
+        // Order calls before returns at the same instant, so that such operations are concurrent.
         actions.push(((operation.called, 0, number), client, Action::Call(operation.op)));
         let returned = operation.returned.unwrap_or(u64::MAX);
         actions.push(((returned, 1, number), client, Action::Response(operation.op)));
@@ -77,7 +77,7 @@ fn the_checker_accepts_what_is_linearizable_and_nothing_else() {
     assert!(is_linearizable(&vec![wrote, operation(2, 11, Some(12), read(Some(7)))]));
     assert!(!is_linearizable(&vec![wrote, operation(2, 11, Some(12), read(None))]), "stale");
     assert!(is_linearizable(&vec![wrote, operation(2, 5, Some(12), read(None))]), "concurrent");
-    // A write that was given up may be seen late, and then not unseen again.
+    // An abandoned write may become visible late, but must then stay visible.
     let lost = operation(1, 0, None, write(7));
     let (sees, misses) = (read(Some(7)), read(None));
     let late = vec![lost, operation(2, 50, Some(51), misses), operation(2, 60, Some(61), sees)];
@@ -96,7 +96,7 @@ fn what_clients_saw_is_linearizable() {
         operations += outcome.history.len();
         reads += outcome.tally.reads;
     }
-    // Histories in which nothing is read prove nothing.
+    // A history without reads would be trivially linearizable.
     assert!(operations > 20_000 && reads > 5_000, "{operations} operations, {reads} reads");
 }
 

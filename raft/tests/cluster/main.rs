@@ -1,15 +1,15 @@
-//! Whole clusters in virtual time, in one binary.
+//! Tests of entire clusters, mostly in simulated time.
 //!
-//! | module | asks |
+//! | Module | Checks that |
 //! |---|---|
-//! | `campaign` | do thousands of clusters, each with faults of its own, keep every rule? |
-//! | `suites` | do the tests of the courses and teaching projects pass, by their names? |
-//! | `linear` | is what clients saw linearizable, and is a stale read noticed? |
-//! | `replicas` | does `diff` say that the directories of a cluster under faults are consistent, and that one with a forged entry is not? |
-//! | `bugs` | is each bug that others had found, when it is put in? |
-//! | `trace` | does the trace of a run say what happened? |
-//! | `wrong` | is what is done wrong around the core noticed: clocks, identities, retries? |
-//! | `readme` | does the README name tests that there are? |
+//! | `campaign` | thousands of clusters under random faults preserve every invariant |
+//! | `suites` | the tests ported from Raft courses and teaching projects pass |
+//! | `linear` | client histories are linearizable, and a stale read is detected |
+//! | `replicas` | `diff` accepts the directories of a cluster, and detects a forged entry |
+//! | `bugs` | the simulator detects each injected bug |
+//! | `trace` | the trace of a run is accurate |
+//! | `wrong` | misuse of the core is detected: clock drift, reused identities and unsafe retries |
+//! | `readme` | the tests and modules that `docs/raft.md` names exist |
 
 #![expect(
     clippy::disallowed_types,

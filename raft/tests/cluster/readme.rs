@@ -1,4 +1,4 @@
-//! The tables of FEATURES.md name tests and modules that exist.
+//! Checks that the tests and modules in the tables of `docs/raft.md` exist.
 
 use std::{
     fs,
@@ -25,7 +25,7 @@ fn every_test_and_module_that_the_readme_names_is_there() {
     }
     let texts = files.iter().map(|path| fs::read_to_string(path).expect("a source"));
     let text = texts.collect::<String>();
-    let readme = fs::read_to_string(root.join("FEATURES.md")).expect("the page");
+    let readme = fs::read_to_string(root.join("../docs/raft.md")).expect("the page");
     let rows = readme.lines().filter(|line| line.starts_with("| ") && line.contains('`'));
     let (mut modules, mut tests) = (0, 0);
     for name in rows.flat_map(|row| row.split('`').skip(1).step_by(2)) {

@@ -1,6 +1,6 @@
-//! `hardlog::inspect::diff` on the directories of clusters that ran under faults, as they stood when
-//! the faults ended: nothing that Raft promises is broken there. With one entry forged in one of
-//! them it says which, its terms, and what that breaks.
+//! Runs `hardlog::inspect::diff` on the directories of simulated clusters, captured when fault
+//! injection ended. It must report no violation of Raft's guarantees. If one entry is forged, it
+//! must report the index, the terms and the violated property.
 
 use std::{ops::ControlFlow, sync::Arc};
 
@@ -11,7 +11,7 @@ use hardlog::{
 };
 use hardlog_raft::sim::play::{Ask, run};
 
-/// The disks of a seed's cluster.
+/// Runs `seed` and returns each node's file system.
 fn disks(seed: u64) -> Vec<SimFs> {
     let outcome = run(seed, &Ask { disks: true, ..Ask::default() });
     assert_eq!(outcome.breach, None, "seed {seed}");
@@ -33,12 +33,12 @@ fn compare(all: &[SimFs]) -> DiffReport {
     diff(&all).expect("logs")
 }
 
-/// Whether it holds a log: a node may have been started and cut off before it had one.
+/// Returns whether `fs` holds a log. A node may have crashed before it created one.
 fn is_log(fs: &SimFs) -> bool {
     Window::look(fs).is_ok_and(|window| window.report().summary.window.is_some())
 }
 
-/// Whether all of its entries can be read. One with bad bytes would differ from its own copy.
+/// Returns whether all entries are intact. A faulty entry would differ from its copy in `forged`.
 fn is_sound(fs: &SimFs) -> bool {
     let Ok(window) = Window::look(fs) else { return false };
     let mut sound = window.report().outcome().code() <= Outcome::Heals.code();
@@ -71,7 +71,7 @@ fn the_directories_of_clusters_under_faults_are_consistent() {
     assert!(compared > 1000 && trailing > 20 && differing > 3, "{compared} {trailing} {differing}");
 }
 
-/// What a log holds, with one entry changed, as another log.
+/// Returns a copy of the log in which `change` was applied to the entry at `index`.
 fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
     let window = Window::look(fs).expect("a log");
     let summary = &window.report().summary;
@@ -80,7 +80,7 @@ fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
     let options = Options::new().background(false);
     let mut log = Log::create_on(Arc::new(forged.clone()), options).expect("creates");
     log.reset(first, summary.prev).expect("resets");
-    // What lies before the window counts as committed.
+    // `reset` marks the entries before `first` as committed, so keep its commit index for now.
     let commit = log.hard_state().commit;
     log.save_hard_state(HardState { commit, ..summary.hard_state }).expect("votes");
     window
@@ -99,7 +99,8 @@ fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
     forged
 }
 
-/// The last committed entries of terms that both hold, with the term behind each.
+/// Returns `(index, term, next term)` for the last entry of each term, within the committed range
+/// that all logs hold.
 fn ends_of_terms(all: &[SimFs]) -> Vec<(u64, u64, u64)> {
     let mut ends = Vec::new();
     let windows: Vec<Window> = all.iter().map(|fs| Window::look(fs).expect("a log")).collect();
@@ -131,7 +132,7 @@ fn a_forged_entry_is_named_with_its_terms_and_what_it_breaks() {
         all.truncate(2);
         let ends = if all.len() < 2 { Vec::new() } else { ends_of_terms(&all) };
         let Some(&(index, term, next)) = ends.first() else { continue };
-        // Where their tails differ anyway, the forgery is not all that does.
+        // Skip logs whose tails already differ, because the forgery must be the only difference.
         if !compare(&all).differences.is_empty() {
             continue;
         }
@@ -153,7 +154,7 @@ fn a_forged_entry_is_named_with_its_terms_and_what_it_breaks() {
         assert_eq!(difference.index, index, "seed {seed}");
         assert_eq!(difference.breaks, Some(Broken::Committed(index)), "seed {seed}");
         let says = &report.findings[0].detail;
-        assert!(says.contains(&format!("both call entry {index} committed")), "{says}");
+        assert!(says.contains(&format!("both logs record entry {index} as committed")), "{says}");
         assert!(says.contains(&format!("term {term} in")), "{says}");
         assert!(says.contains(&format!("term {next} in")), "{says}");
     }

@@ -1,4 +1,4 @@
-//! The trace of a run says what happened: nothing that did not, in an order that can be.
+//! Checks that the trace of a simulated run is complete, accurate and causally ordered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +99,7 @@ fn commits_and_applies_only_rise_until_the_node_starts_again() {
     assert!(seen > 2000, "{seen} commits");
 }
 
-/// What a node was after each step of the run, by the other trace: node, part, term.
+/// Returns `(node, role, term)` after each step, parsed from the simulator's text output.
 fn parts_in_text(outcome: &Outcome) -> Vec<(u64, Part, u64)> {
     let parse = |line: &String| {
         let words: Vec<_> = line.split_whitespace().collect();
@@ -133,7 +133,7 @@ fn every_change_of_a_role_is_told_and_no_other() {
         }
         led += leaders.len() as u64;
         assert!(leaders.len() as u64 >= outcome.tally.terms, "seed {seed}: {leaders:?}");
-        // Whatever a node was after some step was told, in that order.
+        // Every role in the text output must appear in the trace, in the same order.
         let mut at: BTreeMap<u64, usize> = BTreeMap::new();
         for (node, part, term) in parts_in_text(&outcome) {
             let told = &told[&node];
@@ -164,8 +164,8 @@ fn a_broken_rule_is_told_with_its_number() {
 
 #[test]
 fn a_trace_that_is_off_costs_a_comparison_for_each_event() {
-    // Counted: what an event would say is not built. And timed, with room for any machine: a
-    // thousand times what it takes, so that only something else than a comparison fails.
+    // Check that no event is built. The time limit is about a thousand times the expected cost, so
+    // it fails only if a disabled tracer does real work.
     let (off, mut built) = (Tracer::off(), 0_u64);
     let begun = std::time::Instant::now();
     for index in 0..1_000_000_u64 {

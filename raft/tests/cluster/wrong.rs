@@ -1,13 +1,13 @@
-//! What is done wrong around the core must be noticed too: clocks beyond the bound of a lease, a
-//! node that comes back without its memory, a command that is sent again. Where nothing is wrong,
-//! the same plans keep every rule: that is what the campaign shows.
+//! The simulator must also detect misuse of the core: clock drift beyond a lease's bound, a node
+//! that returns with a wiped disk, and a retried command that is applied twice. The campaign shows
+//! that the same plans preserve every invariant without the misuse.
 
 use hardlog_raft::sim::{
     campaign::Campaign,
     play::{Ask, Wrong},
 };
 
-/// Runs seeds from 0 on until a rule is broken, which must be one of these.
+/// Runs seeds from 0 until an invariant is violated, and checks that it is one of `rules`.
 fn is_noticed(wrong: Wrong, within: u64, rules: &[u8]) {
     let campaign = Campaign::new(0..within, 1, Ask { wrong: Some(wrong), ..Ask::default() });
     let failed = campaign.run().failed;

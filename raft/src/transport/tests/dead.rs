@@ -67,6 +67,6 @@ fn a_connection_whose_packets_are_dropped_ends_without_probes() {
     socket2::SockRef::from(&peer).attach_filter(&drop_all).unwrap();
     socket.write_all(b"lost").unwrap();
     socket.set_response_timeout(3 * WAIT).unwrap();
-    // The read timeout would give WouldBlock.
+    // The read timeout would give `WouldBlock` instead.
     assert_eq!(socket.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::TimedOut);
 }

@@ -1,5 +1,4 @@
-//! Peers that are broken or mean harm: each loses its connection, with a reason, and nobody else
-//! notices.
+//! A buggy or malicious peer is disconnected with a reason, and other peers are unaffected.
 
 use std::time::Instant;
 
@@ -13,7 +12,7 @@ use super::{
 };
 use crate::message::{AppendReply, SnapshotChunk};
 
-/// A node under test, and a peer of which the test has every byte in its own hands.
+/// A node under test, to which the test sends raw bytes as a fake peer.
 struct Scene {
     two: Transport,
     at_two: Receiver<Message>,
@@ -31,12 +30,12 @@ fn scene() -> Scene {
 }
 
 impl Scene {
-    /// A connection of node 2 to node 1, which this scene is of.
+    /// Connects as node 2, for a fixture whose node under test is node 1.
     fn into_intruder(self, lane: Lane) -> (TcpStream, Self) {
         (self.welcome((2, 1), lane), self)
     }
 
-    /// Introduces itself as node 3, and is welcome.
+    /// Connects as node 3 and completes the handshake.
     fn intruder(&self, lane: Lane) -> TcpStream {
         self.welcome((3, 2), lane)
     }
@@ -54,11 +53,11 @@ impl Scene {
         stream
     }
 
-    /// Sends bytes as node 3; what node 2 says of them when it ends the connection.
+    /// Sends `bytes` as node 3, and returns node 2's reason for closing the connection.
     fn refused(&self, lane: Lane, bytes: &[u8]) -> String {
         let before = self.two.refusals().count;
         let mut stream = self.intruder(lane);
-        // It may be ended before all is taken.
+        // The node may close the connection before it has read everything.
         let _reset = stream.write_all(bytes);
         let mut rest = Vec::new();
         let _reset = stream.read_to_end(&mut rest);
@@ -126,7 +125,7 @@ fn a_leader_whose_term_goes_back_ends_the_connection() {
 #[test]
 fn a_peer_that_says_nothing_or_half_of_it_keeps_nobody_out() {
     let scene = scene();
-    // More of them than there is room for, and each holds on as long as it can.
+    // Open more connections than the limit, and leave each handshake incomplete.
     let idle: Vec<TcpStream> = (0..3 * PENDING_HANDSHAKES_MAX)
         .map(|_| {
             let mut stream = TcpStream::connect(scene.address).unwrap();
@@ -136,7 +135,7 @@ fn a_peer_that_says_nothing_or_half_of_it_keeps_nobody_out() {
         .collect();
     scene.is_unharmed();
     drop(idle);
-    // A byte now and then does not prolong it.
+    // Sending one byte at a time does not extend the deadline.
     let mut slow = TcpStream::connect(scene.address).unwrap();
     slow.set_read_timeout(Some(WAIT)).unwrap();
     let begun = Instant::now();
@@ -175,12 +174,12 @@ fn a_flood_of_messages_waits_in_the_sockets_of_who_sends_it() {
 
 #[test]
 fn who_says_nothing_is_given_up_by_the_node_that_connects_and_who_was_let_in_may_be_silent() {
-    // With a deadline for each read, or none, the first connection would hold the link for ever.
+    // Without an overall deadline, the first connection could block the channel indefinitely.
     let (a, b) = (listener(), listener());
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())]);
     let (one, at_one) = start(&settings(1, &peers), a);
     b.set_nonblocking(true).unwrap();
-    // A link connects when it has something to say.
+    // Keep sending, so that the channel has a reason to connect.
     let accept = || {
         let begun = Instant::now();
         loop {
@@ -205,7 +204,7 @@ fn who_says_nothing_is_given_up_by_the_node_that_connects_and_who_was_let_in_may
     let mut body = Vec::new();
     stream.set_read_timeout(Some(WAIT)).unwrap();
     assert!(frame::read(&mut stream, &mut body, 1 << 20).unwrap().is_some());
-    // The other way round: silent for longer than an introduction may take, and still heard.
+    // Conversely, an established connection may be idle for longer than the handshake deadline.
     let mut silent = Scene { two: one, at_two: at_one, address: peers[&1], peers: peers.clone() }
         .into_intruder(Lane::Control);
     std::thread::sleep(Duration::from_millis(2300));
@@ -221,7 +220,7 @@ fn a_peer_that_reads_nothing_costs_a_bounded_queue_and_nobody_else_a_thing() {
     let peers = BTreeMap::from([(1, address(&a)), (2, address(&b)), (3, address(&c))]);
     let (one, _at_one) = start(&settings(1, &peers), a);
     let (_two, at_two) = start(&settings(2, &peers), b);
-    // Node 3 introduces itself and takes nothing more.
+    // Node 3 completes the handshake and then stops reading.
     let slow = std::thread::spawn(move || {
         let taken = (0..2).map(|_| {
             let (mut stream, _) = c.accept().unwrap();
@@ -238,7 +237,7 @@ fn a_peer_that_reads_nothing_costs_a_bounded_queue_and_nobody_else_a_thing() {
     }
     one.send(heartbeat(1, 2, 4));
     assert_eq!(at_two.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 4));
-    // Eight megabytes may wait, a few more are in the system's buffers.
+    // The outbox holds 8 MiB, and the socket buffers a few more.
     assert!(one.dropped() > 60, "{} of 100 were dropped", one.dropped());
     drop(slow.join().unwrap());
 }

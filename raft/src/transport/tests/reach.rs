@@ -1,5 +1,4 @@
-//! Peers that went away, came back, or are somewhere else: what matters reaches them all the same.
-//! Each message here is sent once.
+//! Messages reach peers that have restarted or moved, without relying on Raft's retransmission.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -32,7 +31,7 @@ fn the_first_message_to_a_peer_that_was_started_again_arrives() {
     }
 }
 
-/// Answers one connection as `of` would, and returns it.
+/// Accepts one connection, replies with the hello of node `of`, and returns the connection.
 fn answer(listener: &TcpListener, of: &Settings, verdict: Verdict) -> (TcpStream, Hello) {
     let (mut stream, _) = listener.accept().unwrap();
     let hello = Hello::read(&mut stream).unwrap();
@@ -50,7 +49,7 @@ fn a_connection_that_ended_without_a_word_is_not_trusted_once_the_peer_runs_anew
     let address = b.local_addr().unwrap();
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, address)]);
     let (one, at_one) = start(&settings(1, &peers), a);
-    // As after a power cut: nobody reads it any more, and nobody has closed it.
+    // Simulate a power cut: the connection stays open, but is never read.
     let half_open = answer(&b, &settings(2, &peers), Verdict::Welcome);
     drop(b);
     let (two, at_two) = again(&settings(2, &peers), address);
@@ -91,7 +90,7 @@ fn a_stranger_at_an_old_address_is_passed_over_and_cannot_disown_anybody() {
         (a.local_addr().unwrap(), b.local_addr().unwrap(), old.local_addr().unwrap());
     let peers = BTreeMap::from([(1, own), (2, at_b)]);
     let (two, at_two) = start(&settings(2, &peers), b);
-    // A cluster like this one, of which the operator did not choose a number either.
+    // A node of another cluster that happens to use the same cluster id and node id.
     let stranger = Settings { log_id: LogId([99; 16]), ..settings(2, &peers) };
     let answering = std::thread::spawn(move || answer(&old, &stranger, Verdict::Log));
     let disowned = Arc::new(AtomicBool::new(false));

@@ -1,4 +1,4 @@
-//! Questions and answers between nodes, one of which is made up where it misbehaves.
+//! Tests of repair requests and responses, with a fake peer for the protocol violations.
 
 use hardlog::{Lack, Term};
 
@@ -27,7 +27,7 @@ fn with(
 ) -> (Transport, Receiver<RepairResponse>) {
     let (sender, taken) = channel();
     let sender = Mutex::new(sender);
-    // Who is not interested any more has dropped the other end.
+    // The test may have dropped the receiver.
     let take = Arc::new(move |_, give| drop(sender.lock().unwrap().send(give)));
     let past = PeerContext {
         on_repair_request: answer,
@@ -79,7 +79,7 @@ fn framed(number: u64, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Lets node 1 in as node 2 would, and returns the connection on which it asks.
+/// Accepts connections as node 2, and returns node 1's repair connection.
 fn let_in(listener: &TcpListener) -> TcpStream {
     loop {
         let (mut stream, _) = listener.accept().unwrap();
@@ -139,7 +139,7 @@ fn a_question_that_nobody_asks_ends_the_connection_and_nobody_answers_it() {
     let ask = RepairRequest::Entries(vec![wanted(5), wanted(5)]).encode().unwrap();
     stream.write_all(&framed(1, &ask)).unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0, "it is closed");
-    // It is counted once it is closed.
+    // The refusal is counted only after the connection is closed.
     while two.refusals().count == 0 {
         std::thread::yield_now();
     }

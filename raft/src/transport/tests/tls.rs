@@ -1,4 +1,4 @@
-//! Mutual TLS: who is who is shown by certificates, and nothing is legible on the way.
+//! Tests of mutual TLS: peer authentication and certificate diagnostics.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -15,7 +15,7 @@ fn authority() -> Authority {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-/// A certificate of `by`, with the name of a node, and believing `trusts`.
+/// Returns a configuration with a certificate that `by` issued for `node`. It trusts `trusts`.
 fn tls(by: &Authority, trusts: &Authority, node: NodeId, cluster: u64) -> Arc<dyn Security> {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec![Tls::name_of(node, cluster)]).unwrap();
@@ -40,7 +40,7 @@ fn pair() -> Pair {
     Pair { listeners, peers: BTreeMap::from([(1, a), (2, b)]) }
 }
 
-/// What node 2 says when node 1 comes with `security`.
+/// Returns node 2's reason for rejecting node 1, given the security configuration of each.
 fn refused(two: Arc<dyn Security>, one: Option<Arc<dyn Security>>) -> String {
     let Pair { listeners: (a, b), peers } = pair();
     let (two, at_two) = start(&secured(2, &peers, two), b);
@@ -119,7 +119,7 @@ fn another_authority_and_no_tls_at_all_are_refused() {
 fn a_node_sends_nothing_to_one_that_is_not_the_node_it_means() {
     let ours = authority();
     let Pair { listeners: (a, b), peers } = pair();
-    // Where node 2 should be listens a node with a certificate of node 3.
+    // The node at node 2's address has a certificate for node 3.
     let (_two, at_two) = start(&secured(2, &peers, tls(&ours, &ours, 3, 7)), b);
     let (one, _at_one) = start(&secured(1, &peers, tls(&ours, &ours, 1, 7)), a);
     for round in 0..20 {
@@ -138,7 +138,7 @@ fn with_tls_an_address_beyond_loopback_is_allowed() {
     assert!(Transport::start(&settings, a, deliver).is_ok());
 }
 
-/// A directory with files of certificates and keys.
+/// A directory of certificate and key files.
 struct Files {
     dir: tempfile::TempDir,
     authority: Authority,
@@ -158,7 +158,7 @@ impl Files {
         std::fs::write(self.dir.path().join(name), bytes).unwrap();
     }
 
-    /// Writes a certificate for the key, of `by`, as `params` say.
+    /// Writes a certificate for `self.key` with `params`, issued by `by`.
     fn certify(&self, name: &str, params: &CertificateParams, by: &Authority) {
         self.write(name, params.signed_by(&self.key, by).unwrap().pem());
     }
@@ -173,7 +173,7 @@ fn params() -> CertificateParams {
     CertificateParams::new(vec![Tls::name_of(1, 7)]).unwrap()
 }
 
-/// Those, with a change.
+/// Returns `params()` with `change` applied.
 fn with(change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
     let mut params = params();
     change(&mut params);
@@ -246,7 +246,7 @@ fn a_certificate_that_no_peer_would_accept_is_refused_by_its_own_node() {
     let short = CertificateParams::new(vec!["node-1.cluster-7.hardlog".to_owned()]).unwrap();
     refused(&short, "for node-1.cluster-7.hardlog, and not for node-1.cluster-0000000000000007");
     refused(&CertificateParams::default(), "is for no name");
-    // The others may believe it while an authority is replaced.
+    // An untrusted CA is only a warning, because peers may trust it during a CA rotation.
     let doubt = check(&params(), &authority()).unwrap().unwrap();
     assert!(doubt.contains("node.pem does not come from") && doubt.contains("ca.pem"), "{doubt}");
     let in_days =
@@ -282,7 +282,7 @@ fn a_node_is_told_why_its_certificate_is_refused() {
         two.accept(socket).map(|_| ())
     });
     let socket = Socket::new(TcpStream::connect(address).unwrap(), WAIT).unwrap();
-    // The handshake of TLS 1.3 ends for the client before the server has seen its certificate.
+    // In TLS 1.3, the client's handshake completes before the server verifies its certificate.
     let mut wire = tls(&theirs, &ours, 1, 7).connect(socket, 2, 7).unwrap();
     let told = wire.read(&mut [0]).unwrap_err().to_string();
     assert_eq!(told, "it refuses the certificate of this node as of another authority");

@@ -1,16 +1,16 @@
-//! Nodes of version 0.1.0, which speak version 3: with bytes that one of them sent.
+//! Compatibility with release 0.1.0 (protocol version 3), using bytes captured from such a node.
 
 use super::{
     super::handshake::{Hello, SUPPORTS_V4, VERSION_3, Verdict},
     *,
 };
 
-/// Its hello as node 2 of cluster 7, with which it begins the control lane to node 1. It answers with
-/// the same bytes where node 1 begins that lane.
+/// The hello of node 2 in cluster 7 on the control channel to node 1. It is the same whether node 2
+/// initiates or accepts the connection.
 const HELLO: &str = "686c7261667403000700000000000000020000000000000001000000000000\
                      00ae6b91ed9f92398e9dd3121b336a06d301000000000000000000fab84bfa";
 
-/// The frame after it: it asks whether node 1 would vote for it in term 1.
+/// The frame that follows: a pre-vote request for term 1.
 const PRE_VOTE: &str = "34000000e59dd3680000000000000000020000000000000001000000000000\
                         00010000000000000000000000000000000000000000000000000000000000\
                         000000000000";
@@ -54,7 +54,7 @@ fn a_node_of_version_0_1_0_is_told_nothing_that_it_does_not_know() {
     let (mut stream, _) = b.accept().unwrap();
     patient(&stream);
     let hello = Hello::read(&mut stream).unwrap();
-    // It ends a connection of another version, and knows verdicts up to 6.
+    // Release 0.1.0 rejects other versions, and verdicts above 6.
     assert_eq!((hello.version, hello.verdict), (VERSION_3, SUPPORTS_V4));
     assert!(hello.verdict as u8 <= 6);
     stream.write_all(&bytes(HELLO)).unwrap();

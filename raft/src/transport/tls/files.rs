@@ -1,7 +1,7 @@
-//! Certificates and keys from files, and what is wrong with a file that holds none.
+//! Reads certificates and keys for [`Tls::from_files`](super::Tls::from_files).
 //!
-//! Above: [`Tls::from_files`](super::Tls::from_files). Below: the PEM reader of rustls, which says
-//! only that it found nothing.
+//! The PEM parser of rustls reports only that it found nothing, so this module diagnoses common
+//! mistakes such as DER, UTF-16 or an encrypted key.
 
 use std::{fs::File, io::Read, path::Path};
 
@@ -12,10 +12,10 @@ use rustls::pki_types::{
 
 use super::TlsError;
 
-/// Longest file, in bytes; a hundred certificates are a tenth of it.
+/// The maximum file size in bytes, about ten times the size of a hundred certificates.
 const FILE_MAX: u64 = 4 << 20;
 
-/// What is looked for.
+/// The kind of PEM object that a file must contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wanted {
     Certificate,
@@ -34,7 +34,8 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         .map_err(|source| TlsError::Pem { path: path.display().to_string(), source })
 }
 
-/// The lines of a file that holds what is wanted, without blanks around them.
+/// Reads a file and checks that it contains the wanted kind of object. Strips any byte order mark,
+/// and the whitespace around each line.
 fn read(path: &Path, wanted: Wanted) -> Result<Vec<u8>, TlsError> {
     let name = path.display();
     let failed = |error| TlsError::Pem { path: name.to_string(), source: pem::Error::Io(error) };
@@ -52,8 +53,7 @@ fn read(path: &Path, wanted: Wanted) -> Result<Vec<u8>, TlsError> {
     }
 }
 
-/// What is wrong with a file in which nothing of the wanted kind stands, or nothing that can be
-/// used.
+/// Describes the problem if the file contains no usable object of the wanted kind.
 fn lacks(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
     let label = |line: &&[u8]| {
         let label = line.strip_prefix(b"-----BEGIN ")?.strip_suffix(b"-----")?;
@@ -81,7 +81,7 @@ fn lacks(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
         }
         _ if labels.iter().any(fits) => return None,
         ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => "is UTF-16: save it as UTF-8".to_owned(),
-        // How a DER sequence of this length begins.
+        // The start of a DER SEQUENCE with a long-form or indefinite length.
         ([0x30, 0x80..=0x84, ..], _) => format!(
             "is binary (DER or PKCS #12), and PEM is wanted: `{command} -in FILE -out NEW` \
              translates DER"

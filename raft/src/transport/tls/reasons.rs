@@ -1,10 +1,10 @@
-//! Why a certificate is not accepted, in words for people.
+//! Translates rustls certificate errors into messages for operators.
 
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose, pki_types::UnixTime};
 
-/// What is wrong with a certificate, to be read behind its name: "node.pem has expired …".
+/// Describes a certificate error as a phrase that follows its name, as in "node.pem expired …".
 pub(super) fn of_certificate(error: &CertificateError) -> String {
     use CertificateError as Why;
     match error {
@@ -33,7 +33,7 @@ pub(super) fn of_certificate(error: &CertificateError) -> String {
     }
 }
 
-/// The same error of a connection, with words for people where rustls has some for its own.
+/// Rewords a connection error if it wraps a rustls certificate error or alert.
 pub(super) fn of_connection(error: io::Error) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let text = match tls {
@@ -45,7 +45,7 @@ pub(super) fn of_connection(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), text)
 }
 
-/// What the other side says before it hangs up, which is nearly always about the certificate.
+/// Describes a TLS alert from the peer. Alerts nearly always concern our certificate.
 fn of_alert(alert: AlertDescription) -> String {
     use AlertDescription as Alert;
     let why = match alert {
@@ -59,7 +59,7 @@ fn of_alert(alert: AlertDescription) -> String {
     format!("it refuses the certificate of this node as {why}")
 }
 
-/// The time between two moments, in the largest unit of which there are some.
+/// Formats the time from `from` to `to` in the largest unit that gives a value of at least 2.
 pub(super) fn span(from: UnixTime, to: UnixTime) -> String {
     let seconds = to.as_secs().saturating_sub(from.as_secs());
     match seconds {

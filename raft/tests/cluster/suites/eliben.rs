@@ -9,7 +9,7 @@ use super::{
     simulated::quick,
 };
 
-/// Looks up to ten times: an old leader may still have to hear of a new one.
+/// Polls up to ten times for a unique leader, because an old leader may not have stepped down yet.
 fn leader<C: Servers>(c: &mut C) -> (usize, u64) {
     for _ in 0..10 {
         let leaders = reachable(c).into_iter().filter(|s| c.state(*s).is_some_and(|s| s.1));
@@ -110,7 +110,7 @@ fn commit_after_call_drops<C: Servers>(c: &mut C) {
     submit(c, first, 99);
     c.sleep(30);
     c.unmute();
-    // Two heartbeats, after which what is on its way counts as lost, and one to say it is committed.
+    // Allow two heartbeats to detect the lost append, and one to announce the commit.
     c.sleep(260);
     assert_eq!(found(c, 99).0, 3);
 }
@@ -148,7 +148,7 @@ fn commit_with_disconnection_and_recover<C: Servers>(c: &mut C) {
     c.connect(other);
     c.sleep(200);
     let (next, _) = leader(c);
-    // The new leader has no entry of its own yet; the next command settles what came before.
+    // The new leader has no entry in its term yet. The next command commits the earlier entries.
     submit(c, next, 8);
     c.sleep(500);
     assert_eq!((found(c, 7).0, found(c, 8).0), (3, 3));
@@ -189,7 +189,7 @@ fn disconnect_leader_briefly<C: Servers>(c: &mut C) {
     c.sleep(90);
     c.connect(first);
     c.sleep(200);
-    // Between two heartbeats, such a pause can be enough for an election.
+    // Depending on the timing of the heartbeats, this pause can trigger an election.
     let (next, _) = leader(c);
     submit(c, next, 7);
     c.sleep(250);
@@ -313,8 +313,8 @@ fn replace_multiple_log_entries<C: Servers>(c: &mut C) {
     assert_eq!((found(c, 11).0, found(c, 10).0, found(c, 21).0), (3, 3, 0));
 }
 
-/// An entry of a leader that is lost right after it took it stays uncommitted in later terms, until
-/// an entry of such a term comes after it. Whether a later leader had it and brought it to all.
+/// Loses the leader just after it accepts a command. That entry must stay uncommitted until a later
+/// leader appends an entry of its own term. Returns whether it was committed in that way.
 fn lost_after_submit<C: Servers>(
     c: &mut C,
     lose: impl Fn(&mut C, usize),
@@ -327,7 +327,7 @@ fn lost_after_submit<C: Servers>(
     c.sleep(10);
     leader(c);
     assert_eq!(found(c, 5).0, 0);
-    // On a fast network it may have been committed within that millisecond; then it stays so.
+    // On a fast network, the entry may already have been committed within that millisecond.
     let early = c.last_applied(first) > 0;
     back(c, first);
     c.sleep(150);
@@ -336,14 +336,14 @@ fn lost_after_submit<C: Servers>(
     submit(c, next, 6);
     c.sleep(300);
     assert_eq!(found(c, 6).0, 3);
-    // Whether anybody had the first in time is a matter of a millisecond; if so, it comes before.
+    // The first command may not have been replicated in time. If it was, it precedes the second.
     let (count, index) = found(c, 5);
     let Some(index) = index else { return false };
     assert_eq!((count, Some(index + 1)), (3, found(c, 6).1));
     !early
 }
 
-/// Runs it for many seeds, in some of which there must be an old entry to commit.
+/// Runs `lost_after_submit` for many seeds, some of which must commit an entry of an older term.
 fn lost_after_submit_often(lose: fn(&mut Lab, usize), back: fn(&mut Lab, usize)) {
     let brought = std::cell::Cell::new(0);
     quick(3, 40, |c| {
@@ -369,7 +369,7 @@ fn become_follower_missing_persist<C: Disks>(c: &mut C) {
     c.sleep(350);
     let (_, newer) = leader(c);
     c.connect(first);
-    // Long enough to hear of the new term, and for the disk to have it.
+    // Long enough to learn of the new term and persist it.
     c.sleep(120);
     assert_eq!(c.state(first).expect("it runs"), (newer, false));
     c.crash(first);

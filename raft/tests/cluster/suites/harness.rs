@@ -1,4 +1,4 @@
-//! What every suite needs of a cluster, and the checks of the MIT labs built on it.
+//! The cluster interface that all suites use, and the checks of the MIT labs built on it.
 
 use bytes::Bytes;
 
@@ -7,17 +7,17 @@ pub(crate) type Index = u64;
 /// A term.
 pub(crate) type Term = u64;
 
-/// Longer than any election takes, in milliseconds.
+/// An upper bound for the duration of an election, in milliseconds.
 pub(crate) const ELECTION: u64 = 1000;
 
-/// A cluster of servers, counted from 0, with a service that keeps its commands by index and checks
-/// that all servers apply the same in the same order.
+/// A cluster of servers, numbered from 0. Its state machine stores commands by index, and checks
+/// that all servers apply the same commands in the same order.
 pub(crate) trait Servers {
     fn size(&self) -> usize;
-    /// Milliseconds since the beginning.
+    /// Milliseconds since the test started.
     fn now(&self) -> u64;
     fn sleep(&mut self, millis: u64);
-    /// A number below `n`.
+    /// Returns a random number less than `n`.
     fn random(&mut self, n: u64) -> u64;
 
     fn connect(&mut self, server: usize);
@@ -25,20 +25,20 @@ pub(crate) trait Servers {
     fn is_connected(&self, server: usize) -> bool;
     fn set_unreliable(&mut self, unreliable: bool);
     fn set_reordering(&mut self, reordering: bool);
-    /// What a server says gets lost; `unmute` mends that for all.
+    /// Drops all messages that `server` sends. `unmute` ends this for all servers.
     fn mute(&mut self, server: usize);
     fn unmute(&mut self);
-    /// Requests sent so far, and bytes of all messages.
+    /// Returns the number of requests sent so far, and the bytes of all messages.
     fn traffic(&self) -> (u64, u64);
-    /// Pieces of snapshots sent so far.
+    /// Returns the number of snapshot chunks sent so far.
     fn snapshots_sent(&self) -> u64;
 
     fn crash(&mut self, server: usize);
     fn restart(&mut self, server: usize);
     fn is_up(&self, server: usize) -> bool;
-    /// Term, and whether the server believes to lead it.
+    /// Returns the server's term and whether it considers itself leader, or `None` if it is down.
     fn state(&self, server: usize) -> Option<(Term, bool)>;
-    /// Where the command will stand if it commits; none if the server does not lead.
+    /// Proposes a command and returns its index and term, or `None` if the server is not a leader.
     fn submit(&mut self, server: usize, command: &[u8]) -> Option<(Index, Term)>;
     fn applied(&self, server: usize, index: Index) -> Option<Bytes>;
     fn last_applied(&self, server: usize) -> Index;
@@ -47,23 +47,23 @@ pub(crate) trait Servers {
     /// Index of the newest snapshot.
     fn snapshot(&self, server: usize) -> Index;
 
-    /// One server more starts, and waits to be added. Its number.
+    /// Starts a new server that waits to be added to the cluster, and returns its number.
     fn join(&mut self) -> usize;
-    /// A server is told to add another, which votes once it has caught up.
+    /// Asks `leader` to add `server`, which becomes a voter once it has caught up.
     fn add(&mut self, leader: usize, server: usize);
-    /// A server is told to remove one, perhaps itself.
+    /// Asks `leader` to remove `server`, which may be the leader itself.
     fn remove(&mut self, leader: usize, server: usize);
-    /// Who votes, by the newest configuration in a server's log.
+    /// Returns the voters of the newest configuration in the server's log.
     fn voters(&self, server: usize) -> Vec<usize>;
 }
 
-/// Servers whose disks can be looked into while they run.
+/// Servers whose disks can be inspected while they run.
 pub(crate) trait Disks: Servers {
     /// Term and vote on a server's disk.
     fn saved(&self, server: usize) -> Option<(Term, Option<usize>)>;
 }
 
-/// A command that is a number.
+/// Encodes a number as a command.
 pub(crate) fn command(number: u64) -> [u8; 8] {
     number.to_le_bytes()
 }
@@ -77,7 +77,8 @@ pub(crate) fn reachable<C: Servers>(c: &C) -> Vec<usize> {
     servers(c).filter(|server| c.is_up(*server) && c.is_connected(*server)).collect()
 }
 
-/// Within five seconds a leader is found, and never two of one term. The one of the newest term.
+/// Waits about five seconds at most for a leader, and returns the one with the highest term. Panics
+/// if a term has two leaders.
 pub(crate) fn check_one_leader<C: Servers>(c: &mut C) -> usize {
     for _ in 0..10 {
         let pause = 450 + c.random(100);
@@ -96,7 +97,7 @@ pub(crate) fn check_one_leader<C: Servers>(c: &mut C) -> usize {
     panic!("expected one leader, got none");
 }
 
-/// All reachable servers are in one term.
+/// Checks that all reachable servers are in the same term, and returns it.
 pub(crate) fn check_terms<C: Servers>(c: &C) -> Term {
     let mut terms: Vec<Term> =
         reachable(c).into_iter().filter_map(|server| Some(c.state(server)?.0)).collect();
@@ -105,27 +106,27 @@ pub(crate) fn check_terms<C: Servers>(c: &C) -> Term {
     terms[0]
 }
 
-/// No reachable server believes to lead.
+/// Checks that no reachable server considers itself leader.
 pub(crate) fn check_no_leader<C: Servers>(c: &C) {
     for server in reachable(c) {
         assert!(!c.state(server).is_some_and(|(_, leads)| leads), "{server} leads a minority");
     }
 }
 
-/// How many servers applied a command at an index, and which.
+/// Returns how many servers applied a command at `index`, and that command.
 pub(crate) fn committed<C: Servers>(c: &C, index: Index) -> (usize, Option<Bytes>) {
     let found: Vec<Bytes> = servers(c).filter_map(|server| c.applied(server, index)).collect();
     assert!(found.windows(2).all(|pair| pair[0] == pair[1]), "{found:?} are applied at {index}");
     (found.len(), found.into_iter().next())
 }
 
-/// A command on its way to agreement: looked after by `poll`, so that several can be at once.
+/// A command that is waiting for agreement. It is driven by `poll`, so several can be in flight.
 pub(crate) struct One {
     command: Vec<u8>,
     expected: usize,
     retry: bool,
     began: u64,
-    /// Where it was submitted, and until when to wait for it there.
+    /// The index at which it was proposed, and the deadline for it to be applied there.
     waiting: Option<(Index, u64)>,
     next_try: u64,
     first: usize,
@@ -138,7 +139,7 @@ impl One {
         Self { command, expected, retry, began: now, waiting: None, next_try: now, first: 0 }
     }
 
-    /// The index, once enough servers applied it.
+    /// Returns the command's index once enough servers have applied it.
     pub(crate) fn poll<C: Servers>(&mut self, c: &mut C) -> Option<Index> {
         let now = c.now();
         assert!(now - self.began < 10_000, "no agreement on {:?} within 10 s", self.command);
@@ -171,12 +172,12 @@ impl One {
     }
 }
 
-/// Submits a command until enough servers applied it, and returns where.
+/// Submits a command, waits until `expected` servers have applied it, and returns its index.
 pub(crate) fn one<C: Servers>(c: &mut C, number: u64, expected: usize, retry: bool) -> Index {
     one_of(c, &command(number), expected, retry)
 }
 
-/// As [`one`], for any bytes.
+/// Like [`one`], but for arbitrary bytes.
 pub(crate) fn one_of<C: Servers>(c: &mut C, command: &[u8], expected: usize, retry: bool) -> Index {
     let mut one = One::new(c, command, expected, retry);
     loop {
@@ -187,7 +188,7 @@ pub(crate) fn one_of<C: Servers>(c: &mut C, command: &[u8], expected: usize, ret
     }
 }
 
-/// Several commands at the same time.
+/// Drives several commands concurrently until all are applied.
 pub(crate) fn all_of<C: Servers>(c: &mut C, mut ones: Vec<One>) {
     while !ones.is_empty() {
         ones.retain_mut(|one| one.poll(c).is_none());
@@ -195,7 +196,8 @@ pub(crate) fn all_of<C: Servers>(c: &mut C, mut ones: Vec<One>) {
     }
 }
 
-/// Waits until enough servers applied something at an index; none if a term rose meanwhile.
+/// Waits until `count` servers have applied `index`, and returns the command. Returns `None` if a
+/// server moves past `term` first.
 pub(crate) fn wait<C: Servers>(
     c: &mut C,
     index: Index,
@@ -219,7 +221,7 @@ pub(crate) fn wait<C: Servers>(
     value
 }
 
-/// One of the first `n` servers.
+/// Returns a random server among the first `n`.
 pub(crate) fn any_of<C: Servers>(c: &mut C, n: u64) -> usize {
     usize::try_from(c.random(n)).expect("servers are few")
 }

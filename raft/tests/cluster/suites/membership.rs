@@ -1,6 +1,6 @@
-//! The tests of raft-consensus that change who takes part. Its own look at a variable of the
-//! simulator; these look at what each server has in its log, at old data on new servers, and at who
-//! is needed for a majority afterwards.
+//! The membership tests of raft-consensus. The originals inspect a variable of their simulator.
+//! These check each server's configuration, that new servers receive old data, and which servers
+//! form a majority afterwards.
 
 use super::{
     harness::{Servers, command, reachable, servers},
@@ -10,7 +10,7 @@ use super::{
 
 const OLD: std::ops::Range<u64> = 100..120;
 
-/// A leader, and commands that everybody has applied.
+/// Elects a leader, waits until all servers have applied the `OLD` commands, and returns it.
 fn with_data<C: Servers>(c: &mut C) -> usize {
     let (leader, _) = unique_leader(c);
     for number in OLD {
@@ -24,7 +24,8 @@ fn with_data<C: Servers>(c: &mut C) -> usize {
     leader
 }
 
-/// Waits for what the leader was told, which it refuses while a change is under way.
+/// Repeats `request` until the leader's voters are `expected`. Retries are necessary because a
+/// leader rejects a change while another is in progress.
 fn until_voters<C: Servers>(
     c: &mut C,
     millis: u64,
@@ -45,7 +46,7 @@ fn until_voters<C: Servers>(
     }
 }
 
-/// Everybody in `members` knows these voters and applied the number.
+/// Checks that each of `members` has exactly `members` as voters, and has applied `number`.
 fn all_know<C: Servers>(c: &C, members: &[usize], number: u64) {
     for server in members {
         assert_eq!(c.voters(*server), members, "as server {server} knows them");
@@ -69,7 +70,7 @@ pub(crate) fn add_new_server<C: Servers>(c: &mut C) {
     for number in OLD {
         assert_eq!(found(c, number).0, 7, "new servers have the old data");
     }
-    // Four of seven are a majority only if the new ones vote and store.
+    // The remaining four of seven form a majority only if the new servers are full voters.
     let gone = [leader, (leader + 1) % 5, (leader + 2) % 5];
     gone.iter().for_each(|server| c.disconnect(*server));
     c.sleep(1500);
@@ -77,7 +78,7 @@ pub(crate) fn add_new_server<C: Servers>(c: &mut C) {
     submit(c, next, 201);
     c.sleep(300);
     assert_eq!(found(c, 201).0, 4);
-    // And three are none.
+    // Three of seven are not a majority.
     c.disconnect(new[0]);
     if let Some((next, _)) = reachable(c).into_iter().find_map(|s| Some((s, c.submit(s, &[9])?))) {
         c.sleep(500);
@@ -92,17 +93,17 @@ pub(crate) fn remove_server_non_leader<C: Servers>(c: &mut C) {
     let gone = [(leader + 1) % 5, (leader + 2) % 5];
     let left: Vec<usize> = servers(c).filter(|server| !gone.contains(server)).collect();
     until_voters(c, 1000, &left, |c, voters| {
-        // One after the other; a server that is gone already cannot be removed again.
+        // Remove one at a time, and skip a server that has already been removed.
         if let Some(server) = gone.iter().find(|server| voters.contains(server)) {
             c.remove(leader, *server);
         }
     });
-    // They are switched off, as they would be: nobody tells them that they are out.
+    // Stop the removed servers, as an operator would, because they are not told of their removal.
     gone.iter().for_each(|server| c.crash(*server));
     submit(c, leader, 200);
     c.sleep(250);
     all_know(c, &left, 200);
-    // Two of three are a majority; of five they would not be.
+    // Two servers are a majority of three, but would not be of five.
     let other = *left.iter().find(|server| **server != leader).expect("three are left");
     c.disconnect(other);
     submit(c, leader, 201);

@@ -18,7 +18,7 @@ pub(crate) fn re_election<C: Servers>(c: &mut C) {
     let first = check_one_leader(c);
     c.disconnect(first);
     check_one_leader(c);
-    // The old leader comes back and disturbs nobody.
+    // The old leader's return must not disrupt the cluster.
     c.connect(first);
     let second = check_one_leader(c);
     // No quorum, no leader.

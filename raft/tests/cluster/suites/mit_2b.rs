@@ -14,7 +14,7 @@ pub(crate) fn basic_agree<C: Servers>(c: &mut C) {
     }
 }
 
-/// Each command goes to each peer once.
+/// Each command is sent to each peer only once.
 pub(crate) fn rpc_bytes<C: Servers>(c: &mut C) {
     one(c, 99, 3, false);
     let (_, before) = c.traffic();
@@ -84,7 +84,7 @@ pub(crate) fn fail_no_agree<C: Servers>(c: &mut C) {
     c.sleep(2 * ELECTION);
     assert_eq!(committed(c, index).0, 0, "committed without a majority");
     (1..4).for_each(|k| c.connect((leader + k) % 5));
-    // Whoever leads now may have that entry or not.
+    // The new leader may or may not have that entry.
     let leader = check_one_leader(c);
     let (index, _) = c.submit(leader, &command(30)).expect("the leader takes it");
     assert!((2..=3).contains(&index), "unexpected index {index}");
@@ -133,7 +133,7 @@ pub(crate) fn rejoin<C: Servers>(c: &mut C) {
     one(c, 105, 3, true);
 }
 
-/// Needs the fast back-up over whole terms to be done in time.
+/// Finishes in time only if the leader backtracks by entire terms.
 pub(crate) fn backup<C: Servers>(c: &mut C) {
     let mut next = 1000;
     one(c, next, 5, true);
@@ -162,7 +162,7 @@ pub(crate) fn backup<C: Servers>(c: &mut C) {
     one(c, 40_000, 5, true);
 }
 
-/// Requests that are sent: few for an election, few for agreement, few when nothing happens.
+/// Limits the number of requests for an election, for agreement and while idle.
 pub(crate) fn count<C: Servers>(c: &mut C) {
     check_one_leader(c);
     let (election, _) = c.traffic();

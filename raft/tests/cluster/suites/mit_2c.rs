@@ -21,7 +21,7 @@ pub(crate) fn persist_1<C: Servers>(c: &mut C) {
     c.crash(leader);
     one(c, 14, 2, true);
     c.restart(leader);
-    // The leader that joins again has to hear of index 4 before anything else is asked.
+    // Wait until the restarted leader has also applied index 4.
     wait(c, 4, 3, None);
     let follower = (check_one_leader(c) + 1) % 3;
     c.crash(follower);
@@ -66,7 +66,7 @@ pub(crate) fn persist_3<C: Servers>(c: &mut C) {
     one(c, 104, 3, true);
 }
 
-/// The scene of Figure 8 of the paper, a thousand times in disorder.
+/// Randomly provokes the scenario of Figure 8 in the Raft paper, for 1,000 rounds.
 pub(crate) fn figure_8<C: Servers>(c: &mut C) {
     one(c, 9999, 1, true);
     let mut up = 5;
@@ -144,15 +144,15 @@ pub(crate) fn figure_8_unreliable<C: Servers>(c: &mut C) {
     one(c, c_value(5000), 5, true);
 }
 
-/// Values that no other command of the test has.
+/// Returns a value that no other command in the test uses.
 fn c_value(number: u64) -> u64 {
     1_000_000 + number
 }
 
-/// A client that submits all the time, and remembers what it saw committed.
+/// A client that submits continuously and records the commands that it saw committed.
 struct Churner {
     next: u64,
-    /// What it waits for: a value, its index, and how often it has looked.
+    /// The pending command: its value, its index, and the number of times it has been polled.
     waiting: Option<(u64, u64, usize)>,
     look_at: u64,
     seen: Vec<u64>,

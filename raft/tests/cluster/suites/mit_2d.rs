@@ -1,4 +1,4 @@
-//! MIT 6.824 2D, 6.5840 3D: snapshots. The service takes one after each ten commands.
+//! MIT 6.824 2D, 6.5840 3D: snapshots. The service takes one after every ten commands.
 
 use super::{
     harness::{Servers, check_one_leader, command, one, servers},
@@ -41,11 +41,11 @@ fn snapshots<C: Servers>(c: &mut C, becomes: Victim, reliable: bool) {
                 one(c, value(), 2, true);
             }
         }
-        // Enough for a snapshot, perhaps.
+        // Submit enough commands that a snapshot may be taken.
         for _ in 0..5 + c.random(10) {
             c.submit(sender, &command(value()));
         }
-        // Lets the others come along, or the victim would not need a snapshot.
+        // Wait for the other servers to apply them, or the victim might not need a snapshot.
         let those_left = if becomes == Victim::Stays { 3 } else { 2 };
         one(c, value(), those_left, true);
         let sizes: Vec<u64> = servers(c).map(|server| c.state_size(server)).collect();
@@ -110,7 +110,7 @@ pub(crate) fn snapshot_all_crash<C: Servers>(c: &mut C) {
     }
 }
 
-/// What a snapshot holds survives a second start that has nothing to add to it.
+/// A snapshot's contents survive a second restart, with no new snapshot in between.
 pub(crate) fn snapshot_init<C: Servers>(c: &mut C) {
     let mut next = 0;
     let mut value = || {

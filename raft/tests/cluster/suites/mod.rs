@@ -1,8 +1,8 @@
-//! The suites that the courses and teaching projects have, by the names that people know, under
-//! `Config::classic()`. `tests/SUITES.md` says which is where.
+//! Test suites ported from Raft courses and teaching projects. They keep their original names and
+//! run with `Config::classic()`. `docs/raft-suites.md` lists them.
 //!
-//! A test body knows nothing but [`harness::Servers`]: time is whatever `sleep` makes of it, so the
-//! same body runs in virtual time over simulated disks, and can run over threads, sockets and files.
+//! Test bodies depend only on [`harness::Servers`], including for time. The same body can therefore
+//! run in the simulator, or with real processes, sockets and files.
 
 mod eliben;
 mod harness;

@@ -1,5 +1,5 @@
-//! The tests of raft-consensus (`raft_test.go`). Its leader check takes two connected servers that
-//! believe to lead for a failure, whatever their terms.
+//! The tests of raft-consensus (`raft_test.go`). Its leader check fails if two connected servers
+//! consider themselves leader, even in different terms.
 
 use super::{
     harness::{Servers, Term, command, committed, reachable, servers},
@@ -7,7 +7,7 @@ use super::{
     simulated::quick,
 };
 
-/// Exactly one reachable server leads, within eight looks.
+/// Polls up to eight times for a reachable leader. Panics if there are several.
 pub(crate) fn unique_leader<C: Servers>(c: &mut C) -> (usize, Term) {
     for _ in 0..8 {
         let states = reachable(c).into_iter().filter_map(|s| Some((s, c.state(s)?)));
@@ -26,7 +26,7 @@ pub(crate) fn no_leader<C: Servers>(c: &C) {
     super::harness::check_no_leader(c);
 }
 
-/// How many reachable servers applied a number, and where.
+/// Returns how many reachable servers applied `number`, and its index.
 pub(crate) fn found<C: Servers>(c: &C, number: u64) -> (usize, Option<u64>) {
     let mut at = None;
     let mut count = 0;
@@ -72,7 +72,7 @@ fn election_leader_and_follower_disconnect<C: Servers>(c: &mut C) {
     unique_leader_in_time(c);
 }
 
-/// As [`unique_leader`], after an old leader may still have to hear of the new one.
+/// Like [`unique_leader`], but allows time for an old leader to step down.
 pub(crate) fn unique_leader_in_time<C: Servers>(c: &mut C) -> (usize, Term) {
     for _ in 0..8 {
         let leaders = reachable(c).into_iter().filter(|s| c.state(*s).is_some_and(|s| s.1));
@@ -108,8 +108,8 @@ fn election_follower_disconnect_and_reconnect<C: Servers>(c: &mut C) {
     let (leader, term) = unique_leader(c);
     let follower = (leader + 1) % 3;
     c.disconnect(follower);
-    // Long enough for at least one election of its own, which the shorter pause of the original
-    // leaves to chance.
+    // Long enough for the follower to start an election. The original's shorter pause does not
+    // guarantee that.
     c.sleep(350);
     c.connect(follower);
     c.sleep(100);
@@ -132,8 +132,8 @@ fn election_disconnect_reconnect_loop<C: Servers>(c: &mut C) {
     }
 }
 
-/// Returns whether the one that was away leads now. It asks for votes again as soon as it is back, and
-/// it must lead if its request came first.
+/// Returns whether the reconnected follower became leader. It keeps campaigning after it
+/// reconnects, and must win if it is the first to request votes.
 fn election_follower_disconnect_reconnect_after_long<C: Servers>(c: &mut C) -> bool {
     let (leader, term) = unique_leader(c);
     let follower = (leader + 1) % 3;
@@ -141,7 +141,7 @@ fn election_follower_disconnect_reconnect_after_long<C: Servers>(c: &mut C) -> b
     c.sleep(1200);
     c.connect(follower);
     let (away, _) = c.state(follower).expect("it runs");
-    // Who is the first in a term that nobody was in before asked for its votes.
+    // The first server to reach a new term is the one that requested votes for it.
     let mut candidates = Vec::new();
     let back = c.now();
     while candidates.is_empty() && c.now() < back + 500 {
@@ -152,7 +152,7 @@ fn election_follower_disconnect_reconnect_after_long<C: Servers>(c: &mut C) -> b
     c.sleep(500);
     let (new, newer) = unique_leader_in_time(c);
     assert!(newer > term);
-    // Its log is as good as any other, so whoever asks first gets the votes of the others.
+    // All logs are equally up to date, so the first candidate wins.
     if newer == away + 1 && candidates == [follower] {
         assert_eq!(new, follower, "its request came first");
     }
@@ -221,7 +221,7 @@ fn commit_with_disconnection_and_recover<C: Servers>(c: &mut C) {
     assert_eq!(found(c, 7).0, 2);
     c.connect(follower);
     c.sleep(1500);
-    // Whoever leads now has applied it before, so it needs no new command to bring it to the third.
+    // The leader has already applied it, so the third server learns of it without a new command.
     assert_eq!(found(c, 7).0, 3);
 }
 

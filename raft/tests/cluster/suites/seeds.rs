@@ -1,10 +1,8 @@
-//! Which seeds a test runs, and what is left of one that fails.
+//! Selects the seeds of a test, and saves the artifacts of a failed seed.
 //!
-//! A test runs its seeds one after the other. `HARDLOG_SUITES_SEEDS=A..B` asks for others, B not
-//! included. A seed that fails is run once more, which fails the same way, and leaves its trace,
-//! its timeline and the files of each node in `HARDLOG_SUITES_OUT`, or where cargo keeps what tests leave.
-//!
-//! Above: the suites. Below: the simulator.
+//! A test runs its seeds in sequence. `HARDLOG_SUITES_SEEDS=A..B` overrides them (B is exclusive).
+//! A failed seed is run again with tracing. Its trace, its timeline and each node's files are saved
+//! in `HARDLOG_SUITES_OUT`, or by default in Cargo's temporary directory for tests.
 
 use std::{
     env, fs,
@@ -22,12 +20,12 @@ use hardlog_raft::{
     trace::{Header, Tracer, What},
 };
 
-/// The seeds to run instead of those that a test names.
+/// The environment variable that overrides a test's seeds.
 const SEEDS: &str = "HARDLOG_SUITES_SEEDS";
-/// Where failed runs go.
+/// The environment variable that sets the directory for failed runs.
 const OUT: &str = "HARDLOG_SUITES_OUT";
 
-/// What a test plays with.
+/// A test fixture that contains a simulated cluster.
 pub(crate) trait Simulated {
     fn lab(&self) -> &Lab;
 }
@@ -38,7 +36,7 @@ impl Simulated for Lab {
     }
 }
 
-/// The seeds that were asked for, if any were.
+/// Returns the seeds from the environment, if set.
 fn asked() -> Option<Range<u64>> {
     let text = env::var(SEEDS).ok()?;
     Some(range(&text).unwrap_or_else(|| panic!("{SEEDS}={text} is no range A..B")))
@@ -49,13 +47,13 @@ fn range(text: &str) -> Option<Range<u64>> {
     Some(from.parse().ok()?..to.parse().ok()?)
 }
 
-/// Whether a test runs the seeds that it names: only then does it know how often something that is
-/// left to chance has to happen.
+/// Returns whether tests run their default seeds. Assertions on how often a random event occurred
+/// are valid only then.
 pub(crate) fn are_as_named() -> bool {
     asked().is_none()
 }
 
-/// Runs a body for seeds from 0 on, each in a cluster of its own. How many were run.
+/// Runs `body` on a new cluster for each seed, by default `0..count`. Returns the number of seeds.
 pub(crate) fn each_seed<T: Simulated>(
     count: u64,
     make: impl Fn(Seed) -> T,
@@ -75,8 +73,8 @@ pub(crate) fn each_seed<T: Simulated>(
     seeds.end.saturating_sub(seeds.start)
 }
 
-/// The name of the test that runs. Its thread has it, unless there is only one thread; then it was
-/// asked for by that name.
+/// Returns the current test's name, which is the thread's name. In a single-threaded run, it is
+/// taken from the command line instead.
 fn test_name() -> String {
     let thread = thread::current();
     let name = thread.name().filter(|name| name.contains("::")).map(str::to_owned);
@@ -84,14 +82,14 @@ fn test_name() -> String {
     name.unwrap_or_else(|| "suite".to_owned())
 }
 
-/// Where what is left of a failed run goes.
+/// Returns the directory for the artifacts of a failed run.
 pub(crate) fn out_of(test: &str, seed: u64) -> PathBuf {
     let out = env::var_os(OUT).map(PathBuf::from);
     let out = out.unwrap_or_else(|| Path::new(env!("CARGO_TARGET_TMPDIR")).join("suites"));
     out.join(format!("{}-{seed}", test.replace("::", "-")))
 }
 
-/// Runs a seed that failed once more, keeps what is left of it, and says how to replay it.
+/// Reruns a failed seed with tracing, saves the artifacts, and prints a command that replays it.
 fn tell_failure<T: Simulated>(header: &Header, make: &impl Fn(Seed) -> T, body: &impl Fn(&mut T)) {
     let number = header.seed.expect("a run has a seed");
     let test = test_name();
@@ -119,7 +117,7 @@ fn seeds_are_a_range() {
     }
 }
 
-/// A test that fails on seed 2 leaves that seed's trace and every node's log.
+/// A test that fails on seed 2 saves that seed's trace and every node's log.
 #[test]
 fn a_seed_that_fails_leaves_its_trace_and_directories() {
     use super::{
@@ -131,7 +129,7 @@ fn a_seed_that_fails_leaves_its_trace_and_directories() {
         mit(3, 4, |c| {
             one(c, 7, 3, true);
             ran.set(ran.get() + 1);
-            // The third seed, and once more when it is replayed.
+            // Fail on the third seed, and again when it is replayed.
             assert!(ran.get() < 3, "it fails");
             assert_eq!(c.applied(0, 1).as_deref(), Some(&command(7)[..]));
         });

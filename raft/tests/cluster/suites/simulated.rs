@@ -1,4 +1,4 @@
-//! [`Servers`] in virtual time: one lab for each seed.
+//! Implements [`Servers`] in simulated time, with one `Lab` per seed.
 
 use bytes::Bytes;
 use hardlog_raft::{
@@ -124,15 +124,16 @@ impl Disks for Lab {
     }
 }
 
-/// No snapshot is ever due.
+/// Never takes a snapshot.
 pub(crate) const NO_SNAPSHOTS: Compaction = Compaction { every_bytes: 1 << 40, keep_behind: 0 };
-/// One is due after ten commands of eight bytes.
+/// Takes a snapshot after ten commands of eight bytes.
 pub(crate) const TEN_COMMANDS: Compaction =
     Compaction { every_bytes: 10 * (1 + 8 + 24), keep_behind: 0 };
-/// The same, and a follower that is a little behind finds in the log what it lacks.
+/// Also retains 20 entries, so that a slightly lagging follower can catch up from the log.
 pub(crate) const TEN_COMMANDS_AND_SOME: Compaction = Compaction { keep_behind: 20, ..TEN_COMMANDS };
 
-/// Elections after 150 to 300 ms, as raft-consensus and eliben/raft have them.
+/// Returns a configuration with the 150 to 300 ms election timeout of raft-consensus and
+/// eliben/raft.
 pub(crate) fn quick_config() -> Config {
     Config {
         tick: std::time::Duration::from_millis(10),
@@ -143,12 +144,12 @@ pub(crate) fn quick_config() -> Config {
     }
 }
 
-/// Runs a test body for so many seeds, with the timing of the MIT labs.
+/// Runs a test body for `seeds` seeds, with the timing of the MIT labs.
 pub(crate) fn mit(size: usize, seeds: u64, body: impl Fn(&mut Lab)) {
     run(size, seeds, (Config::classic(), NO_SNAPSHOTS), body);
 }
 
-/// The same with snapshots.
+/// Like [`mit`], but with snapshots.
 pub(crate) fn mit_with_snapshots(
     size: usize,
     seeds: u64,
@@ -158,7 +159,7 @@ pub(crate) fn mit_with_snapshots(
     run(size, seeds, (Config::classic(), compaction), body);
 }
 
-/// The same with the timing of raft-consensus and eliben/raft.
+/// Like [`mit`], but with the timing of raft-consensus and eliben/raft.
 pub(crate) fn quick(size: usize, seeds: u64, body: impl Fn(&mut Lab)) {
     run(size, seeds, (quick_config(), NO_SNAPSHOTS), body);
 }

@@ -1,8 +1,8 @@
-//! The table of suites in `docs/raft-suites.md` is held against what this binary runs: every test that
-//! it names is there, every test of a suite is in it, and it says the truth about real time.
+//! Checks the table in `docs/raft-suites.md` against this binary. Every test in the table must
+//! exist, every suite test must be in the table, and the real-time column must be accurate.
 //!
-//! The tests of this binary are asked for with `--list`; those of the package itself are looked up
-//! in its sources. That they pass is for the run that this test is part of.
+//! This binary's tests are found with `--list`, and the library's unit tests by searching its
+//! sources. Whether they pass is checked by the test run itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +41,7 @@ fn rows(text: &str) -> Vec<Row<'_>> {
     .collect()
 }
 
-/// Names of all tests of the suites, without what is in front of them all.
+/// Returns the names of all suite tests, without the `suites::` prefix.
 fn tests_here() -> BTreeSet<String> {
     let this = env::current_exe().expect("a test knows its own binary");
     let output = Command::new(this).arg("--list").output().expect("the binary runs again");
@@ -58,7 +58,7 @@ fn is_in_the_package(place: &str) -> bool {
     text.contains(&format!("#[test]\nfn {name}()"))
 }
 
-/// What is wrong with a table, given the tests that there are.
+/// Returns the discrepancies between the table and the existing tests.
 fn complaints(rows: &[Row<'_>], here: &BTreeSet<String>, real: &BTreeSet<&str>) -> Vec<String> {
     let mut found = Vec::new();
     let mut named = BTreeMap::<&str, u32>::new();

@@ -1,5 +1,5 @@
-//! The system tests of eliben/raft, parts 4 and 5: clients that look for their leader, and repeat
-//! themselves when they hear nothing.
+//! The system tests of eliben/raft, parts 4 and 5, in which clients search for the leader and retry
+//! after a timeout.
 
 use hardlog_raft::sim::lab::Seed;
 
@@ -16,7 +16,7 @@ fn check_get(c: &mut Shop, clerk: usize, key: &str, value: &str) {
     assert_eq!(c.call(clerk, get(key)).reply.previous.as_deref(), Some(value), "{key}");
 }
 
-/// Puts these, each by a client of its own; none of the keys is there before.
+/// Puts `n` new keys, each from a separate client.
 fn put_some(c: &mut Shop, n: u64) {
     for i in 0..n {
         let clerk = c.hire_for_all();
@@ -29,7 +29,7 @@ fn get_some(c: &mut Shop, clerk: usize, n: u64) {
     (0..n).for_each(|i| check_get(c, clerk, &format!("key{i}"), &format!("value{i}")));
 }
 
-/// A client that asks the servers in any order.
+/// Adds a client that tries the servers in a random order.
 fn hire_in_any_order(c: &mut Shop) -> usize {
     let mut servers: Vec<usize> = (0..3).collect();
     for at in (1..3).rev() {
@@ -110,7 +110,7 @@ fn cas_basic(c: &mut Shop) {
     check_get(c, clerk, "k", "newv");
 }
 
-/// Twenty swaps in a row by one client that come to nothing, until another one sets the key.
+/// One client issues twenty compare-and-swaps, which fail until another client sets the key.
 fn cas_concurrent(c: &mut Shop) {
     c.await_leader();
     let (first, swapper, other) = (c.hire_for_all(), c.hire_for_all(), c.hire_for_all());
@@ -138,7 +138,7 @@ fn cas_concurrent(c: &mut Shop) {
     assert_eq!(found.as_deref(), Some(if swapped == 1 { "bomba" } else { "bar" }));
 }
 
-/// The same, with twenty clients at once: one of them wins.
+/// Twenty clients issue a compare-and-swap concurrently, and exactly one succeeds.
 fn cas_by_twenty_clients(c: &mut Shop) {
     c.await_leader();
     let clerk = c.hire_for_all();
@@ -238,7 +238,7 @@ fn crash_then_restart_leader(c: &mut Shop) {
     }
 }
 
-/// The answer is late, so the client sends the command again: it is told that of the first time.
+/// A delayed response makes the client retry. It receives the result of the first attempt.
 fn append_linearizable_after_delay(c: &mut Shop) {
     let leader = c.await_leader();
     let clerk = c.hire([leader, (leader + 1) % 3, (leader + 2) % 3]);
@@ -253,7 +253,7 @@ fn append_linearizable_after_delay(c: &mut Shop) {
     check_get(c, clerk, "foo", "barbazmira");
 }
 
-/// The leader crashes when the append is applied, and nobody was told.
+/// The leader crashes after it has applied the append, but before it responds.
 fn append_linearizable_after_crash(c: &mut Shop) {
     let leader = c.await_leader();
     let clerk = c.hire([leader, (leader + 1) % 3, (leader + 2) % 3]);
@@ -274,8 +274,8 @@ fn run(servers: usize, body: impl Fn(&mut Shop)) {
     each_seed(30, |seed| shop(servers, true, seed), body);
 }
 
-/// Part 4, which has no sessions: the same scene, and the append is there twice. So the tests above
-/// would notice.
+/// As in part 4, which has no sessions, the retried append is applied twice. This shows that the
+/// tests above can detect a duplicate.
 #[test]
 fn without_sessions_an_append_is_delivered_twice() {
     let c = &mut shop(3, false, 1);

@@ -1,5 +1,5 @@
-//! What clients saw of each key, for the linearizability checker. Since every answer says what
-//! stood there before, there is little that a checker has to guess.
+//! Checks that client histories are linearizable, one key at a time. Every response includes the
+//! previous value, which keeps the checker's search small.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use super::{
     store::{Op, append, get, put},
 };
 
-/// One key.
+/// The sequential specification of one key.
 struct Text;
 
-/// A command and what it was told.
+/// An operation and the previous value that it returned.
 #[derive(Clone, Debug)]
 struct Seen {
     op: Op,
@@ -39,7 +39,7 @@ impl Specification for Text {
     }
 }
 
-/// Whether everything that clients saw could have happened in one order.
+/// Returns whether the history is linearizable.
 pub(super) fn is_linearizable(history: &[Done]) -> bool {
     let mut keys: BTreeMap<&str, Vec<&Done>> = BTreeMap::new();
     for done in history {
@@ -50,7 +50,7 @@ pub(super) fn is_linearizable(history: &[Done]) -> bool {
         for (number, done) in history.iter().enumerate() {
             let (op, previous) = (done.command.op.clone(), done.reply.previous.clone());
             let seen = Seen { op, previous };
-            // At the same instant calls come before returns: then more is concurrent, never less.
+            // Order calls before returns at the same instant, so that such calls are concurrent.
             actions.push(((done.began, 0, number), done.clerk, Action::Call(seen.clone())));
             actions.push(((done.ended, 1, number), done.clerk, Action::Response(seen)));
         }

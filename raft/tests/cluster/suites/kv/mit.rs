@@ -1,8 +1,9 @@
-//! The key-value service of MIT 6.824 3A and 3B, 6.5840 4A to 4C of later years: clients that put,
-//! append and get all the time, while links, servers and partitions come and go.
+//! The key-value tests of MIT 6.824 3A and 3B (6.5840 4A to 4C in later years). Clients put, append
+//! and get continuously while messages are lost, servers crash and the network is partitioned.
 //!
-//! A test of the original has three rounds of five seconds; here a round is a second, or three where
-//! much is lost, and there are many seeds. Every answer is checked by the linearizability checker, in every test.
+//! The original tests run three rounds of five seconds. Here a round lasts one second, or three
+//! with message loss or partitions, and each test runs many seeds. The history of each workload is
+//! checked for linearizability.
 
 use std::cell::Cell;
 
@@ -22,12 +23,12 @@ use crate::suites::{
     simulated::NO_SNAPSHOTS,
 };
 
-/// What the service is given for the state of Raft, and how much more there may be.
+/// The snapshot threshold. The Raft state may exceed it by up to `STATE_FACTOR` times.
 const STATE_BYTES: u64 = 1000;
 const STATE_FACTOR: u64 = 8;
 const SNAPSHOTS: Compaction = Compaction { every_bytes: STATE_BYTES, keep_behind: 0 };
 
-/// What a test is made of.
+/// The workload and the faults of a test.
 #[derive(Clone, Copy)]
 struct Mix {
     clients: u64,
@@ -36,9 +37,9 @@ struct Mix {
     crash: bool,
     partitions: bool,
     snapshots: bool,
-    /// Clients share their keys, instead of having one each.
+    /// Whether clients share keys, instead of using one each.
     random_keys: bool,
-    /// The longest pause of a client between two commands.
+    /// The maximum pause between a client's commands, in milliseconds.
     pause: u64,
 }
 
@@ -54,15 +55,15 @@ const BASIC: Mix = Mix {
 };
 const CONCURRENT: Mix = Mix { clients: 5, ..BASIC };
 const UNRELIABLE: Mix = Mix { unreliable: true, ..CONCURRENT };
-/// Many clients on keys that they share.
+/// Many clients on shared keys.
 const LINEARIZABLE: Mix =
     Mix { clients: 15, servers: 7, unreliable: true, random_keys: true, pause: 60, ..BASIC };
 
-/// A client of a mix.
+/// A client that generates the workload.
 struct Worker {
     clerk: usize,
     own: u64,
-    /// What its own key must hold.
+    /// The expected value of this client's key.
     last: String,
     count: u64,
     next_at: u64,
@@ -86,7 +87,7 @@ fn run(mix: Mix, seeds: u64) {
     assert!(!are_as_named() || commands > 60 * seeds, "{commands} commands prove little");
 }
 
-/// Three rounds.
+/// Runs three rounds of the workload.
 fn play(c: &mut Shop, mix: Mix) {
     c.set_unreliable(mix.unreliable);
     let worker = |own, clerk| Worker { clerk, own, last: String::new(), count: 0, next_at: 0 };
@@ -105,7 +106,7 @@ fn log_bytes(c: &Shop) -> u64 {
 }
 
 fn round(c: &mut Shop, mix: Mix, workers: &mut [Worker]) {
-    // Where much is lost, little happens in a second.
+    // Message loss and partitions slow progress, so such rounds are longer.
     let end = c.lab.now() + if mix.unreliable || mix.partitions { 3000 } else { 1000 };
     let mut parted_at = c.lab.now();
     while c.lab.now() < end {
@@ -144,7 +145,7 @@ fn round(c: &mut Shop, mix: Mix, workers: &mut [Worker]) {
     }
 }
 
-/// Each server goes to one of two groups.
+/// Assigns each server to one of two partitions at random.
 fn part_at_random(c: &mut Shop) {
     let mut groups = [Vec::new(), Vec::new()];
     for server in 0..c.lab.size() {
@@ -154,7 +155,7 @@ fn part_at_random(c: &mut Shop) {
 }
 
 impl Worker {
-    /// Takes note of an answer, and begins another command if more are wanted.
+    /// Checks a completed command, if any, and starts another if `more` is set.
     fn work(&mut self, c: &mut Shop, mix: Mix, more: bool) {
         if let Some(done) = c.done(self.clerk) {
             if !mix.random_keys {
@@ -180,11 +181,11 @@ impl Worker {
     }
 }
 
-/// A thousand commands, one after the other: more than three in each heartbeat of 100 ms.
+/// Runs 1,000 sequential commands. At least three must complete per heartbeat interval of 100 ms.
 fn speed(compaction: Compaction) {
     let body = |c: &mut Shop| {
         let clerk = c.hire_for_all();
-        // A leader is there, and the clerk knows it.
+        // Wait until a leader is elected and the clerk has found it.
         assert_eq!(c.call(clerk, get("x")).reply.previous, None);
         let began = c.lab.now();
         let mut expected = String::new();
@@ -200,7 +201,7 @@ fn speed(compaction: Compaction) {
     each_seed(10, |seed| open(3, compaction, seed), body);
 }
 
-/// All clients append to one key, over a network that loses a tenth.
+/// All clients append to one key, over a network that drops 10% of the messages.
 fn unreliable_one_key(c: &mut Shop) {
     let first = c.hire_for_all();
     c.call(first, put("k", ""));
@@ -221,12 +222,12 @@ fn unreliable_one_key(c: &mut Shop) {
     assert!(is_linearizable(&c.history));
 }
 
-/// Progress in a majority, none in a minority, and completion once the two are one again.
+/// The majority makes progress, and the minority's commands complete only after the partition ends.
 fn one_partition(c: &mut Shop) {
     let clerk = c.hire_for_all();
     c.call(clerk, put("1", "13"));
     let leader = c.await_leader();
-    // The leader stands with the minority.
+    // Put the leader in the minority.
     let at = |k: usize| (leader + k) % 5;
     let (majority, minority) = ([at(2), at(3), at(4)], [leader, at(1)]);
     c.lab.partition(&[&majority, &minority]);
@@ -249,7 +250,7 @@ fn one_partition(c: &mut Shop) {
     assert!(is_linearizable(&c.history));
 }
 
-/// A server that missed what is trimmed by now catches up from a snapshot, and knows what is in it.
+/// A server that missed entries which are now trimmed catches up from a snapshot.
 fn snapshot_rpc(c: &mut Shop) {
     let clerk = c.hire_for_all();
     c.call(clerk, put("a", "A"));
@@ -264,7 +265,7 @@ fn snapshot_rpc(c: &mut Shop) {
     let bytes = c.lab.state_size(0).max(c.lab.state_size(1));
     assert!(bytes <= STATE_FACTOR * STATE_BYTES, "{bytes} bytes are kept");
     let pieces = c.lab.traffic().snapshots;
-    // Now the one that missed all of it is needed for a majority.
+    // The lagging server is now needed for a majority.
     c.lab.partition(&[&[0, 2], &[1]]);
     let some = c.hire([0, 2]);
     c.call(some, put("c", "C"));
@@ -280,7 +281,7 @@ fn snapshot_rpc(c: &mut Shop) {
     }
 }
 
-/// Snapshots of one key are small, however often it was written, and so is the log.
+/// The snapshot and the log stay small when one key is overwritten repeatedly.
 fn snapshot_size(c: &mut Shop) {
     let clerk = c.hire_for_all();
     for _ in 0..200 {
@@ -354,8 +355,7 @@ fn test_snapshot_size_3b() {
     each_seed(20, |seed| open(3, SNAPSHOTS, seed), snapshot_size);
 }
 
-/// Without sessions, over a network that loses answers, something is done twice, and both the
-/// clients and the checker notice.
+/// Without sessions, lost responses cause commands to be applied twice, which the checker detects.
 #[test]
 fn without_sessions_the_mixes_do_not_pass() {
     let config = Config::classic();

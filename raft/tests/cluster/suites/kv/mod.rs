@@ -1,14 +1,14 @@
-//! The key-value labs of MIT (3A and 3B; 4A to 4C of later years) and parts 4 and 5 of eliben/raft,
-//! in virtual time over the real log.
+//! The MIT key-value labs (3A and 3B, or 4A to 4C in later years) and parts 4 and 5 of eliben/raft.
+//! They run the real log in simulated time.
 //!
-//! | module | is |
+//! | Module | Contents |
 //! |---|---|
-//! | `rsm` | the tests of a replicated counter to which commands are submitted |
-//! | `mit` | the tests of the key-value service: mixes of networks, crashes, partitions, snapshots |
-//! | `eliben` | the tests of clients that look for their leader and repeat themselves |
-//! | `shop` | servers, clients, and the network between them |
-//! | `store` | the service: strings by key, behind [`hardlog_raft::sessions`] |
-//! | `history` | what clients saw, for the linearizability checker |
+//! | `rsm` | tests of a replicated counter |
+//! | `mit` | key-value tests with message loss, crashes, partitions and snapshots |
+//! | `eliben` | tests of clients that search for the leader and retry |
+//! | `cluster` | the servers, the clients and the network between them |
+//! | `store` | the state machine: a string map, wrapped in [`hardlog_raft::sessions`] |
+//! | `history` | the linearizability check |
 
 mod eliben;
 mod history;

@@ -1,5 +1,5 @@
-//! MIT 6.5840 4A (and 4C): a counter on every server, to which commands are submitted directly.
-//! Whoever submits hears of it exactly once: the counter after it, or that it is not known.
+//! MIT 6.5840 4A (and 4C): a replicated counter, to which commands are submitted directly. Each
+//! submission gets exactly one response: the new count, or that the outcome is unknown.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use crate::suites::{
 
 const INC: &[u8] = b"inc";
 const DEC: &[u8] = b"dec";
-/// What the lab allows for the state of Raft.
+/// The lab's limit for the size of the Raft state, in bytes.
 const STATE_MAX: u64 = 2000;
 
 type Counters = Arc<Mutex<BTreeMap<u64, i64>>>;
@@ -31,7 +31,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Counts, and shows the count to the test.
+/// A counter that publishes its value to the test.
 struct Counter {
     id: u64,
     count: i64,
@@ -76,7 +76,7 @@ impl FrozenSnapshot for Frozen {
     }
 }
 
-/// Three servers that count.
+/// A cluster of three replicated counters.
 struct Rsm {
     lab: Lab,
     counters: Counters,
@@ -100,7 +100,7 @@ impl Rsm {
         Self { lab: Lab::with_service(3, Config::classic(), compaction, seed, make), counters }
     }
 
-    /// Submits once to a server; its answer comes later. Whether it took the command.
+    /// Submits a command and returns whether it was accepted. The response is added to `answers`.
     fn submit(&mut self, server: usize, command: &'static [u8], answers: &Answers) -> bool {
         let answers = Arc::clone(answers);
         let done = move |result: Result<Bytes, _>| {
@@ -112,7 +112,7 @@ impl Rsm {
         self.lab.propose(server, &Bytes::from_static(command), done).is_some()
     }
 
-    /// Submits to whoever takes it, until one answers with the count.
+    /// Submits a command, retrying until it succeeds, and returns the new count.
     fn one(&mut self, command: &'static [u8]) -> i64 {
         for _ in 0..500 {
             let answers = Answers::default();
@@ -129,7 +129,7 @@ impl Rsm {
         panic!("nobody counts");
     }
 
-    /// So many servers come to that count within ten seconds.
+    /// Waits up to ten seconds for `expected` servers to reach `count`.
     fn check(&mut self, count: i64, expected: usize) {
         for _ in 0..1000 {
             let found = lock(&self.counters).values().filter(|found| **found == count).count();
@@ -178,8 +178,8 @@ fn leader_failure(c: &mut Rsm) {
     c.check(2, 3);
 }
 
-/// What a leader takes while nobody hears it never happens, and whoever submitted it is told soon
-/// after it hears of another leader.
+/// Commands that an isolated leader accepts are never applied. They fail soon after it learns of
+/// the new leader.
 fn leader_partition(c: &mut Rsm) {
     c.one(INC);
     let leader = check_one_leader(&mut c.lab);
@@ -212,7 +212,7 @@ fn restart_replay(c: &mut Rsm) {
     c.check(101, 3);
 }
 
-/// A server that ends answers everybody who waits for it.
+/// A server that stops fails all pending submissions.
 fn shutdown(c: &mut Rsm) {
     let leader = check_one_leader(&mut c.lab);
     servers(&c.lab).filter(|server| *server != leader).for_each(|server| c.lab.crash(server));
@@ -225,7 +225,7 @@ fn shutdown(c: &mut Rsm) {
     assert!(lock(&answers).iter().all(|answer| *answer == Err(ProposeError::Unknown)));
 }
 
-/// Servers that were killed take commands again, also those that others were killed with.
+/// Servers accept commands after a restart, and those commands survive another restart.
 fn restart_submit(c: &mut Rsm) {
     for count in 1..=100 {
         assert_eq!(c.one(INC), count);

@@ -1,13 +1,13 @@
-//! Servers with a key-value service, clients, and the network between the two, in virtual time.
+//! A simulated key-value cluster: servers, clients ("clerks") and the network between them.
 //!
 //! ```text
-//!   test ─▶ Shop ─▶ Clerk ── request ──▶ Lab::propose ─▶ Sessions<Store>
-//!                     ▲                        │
-//!                     └──────── answer ◀───────┘     either may be lost or late
+//!   test ─▶ KvCluster ─▶ Clerk ── request ──▶ Lab::propose ─▶ Sessions<Store>
+//!                          ▲                        │
+//!                          └──────── answer ◀───────┘     either may be lost or delayed
 //! ```
-//! A clerk has one command at a time and repeats it, under the same serial number, from one server
-//! to the next until it is answered. Partitions are between servers; a clerk talks to whomever it
-//! was given.
+//! A clerk has one command in flight. It retries on each server in turn, with the same serial
+//! number, until it gets a response. Partitions affect only links between servers, and a clerk can
+//! reach every server on its list.
 
 use std::{
     collections::BTreeMap,
@@ -24,14 +24,14 @@ use hardlog_raft::{
 use super::store::{Command, Reply, Store};
 use crate::suites::seeds::Simulated;
 
-/// Milliseconds after which a clerk asks another server.
+/// The time after which a clerk tries another server, in milliseconds.
 const PATIENCE: u64 = 300;
-/// Milliseconds between a refusal and the next attempt.
+/// The delay between a rejection and the next attempt, in milliseconds.
 const PAUSE: u64 = 10;
-/// No command takes longer, in milliseconds, once a majority is there.
+/// The time limit for a command while a majority is available, in milliseconds.
 const CALL_MAX: u64 = 30_000;
 
-/// A command that was answered.
+/// A completed command.
 #[derive(Clone, Debug)]
 pub(super) struct Done {
     pub(super) clerk: usize,
@@ -39,25 +39,25 @@ pub(super) struct Done {
     pub(super) ended: u64,
     pub(super) command: Command,
     pub(super) reply: Reply,
-    /// The attempt that was answered was not the one that took effect.
+    /// Whether the command took effect in a different attempt from the one that was answered.
     pub(super) duplicate: bool,
 }
 
 #[derive(Default)]
 struct Clerk {
     servers: Vec<usize>,
-    /// Which of them it asks.
+    /// The index in `servers` of the current server.
     at: usize,
     session: Option<u64>,
     serial: u64,
     task: Option<(Command, u64)>,
-    /// Number of the attempt that waits for an answer, and when it was sent.
+    /// The id and send time of the attempt in flight.
     attempt: Option<(u64, u64)>,
     next_at: u64,
     done: Option<Done>,
 }
 
-/// An answer as a server gives it.
+/// A server's response to an attempt.
 struct Answered {
     server: usize,
     clerk: usize,
@@ -70,24 +70,24 @@ enum Parcel {
     Answer(Answered),
 }
 
-/// How the service is run.
+/// The configuration of a cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Terms {
     pub(super) servers: usize,
     pub(super) config: Config,
     pub(super) compaction: Compaction,
-    /// Whether a command that is repeated is applied once.
+    /// Whether sessions deduplicate retried commands.
     pub(super) sessions: bool,
 }
 
-/// Servers, clients, and what is on its way between them.
+/// The servers, the clients and the messages in flight between them.
 pub(super) struct Shop {
     pub(super) lab: Lab,
     clerks: Vec<Clerk>,
-    /// By the time at which they arrive.
+    /// Messages in flight, ordered by arrival time.
     parcels: BTreeMap<(u64, u64), Parcel>,
     answers: Arc<Mutex<Vec<Answered>>>,
-    /// Where an attempt stands in the log, should it commit.
+    /// The log index at which each attempt was proposed.
     places: BTreeMap<u64, u64>,
     numbers: u64,
     unreliable: bool,
@@ -125,31 +125,31 @@ impl Shop {
         }
     }
 
-    // ---- the world
+    // ---- faults and cluster state
 
-    /// Between servers, and between them and the clerks.
+    /// Makes all links drop and delay messages, both between servers and to clerks.
     pub(super) fn set_unreliable(&mut self, unreliable: bool) {
         self.unreliable = unreliable;
         self.lab.set_unreliable(unreliable);
     }
 
-    /// The next answer of a server comes so many milliseconds late.
+    /// Delays the server's next successful response by `millis`.
     pub(super) fn delay_next_answer(&mut self, server: usize, millis: u64) {
         self.late_answer = Some((server, millis));
     }
 
-    /// A server crashes when it has an answer, before the answer leaves.
+    /// Crashes the server just before it would send its next successful response.
     pub(super) fn crash_before_next_answer(&mut self, server: usize) {
         self.crash_before_answer = Some(server);
     }
 
     pub(super) fn crash(&mut self, server: usize) {
         self.lab.crash(server);
-        // What it had to say went with it.
+        // Its unsent responses are lost.
         self.said().retain(|answered| answered.server != server);
     }
 
-    /// Who leads the newest term, among servers that run.
+    /// Returns the leader with the highest term among the running, connected servers.
     pub(super) fn leader(&self) -> Option<usize> {
         let states = (0..self.lab.size()).filter_map(|server| {
             let (term, leads) = self.lab.state(server)?;
@@ -171,26 +171,26 @@ impl Shop {
 
     // ---- clerks
 
-    /// A new client of these servers, which it asks in this order.
+    /// Adds a clerk that tries `servers` in order, and returns its number.
     pub(super) fn hire(&mut self, servers: impl IntoIterator<Item = usize>) -> usize {
         let servers = servers.into_iter().collect();
         self.clerks.push(Clerk { servers, ..Clerk::default() });
         self.clerks.len() - 1
     }
 
-    /// A new client of all servers.
+    /// Adds a clerk that tries all servers.
     pub(super) fn hire_for_all(&mut self) -> usize {
         self.hire(0..self.lab.size())
     }
 
-    /// From now on a clerk asks these servers.
+    /// Replaces the clerk's list of servers.
     pub(super) fn send_on(&mut self, clerk: usize, servers: impl IntoIterator<Item = usize>) {
         let clerk = &mut self.clerks[clerk];
         clerk.servers = servers.into_iter().collect();
         clerk.at = 0;
     }
 
-    /// A clerk gets a command.
+    /// Starts a command without waiting for it.
     pub(super) fn begin(&mut self, clerk: usize, command: Command) {
         let now = self.lab.now();
         let clerk = &mut self.clerks[clerk];
@@ -205,12 +205,12 @@ impl Shop {
         self.clerks[clerk].task.is_some()
     }
 
-    /// What became of a clerk's last command.
+    /// Takes the result of the clerk's last command, if it has completed.
     pub(super) fn done(&mut self, clerk: usize) -> Option<Done> {
         self.clerks[clerk].done.take()
     }
 
-    /// A command from beginning to end.
+    /// Runs a command to completion.
     pub(super) fn call(&mut self, clerk: usize, command: Command) -> Done {
         self.begin(clerk, command);
         self.finish(clerk)
@@ -227,7 +227,7 @@ impl Shop {
         panic!("{:?} is not answered", self.clerks[clerk].task);
     }
 
-    /// The same, given up after a while: whether it is answered by then.
+    /// Runs a command for `ms` milliseconds and then abandons it. Returns whether it completed.
     pub(super) fn is_answered_within(&mut self, clerk: usize, command: Command, ms: u64) -> bool {
         self.begin(clerk, command);
         self.pass(ms);
@@ -239,12 +239,12 @@ impl Shop {
 
     // ---- time
 
-    /// So many milliseconds pass.
+    /// Advances time by `millis` milliseconds.
     pub(super) fn pass(&mut self, millis: u64) {
         (0..millis).for_each(|_| self.step());
     }
 
-    /// A millisecond passes.
+    /// Advances time by one millisecond.
     pub(super) fn step(&mut self) {
         self.lab.sleep(1);
         self.collect();
@@ -257,7 +257,7 @@ impl Shop {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers leave their servers.
+    /// Sends the servers' pending responses.
     fn collect(&mut self) {
         let answers = std::mem::take(&mut *self.said());
         for answered in answers {

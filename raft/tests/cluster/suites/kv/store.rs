@@ -1,4 +1,4 @@
-//! The service: strings by key. Every command is answered with what stood there before it.
+//! A state machine that maps strings to strings. Every command returns the key's previous value.
 
 use std::{
     collections::BTreeMap,
@@ -8,34 +8,34 @@ use std::{
 use bytes::Bytes;
 use hardlog_raft::{Command as Entry, FrozenSnapshot, StateMachine};
 
-/// What is done to a key.
+/// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Op {
     Get,
     Put(String),
     Append(String),
-    /// Sets it to the second if it is the first.
+    /// Compare-and-swap, with the expected value and the new value.
     Cas(String, String),
 }
 
-/// A command of a client.
+/// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Command {
     pub(super) key: String,
     pub(super) op: Op,
 }
 
-/// The answer to it.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reply {
-    /// Where the command stands in the log.
+    /// The command's log index.
     pub(super) index: u64,
-    /// What stood there before it.
+    /// The key's value before the command.
     pub(super) previous: Option<String>,
 }
 
 impl Op {
-    /// What stands there after it.
+    /// Returns the key's value after the operation.
     pub(super) fn apply(&self, before: Option<&String>) -> Option<String> {
         match self {
             Self::Get => before.cloned(),

@@ -1,15 +1,13 @@
-//! What a cluster of processes leaves when its test fails: one trace of all of them, its timeline,
-//! and each server's directory.
+//! Saves the artifacts of a failed real-time test: a merged trace, its timeline, and each server's
+//! directory. The inputs are:
 //!
 //! ```text
-//!   DIR/1  DIR/2 …              directories of servers, whose processes are gone
-//!   DIR/1.ndjson  1.ndjson.2    a trace for each start of a server     ─┐
-//!   DIR/0.ndjson                what the test did to them              ─┴▶ one trace, by time
+//!   DIR/1  DIR/2 …              the directories of the stopped servers
+//!   DIR/1.ndjson  1.ndjson.2    one trace per start of a server        ─┐
+//!   DIR/0.ndjson                the faults that the test injected      ─┴▶ merged by time
 //! ```
-//! Real time is not replayed, so this is all that there will ever be to look at. The clocks of the
-//! processes are one clock, but each trace begins some microseconds after it read it.
-//!
-//! Above: the runner of the suites in real time. Below: the package's reader of traces.
+//! A real-time run cannot be replayed, so these are the only evidence. The processes share a clock,
+//! but each trace's start time is accurate only to a few microseconds.
 
 use std::{
     fs,
@@ -23,10 +21,10 @@ use hardlog_raft::{
     trace::{Event, Header, Reader},
 };
 
-/// Where the test itself writes what it does.
+/// The trace file of the test process itself.
 pub(super) const OWN_TRACE: &str = "0.ndjson";
 
-/// Writes all of it below `to`. Returns what was written, in words.
+/// Saves the artifacts under `to`, and returns a description of them.
 pub(super) fn keep(cluster: &Path, to: &Path) -> io::Result<String> {
     let mut disks = Disks::new();
     for entry in fs::read_dir(cluster)? {
@@ -41,7 +39,7 @@ pub(super) fn keep(cluster: &Path, to: &Path) -> io::Result<String> {
     remains::write(to, &merged(cluster)?, &disks)
 }
 
-/// All files below a directory, by their path within it.
+/// Reads all files under `dir` recursively, with their relative paths.
 fn read(dir: &Path, front: &str, files: &mut Vec<(String, Vec<u8>)>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -54,7 +52,7 @@ fn read(dir: &Path, front: &str, files: &mut Vec<(String, Vec<u8>)>) -> io::Resu
     Ok(())
 }
 
-/// The traces of all processes as one, in the order of their times.
+/// Merges the traces of all processes by timestamp.
 fn merged(cluster: &Path) -> io::Result<Vec<u8>> {
     let (mut all, mut first): (Vec<(u64, Event)>, Option<Header>) = (Vec::new(), None);
     for entry in fs::read_dir(cluster)? {
@@ -62,7 +60,7 @@ fn merged(cluster: &Path) -> io::Result<Vec<u8>> {
         if !path.to_string_lossy().contains(".ndjson") {
             continue;
         }
-        // One that was killed before its first line was whole said nothing.
+        // Skip a process that was killed before it had written its header.
         let Ok(events) = Reader::new(BufReader::new(fs::File::open(path)?)) else { continue };
         let header = events.header().clone();
         let began = header.start_unix_us.unwrap_or(0);
@@ -93,7 +91,7 @@ fn traces_of_processes_become_one_in_the_order_of_their_times() {
     };
     let said = |index| move || What::Commit { index, term: 1 };
     let (own, first) = (tracer(OWN_TRACE), tracer("1.ndjson"));
-    // Clocks of two processes agree to some microseconds.
+    // The timestamps of different traces agree only to a few microseconds.
     let pause = || std::thread::sleep(std::time::Duration::from_millis(2));
     own.note(0, || What::mark("test", "x"));
     pause();

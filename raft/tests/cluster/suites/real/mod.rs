@@ -1,19 +1,21 @@
-//! The suites in real time: real nodes in processes of their own, real sockets and files, SIGKILL.
+//! Runs the suites in real time, with one process per node, real sockets and files, and SIGKILL.
 //!
 //! ```text
 //!   test body ─▶ Processes ─▶ process: Node over a directory   (server)
 //!                    ├─▶ Net: every connection between them    (net)
-//!                    └─▶ what is left of a test that failed    (keep)
+//!                    └─▶ the artifacts of a failed test        (keep)
 //! ```
-//! The bodies are those of virtual time. They run side by side, since most of their time is
-//! waiting, and each [`SCALE`] times as fast as the original: all durations, election timeouts
-//! among them, are divided by it. `HARDLOG_SUITES_SCALE=1` gives the original durations and
-//! `HARDLOG_SUITES_ONLY=Figure8` one test. `HARDLOG_SUITES_SIDE_BY_SIDE=1` runs them one by one,
-//! `HARDLOG_SUITES_SEED=7` draws what is left to chance anew.
+//! The test bodies are the same as in the simulator. They run concurrently, because they mostly
+//! sleep. All durations, including election timeouts, are divided by [`SCALE`].
 //!
-//! A clock proves nothing on a machine that stands still: while a test runs, the longest stall of
-//! a thread and of a sync is measured. A test that failed while the machine stalled for longer
-//! than servers wait for a heartbeat is run again, twice at most, and the stall is printed.
+//! - `HARDLOG_SUITES_SCALE=1` uses the original durations.
+//! - `HARDLOG_SUITES_ONLY=Figure8` runs one test.
+//! - `HARDLOG_SUITES_SIDE_BY_SIDE=1` runs the tests sequentially.
+//! - `HARDLOG_SUITES_SEED=7` changes the random seed.
+//!
+//! A timeout means nothing if the machine stalled, so each test measures and prints the longest
+//! scheduling delay or sync. If it fails after a stall of more than half the minimum election
+//! timeout, it is retried, at most twice.
 
 mod keep;
 mod net;
@@ -47,11 +49,11 @@ use super::{
     simulated::{NO_SNAPSHOTS, TEN_COMMANDS, quick_config},
 };
 
-/// By how much time is shortened, unless something else is asked for.
+/// The default factor by which durations are shortened.
 const SCALE: u32 = 3;
-/// Tests at a time.
+/// The default number of concurrent tests.
 const SIDE_BY_SIDE: usize = 6;
-/// How often a test is run if the machine stalls each time.
+/// The maximum number of attempts if the machine stalls during each.
 const ATTEMPTS: u32 = 3;
 
 type Body = fn(&mut Processes);
@@ -62,7 +64,7 @@ struct Test {
     name: &'static str,
     size: usize,
     compaction: Compaction,
-    /// The timing of raft-consensus, whose elections are too short to be shortened.
+    /// Whether to use the timing of raft-consensus, whose timeouts are too short to scale down.
     quick: bool,
     body: Body,
 }
@@ -71,7 +73,7 @@ const fn mit(name: &'static str, size: usize, body: Body) -> Test {
     Test { name, size, compaction: NO_SNAPSHOTS, quick: false, body }
 }
 
-/// The longest first, so that none of them is left for the end.
+/// Ordered from longest to shortest, to minimize the total time.
 const TESTS: [Test; 16] = [
     Test { compaction: TEN_COMMANDS, ..mit("SnapshotInstall", 3, mit_2d::snapshot_install) },
     Test {
@@ -99,12 +101,12 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TESTS.iter().map(|test| test.name)
 }
 
-/// How a test ended.
+/// The result of one attempt.
 struct Outcome {
     name: &'static str,
     elapsed: Duration,
     stall: Duration,
-    /// Why it failed, and whether the machine stood still too long for that to mean anything.
+    /// The failure message, and whether a stall may have caused the failure.
     failed: Option<(String, bool)>,
 }
 
@@ -145,7 +147,7 @@ fn text(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| Some((*panic.downcast_ref::<&str>()?).to_owned())).unwrap_or_default()
 }
 
-/// Measures how long a thread or a sync is held up.
+/// Measures the longest scheduling delay or sync.
 struct Watch {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Duration>,
@@ -214,7 +216,7 @@ fn the_suites_pass_in_real_time() {
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-/// Why the test failed, if it did.
+/// Runs a test, retrying after a stall. Returns the failure message if it fails.
 fn run_until_it_means_something(test: &Test, scale: u32) -> Option<String> {
     let mut attempt = 1;
     loop {

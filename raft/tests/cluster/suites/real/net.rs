@@ -1,15 +1,12 @@
-//! The network between servers in real time: every connection goes through this process, which cuts
-//! links, loses and delays messages, and counts them.
+//! The network for real-time tests. The test process proxies every connection, so that it can cut
+//! links and drop, delay and count messages.
 //!
 //! ```text
-//!   node a ──▶ listener in the place of b ── hello, frames ──▶ node b, wherever it listens now
-//!                          └─ each frame: counted, lost, late? ─┘
+//!   node a ──▶ proxy listener for b ── hello, frames ──▶ node b, at its current address
+//!                          └─ each frame is counted, and may be dropped or delayed
 //! ```
-//! A link that is cut swallows what is sent over it; its connections stay, as those of a cable that
-//! is pulled do. Messages of one connection keep their order, as TCP keeps it; with reordering,
-//! answers that are late are overtaken by others.
-//!
-//! Above: `processes`. Below: sockets, and of the protocol only hello and frames.
+//! A cut link discards messages but keeps its connections open, like an unplugged cable. Messages
+//! on a connection stay in order, except that reordering lets others overtake delayed replies.
 
 use std::{
     cmp::Reverse,
@@ -28,13 +25,13 @@ use hardlog_raft::{
     transport::{Bincode, Codec, PassingHello},
 };
 
-/// Bytes before each message: length, checksum and number.
+/// The length of a frame header: length, checksum and number.
 const HEAD_LEN: usize = 16;
 const MESSAGE_MAX: u64 = 64 << 20;
-/// The number of a frame that is no message of Raft. Such frames are neither counted nor delayed.
+/// The frame number of notices, which are neither counted nor delayed.
 const NOTICE: u64 = u64::MAX;
 
-/// What was sent.
+/// Counters of the traffic sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Traffic {
     pub(super) requests: u64,
@@ -48,7 +45,7 @@ pub(super) struct Net {
 }
 
 struct Shared {
-    /// By how much everything is faster than the original.
+    /// The factor by which delays are shortened.
     scale: u32,
     state: Mutex<State>,
     changed: Condvar,
@@ -59,7 +56,7 @@ struct State {
     muted: BTreeSet<NodeId>,
     unreliable: bool,
     reordering: bool,
-    /// Where each node listens, while it runs.
+    /// The real address of each running node.
     targets: BTreeMap<NodeId, SocketAddr>,
     traffic: Traffic,
     rng: Rng,
@@ -69,7 +66,7 @@ struct State {
 
 type Sink = Arc<Mutex<TcpStream>>;
 
-/// A message that arrives later.
+/// A delayed message.
 struct Late {
     at: Instant,
     number: u64,
@@ -99,7 +96,7 @@ impl Ord for Late {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Whoever panicked has failed the test already.
+    // A thread that panicked has already failed the test.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -123,7 +120,7 @@ impl Net {
         Self { shared }
     }
 
-    /// A place for a node; the address that others know it by.
+    /// Starts a proxy listener for a node, and returns the address that its peers should use.
     pub(super) fn place(&self) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
@@ -135,14 +132,14 @@ impl Net {
                     return;
                 }
                 let shared = Arc::clone(&shared);
-                // A connection that ends is nothing new to either side.
+                // Ignore errors, because nodes expect connections to fail.
                 thread::spawn(move || shared.carry(stream).map_or((), |()| ()));
             }
         });
         Ok(address)
     }
 
-    /// Where the node listens from now on, if it runs.
+    /// Sets the node's real address, or `None` if it is down.
     pub(super) fn set_target(&self, node: NodeId, target: Option<SocketAddr>) {
         let mut state = lock(&self.shared.state);
         match target {
@@ -203,7 +200,7 @@ impl State {
         self.traffic.snapshots += u64::from(matches!(message.body, Body::Snapshot(_)));
     }
 
-    /// How late the message is and whether others may overtake it; none if it is lost.
+    /// Returns the message's delay and whether others may overtake it, or `None` to drop it.
     fn delay(&mut self, message: &Message) -> Option<(Duration, bool)> {
         let mut delay = 0;
         if self.unreliable {
@@ -236,7 +233,7 @@ fn number(bytes: &[u8]) -> NodeId {
 }
 
 impl Shared {
-    /// Carries one connection until either side ends it.
+    /// Forwards one connection until either side closes it.
     fn carry(&self, mut source: TcpStream) -> io::Result<()> {
         source.set_nodelay(true)?;
         source.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -253,7 +250,7 @@ impl Shared {
         sink.set_read_timeout(None)?;
         source.write_all(&answer.bytes)?;
         let (mut back_from, mut back_to) = (sink.try_clone()?, source.try_clone()?);
-        // A greeting at most, and then nothing until the connection ends.
+        // Only rollback counters and probe replies flow in this direction, so copy it verbatim.
         thread::spawn(move || {
             let _ended = io::copy(&mut back_from, &mut back_to);
             let _gone = (back_from.shutdown(Shutdown::Both), back_to.shutdown(Shutdown::Both));
@@ -308,14 +305,14 @@ impl Shared {
                 lock(sink).write_all(&frame)?;
                 continue;
             }
-            // It grows with each message.
+            // The byte count grows with each message, so it serves as a sequence number.
             let number = state.traffic.bytes;
             state.late.push(Reverse(Late { at, number, link, frame, to: Arc::clone(sink) }));
             self.changed.notify_all();
         }
     }
 
-    /// Delivers what is late.
+    /// Delivers delayed messages when they are due.
     fn deliver(&self) {
         let mut state = lock(&self.state);
         while !state.closed {
@@ -333,7 +330,7 @@ impl Shared {
                 && state.lets_through(late.link)
             {
                 drop(state);
-                // The receiver may be gone by now: then it is lost.
+                // If the receiver has exited, the message is lost.
                 let _lost = lock(&late.to).write_all(&late.frame);
                 state = lock(&self.state);
             }

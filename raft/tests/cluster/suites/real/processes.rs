@@ -1,8 +1,6 @@
-//! [`Servers`] in real time: each server is a process with a directory, killed by SIGKILL; links
-//! are cut by [`Net`]. All durations are divided by a scale, so that a suite takes a fraction of
-//! the time that the original takes; 1 is the original.
-//!
-//! Above: the test bodies. Below: `server`, `net`.
+//! Implements [`Servers`] in real time. Each server is a process with a data directory. A crash is
+//! a SIGKILL, and [`Net`] cuts the links. All durations are divided by a scale factor to shorten
+//! the tests; a factor of 1 gives the original timing.
 
 use std::{
     collections::BTreeMap,
@@ -34,9 +32,9 @@ use super::{
 };
 use crate::suites::harness::{Index, Servers, Term};
 
-/// A process that does not say hello within this time did not start.
+/// The time limit for a new process to connect to the test.
 const START: Duration = Duration::from_secs(30);
-/// An answer takes no longer, unless the process is gone.
+/// The time limit for a response to a control request.
 const ANSWER: Duration = Duration::from_secs(30);
 
 type Applied = BTreeMap<Index, Bytes>;
@@ -45,18 +43,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What all servers of a cluster are compared by.
+/// Checks that all servers apply the same commands in order.
 #[derive(Clone, Default)]
 struct Book {
     everywhere: Arc<Mutex<Applied>>,
-    /// The membership was changed, so some entries are no commands.
+    /// Whether indexes may be skipped, because membership changes use entries without commands.
     gaps: Arc<AtomicBool>,
-    /// A server applied something that it must not.
+    /// The first violation found.
     breach: Arc<Mutex<Option<String>>>,
 }
 
 impl Book {
-    /// Takes what a server says, until it ends.
+    /// Reads and checks a server's reports of applied commands until it exits.
     fn read(&self, from: TcpStream, shelf: &Mutex<Applied>) {
         for line in BufReader::new(from).lines() {
             let Ok(line) = line else { return };
@@ -91,7 +89,7 @@ impl Book {
     }
 }
 
-/// A process.
+/// A running server process and its control connection.
 struct Process {
     child: Child,
     orders: TcpStream,
@@ -99,7 +97,7 @@ struct Process {
 }
 
 impl Process {
-    /// The answer to an order; none if the process is gone.
+    /// Sends a control request and returns the response, or `None` if the process has exited.
     fn ask(&mut self, order: &str) -> Option<String> {
         self.orders.write_all(format!("{order}\n").as_bytes()).ok()?;
         let mut answer = String::new();
@@ -110,13 +108,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // SIGKILL: no chance to write or sync anything.
+        // SIGKILL gives it no chance to write or sync anything.
         self.child.kill().expect("a process of this test can be killed");
         self.child.wait().expect("a process of this test ends");
     }
 }
 
-/// A server's place, whether a process runs there or not.
+/// The state of a server, whether or not its process is running.
 struct Seat {
     process: Mutex<Option<Process>>,
     shelf: Arc<Mutex<Applied>>,
@@ -128,7 +126,7 @@ pub(crate) struct Processes {
     dir: TempDir,
     net: Net,
     seats: Vec<Seat>,
-    /// Where each node is known to be: its place in the network.
+    /// The proxy address at which peers reach each node.
     places: BTreeMap<NodeId, SocketAddr>,
     listener: TcpListener,
     config: Config,
@@ -137,7 +135,7 @@ pub(crate) struct Processes {
     began: Instant,
     rng: Rng,
     book: Book,
-    /// What is done to the servers, for the timeline of a test that fails.
+    /// Records the injected faults for the timeline of a failed test.
     tracer: Tracer,
 }
 
@@ -150,7 +148,7 @@ fn server_of(id: &str) -> Option<usize> {
 }
 
 impl Processes {
-    /// Starts `size` servers, `scale` times as fast as the configuration says.
+    /// Starts `size` servers, with the configured tick divided by `scale`.
     pub(super) fn start(
         size: usize,
         (config, compaction): (Config, Compaction),
@@ -186,13 +184,13 @@ impl Processes {
         Ok(cluster)
     }
 
-    /// The directory of the whole cluster.
+    /// Returns the cluster's root directory.
     pub(super) fn dir(&self) -> &std::path::Path {
         self.dir.path()
     }
 
-    /// The test failed: the servers are killed, and what is left of them is kept in a directory.
-    /// Returns what was written, in words.
+    /// Kills the servers after a failure, and saves the artifacts under `to`. Returns a description
+    /// of them.
     pub(super) fn fail(self, test: &str, to: &std::path::Path) -> io::Result<String> {
         self.tracer.note(0, || What::mark("fail", test.to_owned()));
         for server in 0..self.seats.len() {
@@ -255,13 +253,13 @@ impl Processes {
         Ok(())
     }
 
-    /// What a process said before it ended.
+    /// Returns an error that contains the server's standard error output.
     fn why_not(&self, server: usize) -> io::Error {
         let said = fs::read_to_string(self.dir.path().join(format!("{}.err", id(server))));
         io::Error::other(format!("server {server} did not start: {said:?}"))
     }
 
-    /// The next connection of a process, which names itself.
+    /// Accepts the child's next connection, whose first line must be `expected`.
     fn accept(&self, child: &mut Child, expected: &str) -> io::Result<TcpStream> {
         let began = Instant::now();
         loop {
@@ -286,7 +284,7 @@ impl Processes {
         }
     }
 
-    /// What a server answers; none if it does not run.
+    /// Sends a control request and returns the response, or `None` if the server is down.
     fn ask(&self, server: usize, order: &str) -> Option<String> {
         let mut process = lock(&self.seats[server].process);
         let answer = process.as_mut()?.ask(order);
@@ -294,7 +292,7 @@ impl Processes {
         answer
     }
 
-    /// Term, whether it leads, index of the snapshot, bytes of the log.
+    /// Returns the term, 1 if the server is a leader, the snapshot index and the log size in bytes.
     fn look(&self, server: usize) -> Option<[u64; 4]> {
         let answer = self.ask(server, "state")?;
         let mut words = answer.splitn(5, ' ');

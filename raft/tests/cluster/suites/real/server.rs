@@ -1,14 +1,12 @@
-//! A server as a process of its own, so that a crash is SIGKILL: a real node over a real directory,
-//! told what to do over a socket.
+//! A server in a separate process, so that SIGKILL can crash it. It runs a real node on a real
+//! directory, and is controlled over a socket.
 //!
 //! ```text
-//!   processes ── orders ──▶ control ──▶ Handle            one line each, one line back
-//!   processes ◀── applied commands ── Teller (the state machine)
+//!   processes ── requests ──▶ control ──▶ Handle          one line per request and response
+//!   processes ◀── applied commands ── Reporter (the state machine)
 //! ```
-//! It is this test binary once more, with one test that does nothing unless it is told to.
-//! The process ends when the socket does, so none is left behind.
-//!
-//! Above: `processes`, which starts it. Below: the package's public API.
+//! The process is this test binary, running one test that does nothing unless an environment
+//! variable is set. It exits when the control socket closes, so it cannot outlive the test.
 
 use std::{
     collections::BTreeMap,
@@ -33,14 +31,14 @@ use hardlog_raft::{
 
 /// Bytes of a segment.
 const SEGMENT: u64 = 1 << 20;
-/// Tells a process that it is a server, and which.
+/// The environment variable that holds the server's encoded arguments.
 pub(super) const BIRTH: &str = "HARDLOG_SUITE_SERVER";
-/// Its directory.
+/// The environment variable that holds the server's directory.
 pub(super) const DIR: &str = "HARDLOG_SUITE_DIR";
-/// The test to run for that.
+/// The name of the test that runs the server.
 pub(super) const TEST: &str = "suites::real::server::a_server_runs_until_it_is_killed";
 
-/// How a server is started, in one line of numbers and addresses.
+/// A server's startup arguments, encoded as one line of numbers and addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Birth {
     pub(super) control: SocketAddr,
@@ -98,7 +96,7 @@ impl Birth {
 
     fn config(&self, dir: PathBuf, listener: TcpListener) -> io::Result<NodeConfig> {
         let nodes = self.peers.keys().copied().collect();
-        // Beside the directory; the next start of the server begins another.
+        // The trace is stored next to the directory, with a new file for each start.
         let trace = dir.with_extension("ndjson");
         let (tracer, _) = Tracer::to_new_file(trace, &Header::of_process("suite", nodes))?;
         let raft = Config {
@@ -139,7 +137,7 @@ pub(super) fn unhex(text: &str) -> Option<Bytes> {
     pairs.map(byte).collect::<Option<Vec<u8>>>().map(Bytes::from)
 }
 
-/// A service that keeps its commands and tells the test of each.
+/// A state machine that stores its commands and reports each to the test.
 struct Teller {
     applied: BTreeMap<u64, Bytes>,
     to: BufWriter<TcpStream>,
@@ -147,7 +145,7 @@ struct Teller {
 
 impl Teller {
     fn tell(&mut self, what: &str) {
-        // A test that is over needs to hear nothing.
+        // Ignore errors, because the test may have finished.
         let _over = self.to.write_all(what.as_bytes()).and_then(|()| self.to.flush());
     }
 }
@@ -206,7 +204,7 @@ fn serve(birth: &Birth, dir: PathBuf) -> io::Result<()> {
     loop {
         line.clear();
         if orders.read_line(&mut line)? == 0 {
-            // The test is over. Not an orderly end: nobody needs the directory any more.
+            // The test has finished. Skip a clean shutdown, because the directory is discarded.
             exit(0);
         }
         let answer = obey(&handle, line.trim_end()).unwrap_or_else(|| "what?".to_owned());
@@ -214,7 +212,7 @@ fn serve(birth: &Birth, dir: PathBuf) -> io::Result<()> {
     }
 }
 
-/// Carries out an order; its answer.
+/// Executes a control request and returns the response.
 fn obey(handle: &Handle, order: &str) -> Option<String> {
     let (verb, rest) = order.split_once(' ').unwrap_or((order, ""));
     Some(match verb {
@@ -244,7 +242,7 @@ fn obey(handle: &Handle, order: &str) -> Option<String> {
     })
 }
 
-/// Where the command will stand; nothing if this node does not lead.
+/// Proposes a command. Returns its index and term, or an empty string if it was rejected.
 fn submit(handle: &Handle, command: Bytes) -> String {
     let (placed, place) = channel();
     let refused = placed.clone();
@@ -262,7 +260,7 @@ fn a_server_runs_until_it_is_killed() {
     let Ok(birth) = env::var(BIRTH) else { return };
     let birth = Birth::decode(&birth).expect("a line that another process of this test wrote");
     let dir = env::var_os(DIR).expect("a directory").into();
-    // The test is gone, or the node could not start: the test that waits for it says so.
+    // The test has exited or the node failed to start. In the latter case, the test reports it.
     if let Err(error) = serve(&birth, dir) {
         eprintln!("server {}: {error}", birth.id);
         exit(1);

@@ -1,6 +1,6 @@
-//! ServerClient of raft-consensus: five servers on TCP, random numbers, and each is answered with
-//! twice itself. There one server calls another; here a client's number goes through the log, and
-//! all five servers have to come to the same answers before they end in good order.
+//! The `ServerClient` test of raft-consensus: five servers on TCP that double random numbers. In
+//! the original, one server calls another directly. Here each number goes through the log, and all
+//! five servers must compute the same results and then shut down cleanly.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use hardlog_raft::{
     trace::Tracer,
 };
 
-/// No answer takes longer.
+/// The time limit for a response.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Bytes of a segment.
@@ -29,7 +29,7 @@ const SEGMENT: u64 = 1 << 20;
 
 type Answers = Arc<Mutex<Vec<u64>>>;
 
-/// Answers a number with twice itself, and remembers what it said.
+/// A state machine that doubles each number and records the results.
 struct Doubler(Answers);
 
 impl StateMachine for Doubler {
@@ -78,7 +78,7 @@ fn config(id: NodeId, dir: &std::path::Path, listeners: &[TcpListener]) -> NodeC
     }
 }
 
-/// What one server answers.
+/// Proposes `number` to one server and returns its response.
 fn call(server: &Handle, number: u64) -> Result<u64, ProposeError> {
     let (answer, answered) = channel();
     let number = Bytes::copy_from_slice(&number.to_le_bytes());
@@ -90,7 +90,7 @@ fn call(server: &Handle, number: u64) -> Result<u64, ProposeError> {
     Ok(u64::from_le_bytes(*bytes.first_chunk().expect("eight bytes")))
 }
 
-/// What the cluster answers: the first server that leads.
+/// Tries each server until the leader responds.
 fn ask(servers: &[Handle], number: u64) -> u64 {
     let began = Instant::now();
     while began.elapsed() < PATIENCE {
