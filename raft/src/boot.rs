@@ -264,7 +264,7 @@ pub(crate) fn configuration_of(meta: &Bytes, index: Index) -> Result<Configurati
 /// Records that the node must not vote until it has caught up.
 pub(crate) fn abstain(log: &mut Log) -> Result<(), Error> {
     if vote_in_doubt(log) {
-        return Ok(()); // That says more.
+        return Ok(()); // That is already the stronger restriction.
     }
     log.save_meta(ABSTAIN_SLOT, Class::Promise, &[1]).map_err(Error::Log)?;
     // DURABILITY: sync before the node can receive a vote request, and so that later starts do not

@@ -1,7 +1,7 @@
-//! What stands in an entry's payload: one byte that says what kind of entry it is, then its bytes.
+//! The format of an entry's payload: one byte for the kind of entry, followed by its data.
 //!
-//! Raft's own entries and the service's commands share the log and nothing else: no command can be
-//! mistaken for one of Raft's. An unknown kind was written by a newer version and is an error.
+//! The kind byte ensures that no application command can be mistaken for one of Raft's own entries.
+//! An unknown kind must come from a newer version, and is an error.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use hardlog::Entry;
@@ -12,14 +12,14 @@ const NO_OP: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// What an entry is.
+/// A decoded entry payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// Begins a leader's term; means nothing to the service.
+    /// The first entry of a leader's term. The state machine does not see it.
     NoOp,
-    /// A command of the service.
+    /// An application command.
     Command(Bytes),
-    /// Who takes part from here on.
+    /// The membership from this entry on.
     Membership(Membership),
 }
 
@@ -27,20 +27,20 @@ pub enum Payload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("entry {index} is of kind {kind:?}, which this version does not know")]
 pub struct UnknownKind {
-    /// Which entry.
+    /// The entry's index.
     pub index: u64,
     /// Its first byte, if it has one.
     pub kind: Option<u8>,
 }
 
 impl Payload {
-    /// Bytes of a no-op.
+    /// Encodes a no-op.
     #[must_use]
     pub fn no_op() -> Bytes {
         Bytes::from_static(&[NO_OP])
     }
 
-    /// Bytes of a command's entry; copies the command.
+    /// Encodes a command, which copies `data`.
     #[must_use]
     pub fn command(data: &[u8]) -> Bytes {
         let mut bytes = BytesMut::with_capacity(data.len() + 1);
@@ -49,10 +49,10 @@ impl Payload {
         bytes.freeze()
     }
 
-    /// Bytes of an entry that changes the membership.
+    /// Encodes a membership change.
     ///
     /// # Panics
-    /// If the membership is not sound.
+    /// If the membership is invalid.
     #[must_use]
     pub fn membership(membership: &Membership) -> Bytes {
         let mut bytes = vec![MEMBERSHIP];
@@ -66,10 +66,10 @@ impl Payload {
         entry.payload.first() == Some(&MEMBERSHIP)
     }
 
-    /// Reads an entry's payload; the command shares the entry's bytes.
+    /// Decodes an entry's payload. A command shares the entry's buffer.
     ///
     /// # Errors
-    /// A kind that this version does not know, or a membership that it cannot read.
+    /// If the kind is unknown or the membership cannot be decoded.
     pub fn of(entry: &Entry) -> Result<Self, UnknownKind> {
         match entry.payload.first().copied() {
             Some(NO_OP) => Ok(Self::NoOp),

@@ -1,9 +1,9 @@
-//! What the core wants done: saved, sent, applied, in which order.
+//! The core's output: what to save, send and apply.
 //!
-//! A driver takes a [`Ready`], hands its save to the log as one batch, sends what may leave at
-//! once, keeps the promises until the log's watermark covers them, and tells the core.
-//! The order of the first two does not matter: a leader's AppendEntries run in parallel with its
-//! own disk write.
+//! A driver takes a [`Ready`], writes its save to the log as one batch, and sends the immediate
+//! messages. It holds the deferred replies until the log's durable watermark covers them, and
+//! reports that to the core. The write and the sends may happen in either order, because a leader
+//! replicates in parallel with its own write.
 
 use hardlog::{Entry, EntryId, HardState, Index};
 
@@ -13,56 +13,56 @@ use crate::{
     message::{Message, NodeId, SnapshotChunk},
 };
 
-/// One round of work.
+/// The work that the driver must do next.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct Ready {
     /// To be written as one batch; the core keeps it until [`Core::saved`](crate::Core::saved).
     pub save: Option<Save>,
-    /// May leave at once.
+    /// Messages that may be sent immediately.
     pub send: Vec<Message>,
-    /// May leave once the log's watermark covers them.
+    /// Deferred replies, which may be sent once their saves are durable.
     pub promises: Vec<Promise<Message>>,
-    /// Highest index that is committed and durable here: may be applied.
+    /// The highest index that may be applied: it is committed, and durable on this node.
     pub apply_to: Index,
-    /// Reads whose index is known to be current.
+    /// Reads whose read index has been confirmed.
     pub reads: Vec<ReadReady>,
-    /// Reads that this node can no longer answer, since it does not lead.
+    /// Reads that must fail because this node is no longer the leader.
     pub reads_lost: Vec<ReadToken>,
-    /// What concerns snapshots.
+    /// Snapshot transfer work.
     pub snapshots: Snapshots,
 }
 
-/// Snapshots that are wanted or come in. The core decides who needs one and which counts; it never
-/// sees their bytes.
+/// Snapshot transfer work. The core decides which followers need a snapshot and which snapshots to
+/// accept, but never reads or stores their data.
 #[derive(Debug, Default)]
 pub struct Snapshots {
-    /// Followers that need entries which are trimmed here: send them a snapshot.
+    /// Followers that need a snapshot because their next entries have been trimmed.
     pub wanted: Vec<NodeId>,
-    /// Answers of followers to chunks: who, which snapshot, where to go on.
+    /// Chunk requests from followers: the follower, the snapshot and the next offset.
     pub chunks_wanted: Vec<(NodeId, EntryId, u64)>,
     /// Chunks that came from the leader.
     pub chunks: Vec<(NodeId, SnapshotChunk)>,
 }
 
-/// Names a read for whoever asked.
+/// Identifies a read request.
 pub type ReadToken = u64;
 
 /// A read may be answered once `index` is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadReady {
-    /// Which read.
+    /// The read request.
     pub token: ReadToken,
-    /// What must be applied first.
+    /// The read index.
     pub index: Index,
 }
 
-/// The difference between what the log holds and what the core holds: one batch, in this order.
+/// The changes that bring the log up to date with the core. They form one batch, in field order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Save {
-    /// Its number; promises refer to it.
+    /// The save's number, to which deferred replies refer.
     pub number: SaveNumber,
-    /// Begin the log anew after this entry, of which an installed snapshot is the state.
+    /// Remove all entries and continue after this one, the last entry of an installed snapshot.
     pub reset: Option<EntryId>,
     /// Drop the entries from here on.
     pub truncate_from: Option<Index>,
@@ -70,7 +70,7 @@ pub struct Save {
     pub entries: Vec<Entry>,
     /// Term, vote and commit index, if they differ from what was last written.
     pub hard_state: Option<HardState>,
-    /// The newest committed configuration and those after it, if they differ from what was last
-    /// written. [`Core::restored`](crate::Core::restored) wants them back.
+    /// The latest committed configuration and all later ones, if they have changed since the last
+    /// save. Pass them to [`Core::restored`](crate::Core::restored) after a restart.
     pub configurations: Option<Vec<Configuration>>,
 }

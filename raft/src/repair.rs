@@ -1,16 +1,15 @@
-//! Healing: a node that lacks bytes asks the others for exactly these.
+//! Repair from peers: a node with corrupt data fetches just that data from the other members.
 //!
 //! ```text
-//!   lacks, gaps ─▶ Asker ──Ask──▶ network ──▶ Giver ─▶ LogReader, SnapshotStore
-//!   refills     ◀─       ◀──Give─                    (of any member, sound or not)
+//!   faulty entries, gaps ─▶ RepairClient ──RepairRequest──▶ RepairServer ─▶ log, snapshots
+//!   refills              ◀─              ◀─RepairResponse── (any member, even a damaged one)
 //! ```
-//! Above: the driver, and a patient before its log opens. Beside: the transport, which has a
-//! connection of its own for this. Nothing here changes a term or knows threads or time: the node
-//! and the simulator use the same.
+//! The driver and recovery mode use this module, and the transport carries its messages on a
+//! separate connection. It never changes the term and uses no threads or clocks, so the simulator
+//! runs the same code.
 //!
-//! An entry is asked for by its id, and by its checksum where that is known. Entries with the same id
-//! are equal on all nodes, so it does not matter who gives them, nor whether they were ever
-//! committed.
+//! An entry is requested by id and, if known, by checksum. Entries with the same id are identical
+//! on all nodes, so any peer may supply one, whether or not it is committed.
 
 mod client;
 mod log_repair;

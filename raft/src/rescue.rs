@@ -1,15 +1,13 @@
-//! The last way out of a cluster that can elect nobody any more: one node goes on alone, and others join
-//! it anew.
+//! Forces a single-node cluster after a permanent loss of quorum. New nodes can then join it.
 //!
-//! A majority may be lost for good, or may have forgotten its votes: its disks died, or were put back to
-//! older copies. Or the only voter forgot the end of its log. Nobody can prove then what was acknowledged,
-//! so no node may decide it. A person may: what this one log holds goes on, and the rest is given up.
+//! A cluster cannot elect a leader if a majority of its disks have failed or were rolled back, or
+//! if its only voter has lost the tail of its log. No node can then prove which writes were
+//! acknowledged, so recovery is never automatic. An operator can choose to keep one node's log, and
+//! accept the loss of everything that it does not contain.
 //!
-//! Only one log goes on. Two that are of different moments could hold different committed entries.
+//! Rescue only one log. Two logs from different times could hold different committed entries.
 //!
 //! [`Restore`] does the same with a backup, and gives the result a new identity.
-//!
-//! Above: programs that offer it to their operators. Below: the slots of the log.
 
 mod restore;
 
@@ -29,10 +27,10 @@ use crate::{
     payload::Payload,
 };
 
-/// No vote or entry that was forgotten is of so late a term.
+/// How far to advance the term, so that it exceeds that of any lost vote or entry.
 const TERMS_AHEAD: u64 = 1_000_000;
 
-/// A log that can go on without the other nodes of its cluster.
+/// A plan to make one node the only member of its cluster.
 ///
 /// ```
 /// # use hardlog::{Log, Options};
@@ -41,7 +39,7 @@ const TERMS_AHEAD: u64 = 1_000_000;
 /// # assert!(hardlog_raft::rescue::Rescue::of(&log).is_err(), "no node was ever started on it");
 /// # let go_on = |log: &mut Log| {
 /// let rescue = hardlog_raft::rescue::Rescue::of(log)?;
-/// println!("node {} goes on without {:?}", rescue.id, rescue.others);
+/// println!("node {} continues without {:?}", rescue.id, rescue.others);
 /// rescue.carry_out(log)
 /// # };
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -49,11 +47,11 @@ const TERMS_AHEAD: u64 = 1_000_000;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Rescue {
-    /// The node that goes on.
+    /// The surviving node.
     pub id: NodeId,
     /// Its cluster.
     pub cluster: u64,
-    /// The other members. None of them may ever start again with the log that it has.
+    /// The other members. None of them may ever be started again with its existing log.
     pub others: Vec<NodeId>,
     /// The last entry that is kept.
     pub last: Option<EntryId>,
@@ -61,10 +59,11 @@ pub struct Rescue {
 }
 
 impl Rescue {
-    /// What would go on. Changes nothing.
+    /// Plans a rescue of `log`, without changing it.
     ///
     /// # Errors
-    /// `Nameless` if no node was ever started on this log, `Configuration` if its members cannot be read.
+    /// `Nameless` if no node was ever started on this log, or `Configuration` if its membership
+    /// cannot be decoded.
     pub fn of(log: &Log) -> Result<Self, Error> {
         let (id, cluster) = identity::owner(log).ok_or(Error::Nameless)?;
         let known = boot::members(|slot| log.meta(slot))?;
@@ -74,11 +73,12 @@ impl Rescue {
         Ok(Self { id, cluster, others, last: log.last_id(), membership })
     }
 
-    /// Makes the node the only member of its cluster, and has it forget what it promised to the others. Its
-    /// next start leads. Other nodes then join it with new numbers and empty directories.
+    /// Makes the node the only member of its cluster, and clears its vote and its records of peers.
+    /// It becomes leader on its next start. Other nodes can then join with new ids and empty
+    /// directories.
     ///
     /// # Errors
-    /// Those of the log; `Configuration` if its term is the last one.
+    /// If writing the log fails, or `Configuration` if the term would exceed its maximum.
     pub fn carry_out(self, log: &mut Log) -> Result<(), Error> {
         let found = log.hard_state();
         let term = found.term.saturating_add(TERMS_AHEAD);
@@ -87,7 +87,7 @@ impl Rescue {
         }
         let mut batch = Batch::new();
         let (mut next, mut commit) = (log.next_log_index(), found.commit);
-        // A log that lost its end may end before its snapshot.
+        // A log that lost its tail may end before its snapshot.
         if let Some(mark) = log.snapshot_mark().filter(|mark| mark.id.index >= next) {
             batch.reset(mark.id.index + 1, Some(mark.id)).mark_snapshot(mark);
             (next, commit) = (mark.id.index + 1, mark.id.index);
@@ -100,7 +100,7 @@ impl Rescue {
             batch.save_meta(slot, Class::Promise, Vec::new());
         }
         log.write(&batch).map_err(Error::Log)?;
-        // DURABILITY: before anybody is told that the others are not needed any more.
+        // DURABILITY: sync before the operator is told that the other nodes can be discarded.
         log.sync().map_err(Error::Log)
     }
 }

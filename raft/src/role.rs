@@ -1,13 +1,13 @@
-//! The parts that a node can play, by name: the core plays them, and others tell of them.
+//! The Raft roles, as reported by the core and in a node's status.
 
-/// The part that a node plays.
+/// A node's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleName {
     /// Follows a leader or waits for one.
     Follower,
-    /// Asks whether it would be elected.
+    /// Is running a pre-vote.
     PreCandidate,
-    /// Asks to be elected.
+    /// Is requesting votes.
     Candidate,
     /// Leads its term.
     Leader,

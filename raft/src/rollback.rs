@@ -1,18 +1,19 @@
-//! The numbers by which peers notice that a disk was put back to an older copy.
+//! Counters with which peers detect that a node's directory was rolled back to an older copy.
 //!
-//! Such a disk has forgotten promises, and only others can know. So a node keeps two numbers for
-//! each peer: its own for that peer, and the highest that the peer has told. When a connection
-//! begins, the peer names the highest number that it has heard from this node. If the own one is
-//! lower, this disk was put back.
+//! A rolled-back node has lost votes and acknowledgements, and only its peers can tell. Each node
+//! therefore stores two counters per peer: its own counter for that peer, and the highest counter
+//! that it has received from the peer. On connecting, the peer reports the highest counter that it
+//! has received from this node. If this node's own is lower, it was rolled back.
 //!
-//! - After a promise the numbers of all connected peers are raised, and a peer hears its new one once
-//!   that is durable. So nobody ever knows a higher number than a healthy disk holds.
-//! - A peer that is away keeps its number. So a copy catches up with nobody whom it did not ask,
-//!   however often it starts.
-//! - The steps are random. Of two copies that both run, one soon has the lower number.
+//! - After a vote or acknowledgement, the counters for all connected peers are raised. A peer
+//!   receives its new value only once that is durable, so it never knows a higher value than a
+//!   healthy disk holds.
+//! - The counter for a disconnected peer is not raised. A stale copy thus cannot catch up with a
+//!   peer that it has not contacted, however often it restarts.
+//! - The increments are random. If two copies both run, one soon has the lower counter.
 //!
-//! Above: the driver, which raises and saves them (see `driver::renewal`), and the transport, which
-//! compares them. Below: a slot of the log.
+//! The driver raises the counters and saves them in a metadata slot (see `driver::rollback_guard`),
+//! and the transport compares them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,43 +25,43 @@ use hardlog::{Log, hard_state::slots};
 
 use crate::{core::Rng, error::Error, membership::Membership, message::NodeId};
 
-/// The slot of the log's metadata that holds them.
+/// The metadata slot that holds the counters.
 pub(crate) const SLOT: u64 = slots::NUMBERS_SLOT;
 
-/// Peers that fit.
+/// The maximum number of peers in the slot.
 const PEERS_MAX: usize = 120;
-/// Bytes of one peer: id, own number, the highest one heard.
+/// The size of one row: peer id, own counter and highest received counter.
 const ROW_LEN: usize = 24;
-/// The largest step.
+/// The largest increment.
 const STEP_MAX: u32 = 1 << 16;
 
-/// What two nodes tell each other of their numbers when a connection begins.
+/// The counters that a node sends when a connection is established.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CounterExchange {
-    /// The highest number that the sender has heard from the receiver.
+    /// The highest counter that the sender has received from the recipient.
     pub(crate) heard: u64,
-    /// The sender's own number for the receiver.
+    /// The sender's own counter for the recipient.
     pub(crate) own: u64,
 }
 
-/// How numbers are raised.
+/// The settings for raising the counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CounterConfig {
     /// Ticks between two raises.
     pub(crate) ticks: u32,
-    /// Seed of the steps.
+    /// The seed for the random increments.
     pub(crate) seed: u64,
-    /// A planted bug: a number is told before it is durable.
+    /// An injected bug for the simulator: send a counter before it is durable.
     pub(crate) sends_before_durable: bool,
-    /// A planted bug: the numbers of peers that are away are raised too.
+    /// An injected bug for the simulator: also raise the counters for disconnected peers.
     pub(crate) raises_all: bool,
 }
 
-/// The numbers of a node. Its own thread changes them, its connections compare them.
+/// A node's counters. The Raft thread raises them, and the connection threads compare them.
 #[derive(Debug)]
 pub(crate) struct RollbackCounters {
     pub(crate) config: CounterConfig,
-    /// Whether the node may promise anything.
+    /// Whether the node may still vote or acknowledge entries, so that a rollback matters.
     promises: bool,
     state: Mutex<State>,
 }
@@ -68,21 +69,22 @@ pub(crate) struct RollbackCounters {
 #[derive(Debug)]
 struct State {
     rows: BTreeMap<NodeId, Row>,
-    /// The own number for everybody without a row.
+    /// The own counter for every peer without a row.
     floor: u64,
-    /// Own numbers that are not known to be durable. One raise at a time.
+    /// Raised counters that are not yet durable. Only one raise is in flight at a time.
     raised: BTreeMap<NodeId, u64>,
-    /// What the log was opened with is not known to be durable: nobody is told any of it.
+    /// The recovered counters are not known to be durable, so the own ones must not be sent.
     in_doubt: bool,
-    /// Counts changes; up to which of them the log was offered and holds them.
+    /// The number of changes so far. `offered` and `saved` are its values when the slot was last
+    /// encoded and last written.
     changes: u64,
     offered: u64,
     saved: u64,
-    /// Connections on which a peer can be told a number.
+    /// The number of open connections on which each peer can receive a counter.
     connected: BTreeMap<NodeId, u32>,
-    /// Peers that know, or are about to know, a number that is newer than the last promise.
+    /// Peers whose counter has been raised since the last vote or acknowledgement.
     current: BTreeSet<NodeId>,
-    /// Peers that have said since the start what they heard.
+    /// Peers that have completed the exchange since this node started.
     answered: BTreeSet<NodeId>,
     steps: Rng,
 }
@@ -100,12 +102,12 @@ impl Default for RollbackCounters {
 }
 
 impl RollbackCounters {
-    /// Those that the log holds.
+    /// Loads the counters from the log.
     pub(crate) fn of(log: &Log, pace: CounterConfig) -> Result<Self, Error> {
         Self::from_slot(&log.meta(SLOT).unwrap_or_default(), pace, log.durable() < log.written())
     }
 
-    /// Those of the slot's value. `in_doubt`: it is not known to be durable.
+    /// Decodes the slot's value. `in_doubt` means that the value is not known to be durable.
     pub(crate) fn from_slot(
         bytes: &[u8],
         pace: CounterConfig,
@@ -115,7 +117,7 @@ impl RollbackCounters {
         Ok(Self::new(pace, rows, floor, in_doubt))
     }
 
-    /// Those of a node that promises nothing any more: it need not know how old its disk is.
+    /// Disables the check for a node that will never participate again, and only serves repairs.
     pub(crate) fn without_rollback_check(self) -> Self {
         Self { promises: false, ..self }
     }
@@ -144,25 +146,26 @@ impl RollbackCounters {
 
     // ---- connections
 
-    /// Whether the peer ever spoke of numbers.
+    /// Whether counters have ever been exchanged with the peer.
     pub(crate) fn knows(&self, peer: NodeId) -> bool {
         self.lock().rows.contains_key(&peer)
     }
 
-    /// What a peer is told when a connection begins.
+    /// The counters to send to `peer` on a new connection.
     pub(crate) fn exchange_for(&self, peer: NodeId) -> CounterExchange {
         let state = self.lock();
-        // The floor may have risen a moment ago, and need not be durable.
+        // Never send the floor, which may have just been raised and not yet be durable.
         let sure = !state.in_doubt && state.own(peer) > state.floor;
         let own = if sure { state.own(peer) } else { 0 };
         CounterExchange { heard: state.rows.get(&peer).map_or(0, |row| row.heard), own }
     }
 
-    /// What the peer said of its own. False if it has heard a higher number than this node knows:
-    /// the disk of this node was put back to an older copy.
+    /// Checks and records the peer's counters. Returns false if the peer has received a higher
+    /// counter than this node holds, which means that this node was rolled back.
     pub(crate) fn compare(&self, peer: NodeId, said: CounterExchange) -> bool {
         let state = self.lock();
-        // A copy may hold, and tell, what this disk is still writing.
+        // A copy of this directory may already hold, and have sent, a value that is still in flight
+        // here.
         let newest = state.raised.get(&peer).copied().unwrap_or_else(|| state.own(peer));
         drop(state);
         if said.heard > newest && self.promises {
@@ -173,7 +176,7 @@ impl RollbackCounters {
         true
     }
 
-    /// The peer told a number.
+    /// Records a counter received from the peer.
     pub(crate) fn on_peer_counter(&self, peer: NodeId, number: u64) {
         let mut state = self.lock();
         let known = state.rows.contains_key(&peer);
@@ -185,36 +188,37 @@ impl RollbackCounters {
         }
     }
 
-    /// The peer has had its say since this node started.
+    /// Records that the peer has had the chance to reject this node since it started.
     pub(crate) fn mark_answered(&self, peer: NodeId) {
         self.lock().answered.insert(peer);
     }
 
-    /// The peer can be told numbers while the result lives.
+    /// Counts the peer as connected until the returned guard is dropped.
     pub(crate) fn connected(self: &Arc<Self>, peer: NodeId) -> Connected {
         *self.lock().connected.entry(peer).or_default() += 1;
         Connected { numbers: Arc::clone(self), peer }
     }
 
-    /// Peers that are connected and speak version 4.
+    /// The connected peers that support protocol version 4.
     pub(crate) fn connected_peers(&self) -> BTreeSet<NodeId> {
         self.lock().connected.keys().copied().collect()
     }
 
-    // ---- the node's thread
+    // ---- the Raft thread
 
-    /// Whether all of them have had their say.
+    /// Whether all of `peers` have had the chance to reject this node.
     pub(crate) fn have_answered(&self, mut peers: impl Iterator<Item = NodeId>) -> bool {
         let state = self.lock();
         peers.all(|peer| state.answered.contains(&peer))
     }
 
-    /// The log is about to hold something that others may rest on: everybody is due a higher number.
+    /// Makes every counter due for a raise, because the log is about to store state that peers may
+    /// rely on.
     pub(crate) fn mark_raise_due(&self) {
         self.lock().current.clear();
     }
 
-    /// Raises the numbers of all connected peers that are due one. False if nobody is.
+    /// Raises the due counters of connected peers. Returns false if it raised none.
     pub(crate) fn raise(&self) -> bool {
         let mut state = self.lock();
         if !state.raised.is_empty() || state.in_doubt {
@@ -238,8 +242,8 @@ impl RollbackCounters {
         true
     }
 
-    /// The slot's new value, if the log does not hold it yet. Where there are too many peers, those
-    /// that are no members go first.
+    /// The slot's new value, if it has changed since the last write. If there are too many peers,
+    /// non-members are evicted first.
     pub(crate) fn unsaved(&self, membership: &Membership) -> Option<Bytes> {
         let mut state = self.lock();
         if state.changes == state.saved {
@@ -250,13 +254,13 @@ impl RollbackCounters {
         Some(state.encode())
     }
 
-    /// The log took what it was offered last.
+    /// Records that the last value from [`Self::unsaved`] was written.
     pub(crate) fn saved(&self) {
         let mut state = self.lock();
         state.saved = state.offered;
     }
 
-    /// What the log took is durable: the new numbers count, and these peers are to be told.
+    /// Records that the written value is durable. Returns the counters to send to peers.
     pub(crate) fn durable(&self) -> Vec<(NodeId, u64)> {
         let mut state = self.lock();
         let mut news = std::mem::take(&mut state.raised);
@@ -284,7 +288,7 @@ impl State {
         let (members, others): (Vec<NodeId>, Vec<NodeId>) =
             self.rows.keys().partition(|id| membership.contains(**id));
         for peer in members.into_iter().chain(others).skip(PEERS_MAX) {
-            // A number that is not durable yet was told to nobody.
+            // A counter that is not yet durable has not been sent, so it can be discarded.
             self.raised.remove(&peer);
             let own = self.rows.remove(&peer).map_or(0, |row| row.own);
             self.floor = self.floor.max(own);
@@ -317,7 +321,7 @@ fn decode(bytes: &[u8]) -> Option<(u64, BTreeMap<NodeId, Row>)> {
     whole.then(|| (number(floor), rows.iter().map(row).collect()))
 }
 
-/// While it lives the peer can be told numbers.
+/// Marks a peer as connected until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Connected {
     numbers: Arc<RollbackCounters>,
@@ -341,7 +345,7 @@ impl Drop for Connected {
 mod tests {
     use super::*;
 
-    /// As after a start with what the log holds.
+    /// The counters after a restart with this slot value.
     fn restarted(value: &Bytes) -> Arc<RollbackCounters> {
         let (floor, rows) = decode(value).unwrap();
         Arc::new(RollbackCounters::new(CounterConfig::default(), rows, floor, false))
@@ -393,7 +397,7 @@ mod tests {
             })
             .collect();
         assert!(numbers.raise());
-        // Durable before there is any reason to drop somebody.
+        // Make the raise durable before the save evicts any peer.
         let told = numbers.durable();
         let value = save(&numbers);
         assert!(value.len() <= 4096, "{} bytes", value.len());

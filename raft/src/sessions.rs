@@ -1,25 +1,27 @@
-//! Exactly once: a command that a client sends again is not applied again (dissertation 6.3).
+//! Client sessions, which apply a retried command only once (dissertation 6.3).
 //!
-//! A client whose leader vanishes does not know whether its command took effect, so it sends it
-//! once more. [`Sessions`] is a layer around a [`StateMachine`] and is one itself: it remembers, for
-//! each client, which serial numbers it has seen and what the machine replied, and returns that
-//! reply again. Above: the node. Below: the service's machine, which sees each command once.
+//! A client whose leader fails cannot tell whether its command took effect, so it retries.
+//! [`Sessions`] wraps a [`StateMachine`] and is one itself. It stores each client's recent serial
+//! numbers with their replies, and answers a retry with the stored reply. The inner state machine
+//! sees each command once.
 //!
 //! ```text
-//!   Request::Open ─────────────────────▶ the index of the entry: the client's id for ever
-//!   Request::Command {client, serial} ─▶ new: to the machine, reply kept
-//!                                        seen: the reply that was kept
-//!   Request::Plain ────────────────────▶ to the machine, each time
+//!   Request::Open ─────────────────────▶ the entry's index becomes the client's id
+//!   Request::Command {client, serial} ─▶ new: applied, and the reply is stored
+//!                                        duplicate: the stored reply is returned
+//!   Request::Plain ────────────────────▶ applied every time
 //! ```
-//! INVARIANT: what is kept is a function of the log alone. Nothing depends on time, on how commands
-//! are grouped into batches, or on who leads; so all nodes refuse and forget the same.
-//! INVARIANT: a command of a client that is forgotten, or whose serial is older than what is kept,
-//! is never applied: the answer says so, and what became of it is for the client to find out.
+//! INVARIANT: the session table depends only on the log, and not on time, batch boundaries or
+//! leadership. All nodes therefore refuse the same commands and evict the same data.
+//!
+//! INVARIANT: a command is never applied if its session is gone or its serial is older than the
+//! stored ones. The answer reports this, and the client must find out by other means whether an
+//! earlier attempt was applied.
 //!
 //! Clients use [`Session`], which encodes requests and turns refusals into errors.
 //!
-//! Sessions are part of the snapshot. Their memory is bounded by [`Limits`]: sessions × replies ×
-//! bytes of a reply.
+//! The table is included in snapshots. [`Limits`] bounds its memory: sessions × replies × bytes per
+//! reply.
 
 mod client;
 mod store;
@@ -38,17 +40,17 @@ pub use self::{
 };
 use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
 
-/// How much is remembered. All nodes of a cluster must have the same.
+/// The size limits of the session table. They must be the same on all nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Clients; the one that was silent for the most entries is forgotten for a new one. 4096 by
-    /// default, at least 1.
+    /// The maximum number of sessions. A new one evicts the least recently used. 4096 by default,
+    /// and at least 1.
     pub sessions_max: usize,
-    /// Replies of one client; the one with the smallest serial goes first. 64 by default, at least
-    /// 1: as many as a client has under way at once.
+    /// The maximum stored replies per session; the lowest serial is evicted first. It should cover
+    /// all commands that a client has in flight. 64 by default, and at least 1.
     pub replies_max: usize,
-    /// Bytes of a reply that is kept; of a larger one it is only remembered that it was given.
-    /// 4 KiB by default.
+    /// The largest reply to store, in bytes. For a larger one, only the serial is stored. 4 KiB by
+    /// default.
     pub reply_bytes_max: usize,
 }
 
@@ -58,45 +60,45 @@ impl Default for Limits {
     }
 }
 
-/// A state machine behind sessions.
+/// Wraps a state machine and deduplicates its commands.
 #[derive(Debug)]
 pub struct Sessions<S> {
     machine: S,
     limits: Limits,
-    /// Shared with views that are being written out.
+    /// Shared copy-on-write with snapshots that are being written.
     table: Arc<Table>,
 }
 
-/// What becomes of a command of a batch.
+/// How to answer one command of a batch.
 enum Plan {
-    /// The machine's reply number this, passed on.
+    /// Return the inner reply at this position.
     Plain(usize),
-    /// The machine's reply number this, kept for a client.
+    /// Return the inner reply at position `reply`, and store it in the session.
     Applied { reply: usize, client: u64, serial: u64 },
-    /// The reply number this, which another command of the batch got.
+    /// A duplicate within the batch: return the inner reply at this position.
     Again(usize),
-    /// Known without the machine.
+    /// Return this answer without applying anything.
     Known(Answer),
 }
 
 impl<S> Sessions<S> {
-    /// A machine behind sessions, none of which is open.
+    /// Wraps `machine`, with no open sessions.
     ///
     /// # Panics
-    /// If a limit on a number is 0.
+    /// If `sessions_max` or `replies_max` is 0.
     #[must_use]
     pub fn new(machine: S, limits: Limits) -> Self {
         assert!(limits.sessions_max > 0 && limits.replies_max > 0, "{limits:?} keeps nothing");
         Self { machine, limits, table: Arc::default() }
     }
 
-    /// The machine.
+    /// The inner state machine.
     #[must_use]
     pub fn machine(&self) -> &S {
         &self.machine
     }
 
-    /// Clients that are remembered.
+    /// The number of open sessions.
     #[must_use]
     pub fn open_sessions(&self) -> usize {
         self.table.len()

@@ -1,11 +1,11 @@
-//! The thread that moves snapshots between nodes: reads pieces for followers, stores those that a
-//! leader sends.
+//! The snapshot transfer worker: a thread that reads snapshot chunks for followers, and stores the
+//! chunks that a leader sends.
 //!
-//! Above: the driver, which decides who gets which snapshot and what becomes of one that is whole.
-//! Below: the snapshot store. Network and log are not touched here.
+//! It uses only the snapshot store, not the network or the log. The driver decides which snapshot
+//! to send to whom, and whether to install a received one.
 //!
-//! A transfer is resumed, not begun again, as long as the offer is the same: same entry, same
-//! length, same checksum, same metadata. Only one snapshot is received at a time.
+//! A transfer resumes if the offer has the same entry id, length, checksum and metadata. Only one
+//! snapshot is received at a time.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ pub(crate) struct SnapshotTransferWorker {
     chunk_bytes: usize,
     sending: BTreeMap<NodeId, SnapshotReader>,
     receiving: Option<SnapshotReceiver>,
-    /// The last one that was received whole, should its sender not have heard of it.
+    /// The last snapshot that was received completely, in case its sender offers it again.
     complete: Option<(SnapshotOffer, SnapshotMark)>,
 }
 
@@ -48,14 +48,14 @@ impl SnapshotTransferWorker {
         }
     }
 
-    /// Works until the driver ends.
+    /// Runs tasks until the driver drops its sender.
     pub(crate) fn run(mut self, jobs: &Receiver<TransferTask>) {
         while let Ok(job) = jobs.recv() {
             self.work(job);
         }
     }
 
-    /// Does one job.
+    /// Runs one task.
     pub(crate) fn work(&mut self, job: TransferTask) {
         match job {
             TransferTask::Offer { to, id } => self.offer(to, id),
@@ -83,7 +83,7 @@ impl SnapshotTransferWorker {
     fn piece(&mut self, to: NodeId, id: EntryId, offset: u64) {
         let Some(snapshot) = self.sending.get_mut(&to).filter(|s| s.id() == id) else { return };
         if offset >= snapshot.len() {
-            return; // It has everything; its acknowledgement comes when it is installed.
+            return; // The follower has every chunk, and acknowledges after installing.
         }
         let mut data = vec![0; self.chunk_bytes];
         match snapshot.read_at(&mut data, offset) {
@@ -106,7 +106,7 @@ impl SnapshotTransferWorker {
     // ---- receiving
 
     fn received(&mut self, from: NodeId, chunk: &SnapshotChunk) {
-        // Before a byte is stored: without it the snapshot is of no use.
+        // Check this before storing anything: a snapshot without a configuration is unusable.
         let configuration = match configuration_of(&chunk.offer.meta, chunk.offer.id.index) {
             Ok(configuration) => configuration,
             Err(error) => return tracing::error!(from, %error, "a snapshot cannot be taken"),
@@ -127,21 +127,21 @@ impl SnapshotTransferWorker {
                 self.inbox.report(Report::ChunkStored { from, id, offset });
             }
             Err(error) => {
-                // The leader offers it again after a while, and it begins anew.
+                // The leader will offer the snapshot again, which restarts the transfer.
                 tracing::error!(from, %error, "a snapshot cannot be stored");
                 self.receiving = None;
             }
         }
     }
 
-    /// Stores what the chunk adds; the mark once all is there.
+    /// Stores a chunk. Returns the snapshot's mark once it is complete.
     fn store_chunk(&mut self, chunk: &SnapshotChunk) -> Result<Option<SnapshotMark>, LogError> {
         let mut receiver = match self.receiving.take() {
             Some(receiver) if *receiver.offer() == chunk.offer => receiver,
             _ => self.store.receive(chunk.offer.clone())?,
         };
         match receiver.write_chunk(chunk.offset, &chunk.data) {
-            // Too early, too late or too long: the answer says where to go on.
+            // The chunk is out of order or too long. The reply gives the offset to continue from.
             Ok(_) | Err(LogError::Invalid(_)) => {}
             Err(error) => return Err(error),
         }
@@ -149,7 +149,7 @@ impl SnapshotTransferWorker {
             self.receiving = Some(receiver);
             return Ok(None);
         }
-        // DURABILITY: the file is synced and has its name before the log marks it.
+        // DURABILITY: the file is synced and renamed before the log records its mark.
         let mark = receiver.commit()?;
         self.complete = Some((chunk.offer.clone(), mark));
         Ok(Some(mark))

@@ -1,42 +1,41 @@
-//! The trait that a service implements.
+//! The trait that an application implements.
 //!
-//! The node owns the machine and calls it from one thread of its own, so that a slow machine delays
-//! neither heartbeats nor elections. What it holds lives in memory: after a restart the node
-//! restores the newest marked snapshot and applies the committed entries after it again.
+//! The node owns the state machine and calls it from a dedicated thread, so that slow commands
+//! delay neither heartbeats nor elections. The state is held in memory: after a restart, the node
+//! restores the latest snapshot and reapplies the committed entries after it.
 
 use std::io;
 
 use bytes::Bytes;
 use hardlog::{Index, Term};
 
-/// A command that is committed.
+/// A committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// Where it stands in the log.
+    /// The index of its log entry.
     pub index: Index,
-    /// Term of the leader that took it.
+    /// The term of its log entry.
     pub term: Term,
-    /// The bytes that were proposed. They share memory with the log: a machine that keeps them for
-    /// long copies them.
+    /// The proposed bytes. They share a buffer with the log, so copy them to keep them for long.
     pub data: Bytes,
 }
 
 /// A deterministic machine: the same commands in the same order give the same state and replies.
 pub trait StateMachine: Send + 'static {
-    /// Applies commands in the order of their indexes and returns one reply for each. Only the
-    /// service's commands come here, each once, none left out.
+    /// Applies commands in index order and returns one reply for each. Every application command is
+    /// passed exactly once, and Raft's own entries are omitted.
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes>;
 
-    /// A view of the state as it is now, cheap to take; it is written out in the background while
-    /// the machine goes on.
+    /// Returns a frozen view of the current state. This should be cheap: the view is written in the
+    /// background while further commands are applied.
     fn snapshot(&self) -> Box<dyn FrozenSnapshot>;
 
-    /// Replaces the state by what a view wrote.
+    /// Replaces the state with one that [`FrozenSnapshot::write_to`] wrote.
     ///
     /// The old state need not survive an error, so a large state machine can free it first.
     ///
     /// # Errors
-    /// If the bytes cannot be read or are no state; the node stops then.
+    /// If the snapshot is unreadable or invalid. The node then stops.
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
 }
 
@@ -54,12 +53,12 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
     }
 }
 
-/// A state that no longer changes.
+/// An immutable view of a state machine's state.
 pub trait FrozenSnapshot: Send {
-    /// Writes it out.
+    /// Serialises the state.
     ///
     /// # Errors
-    /// Whatever `to` says; the snapshot is given up then.
+    /// If writing to `to` fails. The snapshot is then abandoned.
     fn write_to(&self, to: &mut dyn io::Write) -> io::Result<()>;
 }
 

@@ -1,4 +1,4 @@
-//! The status of a node, which anybody can read without waiting for its thread.
+//! A node's status, which any thread can read without waiting for the Raft thread.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,19 +22,19 @@ use crate::{
     transport::Refusals,
 };
 
-/// A node at some recent instant.
+/// A recent view of a node's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
     /// Its id.
     pub id: NodeId,
-    /// The part that it plays.
+    /// Its Raft role.
     pub role: RoleName,
     /// Its term.
     pub term: Term,
-    /// Who leads that term, if known.
+    /// The leader of that term, if known.
     pub leader: Option<NodeId>,
-    /// Who led last, as far as this node heard; stays during an election.
+    /// The most recent known leader. It stays set during an election.
     pub last_leader: Option<NodeId>,
     /// Highest index known to be committed.
     pub commit: Index,
@@ -42,26 +42,26 @@ pub struct Status {
     pub applied: Index,
     /// First index of its log.
     pub first: Index,
-    /// Last index of its log, written or not.
+    /// Last index of its log, including entries that are not yet written.
     pub last: Index,
     /// How often its log was opened or rotated.
     pub incarnation: u64,
     /// Index of its newest marked snapshot, 0 without one.
     pub snapshot: Index,
-    /// The newest configuration here is committed and does not name this node: it was removed, and
-    /// takes part no longer.
+    /// The node was removed and no longer participates: its latest configuration is committed and
+    /// does not include it.
     pub removed: bool,
-    /// Why it stopped, if it did so by itself.
+    /// The fatal error that stopped the node, if any.
     pub error: Option<String>,
-    /// The peer that knew this node with another disk or a newer one. The node stopped for that, or
-    /// stands as [`Standing::Replace`] if it heals. A new node has to take its place.
+    /// The peer that rejected this node because its directory was wiped or rolled back. The node
+    /// has stopped or, with repair from peers, is in [`Standing::Replace`]. It must be replaced.
     pub disowned_by: Option<NodeId>,
-    /// What damage to its disk has left of its part.
+    /// Its recovery state.
     pub standing: Standing,
-    /// Entries whose bytes are bad here, and that it asks the others for.
+    /// The number of faulty entries that it has yet to fetch from peers.
     pub lacks: u64,
-    /// The first entry that none of the others gives for now: it has to come from a member that is
-    /// down.
+    /// The first missing entry that no reachable peer can supply. It must come from a member that
+    /// is down.
     pub waits_for: Option<Index>,
     /// The lowest index that a torn write may have lost. Until the node has caught up with a
     /// leader, it votes only after hearing from all voters or after the grace period.
@@ -90,26 +90,27 @@ pub struct ElectionWait {
     pub remaining: Option<Duration>,
 }
 
-/// What a node with a damaged disk may do.
+/// A node's recovery state: whether its data is damaged, and whether it participates in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Standing {
-    /// Everything: it lacks nothing.
+    /// Healthy.
     #[default]
     Whole,
-    /// It takes part, and fetches the entries that it lacks.
+    /// The node participates in Raft while it fetches faulty entries from peers.
     Lacks,
-    /// Its log lost its end. It does not lead, and has not got everything again.
+    /// The node's log lost its tail. The node does not campaign until it has caught up.
     Forgetful,
-    /// It takes no part before it has fetched what its log lacks, and gives what it has.
+    /// The node is recovering. It serves repairs to peers, but does not participate until it has
+    /// fetched its missing data.
     Patient,
-    /// It may have forgotten a vote, since its log was damaged or its disk was put back to an older
-    /// copy. It never takes part again, and gives what it has: a new node has to take its place.
+    /// The node may have lost a vote, because its log was corrupted or rolled back. It serves
+    /// repairs to peers but never participates again, and must be replaced by a new node.
     Replace,
 }
 
 impl Status {
-    /// A node of which nothing is known yet.
+    /// The status of a node before its log is loaded.
     pub(crate) fn new(id: NodeId) -> Self {
         Self {
             id,
@@ -153,15 +154,15 @@ impl Standing {
     }
 }
 
-/// Whether a node gets on with its work, whatever part it plays.
+/// Whether a node is making progress, regardless of its role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
     /// Writes are waiting, and no sync has completed within the limit described at
     /// [`Config::disk_ticks_max`](crate::Config::disk_ticks_max).
     pub disk_hangs: bool,
-    /// How long ago the node's thread last came round: a tick at most, unless it hangs, or waits
-    /// for a disk that does.
+    /// The time since the Raft thread last completed an iteration. It is at most a tick unless the
+    /// thread is blocked, for example on a stalled disk.
     pub silent: Duration,
 }
 
@@ -169,11 +170,11 @@ pub struct Health {
 #[derive(Debug)]
 pub(crate) struct StatusCell {
     status: Mutex<Status>,
-    /// Written by the thread that applies, read by all.
+    /// Written by the apply thread.
     applied: AtomicU64,
     cluster: Mutex<Cluster>,
     refusals: Mutex<Refusals>,
-    /// When the node's thread last came round, and whether its disk hung then.
+    /// When the Raft thread last completed an iteration, and whether the disk was stalled then.
     round: Mutex<(Instant, bool)>,
 }
 
@@ -181,39 +182,40 @@ pub(crate) struct StatusCell {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cluster {
-    /// Who takes part, by the newest configuration in this node's log.
+    /// The membership of the latest configuration in this node's log.
     pub membership: Membership,
     /// Index of that configuration's entry; committed once [`Status::commit`] reaches it.
     pub index: Index,
-    /// To whom this node, as the leader, is handing over.
+    /// The target of a leader transfer that this node has in progress.
     pub transferring: Option<NodeId>,
-    /// Members that are not where `membership` says, as they say themselves and as this node reaches
-    /// them. The leader is about to write it down.
+    /// Members whose current record differs from `membership`, because they announced a new address
+    /// at which this node reaches them. The leader will record the change.
     pub moved: BTreeMap<NodeId, Member>,
-    /// The others, while this node leads.
+    /// The other members, if this node is the leader.
     pub followers: Vec<Follower>,
-    /// Members that the leader does not hear; on a follower as the leader last said.
+    /// Members that are not responding to the leader. A follower reports the leader's last notice.
     pub silent: BTreeSet<NodeId>,
-    /// When that was known; none if no leader said so yet, as those of version 0.1.0 never do.
+    /// When `silent` was last updated. `None` if no leader has sent it; version 0.1.0 never does.
     pub silent_as_of: Option<Instant>,
-    /// Members that lack entries or a snapshot: this node, and those that lately asked it for some.
-    /// Any other member may hold the last copy, so none should be removed before this is empty.
+    /// Members that are missing entries or a snapshot: this node, and peers that recently requested
+    /// repairs from it. Any other member may hold the last copy, so do not remove one until this is
+    /// empty.
     pub lacking: BTreeSet<NodeId>,
 }
 
-/// A follower in its leader's eyes.
+/// A leader's view of one follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Follower {
-    /// Who.
+    /// The follower's id.
     pub id: NodeId,
-    /// Up to where its durable log is known to equal the leader's.
+    /// The highest index up to which its durable log is known to match the leader's.
     pub matched: Index,
-    /// Whether it was heard within the longest election timeout, or had no time to answer yet.
+    /// Whether it has responded within the longest election timeout, or has not yet had time to.
     pub active: bool,
-    /// Whether a snapshot is on its way to it.
+    /// Whether a snapshot is being sent to it.
     pub snapshot: bool,
-    /// Whether it keeps up well enough to vote.
+    /// Whether it has caught up enough to be a voter.
     pub caught_up: bool,
 }
 
@@ -240,7 +242,7 @@ impl StatusCell {
         change(&mut self.lock());
     }
 
-    /// The node cannot go on.
+    /// Records a fatal error.
     pub(crate) fn failed(&self, error: &Error) {
         tracing::error!(%error, "the node stops");
         self.update(|status| {
@@ -255,7 +257,7 @@ impl StatusCell {
         });
     }
 
-    /// The node never takes part again; a peer may have found that out.
+    /// Records that the node must be replaced, and which peer rejected it, if any.
     pub(crate) fn mark_must_replace(&self, refused_by: Option<NodeId>) {
         self.update(|status| {
             status.role = RoleName::Follower;
@@ -271,7 +273,8 @@ impl StatusCell {
         self.cluster.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// `silent` are the members that the leader does not hear, and when that was known.
+    /// `silent` holds the members that are not responding to the leader, and when that was last
+    /// updated.
     pub(crate) fn set_cluster<L: LogView>(
         &self,
         core: &Core<L>,

@@ -1,8 +1,8 @@
-//! What the driver has others do, and what they report back.
+//! The tasks that the driver sends to worker threads, and the reports that it receives.
 //!
-//! The driver never touches the state machine nor a snapshot file: both may take long, and a leader
-//! must not miss a heartbeat. It hands out jobs in an order that matters (a restore between the
-//! commands before and after it) and takes reports whenever they come.
+//! The driver never calls the state machine or accesses snapshot files, because both can be slow
+//! and a leader must not miss a heartbeat. Tasks run in order, so a restore stays between the
+//! commands before and after it. Reports arrive asynchronously.
 
 use bytes::Bytes;
 use hardlog::{EntryId, Index, LogId, SnapshotMark, Term};
@@ -15,58 +15,58 @@ use crate::{
     repair::{RepairRequest, RepairResponse},
 };
 
-/// A proposal that is in the log and whose caller waits.
+/// An appended proposal whose caller is waiting for the result.
 pub(crate) struct PendingProposal {
     pub(crate) index: Index,
     pub(crate) term: Term,
     pub(crate) call: Call<Bytes>,
 }
 
-/// For the thread that owns the state machine.
+/// A task for the apply thread.
 pub(crate) enum ApplyTask {
-    /// Apply the entries up to here and answer those who wait for them.
+    /// Apply the entries up to `to` and answer their callers.
     Entries { to: Index, waiting: Vec<PendingProposal> },
-    /// Everything that the reads need is applied by the jobs before this one.
+    /// Answer these reads. The preceding tasks have applied everything that they need.
     Reads(Vec<Call<()>>),
     /// Take a snapshot now, whether one is due or not.
     Snapshot,
-    /// Replace the state by this snapshot, which is installed.
+    /// Restore the state machine from this installed snapshot.
     Restore(EntryId),
 }
 
-/// For the thread that moves snapshots between nodes.
+/// A task for the snapshot transfer worker.
 pub(crate) enum TransferTask {
-    /// Begin to send the snapshot.
+    /// Start sending the snapshot.
     Offer { to: NodeId, id: EntryId },
-    /// Send the bytes from `offset` on.
+    /// Send the chunk at `offset`.
     SendChunk { to: NodeId, id: EntryId, offset: u64 },
-    /// The transfer is over, one way or the other.
+    /// Close the snapshot, because the transfer has finished or was abandoned.
     Close { to: NodeId },
-    /// A leader sent this.
+    /// Store a chunk from the leader.
     Received { from: NodeId, chunk: SnapshotChunk },
 }
 
-/// What the node's other threads tell the driver.
+/// A report to the driver from another thread of the node.
 #[derive(Debug)]
 pub(crate) enum Report {
     /// A snapshot of this node's own state is complete on disk.
     SnapshotTaken(SnapshotMark),
-    /// A piece of a snapshot is read and can be sent.
+    /// A snapshot chunk was read and can be sent.
     ChunkRead { to: NodeId, chunk: SnapshotChunk },
-    /// The snapshot cannot be read any more.
+    /// The snapshot that was being sent is unreadable.
     SnapshotUnreadable { to: NodeId },
-    /// A piece was stored; the next one begins at `offset`.
+    /// A chunk was stored, and the next one starts at `offset`.
     ChunkStored { from: NodeId, id: EntryId, offset: u64 },
     /// A leader's snapshot is complete on disk, and not marked yet.
     SnapshotReceived { from: NodeId, mark: SnapshotMark, configuration: Configuration },
-    /// A peer said hello, and it is the node it was.
+    /// A peer completed a handshake with a valid log id and incarnation.
     PeerSeen { peer: NodeId, log_id: LogId, incarnation: u64 },
-    /// A peer knows this node with another log, or with this one when it held more.
+    /// A peer has seen this node with a different or newer log.
     RejectedByPeer { by: NodeId },
-    /// Another node asks for something that only the driver knows.
+    /// A peer sent a repair request that only the driver can answer.
     RepairRequest { from: NodeId, ask: RepairRequest },
-    /// Another node answered what this one asked it for.
+    /// A peer answered one of this node's repair requests.
     RepairResponse { from: NodeId, give: RepairResponse },
-    /// The node cannot go on.
+    /// A fatal error.
     Failed(Error),
 }

@@ -1,4 +1,4 @@
-//! The engine's log as the core sees it.
+//! Adapts the engine's log to the core's [`LogView`].
 
 use std::ops::Range;
 
@@ -6,7 +6,7 @@ use hardlog::{Entry, EntryId, Error, Index, LogReader, Term};
 
 use crate::core::{LogView, Slot};
 
-/// A reader of the log. Sees every write at once.
+/// A read-only view of the log, in which every write is visible immediately.
 #[derive(Clone, Debug)]
 pub struct View(LogReader);
 
@@ -34,7 +34,7 @@ impl LogView for View {
         match self.0.term_at(index) {
             Ok(term) => Slot::Present(term),
             Err(Error::BeyondEnd { .. }) => Slot::Beyond,
-            // Terms are known without reading payloads: nothing else can happen to them.
+            // Terms come from the index and need no I/O, so the only other error is `Trimmed`.
             Err(_) => Slot::Trimmed,
         }
     }
@@ -48,8 +48,8 @@ impl LogView for View {
                 Err(Error::Trimmed { .. }) => return Slot::Trimmed,
                 Err(Error::BeyondEnd { .. }) => return Slot::Beyond,
                 Err(error) => {
-                    // The node goes on: others may have the entry, and it is not needed here. The log has told
-                    // of the damage.
+                    // Not fatal: a peer may have the entry, and this node does not need it now. The
+                    // engine has already reported the corruption.
                     tracing::debug!(index = range.start, %error, "an entry cannot be read");
                     return Slot::Faulty;
                 }

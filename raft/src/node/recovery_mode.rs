@@ -117,7 +117,7 @@ impl RecoveryMode {
             });
             let Some((from, _, give)) = answer? else { return Ok(false) };
             let RepairData::Snapshot(chunk) = give.given else {
-                open = None; // The others may have a newer one by now.
+                open = None; // Peers may have a newer snapshot by now.
                 continue;
             };
             // Check this before storing anything: a snapshot without a configuration is unusable.
@@ -203,7 +203,7 @@ impl RecoveryMode {
 fn adopt(log: &mut Log, mark: SnapshotMark, configuration: Configuration) -> Result<(), LogError> {
     let id: EntryId = mark.id;
     if log.snapshot_mark().is_some_and(|marked| marked.id.index >= id.index) {
-        return Ok(()); // It serves in place of the marked one as it is.
+        return Ok(()); // Start-up falls back to it without a new mark.
     }
     let mut batch = Batch::new();
     if log.id_at(id.index).ok() != Some(id) {

@@ -94,7 +94,7 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
             (OpenedLog::Damaged(patient), machine)
         }
     };
-    seed.listener()?; // An address that is taken is an error at once.
+    seed.listener()?; // Fail now if the address is in use.
     seed.publish_standing(Standing::Patient);
     node.raft = Some(exit.spawn(move || seed.recover(found, machine))?);
     Ok(node)

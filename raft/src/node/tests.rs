@@ -1,4 +1,4 @@
-//! Whole nodes over real logs, in one process, on loopback. Dropping a node is killing it.
+//! Tests of complete nodes with real logs, in one process on loopback. Dropping a node kills it.
 
 mod cluster;
 mod crashes;

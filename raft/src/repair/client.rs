@@ -1,14 +1,15 @@
-//! Decides whom to ask for what.
+//! Decides which repair requests to send to which peers.
 //!
-//! - One question is open per peer. What a peer has not answered within a second is asked of the
-//!   next one too.
-//! - What a peer does not have it is asked for again a second later: it may have been healed.
-//! - A snapshot comes from one peer to its end, unless that falls silent: two peers may hold different
-//!   bytes for the same entry.
-//! - The rate is bounded, so that clients do not notice.
+//! - Each peer has at most one outstanding request. If it does not respond within a second, the
+//!   request is also sent to the next peer.
+//! - A peer that does not have the data is asked again after a second, because it may have been
+//!   repaired since.
+//! - All chunks of a snapshot come from one peer unless it stops responding, because two peers may
+//!   hold different snapshots of the same entry.
+//! - The rate is limited, to protect client traffic.
 //!
-//! A function of what comes in: time comes as ticks, and what is lacking is told anew each time. So a
-//! refill that became superfluous is never asked for again.
+//! The client is deterministic and measures time in ticks. The caller passes the missing data on
+//! every call, so data that is no longer needed is never requested again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,23 +18,23 @@ use hardlog::{EntryId, Lack};
 use super::{ENTRIES_MAX, RepairData, RepairRequest, RepairResponse};
 use crate::message::NodeId;
 
-/// So many seconds after its question a peer that says nothing is asked again.
+/// A request times out after this many seconds, and its peer can then receive another.
 const SILENT_SECONDS: u64 = 10;
 
-/// How fast is healed.
+/// The rate limit for repairs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RepairRate {
-    /// Ticks of a second.
+    /// The number of ticks in one second.
     pub(crate) ticks_per_second: u64,
-    /// Bytes in a second.
+    /// The maximum bytes to fetch per second.
     pub(crate) bytes_per_second: u64,
 }
 
-/// Something else than single entries that is wanted.
+/// A request for something other than individual entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RepairGoal {
     pub(crate) request: RepairRequest,
-    /// Nobody else knows.
+    /// If set, only this peer can answer the request.
     pub(crate) only_peer: Option<NodeId>,
 }
 
@@ -41,24 +42,24 @@ pub(crate) struct RepairGoal {
 pub(crate) struct RepairClient {
     pace: RepairRate,
     now: u64,
-    /// Bytes that may be asked for now. Below 0 after answers that were larger.
+    /// The rate limiter's remaining bytes. Negative after a response that exceeded them.
     allowance: i64,
     peers: BTreeMap<NodeId, Peer>,
-    /// Who was asked last: the next question goes to the next one.
+    /// The peer that received the last request, for round-robin selection.
     last: NodeId,
     waits_for: Option<EntryId>,
-    /// Who gave the last piece of a snapshot.
+    /// The peer that supplied the last snapshot chunk.
     sender: Option<NodeId>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
     open: Option<(RepairRequest, u64)>,
-    /// What it did not give, and until when that is believed.
+    /// The data that this peer could not supply, and the tick at which to ask it again.
     refused: BTreeMap<Subject, u64>,
 }
 
-/// What a question is about.
+/// What a request asks for, used to track duplicates and refusals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Entry(EntryId),
@@ -80,8 +81,8 @@ impl RepairClient {
         self.allowance = self.allowance.saturating_add(more.max(1)).min(bytes);
     }
 
-    /// The questions that are to be asked now. `peers` are those that can be asked, `lacks` is in the
-    /// order of indexes.
+    /// Returns the requests to send now. `peers` are the reachable peers, and `faulty` must be
+    /// sorted by index.
     pub(crate) fn next_requests(
         &mut self,
         peers: &BTreeSet<NodeId>,
@@ -144,15 +145,15 @@ impl RepairClient {
             let thing = Subject::Entry(wanted.id);
             self.peers.values().all(|peer| peer.refused.contains_key(&thing))
         };
-        // Whoever refused nothing may have all of it. There may be many thousands.
+        // Skip the scan of possibly thousands of entries if some peer has refused nothing.
         let hopeful = self.peers.values().any(|peer| peer.refused.is_empty());
         let waits_for = lacks.iter().filter(|_| !hopeful).find(refused);
         self.waits_for = waits_for.map(|wanted| wanted.id);
         questions
     }
 
-    /// What a peer answered to its open question, and that question; none if it has none any more. Whoever
-    /// calls this has seen that the answer fits the question: [`RepairRequest::is_answered_by`].
+    /// Records a response and returns it with its request, or returns `None` if the peer has no
+    /// outstanding request. The caller must have checked [`RepairRequest::is_answered_by`].
     pub(crate) fn on_response(
         &mut self,
         from: NodeId,
@@ -186,7 +187,7 @@ impl RepairClient {
         Some((ask, give))
     }
 
-    /// The first entry that nobody who can be asked gives.
+    /// The first entry that no reachable peer can supply.
     pub(crate) fn waits_for(&self) -> Option<EntryId> {
         self.waits_for
     }
@@ -243,7 +244,7 @@ mod tests {
         assert_eq!(asker.next_requests(&peers, &lacks, &[]), []);
         wait(&mut asker, 1);
         assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(3, all.clone())]);
-        // Node 3 has only the second one; node 2 may still answer.
+        // Node 3 has only the second entry, and node 2's request is still outstanding.
         let given = entries(vec![Entry::new(7, 1, "b")], vec![(5, Unavailable::Damaged)]);
         assert_eq!(asker.on_response(3, given.clone()), Some((all, given.clone())));
         assert_eq!(asker.on_response(3, given), None, "nothing is open");
@@ -271,7 +272,7 @@ mod tests {
             asker.next_requests(&peers, &lacks, &[]),
             [(2, half(0..256)), (3, half(256..300))]
         );
-        // Node 2 went away and came back.
+        // Node 2 disconnects and reconnects.
         assert_eq!(asker.next_requests(&BTreeSet::from([3]), &lacks, &[]), []);
         assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(2, half(0..256))]);
         wait(&mut asker, SECOND * SILENT_SECONDS);

@@ -1,7 +1,8 @@
-//! What a log wants that does not open, asked for step by step.
+//! Fetches the missing data of a log that cannot be opened, one request at a time.
 //!
-//! Above: a node that takes no part yet, and the simulator. Below: [`Patient`], which says what is wanted,
-//! and takes it.
+//! [`Patient`] lists what is missing and stores the responses. Recovery mode and the simulator
+//! supply the network. An *anchor* is the first intact entry after a gap: a peer that holds it has
+//! the same entries before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,27 +17,28 @@ use crate::{
     message::{NodeId, SnapshotChunk},
 };
 
-/// How far the fetching is.
+/// The progress of one repair.
 #[derive(Debug, Default)]
 pub(crate) struct LogRepair {
-    /// Entries that came, and from whom.
+    /// The number of entries fetched. `sources` holds the peers that supplied data.
     pub(crate) entries: u64,
     pub(crate) sources: BTreeSet<NodeId>,
-    /// The first and the last of those that follow each other in one term.
+    /// The fetched entries, as runs within one term: the first id and the last index.
     runs: Vec<(EntryId, Index)>,
-    /// The members have trimmed what is wanted from this entry on: a snapshot is to cover it, and to reach
-    /// the second one.
+    /// Set if a peer has trimmed the missing entries: the first missing index, and the index that a
+    /// snapshot must cover instead.
     trimmed: Option<(Index, Index)>,
-    /// A snapshot was offered that ends in a gap, at this index. Does the entry behind the gap follow it?
+    /// Set if an offered snapshot ends inside a gap: its last index, and the gap's anchor. A peer
+    /// must first confirm that the anchor follows the snapshot.
     joint: Option<(Index, EntryId)>,
-    /// Entries behind gaps, and up to where a member that holds them knows its log to be committed. A
-    /// snapshot that ends before is followed by them.
+    /// For each anchor, the highest commit index of a peer that holds it. The anchor is consistent
+    /// with any snapshot that ends at or before that index.
     vouched: BTreeMap<EntryId, Index>,
     snapshot: Option<SnapshotReceiver>,
 }
 
 impl LogRepair {
-    /// The question for what is wanted.
+    /// Returns the next request for `want`.
     pub(crate) fn next_request(&self, want: &Want) -> Result<RepairRequest, Error> {
         if let Some((from, anchor)) = self.joint {
             return Ok(RepairRequest::Between { from, anchor });
@@ -59,14 +61,15 @@ impl LogRepair {
         })
     }
 
-    /// Takes the answer to a question.
+    /// Handles the response to a request.
     pub(crate) fn on_response(
         &mut self,
         patient: &mut Patient,
         (from, ask, give): (NodeId, &RepairRequest, RepairResponse),
     ) -> hardlog::Result<()> {
         self.note_voucher(ask, &give);
-        // Another member was faster. What the anchor of that time vouched for may be replaced by now.
+        // Ignore a response to an outdated request. Another peer was faster, and the request's
+        // anchor may have been replaced since.
         let is_late = |want| self.next_request(&want).ok().as_ref() != Some(ask);
         if patient.wants().is_none_or(is_late) {
             return Ok(());
@@ -76,7 +79,7 @@ impl LogRepair {
             RepairData::Entries { without, .. } if joint.is_some() => {
                 let is_joined = joint.is_some_and(|(end, anchor)| self.is_vouched(end, anchor));
                 if !is_joined {
-                    self.trimmed = None; // Somebody may have the entries after all.
+                    self.trimmed = None; // Another peer may still have the entries.
                     self.heed(patient, ask, &without, give.commit)?;
                 }
             }
@@ -87,7 +90,7 @@ impl LogRepair {
                         entries.iter().for_each(|entry| self.note(entry.id));
                         self.sources.insert(from);
                     }
-                    // Another member may know better.
+                    // Another peer may supply valid entries.
                     Err(error @ LogError::Invalid(_)) => tracing::warn!(from, %error, "not taken"),
                     Err(error) => return Err(error),
                 }
@@ -112,7 +115,7 @@ impl LogRepair {
                     self.sources.insert(from);
                 }
             }
-            // The others may have a newer snapshot by now, or the entries after all.
+            // Start over: peers may have a newer snapshot by now, or have the entries after all.
             RepairData::Nothing | RepairData::End { .. } => {
                 (self.snapshot, self.trimmed) = (None, None)
             }
@@ -120,7 +123,7 @@ impl LogRepair {
         Ok(())
     }
 
-    /// Whether a mended log holds what was given, and nothing that it replaced.
+    /// Whether the repaired log holds the fetched entries, and not older ones that they replaced.
     pub(crate) fn is_applied_to(&self, log: &Log) -> bool {
         let first = log.first_log_index();
         let holds = |(id, last): &(EntryId, Index)| {
@@ -137,7 +140,8 @@ impl LogRepair {
         }
     }
 
-    /// Who gives what stands before an anchor, or says why not, holds the anchor.
+    /// Records that the peer holds the anchor, which it shows by returning entries before the
+    /// anchor or a reason why one of those is unavailable.
     fn note_voucher(&mut self, ask: &RepairRequest, give: &RepairResponse) {
         let (RepairRequest::Between { anchor, .. }, RepairData::Entries { entries, without }) =
             (ask, &give.given)
@@ -150,13 +154,13 @@ impl LogRepair {
         }
     }
 
-    /// Whether `anchor` follows a snapshot that ends at `end`. That one holds what is committed, and so
-    /// does the log of a member up to its commit index.
+    /// Whether `anchor` is known to follow a snapshot that ends at `end`. That holds if a peer with
+    /// the anchor has committed `end`, because its log and the snapshot then share that prefix.
     fn is_vouched(&self, end: Index, anchor: EntryId) -> bool {
         self.vouched.get(&anchor).is_some_and(|commit| end <= *commit)
     }
 
-    /// Heeds why entries were not given.
+    /// Acts on a peer's reasons for not supplying entries.
     fn heed(
         &mut self,
         patient: &mut Patient,
@@ -171,7 +175,7 @@ impl LogRepair {
         };
         for (index, why) in without {
             match *why {
-                // Only a committed entry proves that the one which is known here was replaced.
+                // Only a committed entry proves that the local one was overwritten.
                 Unavailable::Other(id)
                     if *index == known.index && id != known && commit >= *index =>
                 {
@@ -187,7 +191,7 @@ impl LogRepair {
     }
 }
 
-/// Stores what a piece adds to the snapshot that is being received; that one once all is there.
+/// Stores a snapshot chunk. Returns the receiver once the snapshot is complete.
 pub(crate) fn store_chunk(
     open: &mut Option<SnapshotReceiver>,
     chunk: &SnapshotChunk,
@@ -198,7 +202,7 @@ pub(crate) fn store_chunk(
         _ => begin(chunk.offer.clone())?,
     };
     match receiver.write_chunk(chunk.offset, &chunk.data) {
-        // It belongs to another snapshot of the same entry: this one begins anew.
+        // The chunk belongs to a different snapshot of the same entry, so the transfer restarts.
         Ok(_) | Err(LogError::Invalid(_)) => {}
         Err(error) => return Err(error),
     }
@@ -225,7 +229,7 @@ mod tests {
 
     const COMMIT: Index = 20;
 
-    /// The log of 12 entries without the heads of 4, 5, 9 and 10.
+    /// A log of 12 entries in which the batch headers of 4, 5, 9 and 10 are corrupt.
     fn patient(dir: &tempfile::TempDir) -> Patient {
         let path = dir.path().join("log");
         let mut log = Log::create(&path, Options::new()).unwrap();
@@ -273,7 +277,8 @@ mod tests {
     }
 
     impl Course {
-        /// All members have trimmed what stood in the first gap, and offer a snapshot that ends at `index`.
+        /// The peers have trimmed the first gap's entries, and offer a snapshot that ends at
+        /// `index`.
         fn offered(dir: &tempfile::TempDir, index: Index) -> Self {
             let mut course = Self { patient: patient(dir), mending: LogRepair::default() };
             let trimmed = Unavailable::Trimmed(Some(EntryId::new(index, 2)));
@@ -287,7 +292,7 @@ mod tests {
             self.mending.next_request(&self.patient.wants().unwrap()).unwrap()
         }
 
-        /// Answers the question that is open, and returns it.
+        /// Answers the current request and returns that request.
         fn answer(&mut self, commit: Index, given: RepairData) -> RepairRequest {
             let ask = self.ask();
             self.late(&ask, commit, given);

@@ -1,4 +1,4 @@
-//! What people read in the output of a node that heals.
+//! The log messages of a node that repairs its data from peers.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,7 +6,7 @@ use hardlog::Index;
 
 use crate::message::NodeId;
 
-/// The node lacks `count` entries, the first and the last of which are these.
+/// Reports `count` faulty entries, from index `first` to `last`.
 pub(crate) fn faulty_entries(
     id: NodeId,
     count: u64,
@@ -20,12 +20,12 @@ pub(crate) fn faulty_entries(
     }
 }
 
-/// Its snapshot is missing or bad.
+/// Reports a missing or corrupt snapshot.
 pub(crate) fn faulty_snapshot(id: NodeId) -> String {
     format!("node {id} lacks its snapshot; asking the others")
 }
 
-/// It lacks nothing any more.
+/// Reports that the repair is complete.
 pub(crate) fn repaired(
     id: NodeId,
     took: Duration,

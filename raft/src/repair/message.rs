@@ -1,4 +1,4 @@
-//! What is asked and what is given.
+//! The requests and responses of the repair protocol.
 
 use hardlog::{Entry, EntryId, Index, Lack, Term};
 use serde::{Deserialize, Serialize};
@@ -9,59 +9,59 @@ use crate::{
     message::SnapshotChunk,
 };
 
-/// Entries in one question.
+/// The maximum number of entries in one request.
 pub(crate) const ENTRIES_MAX: usize = 256;
-/// Bytes of a question at most.
+/// The maximum size of an encoded request.
 pub(crate) const REQUEST_BYTES_MAX: u32 = 16 << 10;
 
-/// A question of a node that lacks something.
+/// A request from a node that is repairing its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RepairRequest {
-    /// These entries, at most [`ENTRIES_MAX`], in the order of their indexes.
+    /// Specific entries, at most [`ENTRIES_MAX`], sorted by index.
     Entries(Vec<Lack>),
-    /// The entries from `from` on that stand before `anchor`. Only who holds the anchor may answer:
-    /// logs that share an entry are equal before it.
+    /// The entries from `from` up to but excluding `anchor`. Only a peer that holds the anchor may
+    /// supply them, because logs that share an entry are identical before it.
     Between { from: Index, anchor: EntryId },
-    /// A snapshot that covers `reaches`, from `offset` on. Once a transfer has begun, `id` names the
-    /// snapshot.
+    /// A chunk at `offset` of a snapshot that covers index `reaches`. After the first chunk, `id`
+    /// identifies the snapshot.
     Snapshot { reaches: Index, id: Option<EntryId>, offset: u64 },
-    /// Where the log of the leader of `term` ends. Behind `last` the asker may hold something
-    /// else than it acknowledged: from now on the leader counts only what it acknowledges anew.
+    /// The last index of the leader of `term`. After `last`, the requester's log may differ from
+    /// what it acknowledged, so the leader must disregard those acknowledgements.
     End { term: Term, last: Index },
 }
 
-/// The answer.
+/// The response to a [`RepairRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RepairResponse {
-    /// Up to where the giver knows that its log is committed.
+    /// The responder's commit index.
     pub(crate) commit: Index,
     pub(crate) given: RepairData,
 }
 
-/// What is given.
+/// The content of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RepairData {
-    /// Entries, in the order of their indexes, and why others are not among them. What is in neither
-    /// had no room, and is to be asked for again.
+    /// Entries sorted by index, and the reasons why others are unavailable. A requested entry that
+    /// is in neither list did not fit, and must be requested again.
     Entries { entries: Vec<Entry>, without: Vec<(Index, Unavailable)> },
-    /// A piece of a snapshot, which the offer in it names.
+    /// A snapshot chunk.
     Snapshot(SnapshotChunk),
-    /// The last index of the log of that term's leader.
+    /// The last index of the leader of `term`.
     End { term: Term, last: Index },
-    /// Nothing of it, for now.
+    /// The responder cannot supply the data at present.
     Nothing,
 }
 
-/// Why an entry is not given.
+/// Why a peer cannot supply an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unavailable {
-    /// Another one stands in its place.
+    /// The peer has a different entry at that index.
     Other(EntryId),
-    /// The giver's log ends before it.
+    /// The peer's log ends before that index.
     Never,
-    /// Its bytes are bad here too.
+    /// The peer's copy is corrupt too.
     Damaged,
-    /// It went when the log was shortened; this snapshot covers it.
+    /// The peer has trimmed the entry. The id is that of the snapshot that covers it, if any.
     Trimmed(Option<EntryId>),
 }
 
@@ -70,7 +70,7 @@ impl RepairRequest {
         encode_small(self, REQUEST_BYTES_MAX.into())
     }
 
-    /// None for bytes that are no question which a correct node asks.
+    /// Returns `None` if the bytes are malformed, or encode a request that no correct node sends.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         decode_small(bytes, REQUEST_BYTES_MAX.into()).filter(Self::is_sane)
     }
@@ -89,7 +89,7 @@ impl RepairRequest {
         }
     }
 
-    /// Whether this answers the question. Who says something else is no correct node.
+    /// Whether this is a valid response to the request. A correct peer sends no others.
     pub(crate) fn is_answered_by(&self, give: &RepairResponse) -> bool {
         let answers = match (self, &give.given) {
             (Self::Entries(wanted), RepairData::Entries { entries, without }) => {
@@ -125,7 +125,7 @@ impl RepairRequest {
 }
 
 impl RepairResponse {
-    /// Its bytes, if they are within the limit.
+    /// Encodes the response, or returns `None` if it exceeds `bytes_max`.
     pub(crate) fn encode(&self, bytes_max: u64) -> Option<Vec<u8>> {
         encode_small(self, bytes_max)
     }
@@ -134,7 +134,7 @@ impl RepairResponse {
         decode_small(bytes, bytes_max)
     }
 
-    /// Bytes that it counts for in the rate of healing.
+    /// The bytes that count toward the repair rate limit.
     pub(crate) fn weight(&self) -> u64 {
         match &self.given {
             RepairData::Entries { entries, .. } => {
@@ -155,7 +155,7 @@ fn are_reasons(without: &[(Index, Unavailable)], asked: impl Fn(Index) -> bool) 
     rises && without.iter().all(|(index, _)| asked(*index)) && ids.into_iter().all(is_sane)
 }
 
-/// Correct nodes never come near such numbers, and arithmetic below them never overflows.
+/// Correct nodes stay far below this bound, which keeps arithmetic from overflowing.
 fn is_sane(id: EntryId) -> bool {
     id.index.max(id.term) <= TERM_MAX
 }
@@ -227,7 +227,7 @@ mod tests {
     fn an_entry_that_is_lacking_keeps_its_bytes() {
         let ask = RepairRequest::Entries(vec![Lack::new(EntryId::new(7, 2), Some(0x0403_0201))]);
         let kind = [0; 4];
-        let numbers = [1, 7, 2, 0].map(u64::to_le_bytes); // How many; index, term and tag.
+        let numbers = [1, 7, 2, 0].map(u64::to_le_bytes); // Count, index, term and tag.
         let bytes = [&kind, numbers.as_flattened(), &[1, 1, 2, 3, 4]].concat();
         assert_eq!(ask.encode().unwrap(), bytes);
     }

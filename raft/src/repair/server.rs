@@ -1,4 +1,4 @@
-//! Answers questions from a node's log and snapshots, whatever part the node plays.
+//! Answers repair requests from a node's log and snapshots, in any role or recovery state.
 
 use hardlog::{
     Entry, EntryId, Error as LogError, Index, Lack, LogReader, SnapshotReader, SnapshotStore,
@@ -7,16 +7,16 @@ use hardlog::{
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable};
 use crate::message::SnapshotChunk;
 
-/// Reads what others ask for. Reading may take long: it is for a thread that may wait.
+/// Reads the data that peers request. Use it only on a thread that may block on disk I/O.
 #[derive(Debug)]
 pub(crate) struct RepairServer {
     log: LogReader,
     snapshots: SnapshotStore,
-    /// Bytes of entries in one answer, unless a single one is larger.
+    /// The maximum bytes of entries in one response, unless a single entry is larger.
     entries_bytes: u64,
-    /// Bytes of a snapshot in one answer.
+    /// The maximum bytes of a snapshot in one response.
     chunk_bytes: u64,
-    /// The snapshot that was asked for last.
+    /// The most recently requested snapshot, kept open for its next chunk.
     open: Option<SnapshotReader>,
 }
 
@@ -30,10 +30,11 @@ impl RepairServer {
         Self { log, snapshots, entries_bytes, chunk_bytes, open: None }
     }
 
-    /// The answer. To `Ask::End` it is [`RepairData::Nothing`]: only a leader knows more, and its driver
-    /// answers that.
+    /// Answers a request. [`RepairRequest::End`] gets [`RepairData::Nothing`], because only a
+    /// leader's driver can answer it.
     pub(crate) fn answer(&mut self, ask: &RepairRequest) -> RepairResponse {
-        // Read first: what is committed by now is still so when the rest is read.
+        // Read the commit index first, so that it still holds for the entries that are read
+        // afterwards.
         let commit = self.log.hard_state().commit;
         let given = match ask {
             RepairRequest::Entries(wanted) => self.entries(wanted),
@@ -69,7 +70,8 @@ impl RepairServer {
 
     fn between(&self, from: Index, anchor: EntryId) -> RepairData {
         let (mut entries, mut without) = (Vec::new(), Vec::new());
-        // The anchor vouches for the log as it is now, and not for what may come in its place meanwhile.
+        // Check the anchor and read the entries in the same version of the log, because a
+        // concurrent truncation could replace them.
         let log = self.log.entries(from..anchor.index, self.entries_bytes);
         match log.id_at(anchor.index).map_err(|error| self.why(&error)) {
             Ok(id) if id == anchor => {
@@ -94,7 +96,8 @@ impl RepairServer {
             return Err(Unavailable::Other(id));
         }
         let entry = self.log.at(id.index).map_err(|error| self.why(&error))?;
-        // The log may have changed meanwhile; or two nodes disagree about the bytes of one id.
+        // A mismatch means that the log has just changed, or that two nodes hold different payloads
+        // for one id.
         if wanted.fits(&entry) { Ok(entry) } else { Err(Unavailable::Damaged) }
     }
 
@@ -129,7 +132,8 @@ impl RepairServer {
         Ok(Some(SnapshotChunk { offer, offset, data: data.into() }))
     }
 
-    /// The snapshot `id`, or else the newest one that can be used and covers `reaches`.
+    /// Opens snapshot `id` or, without one, the latest usable snapshot. Returns `None` if that does
+    /// not cover `reaches`.
     fn snapshot(
         &mut self,
         reaches: Index,
@@ -202,7 +206,7 @@ mod tests {
             (4, Unavailable::Damaged),
             (5, Unavailable::Other(EntryId::new(5, 1))),
         ];
-        // Of 7 and 12 nothing is said: there was no room for 7.
+        // Entries 7 and 12 are omitted, because 7 did not fit in the response.
         assert_eq!(indexes(&give), (vec![3, 6], without.to_vec()));
         let rest = RepairRequest::Entries(vec![wanted(7, 1, None), wanted(12, 1, None)]);
         assert_eq!(indexes(&giver(&log).answer(&rest)), (vec![7], vec![(12, Unavailable::Never)]));

@@ -175,7 +175,7 @@ impl Restore {
             let configuration = Configuration { index: id.index, membership: membership.clone() };
             let mut writer = log.snapshots().begin(id, &configuration.encode())?;
             io::copy(&mut self.snapshots.open(id)?, &mut writer).map_err(RestoreError::Snapshot)?;
-            // DURABILITY: the file is synced and has its name before the log marks it.
+            // DURABILITY: the file is synced and renamed before the log records its mark.
             batch.mark_snapshot(writer.commit()?);
         }
         // DURABILITY: the rescue syncs this and the entries before the identity is written.

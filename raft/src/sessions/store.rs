@@ -1,6 +1,6 @@
-//! The remembered replies of clients, and their form in a snapshot.
+//! The session table and its encoding in a snapshot.
 //!
-//! INVARIANT: everything here is a function of the requests in the order of the log.
+//! INVARIANT: the table depends only on the sequence of requests in the log.
 
 use std::{
     collections::BTreeMap,
@@ -18,20 +18,20 @@ const MAGIC: &[u8; 8] = b"hlsess\x01\0";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Table {
     sessions: BTreeMap<u64, Session>,
-    /// The same, by the entry with which each was last heard.
+    /// Session ids by the index of their latest request, for eviction.
     by_age: BTreeMap<Index, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Session {
     last: Index,
-    /// Serials below it are not remembered one by one.
+    /// Replies to serials below this have been evicted.
     low: u64,
-    /// None for a reply that was too large, or is not there yet.
+    /// Replies by serial. `None` if the reply was too large or has not been produced yet.
     replies: BTreeMap<u64, Option<Bytes>>,
 }
 
-/// What is to be done with a command.
+/// Whether a command must be applied, or its answer is already known.
 pub(super) enum Begin {
     Fresh,
     Known(Answer),
@@ -42,7 +42,7 @@ impl Table {
         self.sessions.len()
     }
 
-    /// Begins the session of the entry `index`; the oldest goes if there are too many.
+    /// Opens a session with id `index`, evicting the least recently used if the table is full.
     pub(super) fn open(&mut self, index: Index, sessions_max: usize) {
         while self.sessions.len() >= sessions_max {
             let Some((_, oldest)) = self.by_age.pop_first() else { break };
@@ -58,7 +58,7 @@ impl Table {
         }
     }
 
-    /// A command came in with the entry `seen.0`; at most `seen.1` replies are kept.
+    /// Registers a command. `seen` is its entry's index and the maximum number of stored replies.
     pub(super) fn begin(
         &mut self,
         client: u64,
@@ -89,12 +89,12 @@ impl Table {
         Begin::Fresh
     }
 
-    /// The machine replied. The session may be gone by now, or the serial.
+    /// Stores the state machine's reply, unless the session or serial has since been evicted.
     pub(super) fn finish(&mut self, client: u64, serial: u64, reply: &Bytes, bytes_max: usize) {
         let session = self.sessions.get_mut(&client);
         let kept = session.and_then(|session| session.replies.get_mut(&serial));
         if let Some(kept) = kept.filter(|_| reply.len() <= bytes_max) {
-            // A copy: the reply may share a buffer that is much larger.
+            // Copy the reply, because it may be a slice of a much larger buffer.
             *kept = Some(Bytes::copy_from_slice(reply));
         }
     }
@@ -110,7 +110,7 @@ impl Table {
             }
             for (serial, reply) in &session.replies {
                 put(to, *serial)?;
-                // 0 for none, else one more than its length.
+                // 0 for no reply, otherwise its length plus one.
                 put(to, reply.as_ref().map_or(0, |reply| reply.len() as u64 + 1))?;
                 to.write_all(reply.as_deref().unwrap_or_default())?;
             }
@@ -166,7 +166,7 @@ fn get(from: &mut dyn Read) -> io::Result<u64> {
     Ok(u64::from_le_bytes(number))
 }
 
-/// A number that a limit bounds; the limits of the node that wrote it are the same.
+/// Reads a count of at most `max`. The node that wrote the snapshot had the same limits.
 fn bounded(from: &mut dyn Read, max: usize) -> io::Result<usize> {
     let number = usize::try_from(get(from)?).ok().filter(|number| *number <= max);
     number.ok_or_else(|| bad("more than the limits of sessions allow"))

@@ -1,8 +1,8 @@
-//! Sessions around a machine that counts what it is given (dissertation 6.3).
+//! Tests of sessions around a state machine that counts its commands (dissertation 6.3).
 
 use super::*;
 
-/// Replies with the command and how many it has applied.
+/// Replies with the command and the number of commands applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Counter(Vec<String>);
 
@@ -145,7 +145,7 @@ fn the_state_does_not_depend_on_how_the_log_is_cut_into_batches() {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % n
     };
-    // Clients are named by the entries that opened them: mostly recent ones are asked for.
+    // A session id is the index of the entry that opened it. Pick mostly recent ones.
     let request = |below: &mut dyn FnMut(u64) -> u64, index: u64| match below(12) {
         0..3 => Request::Open,
         3 => Request::Close { client: index.saturating_sub(below(12)) },

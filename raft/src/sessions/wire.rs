@@ -1,63 +1,63 @@
-//! Requests and answers to bytes and back: what stands in a command, and what a caller gets.
+//! The encoding of session requests and answers.
 //!
-//! One byte says which, numbers are little-endian, the data is the rest.
+//! Each is a kind byte, then little-endian integers, then any data.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// What is proposed to a machine behind sessions.
+/// A command for a state machine that is wrapped in [`Sessions`](super::Sessions).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// A command outside of any session: applied each time that it is sent.
+    /// A command outside any session, which is applied every time it is proposed.
     Plain(Bytes),
-    /// Begins a session. Sent twice it begins two.
+    /// Opens a session. A retry opens another one.
     Open,
-    /// Ends a session.
+    /// Closes a session.
     Close {
-        /// Whose.
+        /// The session id.
         client: u64,
     },
     /// A command that is applied at most once.
     Command {
-        /// Whose; what [`Answer::Opened`] said.
+        /// The session id, from [`Answer::Opened`].
         client: u64,
-        /// The client's own number for it; never used for another command.
+        /// The command's serial number, which the client must not reuse for another command.
         serial: u64,
-        /// All serials below it are answered: their replies may be forgotten.
+        /// The client has received all replies below this serial, so they may be evicted.
         answered_below: u64,
-        /// The machine's command.
+        /// The command for the inner state machine.
         data: Bytes,
     },
 }
 
-/// What became of a request.
+/// The result of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The machine's reply, now or when the command was first applied.
+    /// The state machine's reply, from this attempt or the first one.
     Reply(Bytes),
-    /// A session begins.
+    /// The session was opened.
     Opened {
-        /// Names it for ever.
+        /// The session id, which is never reused.
         client: u64,
     },
-    /// A session is over.
+    /// The session was closed.
     Closed,
-    /// The client is not known, any more or at all. Nothing was applied now.
+    /// The session was closed, evicted or never opened. This attempt was not applied.
     NoSession,
-    /// The serial is older than what is remembered. Nothing was applied now.
+    /// The serial is older than the stored replies. This attempt was not applied.
     Stale,
-    /// The command was applied before; its reply was too large to be kept.
+    /// An earlier attempt was applied, but its reply was too large to store.
     NotKept,
-    /// The bytes are no request.
+    /// The command is not an encoded [`Request`].
     Malformed,
 }
 
-/// Bytes that are no request, or no answer.
+/// The bytes are not a valid request or answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a message of a session")]
 pub struct WireError;
 
 impl Request {
-    /// Its bytes.
+    /// Encodes the request.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
@@ -82,10 +82,10 @@ impl Request {
         bytes.freeze()
     }
 
-    /// Reads it; the data shares the bytes.
+    /// Decodes a request. Its data shares the buffer of `bytes`.
     ///
     /// # Errors
-    /// If it is none.
+    /// If the bytes are malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
         let (kind, mut rest) = split(bytes)?;
         let request = match kind {
@@ -104,7 +104,7 @@ impl Request {
 }
 
 impl Answer {
-    /// Its bytes.
+    /// Encodes the answer.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
@@ -126,10 +126,10 @@ impl Answer {
         bytes.freeze()
     }
 
-    /// Reads it; the reply shares the bytes.
+    /// Decodes an answer. Its reply shares the buffer of `bytes`.
     ///
     /// # Errors
-    /// If it is none.
+    /// If the bytes are malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
         let (kind, mut rest) = split(bytes)?;
         let answer = match kind {

@@ -1,4 +1,4 @@
-//! A cluster in this process, its machines open to the test.
+//! An in-process cluster whose state machines the test can inspect.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +25,13 @@ use crate::{
 pub(super) const SEGMENT: u64 = 1 << 20;
 pub(super) const WAIT: Duration = Duration::from_secs(30);
 
-/// Remembers all commands; its reply is the index and the command.
+/// Records all commands, and replies with the index and the command.
 #[derive(Clone, Default)]
 pub(super) struct Journal(pub(super) Arc<Mutex<Vec<String>>>);
 
 impl StateMachine for Journal {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
-        // The replies to all of them are in memory together.
+        // The batch limit bounds the memory used by replies.
         assert!(commands.len() <= APPLY_BATCH_COMMANDS, "{} commands at once", commands.len());
         let mut journal = self.0.lock().unwrap();
         let apply = |command: &Command| {
@@ -63,17 +63,17 @@ impl FrozenSnapshot for Frozen {
     }
 }
 
-/// What the nodes of a test share.
+/// The nodes of one test and their shared settings.
 pub(super) struct Cluster {
     dir: TempDir,
     pub(super) peers: BTreeMap<NodeId, SocketAddr>,
     nodes: BTreeMap<NodeId, (Node, Journal)>,
     pub(super) config: Config,
     pub(super) snapshot_every_bytes: u64,
-    /// Told by all nodes.
+    /// Shared by all nodes.
     pub(super) tracer: Tracer,
     pub(super) healing: Healing,
-    /// Nodes that were started to be added.
+    /// Nodes that were started with `joining` set.
     joined: Vec<NodeId>,
 }
 
@@ -135,7 +135,7 @@ impl Cluster {
         self.revive_on(id, None)
     }
 
-    /// Starts a node at another address than the others know.
+    /// Starts a node at an address that its peers do not know.
     pub(super) fn move_to(&mut self, id: NodeId, listener: TcpListener) {
         self.revive_on(id, Some(listener)).unwrap();
     }
@@ -148,7 +148,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Without a last sync, as a kill would.
+    /// Stops a node without a final sync, like killing its process.
     pub(super) fn kill(&mut self, id: NodeId) {
         self.nodes.remove(&id);
     }
@@ -188,7 +188,7 @@ impl Cluster {
         found.unwrap()
     }
 
-    /// Writes once, through whoever leads.
+    /// Commits a command once, through the current leader.
     pub(super) fn write(&self, command: &str) -> String {
         let start = Instant::now();
         loop {
@@ -202,7 +202,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all running nodes have applied the same.
+    /// Waits until all running nodes have applied all entries, and compares their states.
     pub(super) fn agree(&self) {
         until("all have applied the same", || {
             let last = self.statuses().map(|status| status.last).max().unwrap();

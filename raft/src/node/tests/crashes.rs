@@ -1,4 +1,4 @@
-//! Nodes are killed and come back.
+//! Tests that kill and restart nodes.
 
 use std::{fs, net::TcpListener, path::Path, time::Duration};
 
@@ -90,7 +90,7 @@ fn terms_and_incarnations_only_rise() {
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=3).for_each(|id| cluster.revive(id));
     cluster.write("y");
-    // A majority took it; the third hears of the new term a little later.
+    // A majority has committed the write, but the third node may not have seen the new term yet.
     cluster.agree();
     let after = seen(&cluster);
     for (before, after) in before.iter().zip(&after) {
@@ -110,7 +110,7 @@ fn the_classic_profile_loses_nothing_either() {
     assert_eq!(cluster.commands(leader), ["a", "b"]);
 }
 
-/// A cluster, its leader, and a follower that was known, lost its directory and started again.
+/// Returns a cluster, its leader, and a known follower that restarted with a wiped directory.
 fn with_a_wiped_node() -> (Cluster, NodeId, NodeId) {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
@@ -141,13 +141,13 @@ fn a_wiped_node_that_is_told_so_stops_and_does_not_start_again() {
     let error = cluster.status(victim).error.unwrap();
     assert!(error.contains("join under a new id"), "{error}");
     cluster.kill(victim);
-    // Not even where nobody is left who knew it.
+    // It stays rejected even if no peer that knew it is running.
     (1..=3).filter(|id| *id != victim).for_each(|id| cluster.kill(id));
     let again = Node::start(cluster.config(victim), Journal::default());
     assert!(matches!(again, Err(Error::Disowned { .. })), "{:?}", again.err());
 }
 
-/// Copies what is in a directory, and what is in those within it.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -174,7 +174,7 @@ fn a_directory_that_was_put_back_by_a_single_start_is_refused() {
     copy(&dir, &kept);
     (1..=3).for_each(|id| cluster.revive(id));
     cluster.write("a 2");
-    // What it tells after its start arrives within the moment in which it is asked again.
+    // Give the node time to send its raised rollback counters to its peers.
     cluster.agree();
     std::thread::sleep(Duration::from_millis(300));
     stop_all(&mut cluster);
@@ -214,7 +214,7 @@ fn a_node_whose_disk_was_put_back_gives_what_only_it_has_and_nothing_else() {
         status.standing == Standing::Replace && status.disowned_by.is_some()
     };
     until("it knows", || is_replaced(&cluster));
-    // It is no majority with anybody, also after a restart.
+    // It does not count toward a majority, even after a restart.
     let leader = cluster.leader();
     cluster.kill(5 - leader);
     until("the leader gives up", || cluster.status(leader).leader.is_none());

@@ -1,4 +1,4 @@
-//! Clusters that change while they run.
+//! Membership changes in a running cluster.
 
 use std::{net::TcpListener, sync::mpsc::channel};
 
@@ -39,7 +39,7 @@ fn a_node_joins_learns_votes_leads_and_the_old_leader_is_removed() {
     cluster.write("after");
     until("it has applied all", || cluster.commands(4).len() == 3);
     assert_eq!(cluster.commands(4), ["before", "the new one leads", "after"]);
-    // It knows what it learned after a restart, though it was started as one that joins.
+    // It keeps its membership after a restart, although `joining` is still set.
     cluster.kill(4);
     cluster.revive(4);
     let again = cluster.handle(4);
@@ -59,8 +59,8 @@ fn a_removed_node_knows_it_and_is_let_in_no_more_though_all_were_started_with_it
     let others = || (1..=3).filter(|other| *other != id);
     assert!(others().all(|other| !cluster.status(other).removed));
     for _ in 0..2 {
-        // It comes again, as if it had never been told. For a moment the leader may still be telling
-        // it, and whoever has just started may not know yet: then its connection is ended later.
+        // It returns as if it had missed its removal. The leader may briefly still be informing it,
+        // and a node that has just started may not know yet, so the connection may close later.
         until("nobody lets it in", || {
             cluster.kill(id);
             cluster.revive(id);
@@ -75,7 +75,7 @@ fn a_removed_node_knows_it_and_is_let_in_no_more_though_all_were_started_with_it
         });
         let own = cluster.status(id);
         assert_eq!((own.leader, own.removed), (None, true));
-        // The others are started again with its address in their hands.
+        // The other nodes restart with its address in their configuration.
         for other in others() {
             cluster.kill(other);
         }
@@ -98,7 +98,7 @@ fn a_member_that_moved_is_found_at_its_new_address() {
     cluster.move_to(id, listener);
     cluster.write("after");
     cluster.agree();
-    // What a node shows of the cluster is a tick old at most.
+    // A node's view of the cluster can be up to a tick old.
     until("the new address is seen", || {
         cluster.handle(id).cluster().membership.members()[&id] == member
     });
@@ -133,7 +133,7 @@ fn a_wiped_node_is_refused_though_everybody_was_restarted_meanwhile() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     cluster.agree();
-    // Long enough for all to have met and to have written that down.
+    // Wait until all nodes have connected and recorded each other's log ids.
     std::thread::sleep(std::time::Duration::from_millis(300));
     (1..=3).for_each(|id| cluster.kill(id));
     std::fs::remove_dir_all(cluster.dir(3)).unwrap();

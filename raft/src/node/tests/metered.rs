@@ -1,4 +1,4 @@
-//! The names, and that each of them says something in a cluster that lives.
+//! Checks the metric names, and that a running cluster reports each metric.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{Config, metrics::NAMES};
 
-/// What was recorded, by name; and the labels of each name.
+/// The recorded values and labels, by metric name.
 #[derive(Default)]
 struct Seen {
     values: BTreeMap<String, f64>,
@@ -53,7 +53,7 @@ impl GaugeFn for One {
         self.add(-value);
     }
     fn set(&self, value: f64) {
-        // Whether it ever said something: gauges fall again.
+        // Record whether it was ever nonzero, because gauges fall again.
         self.add(value);
     }
 }
@@ -122,7 +122,7 @@ fn a_cluster_that_lives_says_something_by_every_name_and_by_no_other() {
     cluster.agree();
     drop(repair::healed());
     let expected: BTreeSet<_> = NAMES.iter().map(|(name, ..)| (*name).to_owned()).collect();
-    // Those that say nothing as long as all is well.
+    // These stay at zero in a healthy cluster.
     let quiet = [
         "raft_server_slow_apply_total",
         "raft_server_removed",
@@ -137,9 +137,9 @@ fn a_cluster_that_lives_says_something_by_every_name_and_by_no_other() {
         let said = |name: &String| seen.values.get(name).is_some_and(|value| *value > 0.0);
         expected.iter().all(|name| quiet.contains(&name.as_str()) || said(name))
     });
-    // A copy: other tests of this process go on saying something, whatever becomes of this one.
+    // Take a copy, because other tests in this process keep recording metrics.
     let labels = seen.lock().unwrap().labels.clone();
-    // The engine's, where a build of the whole workspace turned them on, are the engine's to test.
+    // A workspace build may enable the engine's metrics, which the engine tests itself.
     let ours = labels.keys().filter(|name| !name.starts_with("raft_wal_")).cloned();
     assert_eq!(ours.collect::<BTreeSet<_>>(), expected);
     for (name, _, label, _) in NAMES {

@@ -1,4 +1,4 @@
-//! Nodes that come back at other addresses, and nodes that are gone: what the others know of it.
+//! How a cluster learns about nodes that changed address or are down.
 
 use std::net::TcpListener;
 
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{Change, ChangeError, Member, NodeId, OrderError, Refused};
 
-/// Gives nodes other addresses, which only they know until they are started.
+/// Assigns new addresses to nodes. Their peers learn them only once those nodes start.
 fn moves(cluster: &mut Cluster, ids: impl Iterator<Item = NodeId>) -> Vec<(NodeId, TcpListener)> {
     let fresh = ids.map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap()));
     let fresh: Vec<_> = fresh.collect();
@@ -88,7 +88,7 @@ fn where_a_member_says_that_it_is_is_known_before_the_log_says_so() {
     cluster.write("before");
     cluster.agree();
     (1..=3).for_each(|id| cluster.shutdown(id));
-    // Two of three find each other, and each knows the other's place though nothing is committed.
+    // Two of the three connect, and each knows the other's address before it is committed.
     for (id, listener) in moves(&mut cluster, 1..=2) {
         cluster.move_to(id, listener);
     }

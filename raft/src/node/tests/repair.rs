@@ -1,4 +1,4 @@
-//! Bytes rot on the disks of nodes that are down, and the nodes get them back from each other.
+//! Corrupts the files of stopped nodes, and checks that the nodes repair them from each other.
 
 use std::{
     fs,
@@ -22,10 +22,10 @@ use super::{
 };
 use crate::{Change, Config, Error, Healing, Member, NodeId, ProposeError, Standing};
 
-/// Commands that fill several files of a log.
+/// Commands that fill several segments.
 const LARGE: usize = 120;
 
-/// Three nodes that hold the same entries and heal.
+/// Three nodes with the same entries and with repair from peers enabled.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::start(3);
     cluster.healing = Healing::default();
@@ -35,7 +35,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Flips a bit in the payload that ends in `text`, wherever the log of a node has it.
+/// Flips a bit in every copy of the payload that ends in `text` in a node's log.
 pub(super) fn rot(dir: &Path, text: &str) {
     let logs = fs::read_dir(dir.join("segments")).or_else(|_| fs::read_dir(dir)).unwrap();
     let mut found = 0;
@@ -52,7 +52,7 @@ pub(super) fn rot(dir: &Path, text: &str) {
     assert!(found > 0, "{text:?} is nowhere in {}", dir.display());
 }
 
-/// Each node lacked something, and got it from another.
+/// Each node had faulty entries and fetched them from a peer.
 pub(super) fn healed() -> Cluster {
     let mut cluster = cluster();
     for id in 1..=3 {
@@ -70,7 +70,7 @@ fn nodes_that_are_damaged_in_different_places_heal_each_other() {
     let mut cluster = healed();
     let expected = (0..30).map(|i| format!("command {i}.")).chain(["end".to_owned()]);
     assert_eq!(cluster.commands(1), expected.collect::<Vec<_>>());
-    // What was healed stays so, also for a node that heals nothing.
+    // The repairs persist, even if the node restarts with repair disabled.
     (1..=3).for_each(|id| cluster.shutdown(id));
     cluster.healing = Healing::off();
     (1..=3).for_each(|id| cluster.revive(id));
@@ -117,7 +117,7 @@ pub(super) fn rot_snapshots(dir: &Path) {
 fn a_snapshot_that_rots_comes_from_another_node_also_without_a_leader() {
     let mut cluster = with_snapshots();
     let commands = cluster.commands(1);
-    // One that reaches the logs of all.
+    // One snapshot that is recent enough for all the logs.
     cluster.handle(3).take_snapshot();
     until("it is taken", || cluster.status(3).snapshot == cluster.status(3).last);
     (1..=3).for_each(|id| cluster.kill(id));
@@ -148,18 +148,18 @@ fn batches(dir: &Path) -> Vec<(u64, u64)> {
     found
 }
 
-/// The files of a log, oldest first.
+/// The segments of a log, oldest first.
 fn segments(dir: &Path) -> Vec<PathBuf> {
     let found = inspect::look(&DiskFs::new(dir)).unwrap();
     found.segments.keys().map(|segment| dir.join(segment_name(*segment))).collect()
 }
 
-/// Three nodes whose logs have several files.
+/// Three nodes whose logs have several segments.
 fn with_segments() -> Cluster {
     filled(Cluster::start(3))
 }
 
-/// A voter and a learner, whose logs have several files.
+/// A voter and a learner whose logs have several segments.
 fn with_learner() -> Cluster {
     let mut cluster = Cluster::start(1);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -181,7 +181,8 @@ fn filled(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// Spoils the head of a batch with entries, the last one being number 0.
+/// Corrupts the header of a batch with entries. Batches are counted backwards from the last, which
+/// is 0.
 fn spoil_head(dir: &Path, from_last: usize) {
     let places = batches(dir);
     let (segment, offset) = places[places.len() - 1 - from_last];
@@ -205,7 +206,8 @@ fn heals_all(mut cluster: Cluster) {
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), LARGE + 1);
     for id in 1..=3 {
-        // What nobody reads is found by the scrubber. A file with a bad head goes with the next snapshot.
+        // The scrubber finds corruption that no read reaches. The next snapshot makes a segment
+        // with a corrupt batch header obsolete.
         let disk = DiskFs::new(cluster.dir(id));
         until("nothing wants an operator", || {
             cluster.handle(id).take_snapshot();
@@ -220,7 +222,7 @@ fn what_a_damaged_head_hides_comes_from_the_others() {
     let cluster = with_segments();
     for id in 1..=3 {
         let dir = cluster.dir(id);
-        // Each in another third of the log.
+        // Each node is corrupt in a different third of the log.
         spoil_head(&dir, batches(&dir).len() * (2 * usize::try_from(id).unwrap() - 1) / 6);
     }
     heals_all(cluster);
@@ -342,7 +344,7 @@ fn a_lone_voter_that_cannot_be_healed_names_the_way_out() {
         assert!(matches!(refused, Error::OnlyVoter { .. }), "{refused}");
         let text = refused.to_string();
         assert!(text.starts_with(why) && text.contains("`wal-tool repair /"), "{text}");
-        // What the tool does then. The learner has every entry.
+        // Do what wal-tool would do next. The learner has every entry.
         let (log, learner): (Arc<dyn Fs>, _) =
             (Arc::new(DiskFs::new(&dir)), DiskFs::new(cluster.dir(2)));
         let ask = Ask { replica: Some(&learner), ..Ask::default() };

@@ -1,4 +1,4 @@
-//! A majority is lost for good, and one node goes on.
+//! Forces a single-node cluster after a permanent loss of quorum.
 
 use std::{fs, net::TcpListener};
 
@@ -24,7 +24,7 @@ fn one_node_goes_on_where_the_others_are_lost_and_new_ones_join_it() {
     (1..=3).for_each(|id| cluster.shutdown(id));
     (2..=3).for_each(|id| fs::remove_dir_all(cluster.dir(id)).unwrap());
 
-    // It may have forgotten votes too, as one of the others had noticed.
+    // It may also have lost votes, and have been rejected by a peer for that.
     let mut log = open(&cluster, 1);
     boot::mark_vote_in_doubt(&mut log).unwrap();
     log.save_meta(DISOWNED_SLOT, Class::Promise, &3_u64.to_le_bytes()).unwrap();

@@ -1,4 +1,4 @@
-//! What one node does by itself.
+//! Tests of a single node.
 
 use std::ops::ControlFlow;
 
@@ -78,7 +78,7 @@ fn a_vote_that_a_repair_may_have_lost_keeps_a_node_out_unless_it_is_alone() {
         log.save_meta(8, hardlog::Class::Promise, &[2]).unwrap();
         log.close().unwrap();
         let mut config = cluster.config(1);
-        // An operator who asks for less does not get it.
+        // Setting `abstain` does not clear the stronger restriction.
         config.raft.abstain = true;
         match (Node::start(config, Journal::default()), cluster.peers.len()) {
             (Ok(node), 1) => until("it leads", || node.handle().status().commit >= 3),
@@ -103,7 +103,7 @@ fn a_node_that_is_no_peer_or_has_a_bad_configuration_does_not_start() {
 
 #[test]
 fn limits_that_the_log_could_not_hold_at_once_are_refused_before_anything_is_promised() {
-    // The log said TooLarge when it was too late: to a leader in the middle of its term.
+    // Otherwise a leader would get `TooLarge` from the log in the middle of its term.
     let cluster = alone();
     let fits = cluster.config(1).raft;
     for grow in [
@@ -177,7 +177,7 @@ fn a_write_does_not_wait_for_a_tick() {
     assert!(start.elapsed() < 10 * tick, "20 writes took {:?}", start.elapsed());
 }
 
-/// Entries of each batch that holds some, in the order in which they were written.
+/// The entries of each batch that has any, in write order.
 fn entries_by_batch(dir: &std::path::Path) -> Vec<u64> {
     let fs = hardlog::fs::disk::DiskFs::new(dir);
     let mut batches = vec![0];

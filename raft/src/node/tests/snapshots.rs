@@ -1,4 +1,4 @@
-//! Logs are compacted, and followers that miss what is gone get a snapshot.
+//! Log trimming, and snapshots for followers that need trimmed entries.
 
 use super::cluster::{Cluster, until};
 use crate::Config;
@@ -45,7 +45,7 @@ fn a_follower_that_misses_what_was_trimmed_gets_a_snapshot_in_pieces() {
     assert_eq!(cluster.commands(follower), written);
     let status = cluster.status(follower);
     assert!(status.snapshot > 100 && status.first > 100, "{status:?}");
-    // And it remembers all of it.
+    // The state survives a restart.
     cluster.kill(follower);
     cluster.revive(follower);
     written.extend(write(&cluster, 210, 1));

@@ -1,11 +1,11 @@
-//! What running nodes tell of themselves.
+//! The trace events of running nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster::{Cluster, until};
 use crate::trace::{Event, Header, Part, Reader, Tracer, What};
 
-/// Three nodes that are told to tell everything, from their second start on.
+/// Three nodes that are traced from their second start on.
 fn traced(path: &std::path::Path) -> Cluster {
     let mut cluster = Cluster::start(3);
     let header = Header::of_process("test", vec![1, 2, 3]);
