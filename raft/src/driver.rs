@@ -1,21 +1,21 @@
-//! The one place where a [`Ready`] meets the log: save, sync, send, apply.
+//! Executes each [`Ready`] against the log: writes the save, syncs it, sends messages and applies.
 //!
 //! ```text
 //!   pump:  watermark ─▶ proof ─▶ core.durable ─▶ core.ready
 //!                                                  │
 //!          one Batch ─▶ log.try_write ─▶ ticket ◀──┤ save
-//!          promises, opened by the proof ◀─────────┤ promises
+//!          deferred replies, sent once durable ◀───┤ promises
 //!          jobs for the applier ◀──────────────────┤ apply_to, reads
 //!          messages ◀──────────────────────────────┘ send
 //! ```
-//! Above: the node, which feeds it from an inbox and carries out what it puts into [`Output`].
-//! Below: the core and the log. It waits for nothing: when the log would have to wait, the save
-//! stays in the core and is tried again.
+//! The node feeds the driver from its inbox and executes the resulting [`Output`]. The driver owns
+//! the core and the log, and never blocks: if a write would block, the save stays in the core and
+//! is retried.
 //!
 //! Invariants:
-//! - Term, vote, truncation and entries of a step are one batch; so are the reset, the hard state
-//!   and the mark of a snapshot that is installed.
-//! - A promise leaves only when the log's own watermark covers the save that it needs.
+//! - The term, vote, truncation and entries of a save are one batch. So are the reset, hard state
+//!   and mark of an installed snapshot.
+//! - A deferred reply is sent only once the log's durable watermark covers its save.
 //! - An installed snapshot is restored only after the batch that marks it is durable, and before
 //!   any entry after it is applied.
 //! - The log is trimmed only in the batch that marks the snapshot, or after it.
@@ -70,44 +70,44 @@ use crate::{
     view::View,
 };
 
-/// What a round of the driver wants done.
+/// The work that one iteration of the driver produces for the node.
 #[derive(Default)]
 pub(crate) struct Output {
     pub(crate) send: Vec<Message>,
     pub(crate) apply: Vec<ApplyTask>,
     pub(crate) transfer_tasks: Vec<TransferTask>,
-    /// New numbers of this node, and who is to hear them.
+    /// This node's new rollback counters, and the peers to send them to.
     pub(crate) counters: Vec<(NodeId, u64)>,
     /// This node's state, and the peers to send it to.
     pub(crate) states: Vec<(NodeId, PeerState)>,
-    /// What others are asked for, since the log lacks it.
+    /// Requests to peers for data that this log is missing.
     pub(crate) repair_requests: Vec<(NodeId, RepairRequest)>,
-    /// Answers of this driver to others.
+    /// Responses to peers' repair requests.
     pub(crate) repair_responses: Vec<(NodeId, RepairResponse)>,
-    /// The log could not take the save yet: pump again soon.
+    /// The write would have blocked, so the node should call `pump` again soon.
     pub(crate) retry_soon: bool,
 }
 
-/// What a driver starts with.
+/// The arguments of [`Driver::new`].
 pub(crate) struct DriverParts {
     pub(crate) core: Core<View>,
     pub(crate) log: Log,
-    /// Highest index that the state machine holds.
+    /// The state machine's applied index.
     pub(crate) applied: Index,
-    /// Entries that stay behind a snapshot, and their bytes.
+    /// Limits on the entries that stay in the log although a snapshot covers them.
     pub(crate) retained_entries: u64,
     pub(crate) retained_bytes: u64,
-    /// Called, from any thread, when the log's watermark rose or a sync failed.
+    /// Called, from any thread, when the durable watermark advances or a sync fails.
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
     /// Index of the newest snapshot that was installed.
     pub(crate) installed: Arc<AtomicU64>,
-    /// Tells what happens to the node.
+    /// Receives the node's trace events.
     pub(crate) node_tracer: Voice,
-    /// Those of the log.
+    /// The rollback counters that were loaded from the log.
     pub(crate) counters: Arc<RollbackCounters>,
-    /// Says how far entries are applied.
+    /// Provides the applied index.
     pub(crate) status_cell: Arc<StatusCell>,
-    /// How fast others are asked for what the log lacks; none if it is not healed.
+    /// The rate limit for repair from peers, or `None` if that is disabled.
     pub(crate) repair_rate: Option<RepairRate>,
     pub(crate) policy: Policy,
 }
@@ -118,44 +118,44 @@ pub(crate) struct Driver {
     log: Log,
     syncer: Syncer,
     ledger: Ledger<Ticket>,
-    /// Promises that wait for the watermark, in the order in which they were made.
+    /// Replies that wait for their saves to become durable, oldest first.
     deferred_replies: VecDeque<Promise<Message>>,
-    /// Proposals of this leader that are not handed to the applier yet, by index.
+    /// This leader's proposals that have not been passed to the applier yet, in index order.
     waiting: VecDeque<PendingProposal>,
     reads: BTreeMap<ReadToken, Call<()>>,
     next_read: ReadToken,
-    /// Reads that wait for the applier to be handed what they need.
+    /// Confirmed reads whose index has not been dispatched to the applier yet.
     ready_reads: Vec<(ReadReady, Call<()>)>,
-    /// Up to where entries were handed to the applier.
+    /// The last index that was dispatched to the applier.
     dispatched: Index,
-    /// Commit index that is durable here, as the core last said.
+    /// The highest index that is committed and locally durable, from the last `Ready`.
     apply_to: Index,
     transfers: Transfers,
-    /// A snapshot of this node's own state that the log does not mark yet.
+    /// A complete snapshot whose mark has not been written to the log yet.
     unmarked_snapshot: Option<SnapshotMark>,
-    /// The leader's snapshot that the next save begins the log with.
+    /// A snapshot from the leader, to which the next save resets the log.
     install: Option<SnapshotMark>,
-    /// The save that marked it, and the snapshot to restore once that is durable.
+    /// An installed snapshot, and the save that must be durable before it is restored.
     restore: Option<(SaveNumber, SnapshotMark)>,
     retained_entries: u64,
     sizes: LogSizeEstimator,
-    /// Ticks since the disk was found full, until the log takes entries again.
+    /// Ticks since the disk became full. Cleared when entries can be written again.
     full_ticks: Option<u32>,
     wake: Arc<dyn Fn() + Send + Sync>,
     installed: Arc<AtomicU64>,
-    /// What the log's callback said of a sync that failed.
+    /// The error of a failed sync, stored by the log's callback.
     sync_failure: Arc<Mutex<Option<LogError>>>,
-    /// A sync failed for now; the log is asked again at the next tick.
+    /// A sync failed on a full disk, and is retried on the next tick.
     retry_sync: bool,
     admin: PendingAdmin,
-    /// Peers as their last hello showed them, and whether the log has yet to be told.
+    /// Each peer's log id and highest incarnation, and whether they have unwritten changes.
     seen_peers: SeenPeers,
     seen_peers_dirty: bool,
     /// The term in which the log was opened, while the node abstains.
     loss_term: Option<Term>,
-    /// An operator accepted a loss: there is no vote before that is made up for.
+    /// The log records a loss of entries, which restricts voting until the node has caught up.
     abstains: bool,
-    /// The batch with which a log that had lost its end got everything again, until the slot says so.
+    /// The batch that completed recovery from a lost tail. Kept until the slot is cleared.
     tail_recovered_at: Option<Ticket>,
     rollback_guard: RollbackGuard,
     repair: Option<RepairState>,
@@ -179,7 +179,7 @@ impl Driver {
         let sizes =
             LogSizeEstimator::new(parts.retained_bytes, log.first_log_index(), log.live_bytes());
         let found = Some(log.written()).filter(|written| log.durable() < *written);
-        let renewal = RollbackGuard::new(parts.counters, found);
+        let rollback_guard = RollbackGuard::new(parts.counters, found);
         let mut driver = Self {
             admin: PendingAdmin::default(),
             seen_peers: boot::seen_peers(&parts.log).unwrap_or_default(),
@@ -187,13 +187,13 @@ impl Driver {
             loss_term: abstains.then_some(opened_in),
             abstains,
             tail_recovered_at: None,
-            rollback_guard: renewal,
+            rollback_guard,
             policy: parts.policy,
             retention: Retention::default(),
             monitor: Monitor::new(Arc::clone(&parts.status_cell)),
             maybe_lost_is_stored: false,
             last_index_retry_ticks: 0,
-            repair: parts.repair_rate.map(|pace| RepairState::new(pace, parts.status_cell)),
+            repair: parts.repair_rate.map(|rate| RepairState::new(rate, parts.status_cell)),
             core: parts.core,
             syncer: parts.log.syncer(),
             log: parts.log,
@@ -226,8 +226,8 @@ impl Driver {
             driver.refresh_faulty_entries();
         }
         if let Some(written) = found {
-            // A log that found no room for a new segment: it can be read, and nothing it holds is
-            // promised until there is room.
+            // The log had no space for a new segment. It is readable, but none of its contents may
+            // be acknowledged until space is freed and a sync succeeds.
             driver.ledger.written(driver.core.found_undurable(), written);
             driver.request_sync(written);
         }
@@ -238,12 +238,12 @@ impl Driver {
         driver
     }
 
-    /// What the log says that the node may have forgotten.
+    /// Passes the loss that the log records, if any, to the core.
     fn remember_loss(&mut self) {
-        let lost_end = boot::tail_lost_term(&self.log);
+        let tail_lost_term = boot::tail_lost_term(&self.log);
         self.tail_recovered_at = None;
-        self.core.set_tail_lost(lost_end);
-        self.core.abstain(self.abstains && lost_end.is_none());
+        self.core.set_tail_lost(tail_lost_term);
+        self.core.abstain(self.abstains && tail_lost_term.is_none());
     }
 
     pub(crate) fn core(&self) -> &Core<View> {
@@ -259,16 +259,16 @@ impl Driver {
         &mut self.log
     }
 
-    /// The log, for closing it.
+    /// Returns the log, so that it can be closed.
     pub(crate) fn into_log(mut self) -> Log {
         let mut last = Batch::new();
         self.put_counters(&mut last, false);
-        // DURABILITY: closing the log syncs what peers told last. If it fails, this node knows them
-        // no worse than after a kill.
+        // DURABILITY: closing the log syncs the peers' latest counters. If the write fails, the
+        // result is no worse than if the process had been killed.
         if !last.is_empty()
             && let Err(error) = self.log.try_write(&last)
         {
-            tracing::debug!(%error, "the last numbers of peers are not written");
+            tracing::debug!(%error, "could not write the peers' latest rollback counters");
         }
         self.log
     }
@@ -319,8 +319,8 @@ impl Driver {
         }
     }
 
-    pub(crate) fn admin_request(&mut self, order: AdminRequest, out: &mut Output) {
-        match order {
+    pub(crate) fn admin_request(&mut self, request: AdminRequest, out: &mut Output) {
+        match request {
             AdminRequest::Change(change, call) => self.check_and_change(change, call),
             AdminRequest::ForceChange(change, call) => self.change(&change, call),
             AdminRequest::EndGrace(call) => self.end_grace(call),
@@ -329,7 +329,7 @@ impl Driver {
         }
     }
 
-    /// The node's thread was held up for longer than its ticks say.
+    /// Reports that the node's thread was delayed and missed ticks.
     pub(crate) fn time_was_lost(&mut self) {
         self.core.time_was_lost();
     }
@@ -343,12 +343,12 @@ impl Driver {
         }
     }
 
-    /// Takes what another thread of the node says.
+    /// Handles a report from another thread of the node.
     pub(crate) fn report(&mut self, report: Report, out: &mut Output) -> Result<(), Error> {
         match report {
             Report::SnapshotTaken(mark) => {
-                // It was on its way while the leader's newer one was installed: to mark it would
-                // leave the log without a snapshot that reaches its first entry.
+                // A newer snapshot from the leader may have been installed meanwhile. Marking this
+                // one would then leave a gap between the snapshot and the log's first entry.
                 let marked = self.log.snapshot_mark().into_iter().chain(self.unmarked_snapshot);
                 let newest = marked.map(|mark| mark.id.index).max().unwrap_or(0);
                 if mark.id.index > newest {
@@ -369,7 +369,7 @@ impl Driver {
             Report::SnapshotUnreadable { to } => {
                 self.transfers.remove(to);
                 self.core.snapshot_failed(to);
-                // It has rotted, most likely. The state itself is sound.
+                // The file is probably corrupt. The state machine is intact, so take a new one.
                 out.apply.push(ApplyTask::Snapshot);
             }
             Report::ChunkStored { from, id, offset } => {
@@ -390,7 +390,7 @@ impl Driver {
             }
             Report::RepairResponse { from, give } => self.on_repair_response(from, give, out),
             Report::PeerSeen { peer, log_id, incarnation } => {
-                // A copy that was started elsewhere may have shown a higher one.
+                // A copy of the peer, started elsewhere, may have reported a higher incarnation.
                 let known = self.seen_peers.get(&peer).filter(|(known, _)| *known == log_id);
                 let highest = known.map_or(incarnation, |(_, known)| incarnation.max(*known));
                 let before = self.seen_peers.insert(peer, (log_id, highest));
@@ -405,26 +405,26 @@ impl Driver {
         Ok(())
     }
 
-    /// Entries that wait to be written are many: pump before stepping further.
+    /// Whether so many entries are unwritten that the caller should pump before stepping again.
     pub(crate) fn has_write_backlog(&self, unsaved_bytes_max: u64) -> bool {
         self.core.unsaved_bytes() >= unsaved_bytes_max / 2
     }
 
-    /// This leader is writing a batch that is not committed either: what is proposed meanwhile could
-    /// not be durable here before the next sync, and does best to gather for that. Where the others
-    /// are faster than this node's disk they commit, and nothing waits for the disk.
+    /// Whether this leader is syncing and has uncommitted entries. New proposals cannot become
+    /// durable before the next sync, so they are best batched. If the followers are
+    /// faster than the leader's disk, they commit the entries and proposals are not held back.
     pub(crate) fn is_writing(&self) -> bool {
         self.core.role() == RoleName::Leader
             && self.core.commit() < self.core.last_id().index
             && self.log.durable() < self.log.written()
     }
 
-    // ---- the round
+    // ---- one iteration
 
-    /// Does everything that can be done now.
+    /// Does all the work that is possible without blocking.
     ///
     /// # Errors
-    /// What the node cannot go on after: the log failed, or a peer broke the rules.
+    /// If the log has failed or a peer violated the protocol. The node must then stop.
     pub(crate) fn pump(&mut self, out: &mut Output) -> Result<(), Error> {
         self.check_sync()?;
         let proof = self.ledger.reached(&self.syncer);
@@ -449,7 +449,7 @@ impl Driver {
         self.release(proof, out);
         self.finish_install(proof, out);
         self.dispatch(out);
-        self.forget_what_others_lead();
+        self.drop_stale_proposals();
         self.answer_admin_requests();
         self.measure_lag();
         self.log_risky_vote();
@@ -492,7 +492,7 @@ impl Driver {
         out.transfer_tasks.extend(received);
     }
 
-    /// Opens the promises that the log's watermark covers.
+    /// Sends the deferred replies that the durable watermark covers.
     fn release(&mut self, proof: Durable, out: &mut Output) {
         let own = self.core.id();
         let peers = self.core.membership().members().keys().copied().filter(|id| *id != own);
@@ -507,13 +507,13 @@ impl Driver {
         }
     }
 
-    /// Hands the applier what it may apply, and then the reads that waited for it.
+    /// Passes committed entries to the applier, followed by the reads that waited for them.
     fn dispatch(&mut self, out: &mut Output) {
         let mut to = self.apply_to;
         if self.core.role() == RoleName::Leader && self.core.disk_lags() {
             // DURABILITY: a committed entry is durable on a majority, which need not include the
             // leader, so clients do not wait for its slow disk. After a crash the state machine
-            // restarts from a marked snapshot, and a mark never survives without the entries before it.
+            // restarts from a marked snapshot, and a mark never survives without earlier entries.
             to = to.max(self.core.commit().min(self.log.next_log_index().saturating_sub(1)));
         }
         if to > self.dispatched && self.restore.is_none() {
@@ -530,9 +530,9 @@ impl Driver {
         }
     }
 
-    /// Whoever waits for a proposal of a term that this node does not lead any more is told that
-    /// its outcome is unknown.
-    fn forget_what_others_lead(&mut self) {
+    /// Drops the proposals of terms that this node no longer leads, which tells their callers that
+    /// the outcome is unknown.
+    fn drop_stale_proposals(&mut self) {
         let leads = self.core.role() == RoleName::Leader;
         let term = self.core.term();
         while self.waiting.front().is_some_and(|waiting| !leads || waiting.term != term) {

@@ -1,24 +1,24 @@
-//! Who takes part (section 6; dissertation 4): voters, learners, and how they change.
+//! Cluster membership (section 6; dissertation 4): voters, learners, and changes to them.
 //!
-//! A [`Membership`] is a value. A change makes another one of it, and that one stands as an entry
-//! in the log; it counts from the moment it is there, committed or not, and is gone when the entry
-//! is truncated. The core keeps those that count.
+//! A [`Membership`] is an immutable value. A change produces a new one, which is stored as a log
+//! entry. It takes effect as soon as it is appended, committed or not, and is reverted if the entry
+//! is truncated.
 //!
-//! Two kinds of change:
-//! - one server: add a learner, promote it, remove a node, say where it is now. Majorities before
-//!   and after overlap, so the change is one entry (dissertation 4.1).
-//! - any set of voters: a *joint* membership, in which the majority of the old and the majority of
-//!   the new voters both have to agree, then the new one alone (section 6). The leader leaves the
-//!   joint one by itself.
+//! There are two kinds of change:
+//! - A single-server change adds a learner, promotes it, removes a node or updates its address. The
+//!   old and new majorities overlap, so one entry suffices (dissertation 4.1).
+//! - An arbitrary change of voters goes through a *joint* membership, which needs a majority of
+//!   both the old and the new voters (section 6). The leader then switches to the new voters
+//!   automatically.
 //!
-//! INVARIANT: voters and learners of a membership are its members, no learner is a voter, and
-//! there is a voter, unless nobody is a member at all: that is a node which waits to be added.
-//! INVARIANT: a membership fits a metadata slot of the log.
+//! INVARIANT: the members are exactly the voters and the learners, and no learner is a voter. There
+//! is at least one voter, except in the empty membership of a node that is waiting to be added.
+//! INVARIANT: an encoded membership fits in a metadata slot of the log.
 //!
-//! Above are the core, which decides when a change is allowed (`core/reconfigure.rs`), and whoever
-//! writes a membership down or tells of one. Pure, as the core is.
+//! The core decides when a change is allowed (`core/reconfigure.rs`). Like the core, this module is
+//! deterministic and does no I/O.
 
-// As in the core: same inputs, same outputs.
+// These would break determinism, as in the core.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 pub mod quorum;
@@ -35,112 +35,112 @@ use crate::{
     message::NodeId,
 };
 
-/// Members of a cluster at most.
+/// The maximum number of members in a cluster.
 pub const MEMBERS_MAX: usize = 32;
-/// Bytes of a membership at most; a metadata slot takes no more.
+/// The maximum size of an encoded membership, which is the limit of a metadata slot.
 pub(crate) const ENCODED_MAX: u64 = 4096;
 
-/// Who takes part in a cluster, and how.
+/// The members of a cluster and their roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     members: BTreeMap<NodeId, Member>,
     voters: Voters,
-    /// The voters before, while the membership is joint.
+    /// The old voters, while the membership is joint.
     outgoing: Voters,
-    /// Those that only learn, and whether they become voters once they have caught up.
+    /// The learners, and whether each is promoted automatically once it has caught up.
     learners: BTreeMap<NodeId, bool>,
 }
 
-/// A membership and the index of the entry that it came with; 0 for that of the first start.
+/// A membership and the index of its log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// Where it stands in the log.
+    /// The index of the entry, or 0 for the initial configuration.
     pub index: Index,
-    /// Who takes part.
+    /// The membership that the entry sets.
     pub membership: Membership,
 }
 
-/// A wish to change the membership.
+/// A requested change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A node that is sent everything and counts for nothing.
+    /// Adds a learner, which receives the log but does not count toward a quorum.
     AddLearner {
-        /// Which node; it must be new.
+        /// The node's id, which must not be a member yet.
         id: NodeId,
-        /// How it is reached.
+        /// Its address and metadata.
         member: Member,
         /// Whether the leader makes it a voter as soon as it has caught up.
         promote: bool,
     },
-    /// A learner that has caught up becomes a voter.
+    /// Promotes a learner that has caught up to a voter.
     Promote {
-        /// Which node.
+        /// The learner to promote.
         id: NodeId,
     },
-    /// A member is reached in another way, or the service says something else about it. Who votes
-    /// stays as it is.
+    /// Replaces a member's address or application metadata. The voters do not change.
     Update {
-        /// Which node.
+        /// The member to update.
         id: NodeId,
-        /// How it is reached from now on.
+        /// Its new address and metadata.
         member: Member,
     },
-    /// A node is to take part no longer. It may be the leader itself.
+    /// Removes a member, which may be the leader itself.
     Remove {
-        /// Which node.
+        /// The member to remove.
         id: NodeId,
     },
     /// Replaces all voters at once, through a joint membership. New voters must be learners that
-    /// have caught up; voters that are not among them are removed.
+    /// have caught up. Current voters that are not listed are removed.
     Voters {
-        /// The new ones.
+        /// The new set of voters.
         ids: BTreeSet<NodeId>,
     },
 }
 
-/// Why a change makes no sense.
+/// The reason why a change is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// It is a member already.
-    #[error("node {0} is a member already")]
+    /// The node is already a member.
+    #[error("node {0} is already a member")]
     Member(NodeId),
-    /// It is no member.
-    #[error("node {0} is no member")]
+    /// The node is not a member.
+    #[error("node {0} is not a member")]
     Unknown(NodeId),
-    /// It is no learner.
-    #[error("node {0} is no learner")]
+    /// The node is not a learner.
+    #[error("node {0} is not a learner")]
     NotALearner(NodeId),
-    /// It is no voter, or the leader itself.
+    /// The target of a leadership transfer is not a voter, or is the leader itself.
     #[error("node {0} is not another voter")]
     NotAVoter(NodeId),
-    /// Somebody has to vote.
+    /// The change would leave no voter, or a leadership transfer has no possible target.
     #[error("no voter would be left")]
     NoVoter,
-    /// Two majorities decide at the moment; the leader soon leaves that state by itself.
+    /// A joint membership is in effect. The leader will soon leave it automatically.
     #[error("the membership is joint")]
     Joint,
-    /// The voters are these already.
+    /// The change would have no effect.
     #[error("nothing would change")]
     Nothing,
-    /// More than [`MEMBERS_MAX`] members, more than [`ABOUT_MAX`] bytes about one, or id 0.
-    #[error("a member beyond the limits")]
+    /// There are more than [`MEMBERS_MAX`] members, or a member has id 0 or more than
+    /// [`ABOUT_MAX`] bytes of metadata.
+    #[error("too many members, a member's metadata is too large, or a node id is 0")]
     Limits,
 }
 
 impl Membership {
-    /// These voters, nothing known about them.
+    /// A membership of `voters`, without addresses or metadata.
     #[must_use]
     pub fn of_voters(voters: Voters) -> Self {
         Self::of(voters.iter().map(|id| (id, Member::default())))
     }
 
-    /// These voters and how to reach them.
+    /// A membership in which all of `members` are voters.
     pub fn of(members: impl IntoIterator<Item = (NodeId, Member)>) -> Self {
         let members: BTreeMap<_, _> = members.into_iter().collect();
         Self { voters: members.keys().copied().collect(), members, ..Self::default() }
     }
 
-    // ---- who
+    // ---- queries
 
     /// All members, in order of their ids.
     #[must_use]
@@ -148,31 +148,31 @@ impl Membership {
         &self.members
     }
 
-    /// Whether the node takes part at all.
+    /// Whether the node is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.members.contains_key(&id)
     }
 
-    /// Whether the node votes, by the old or the new set.
+    /// Whether the node is a voter. In a joint membership, old voters count too.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(id) || self.outgoing.contains(id)
     }
 
-    /// Whether the node only learns.
+    /// Whether the node is a learner.
     #[must_use]
     pub fn is_learner(&self, id: NodeId) -> bool {
         self.learners.contains_key(&id)
     }
 
-    /// The voters; of a joint membership the new ones.
+    /// The voters. In a joint membership, these are the new voters.
     #[must_use]
     pub fn voters(&self) -> &Voters {
         &self.voters
     }
 
-    /// The old voters of a joint membership, else nobody.
+    /// The old voters of a joint membership. Empty otherwise.
     #[must_use]
     pub fn outgoing(&self) -> &Voters {
         &self.outgoing
@@ -184,26 +184,26 @@ impl Membership {
         &self.learners
     }
 
-    /// Whether two majorities have to agree.
+    /// Whether decisions need a majority of both the old and the new voters.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Nobody takes part: a node that waits to be added.
+    /// Whether there are no members, as on a node that is waiting to be added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    // ---- counting
+    // ---- quorums
 
-    /// How a vote stands.
+    /// Counts the votes. `answer` returns a voter's decision, or `None` if it has not replied.
     pub fn tally(&self, answer: impl Fn(NodeId) -> Option<bool>) -> Tally {
         quorum::joint_tally(&self.voters, &self.outgoing, answer)
     }
 
-    /// The largest value that every majority that has to agree has reached.
+    /// The largest value that a quorum has reached. A joint quorum needs both majorities.
     pub fn agreed(&self, value: impl Fn(NodeId) -> u64) -> u64 {
         quorum::joint_agreed(&self.voters, &self.outgoing, value)
     }
@@ -213,7 +213,7 @@ impl Membership {
     /// The membership after a change.
     ///
     /// # Errors
-    /// If the change makes no sense here. A joint membership takes none.
+    /// If the change is invalid for this membership. A joint membership accepts no change.
     pub fn after(&self, change: &Change) -> Result<Self, ChangeError> {
         if self.is_joint() {
             return Err(ChangeError::Joint);
@@ -258,8 +258,8 @@ impl Membership {
         if voters == self.voters {
             return Err(ChangeError::Nothing);
         }
-        if let Some(stranger) = ids.iter().find(|id| !self.contains(**id)) {
-            return Err(ChangeError::NotALearner(*stranger));
+        if let Some(unknown) = ids.iter().find(|id| !self.contains(**id)) {
+            return Err(ChangeError::NotALearner(*unknown));
         }
         let mut next = self.clone();
         next.learners.retain(|id, _| !ids.contains(id));
@@ -277,7 +277,7 @@ impl Membership {
         next
     }
 
-    /// Whether the invariants hold; what comes from a disk or a peer is checked before it is used.
+    /// Whether the module's invariants and limits hold. Input from disk or peers is checked first.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let voters = || self.voters.iter().chain(self.outgoing.iter());
@@ -291,12 +291,12 @@ impl Membership {
             && self.members.is_empty() == self.voters.is_empty()
     }
 
-    /// Its bytes, at most 4 KiB.
+    /// Encodes the membership in at most 4 KiB.
     ///
     /// # Panics
-    /// If it is not sound.
+    /// If [`Self::is_sound`] is false.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        assert!(self.is_sound(), "{self:?} breaks a rule of its own");
+        assert!(self.is_sound(), "{self:?} violates the membership invariants");
         encode_small(self, ENCODED_MAX).expect("the limits of a membership keep it below 4 KiB")
     }
 
@@ -306,7 +306,7 @@ impl Membership {
 }
 
 impl Configuration {
-    /// Its bytes, for a snapshot's metadata or a slot of the log.
+    /// Encodes the configuration for a snapshot's metadata or a slot of the log.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.index.to_le_bytes().to_vec();
         bytes.extend(self.membership.encode());

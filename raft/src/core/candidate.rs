@@ -1,11 +1,10 @@
-//! Elections (section 5.2), with a pre-vote before them where it is configured (dissertation 9.6).
+//! Elections (section 5.2), preceded by a pre-vote if one is configured (dissertation 9.6).
 //!
-//! A candidate counts its own vote like anybody else's: only once it is durable.
+//! A candidate's own vote, like any other, counts only once it is durable.
 //!
-//! An election may begin in any term beyond the own one, and the paper takes the next. Where a voter
-//! was found in a later term than it was asked in, it campaigns too, and its clock may be so much
-//! faster that it is always gone when the candidate comes: then each election goes twice as far
-//! ahead as the one before, until it meets that voter.
+//! An election may use any term above the current one; the paper uses the next. If a voter rejects
+//! a request from a later term, that voter is campaigning too, and its clock may be so much faster
+//! that the candidate never catches up. Each such rejection therefore doubles the term increment.
 
 use std::collections::BTreeMap;
 
@@ -18,16 +17,16 @@ use crate::{
     message::{Body, NodeId},
 };
 
-/// How often the step from one election to the next is doubled at most.
+/// The maximum number of times that the term increment is doubled.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// The answers so far.
+/// The state of a running election or pre-vote.
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     answers: BTreeMap<NodeId, bool>,
     /// The save that holds the candidate's term and its vote for itself.
     own_vote: SaveNumber,
-    /// The leader told it to take over.
+    /// The election was started by a leadership transfer.
     transfer: bool,
 }
 
@@ -39,13 +38,13 @@ impl<L: LogView> Core<L> {
         self.election_timeout = self.rng.between(min, max);
     }
 
-    /// Ticks in which nobody who has just started campaigns.
+    /// The minimum election timeout, in ticks.
     pub(crate) fn shortest_timeout(&self) -> u32 {
         self.config.election_ticks_min
     }
 
-    /// Leader stickiness: as long as a leader is heard, nobody helps to depose it. Where leases
-    /// rest on that, a node that has just started may have heard one right before.
+    /// Leader stickiness: a node that recently heard from a leader does not help to depose it.
+    /// Leases depend on this, so with leases a node assumes that it heard one just before starting.
     pub(super) fn has_live_leader(&self) -> bool {
         let min = self.config.election_ticks_min;
         let heard = self.leader.is_some() && self.election_elapsed < min;
@@ -53,81 +52,83 @@ impl<L: LogView> Core<L> {
         self.config.check_quorum && (heard || may_have)
     }
 
-    /// A node that is no voter and whose removal is committed, or whose disk hangs or is full, has no business being elected.
-    /// Nor has one that lacks an entry which it has to apply.
+    /// Whether this node may start an election. It may not if it is not a voter, if its disk is
+    /// stalled or was recently full, or if it may have lost entries or has unapplied faulty ones.
     pub(super) fn may_campaign(&self) -> bool {
-        // What a log lost may have named other voters.
-        let forgetful =
+        // The lost entries may have added voters that this node does not know about.
+        let may_have_lost_entries =
             self.tail_lost_term().is_some() || self.abstains && !self.voters().is_empty();
-        let able = !forgetful
+        let able = !may_have_lost_entries
             && !self.disk_hangs()
             && self.pause_ticks == 0
             && self.violation.is_none()
             && !self.has_unapplied_faulty();
-        // A leader whose own removal is in its log and nowhere else has to be elected again, to
-        // bring it to the others: they may need its vote and cannot win it (dissertation 4.2.2).
+        // A leader whose removal is only in its own log must be re-elected to replicate it: the
+        // others may need its vote, and their logs are too old to get it (dissertation 4.2.2).
         let votes = self.configurations().iter().any(|c| c.membership.is_voter(self.id));
         able && (votes || self.asked_to_vote && self.membership().is_learner(self.id))
     }
 
-    /// Somebody whose log ends at `last` asks for the vote of this node. If it is a learner here it
-    /// was made a voter there, and if it cannot vote for that one, its log may be the only one that
-    /// others can vote for. So it campaigns, as one does that is no voter of its newest configuration
-    /// (dissertation 4.2.2): by the votes of those who are, and until an entry of its is committed.
+    /// Handles a vote request to a learner, from a candidate whose log ends at `last`.
+    ///
+    /// The request shows that the candidate's configuration makes this node a voter. If the
+    /// candidate's log is outdated, this node may be the only electable one, so it is allowed to
+    /// campaign. Like any non-voter (dissertation 4.2.2), it counts only the voters' votes, and
+    /// leads only until it has committed an entry.
     pub(super) fn on_vote_request_as_learner(&mut self, last: EntryId) {
         if self.membership().is_learner(self.id) && !self.is_up_to_date(last) {
             self.asked_to_vote = true;
         }
     }
 
-    /// Whether this node may have forgotten what it acknowledged: then it neither votes nor
-    /// campaigns, unless there is no other voter.
+    /// Sets whether this node may have lost entries that it acknowledged. If so, it neither votes
+    /// nor campaigns, unless there is no other voter.
     pub fn abstain(&mut self, abstains: bool) {
         self.abstains = abstains;
     }
 
-    /// Begins an election now, without waiting for the timeout.
+    /// Starts an election now, without waiting for the timeout.
     pub fn campaign(&mut self) {
         if matches!(self.role, Role::Leader(_)) || !self.may_campaign() {
             return;
         }
         match self.term.checked_add(1) {
-            Some(term) if self.config.pre_vote && term <= TERM_MAX => self.ask_whether(),
-            _ => self.ask_for_votes(false),
+            Some(term) if self.config.pre_vote && term <= TERM_MAX => self.start_pre_vote(),
+            _ => self.start_election(false),
         }
     }
 
-    /// The leader hands over: an election at once, without asking whether, since everybody still
-    /// hears the leader (dissertation 3.10).
+    /// Starts the election for a leadership transfer. It skips the pre-vote, which would fail
+    /// because the voters still hear from the leader (dissertation 3.10).
     pub(super) fn on_timeout_now(&mut self) {
         if self.may_campaign() {
-            self.ask_for_votes(true);
+            self.start_election(true);
         }
     }
 
-    /// A voter had gone on to a later term before it was asked for its vote.
+    /// Records that a voter was already in a later term when it received the vote request.
     pub(super) fn record_outpaced(&mut self) {
         if matches!(self.role, Role::Candidate(_)) {
             self.outpaced = self.outpaced.saturating_add(1).min(DOUBLINGS_MAX);
         }
     }
 
-    /// The term of the next election, if there is one.
+    /// The term of the next election, or `None` if the terms are exhausted.
     ///
-    /// Voters that hear a leader help to depose it for one that was told to take over. So that
-    /// election takes the very next term: nobody can have been elected between the two.
+    /// A transfer bypasses leader stickiness. It must therefore use the very next term, so that no
+    /// other leader can have been elected in between.
     fn next_term(&self, transfer: bool) -> Option<Term> {
         if transfer {
             return self.term.checked_add(1).filter(|term| *term <= TERM_MAX);
         }
-        let behind = self.term.max(self.ignored_term);
+        let highest_seen = self.term.max(self.ignored_term);
         let steps = [1_u64 << self.outpaced, 1].into_iter();
-        steps.filter_map(|step| behind.checked_add(step)).find(|term| *term <= TERM_MAX)
+        steps.filter_map(|step| highest_seen.checked_add(step)).find(|term| *term <= TERM_MAX)
     }
 
-    /// Asks the voters that have not answered. A candidate does so again as often as a leader sends
-    /// heartbeats, since any message may be lost (section 5.1): waiting for the next election would
-    /// leave the cluster without a leader for that long.
+    /// Sends a request to each voter that has not answered. This is repeated at the heartbeat
+    /// interval, because any message may be lost (section 5.1) and waiting for the next election
+    /// would leave the cluster without a leader for longer.
     pub(super) fn request_missing_votes(&mut self) {
         let (answers, vote) = match &self.role {
             Role::PreCandidate(candidate) => (&candidate.answers, None),
@@ -145,9 +146,9 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// Time passed, and the election is still open.
+    /// Handles a tick before the election timeout has expired.
     pub(super) fn tick_election(&mut self) {
-        // Until its own vote is durable a candidate has not asked anybody yet.
+        // The first requests are not sent until the candidate's own vote is durable.
         let asked = match &self.role {
             Role::Candidate(candidate) => candidate.own_vote <= self.saves.durable_number(),
             _ => true,
@@ -157,7 +158,7 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    fn ask_whether(&mut self) {
+    fn start_pre_vote(&mut self) {
         self.restart_election_timer();
         self.leader = None;
         let mut candidate = Candidate::default();
@@ -169,7 +170,7 @@ impl<L: LogView> Core<L> {
         self.count_pre_votes();
     }
 
-    fn ask_for_votes(&mut self, transfer: bool) {
+    fn start_election(&mut self, transfer: bool) {
         self.await_election_result();
         let Some(term) = self.next_term(transfer) else {
             self.leader = None;
@@ -204,7 +205,7 @@ impl<L: LogView> Core<L> {
     fn count_pre_votes(&mut self) {
         let Role::PreCandidate(candidate) = &self.role else { return };
         match self.tally(candidate, !self.must_defer(self.own_ballot(true))) {
-            Tally::Won => self.ask_for_votes(false),
+            Tally::Won => self.start_election(false),
             Tally::Lost => {
                 self.become_follower(self.term, None, "a majority would not vote for it")
             }

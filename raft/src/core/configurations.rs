@@ -1,24 +1,24 @@
-//! The configurations that count: the newest one that is committed, and those after it.
+//! The configurations that the core tracks: the newest committed one and all later ones.
 //!
-//! The layer above is the core; below is [`Membership`](crate::Membership), a value.
+//! Each is a [`Membership`](crate::Membership) with the index of its log entry.
 
 use hardlog::Index;
 
 use crate::membership::Configuration;
 
-/// Configurations that may be in the log and not known to be committed. A leader has one at most.
+/// Limit on configurations in the log that are not known to be committed. A leader has at most one.
 pub(super) const UNCOMMITTED_MAX: usize = 2;
 
 /// The newest configuration that is committed and those after it, oldest first.
 #[derive(Clone, Debug)]
 pub(super) struct Configurations {
     stack: Vec<Configuration>,
-    /// As the log took them last.
+    /// The stack as of the last written save.
     written: Vec<Configuration>,
 }
 
 impl Configurations {
-    /// What a restart found; at least one.
+    /// Starts from the configurations recovered from the log. There must be at least one.
     pub(super) fn new(stack: Vec<Configuration>) -> Self {
         assert!(!stack.is_empty(), "a node without even an empty configuration");
         Self { written: stack.clone(), stack }
@@ -38,12 +38,12 @@ impl Configurations {
         self.stack.push(configuration);
     }
 
-    /// How many are not known to be committed.
+    /// The number of configurations that are not known to be committed.
     pub(super) fn uncommitted(&self) -> usize {
         self.stack.len() - 1
     }
 
-    /// The log was cut before `from`. Whether that took a configuration away.
+    /// Drops the uncommitted configurations at or after `from`. Returns whether there were any.
     pub(super) fn truncated(&mut self, from: Index) -> bool {
         let before = self.stack.len();
         while self.stack.len() > 1 && self.newest().index >= from {
@@ -57,12 +57,12 @@ impl Configurations {
         self.stack.drain(..old);
     }
 
-    /// The log begins anew after a snapshot with this configuration.
+    /// Replaces all configurations with that of an installed snapshot.
     pub(super) fn reset(&mut self, configuration: Configuration) {
         self.stack = vec![configuration];
     }
 
-    /// What the next save must carry, if anything changed.
+    /// The configurations for the next save, if they changed.
     pub(super) fn changes(&self) -> Option<Vec<Configuration>> {
         (self.stack != self.written).then(|| self.stack.clone())
     }
@@ -73,7 +73,7 @@ impl Configurations {
         }
     }
 
-    /// Back to what the log holds.
+    /// Discards the changes that were not written.
     pub(super) fn abandon(&mut self) {
         self.stack.clone_from(&self.written);
     }
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_goes_with_its_entry_and_the_committed_one_stays() {
+    fn truncation_removes_only_uncommitted_configurations() {
         let mut stack = Configurations::new(vec![at(0)]);
         stack.push(at(5));
         stack.push(at(9));
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_did_not_take_is_given_up_a_truncation_too() {
+    fn abandon_reverts_unwritten_appends_and_truncations() {
         let mut stack = Configurations::new(vec![at(0)]);
         stack.push(at(5));
         assert_eq!(stack.changes().map(|all| all.len()), Some(2));

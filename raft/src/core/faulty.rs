@@ -1,17 +1,18 @@
-//! Holes: entries whose ids are known and whose bytes are bad. What a node that has some may do.
+//! Rules for a node with faulty entries, whose ids are known but whose payloads are corrupt.
 //!
-//! Elections compare ids, so votes go on as if nothing had happened. But
-//! - the log counts as ended before the first hole above the commit index. The leader hears that,
-//!   and sends the entry again;
-//! - nobody campaigns who has a hole that is not applied, also if the leader hands over: it could
-//!   serve nobody. A committed entry keeps its id on its majority, so no log without it wins;
-//! - a leader waits for bytes that it has to send. After an election timeout it steps aside, unless
-//!   the entry is applied: then a snapshot takes its place.
+//! Elections compare only ids, so the node votes as usual. However:
+//! - It reports to the leader that its log ends before the first uncommitted faulty entry, so the
+//!   leader sends that entry again.
+//! - It does not campaign, even for a leadership transfer, while a faulty entry is unapplied,
+//!   because it could not serve clients. A committed entry keeps its id on a majority, so no node
+//!   without it can win.
+//! - A leader waits for the repair of an entry that it has to send. After an election timeout it
+//!   steps down or, if the entry is already applied, sends a snapshot instead.
 //!
-//! Bytes come with the leader's AppendEntries, or from any other node. They go into the log with the
-//! next save, and promises about them wait for that like any other.
+//! Payloads arrive in the leader's AppendEntries or from any other node. They are written with the
+//! next save, and acknowledged only once that save is durable.
 //!
-//! Above: the roles, and the driver, which asks the log what it lacks. Below: the log.
+//! The driver gets the list of faulty entries from the log and passes it to the core.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,20 +23,20 @@ use crate::{config::Mutation, durable::SaveNumber};
 
 #[derive(Debug, Default)]
 pub(super) struct FaultyEntries {
-    /// Somebody fetches what is lacking. Else a node with a hole behaves as if it would stay for ever.
+    /// Repair from peers is enabled. Otherwise the node treats faulty entries as permanent.
     repair_enabled: bool,
-    /// What the log lacks, as it last said.
+    /// The faulty entries, as last reported by the log.
     entries: BTreeMap<Index, Lack>,
-    /// Bytes that the next save carries.
+    /// Payloads to be written with the next save.
     pending_refills: BTreeMap<Index, Entry>,
     /// Refills that are written and not durable.
     written: VecDeque<(SaveNumber, Index)>,
-    /// Up to where the state machine stands.
+    /// The state machine's applied index.
     applied: Index,
 }
 
 impl FaultyEntries {
-    /// Whether the bytes of the entry at `index` are known to be bad.
+    /// Whether the entry at `index` is known to be faulty.
     pub(super) fn contains(&self, index: Index) -> bool {
         self.entries.contains_key(&index)
     }
@@ -44,12 +45,12 @@ impl FaultyEntries {
         !self.pending_refills.is_empty()
     }
 
-    /// Bytes that wait to be written.
+    /// The size of the pending refills.
     pub(super) fn bytes(&self) -> u64 {
         self.pending_refills.values().map(entry_bytes).sum()
     }
 
-    /// The log took the save.
+    /// Records that the pending refills were written with save `number`.
     pub(super) fn saved(&mut self, number: SaveNumber) {
         for index in std::mem::take(&mut self.pending_refills).into_keys() {
             self.entries.remove(&index);
@@ -63,40 +64,40 @@ impl FaultyEntries {
         }
     }
 
-    /// The log did not take the save.
+    /// Discards the pending refills, because their save could not be written.
     pub(super) fn abandon(&mut self) {
         self.pending_refills.clear();
     }
 }
 
 impl<L: LogView> Core<L> {
-    // ---- the driver's side
+    // ---- called by the driver
 
-    /// What the log lacks now, and up to where entries are applied. To be said at the start, after
-    /// each save that replaces entries, and whenever the log finds more.
+    /// Sets the faulty entries and the applied index. Call it at startup, after each save that
+    /// replaces entries, and whenever the log detects more faulty entries.
     pub(crate) fn set_faulty_entries(&mut self, lacks: &[Lack], applied: Index) {
-        let holes = &mut self.faulty;
-        (holes.repair_enabled, holes.applied) = (true, applied);
-        holes.entries = lacks.iter().map(|lack| (lack.id.index, *lack)).collect();
-        let lacking = &holes.entries;
-        holes
+        let faulty = &mut self.faulty;
+        (faulty.repair_enabled, faulty.applied) = (true, applied);
+        faulty.entries = lacks.iter().map(|lack| (lack.id.index, *lack)).collect();
+        let corrupt = &faulty.entries;
+        faulty
             .pending_refills
-            .retain(|index, entry| lacking.get(index).is_some_and(|l| l.id == entry.id));
+            .retain(|index, entry| corrupt.get(index).is_some_and(|l| l.id == entry.id));
     }
 
-    /// Entries are applied up to there. To be said at each tick while anything is lacking.
+    /// Sets the applied index. Call it on each tick while there are faulty entries.
     pub(crate) fn set_applied(&mut self, index: Index) {
         self.faulty.applied = index;
     }
 
-    /// Takes the bytes of an entry from whoever had them. False if the log does not lack them: the
-    /// answer came late, or was wrong.
+    /// Queues `entry` as a refill. Returns false if it is not needed, does not match the faulty
+    /// entry, or does not fit in the next save.
     pub(crate) fn refill(&mut self, entry: &Entry) -> bool {
         let Some(lack) = self.faulty.entries.get(&entry.index()) else { return false };
         let known = self.faulty.pending_refills.contains_key(&entry.index());
-        // All that waits is one batch. What has no room now is asked for again.
-        let room = self.unsaved_bytes() < self.config.unsaved_bytes_max;
-        if known || !room || !self.log.is_written(entry.index()) {
+        // A save is one batch, so its size is limited. A dropped refill is requested again.
+        let has_space = self.unsaved_bytes() < self.config.unsaved_bytes_max;
+        if known || !has_space || !self.log.is_written(entry.index()) {
             return false;
         }
         let mut entry = entry.clone();
@@ -114,21 +115,21 @@ impl<L: LogView> Core<L> {
         self.faulty.pending_refills.values().cloned().collect()
     }
 
-    /// Their indexes.
+    /// The indexes of [`Self::refills`].
     pub(crate) fn refilled_indexes(&self) -> BTreeSet<Index> {
         self.faulty.pending_refills.keys().copied().collect()
     }
 
-    /// Followers have waited for an election timeout for an entry that is applied here and cannot be
-    /// read: a snapshot has to take its place.
+    /// Whether this leader has been unable to read a needed entry for an election timeout. If the
+    /// entry is applied, a snapshot has to replace it.
     pub(crate) fn wants_snapshot(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         leader.stuck_ticks > self.config.election_ticks_max
     }
 
-    // ---- what it may do
+    // ---- restrictions
 
-    /// The first entry above the commit index whose bytes are bad, and not about to be written.
+    /// The first faulty entry after the commit index that has no pending refill.
     pub(super) fn first_faulty_uncommitted(&self) -> Option<Index> {
         if self.faulty.entries.is_empty() || self.config.has(Mutation::HoleAcknowledged) {
             return None;
@@ -138,50 +139,49 @@ impl<L: LogView> Core<L> {
         above.filter(open).find(|index| self.log.is_written(*index))
     }
 
-    /// Up to where the log as it is now is durable here, with all its bytes.
+    /// The index up to which the log is durable and has no uncommitted faulty entry.
     pub(super) fn intact_index(&self) -> Index {
-        let holes = &self.faulty;
+        let faulty = &self.faulty;
         let durable = self.saves.durable_index();
-        if holes.entries.is_empty() && holes.written.is_empty() {
+        if faulty.entries.is_empty() && faulty.written.is_empty() {
             return durable;
         }
-        let lacking = holes.entries.range(self.commit + 1..).map(|(index, _)| *index);
-        let lacking = lacking.filter(|index| self.log.is_written(*index));
-        let written = holes.written.iter().map(|(_, index)| *index);
-        let first = lacking.chain(written.filter(|index| *index > self.commit)).min();
+        let corrupt = faulty.entries.range(self.commit + 1..).map(|(index, _)| *index);
+        let corrupt = corrupt.filter(|index| self.log.is_written(*index));
+        let written = faulty.written.iter().map(|(_, index)| *index);
+        let first = corrupt.chain(written.filter(|index| *index > self.commit)).min();
         first.map_or(durable, |index| durable.min(index - 1))
     }
 
-    /// Whether there is a hole that the state machine has not passed.
+    /// Whether a faulty entry has yet to be applied.
     pub(super) fn has_unapplied_faulty(&self) -> bool {
         let mut ahead = self.faulty.entries.range(self.faulty.applied + 1..);
         ahead.any(|(index, _)| self.log.is_written(*index))
     }
 
-    /// Those of the entries that the log holds by their ids only.
+    /// Returns those of `entries` whose index is faulty in the local log.
     pub(super) fn faulty_among(&self, entries: &[Entry]) -> Vec<Entry> {
-        let lacking = &self.faulty.entries;
-        if lacking.is_empty() {
+        let corrupt = &self.faulty.entries;
+        if corrupt.is_empty() {
             return Vec::new();
         }
-        entries.iter().filter(|entry| lacking.contains_key(&entry.index())).cloned().collect()
+        entries.iter().filter(|entry| corrupt.contains_key(&entry.index())).cloned().collect()
     }
 
-    // ---- a leader
+    // ---- leaders
 
-    /// A leader found out whether it can read what its followers need; `unreadable` is the first
-    /// entry that it cannot.
+    /// Records the first entry that a follower needs and this leader cannot read, if any.
     pub(super) fn set_unreadable(&mut self, unreadable: Option<Index>) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.unreadable = unreadable;
         if unreadable.is_some() && !self.faulty.repair_enabled {
-            // Whoever holds it, or never had it, can go on; this node cannot bring anybody past it.
+            // This node cannot replicate past the entry, but another leader may be able to.
             self.become_follower(self.term, None, "it cannot read an entry that others need");
             self.pause();
         }
     }
 
-    /// Time passes for a leader. False if it lacked an entry for too long, and leads no more.
+    /// Handles a leader's tick. Returns false if it stepped down after waiting too long for repair.
     pub(super) fn tick_faulty_leader(&mut self) -> bool {
         let lacks = self.has_unapplied_faulty();
         let alone = self.voters().is_empty();

@@ -1,5 +1,4 @@
-//! A follower's answers to its leader, and any node's answer to a vote request (sections 5.2 to 5.4
-//! and 7).
+//! Handles requests from the leader, and vote requests in any role (sections 5.2 to 5.4 and 7).
 
 use hardlog::{Entry, EntryId, Index, Term};
 
@@ -13,26 +12,26 @@ use crate::{
     message::{AppendReply, Body, NodeId, SnapshotChunk},
 };
 
-/// What came of completing a snapshot.
+/// The result of installing a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Install {
-    /// The log is to begin anew after it: the next save says so, and must mark the snapshot.
+    /// The snapshot replaces the log. The next save resets the log and must mark the snapshot.
     Replace,
-    /// The log holds everything that it covers.
+    /// The log already holds everything that the snapshot covers.
     Superfluous,
 }
 
 impl<L: LogView> Core<L> {
     // ---- votes
 
-    /// At least as up-to-date as this node's log (section 5.4.1).
+    /// Whether a log that ends at `last` is at least as up-to-date as this node's (section 5.4.1).
     pub(super) fn is_up_to_date(&self, last: EntryId) -> bool {
         let own = self.log.last_id();
         (last.term, last.index) >= (own.term, own.index)
     }
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
-        // A node whose disk hangs could not keep what it says: its vote would never leave it.
+        // A node with a stalled disk could not sync the real vote, so it must not offer one.
         let silent = match (self.has_live_leader(), self.disk_hangs(), self.abstains) {
             (true, ..) => Some(LEADER_ALIVE),
             (false, true, _) => Some("its own disk hangs"),
@@ -48,15 +47,15 @@ impl<L: LogView> Core<L> {
         if granted && self.must_defer(Ballot { candidate: from, last, pre_vote: true }) {
             return self.record_vote(from, (term, true), Some(DEFERRED));
         }
-        let refused = if term > self.term { self.why_not(last) } else { OLDER_TERM };
+        let refused = if term > self.term { self.refusal_reason(last) } else { OLDER_TERM };
         self.record_vote(from, (term, true), (!granted).then_some(refused));
-        // Binds nobody, so nothing has to be durable before it leaves.
+        // A pre-vote is not binding, so the reply need not wait for a sync.
         let about = if granted { term } else { self.term };
         self.send_for_term(from, about, Body::PreVoteReply { granted });
     }
 
-    /// Why this node does not vote for somebody whose log ends at `last`.
-    fn why_not(&self, last: EntryId) -> &'static str {
+    /// The reason for refusing a vote to a candidate whose log ends at `last`.
+    fn refusal_reason(&self, last: EntryId) -> &'static str {
         if self.abstains || self.is_up_to_date(last) { ABSTAINS } else { LOG_OUTDATED }
     }
 
@@ -81,7 +80,7 @@ impl<L: LogView> Core<L> {
             }
         }
         let refused = match (free, self.vote) {
-            (true, _) => self.why_not(last),
+            (true, _) => self.refusal_reason(last),
             (false, Some(_)) => "voted for another",
             (false, None) => "another leads this term",
         };
@@ -98,7 +97,7 @@ impl<L: LogView> Core<L> {
         entries: Vec<Entry>,
         commit: Index,
     ) {
-        if !follow_each_other(prev, &entries, self.term) {
+        if !is_valid_sequence(prev, &entries, self.term) {
             return;
         }
         if self.unsaved_bytes() >= self.config.unsaved_bytes_max {
@@ -117,39 +116,40 @@ impl<L: LogView> Core<L> {
             self.log.truncate(from);
             self.saves.truncated(from);
         }
-        let lacking = self.faulty_among(&entries);
-        if !self.take_entries(from, entries, configurations) {
+        let refills = self.faulty_among(&entries);
+        if !self.append_new_entries(from, entries, configurations) {
             return;
         }
-        for entry in &lacking {
+        for entry in &refills {
             self.refill(entry);
         }
         let commit = commit.min(matched);
         if commit > self.commit {
             self.set_commit(commit);
         }
-        let hole = self.first_faulty_uncommitted();
-        if hole.is_none_or(|hole| hole > prev.index) {
-            self.on_log_matched(hole.map_or(matched, |hole| matched.min(hole - 1)));
+        let faulty = self.first_faulty_uncommitted();
+        if faulty.is_none_or(|faulty| faulty > prev.index) {
+            self.on_log_matched(faulty.map_or(matched, |faulty| matched.min(faulty - 1)));
         }
-        let reply = match hole.into_iter().chain(self.uncommitted_sole_voter_entry()).min() {
-            Some(end) if end <= prev.index => self.ends_before(end, prev.index),
+        let reply = match faulty.into_iter().chain(self.uncommitted_sole_voter_entry()).min() {
+            Some(end) if end <= prev.index => self.reject_from(end, prev.index),
             Some(end) => AppendReply::Accepted { matched: matched.min(end - 1) },
             None => AppendReply::Accepted { matched },
         };
         self.send_when_durable(from, Body::AppendReply(reply));
     }
 
-    /// To the leader this log ends before `index`, whatever stands behind: it sends that again.
-    fn ends_before(&self, index: Index, prev: Index) -> AppendReply {
+    /// A rejection that reports the log as ending before `index`, so the leader resends from it.
+    fn reject_from(&self, index: Index, prev: Index) -> AppendReply {
         AppendReply::Rejected { prev, conflict_term: None, conflict_index: index }
     }
 
-    /// Why the entry before the sent ones does not match, if it does not.
+    /// Runs the consistency check on `prev`, and returns the rejection if it fails.
     fn conflict(&self, prev: EntryId) -> Option<AppendReply> {
         let (conflict_term, conflict_index) = match self.log.term_at(prev.index) {
             Slot::Present(term) if term == prev.term => return None,
-            // It may have acknowledged what stood here instead. The leader has to count and send that anew.
+            // The node may have acknowledged a different entry here and then lost it. The leader
+            // must lower its match index and resend.
             Slot::Present(_) if self.tail_lost_term().is_some() || self.maybe_lost.is_some() => {
                 (None, self.trusted_index() + 1)
             }
@@ -163,9 +163,9 @@ impl<L: LogView> Core<L> {
         Some(AppendReply::Rejected { prev: prev.index, conflict_term, conflict_index })
     }
 
-    /// Stores what is not there yet. Entries that are there truncate nothing: requests arrive out
-    /// of order. False if a committed entry would have to go.
-    fn take_entries(
+    /// Appends the entries that the log does not have yet. Duplicates cause no truncation, because
+    /// requests can be reordered. Returns false if an entry conflicts with a committed one.
+    fn append_new_entries(
         &mut self,
         from: NodeId,
         entries: Vec<Entry>,
@@ -199,17 +199,17 @@ impl<L: LogView> Core<L> {
     pub(super) fn on_heartbeat(&mut self, from: NodeId, commit: Index, round: u64) {
         let last = self.trusted_index();
         if commit > last {
-            // A leader says no more than what was acknowledged to it: the disk lost some of that
-            // since, and the leader would not find out before it has something new to send.
-            let rejected = self.ends_before(last + 1, commit);
+            // A heartbeat's commit index never exceeds what this node acknowledged, so entries were
+            // lost. Report it now, or the leader would not notice until it has new entries to send.
+            let rejected = self.reject_from(last + 1, commit);
             self.send_when_durable(from, Body::AppendReply(rejected));
         }
         let commit = commit.min(last);
         if commit > self.commit {
             self.set_commit(commit);
         }
-        if let Some(hole) = self.first_faulty_uncommitted() {
-            let rejected = self.ends_before(hole, self.log.last_index());
+        if let Some(faulty) = self.first_faulty_uncommitted() {
+            let rejected = self.reject_from(faulty, self.log.last_index());
             self.send_when_durable(from, Body::AppendReply(rejected));
         }
         self.answer_heartbeat(from, round);
@@ -234,9 +234,9 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// A snapshot that `from` sent is whole and verified on disk.
+    /// Installs a snapshot from `from` that is complete and verified on disk.
     ///
-    /// Whatever the log holds beyond it stays only if the log holds the snapshot's last entry
+    /// Entries after the snapshot are kept only if the log holds the snapshot's last entry
     /// (section 7). `configuration` is the newest one that the snapshot covers.
     ///
     /// # Panics
@@ -271,9 +271,9 @@ impl<L: LogView> Core<L> {
     }
 }
 
-/// Whether entries can stand in a log as they came: no holes, terms that never go back nor reach
-/// beyond the sender's.
-fn follow_each_other(prev: EntryId, entries: &[Entry], term: Term) -> bool {
+/// Whether `entries` can follow `prev` in a log: their indexes are consecutive, and their terms
+/// neither decrease nor exceed the sender's `term`.
+fn is_valid_sequence(prev: EntryId, entries: &[Entry], term: Term) -> bool {
     let mut last = prev;
     let in_order = entries.iter().all(|entry| {
         let fits = last.index.checked_add(1) == Some(entry.index())

@@ -1,5 +1,5 @@
-//! What a leader does: replicate, count, commit (sections 5.3, 5.4.2), make sure that it still
-//! leads, and answer reads without writing (dissertation 6.2, 6.4).
+//! The leader: replication and commitment (sections 5.3, 5.4.2), the quorum check, and reads that
+//! do not write to the log (dissertation 6.2, 6.4).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,11 +21,11 @@ use crate::{
     ready::ReadToken,
 };
 
-/// Heartbeats that a removed node still gets once it holds the configuration without it and that is
-/// committed: one of them brings the commit index.
-const TOLD_HEARTBEATS: u32 = 4;
+/// Heartbeats still sent to a removed node once it holds its removal and that is committed, so
+/// that it learns the commit index.
+const REMOVAL_HEARTBEATS: u32 = 4;
 
-/// What a node keeps while it leads.
+/// The state of a node while it is the leader.
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Peer>,
@@ -33,37 +33,37 @@ pub(super) struct Leader {
     /// An entry of the leader's own term is committed, so its commit index is current.
     pub(super) committed_in_term: bool,
     pub(super) transfer: Option<Transfer>,
-    /// Somebody was told to campaign whatever it hears of this leader. For the rest of the term
-    /// nobody's silence proves anything.
+    /// `TimeoutNow` was sent. Its receiver can bypass leader stickiness, so leases are unsafe for
+    /// the rest of the term.
     pub(super) sent_timeout_now: bool,
-    /// Index and bytes of entries that it proposed and that are not committed.
+    /// The index and size of each uncommitted proposal.
     uncommitted: VecDeque<(Index, u64)>,
     uncommitted_bytes: u64,
     /// The first entry that a follower needs and that cannot be read here.
     pub(super) unreadable: Option<Index>,
-    /// Ticks for which that, or an entry to apply, has been lacking.
+    /// Consecutive ticks with an unreadable entry or an unapplied faulty entry.
     pub(super) stuck_ticks: u32,
     reads: Reads,
     pub(super) lease: Lease,
     pub(super) sampler: Sampler,
 }
 
-/// A leadership that is being handed over.
+/// A leadership transfer in progress.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) to: NodeId,
     pub(super) elapsed: u32,
-    /// When the target was last told to campaign.
+    /// The value of `elapsed` when `TimeoutNow` was last sent.
     pub(super) timeout_now_sent_at: Option<u32>,
 }
 
-/// Reads that wait for the proof that this node still leads. One round is on its way at a time;
-/// what comes meanwhile shares the next.
+/// Reads that wait for confirmation that this node is still the leader. One round of heartbeats is
+/// in flight at a time, and reads that arrive meanwhile share the next round.
 #[derive(Debug, Default)]
 struct Reads {
     /// The round of the last heartbeats.
     round: u64,
-    /// The one that `asked` waits for.
+    /// The round that the reads in `asked` wait for.
     asked_round: u64,
     waiting: Vec<ReadToken>,
     asked: Vec<ReadToken>,
@@ -72,7 +72,7 @@ struct Reads {
 }
 
 impl Leader {
-    /// Reads that will not be answered.
+    /// Removes and returns all pending reads, when the leader steps down.
     pub(super) fn take_reads(&mut self) -> Vec<ReadToken> {
         let mut tokens = std::mem::take(&mut self.reads.asked);
         tokens.append(&mut self.reads.waiting);
@@ -131,7 +131,7 @@ impl<L: LogView> Core<L> {
         let ticks_max = self.config.election_ticks_min.saturating_add(self.sync_allowance());
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.values_mut().for_each(|peer| peer.tick(last, ticks_max));
-        let (commit, left) = (self.commit, TOLD_HEARTBEATS * self.config.heartbeat_ticks);
+        let (commit, left) = (self.commit, REMOVAL_HEARTBEATS * self.config.heartbeat_ticks);
         leader.peers.retain(|_, peer| peer.tick_leaving(commit, left));
         self.tick_transfer();
         self.tick_sampler();
@@ -143,7 +143,7 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// Whether a majority was heard since this was last asked.
+    /// Whether a majority has responded since the previous call.
     fn heard_a_quorum(&mut self) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
         let heard = |id| id == self.id || leader.peers.get(&id).is_some_and(|p| p.active);
@@ -196,8 +196,8 @@ impl<L: LogView> Core<L> {
 
     // ---- replication
 
-    /// Sends each follower what it may be sent. Called once for all that came in meanwhile, so
-    /// that proposals share requests.
+    /// Sends each follower as many entries as flow control allows. Called once per `Ready`, so that
+    /// proposals are batched into shared requests.
     pub(super) fn replicate(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let limits =
@@ -235,7 +235,7 @@ impl<L: LogView> Core<L> {
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.mark_active();
         match reply {
-            AppendReply::Accepted { matched } if matched > last => {} // Nobody was sent that.
+            AppendReply::Accepted { matched } if matched > last => {} // Never sent.
             AppendReply::Accepted { matched } => {
                 let wrong = self.config.has(Mutation::NextTakenForMatch);
                 let matched = if wrong { matched.max(peer.next - 1) } else { matched };
@@ -254,9 +254,9 @@ impl<L: LogView> Core<L> {
                 let next = match conflict_term {
                     None => conflict_index.min(last + 1),
                     Some(term) => {
-                        // Where the logs meet, the follower's term is at most this one, so the
-                        // leader's is too: skip all of its later terms at once. If it does not know
-                        // the follower's term at all, skip the follower's whole run as well.
+                        // Where the logs match, the term is at most the follower's conflicting one,
+                        // so skip all of the leader's later terms at once. If the leader has no
+                        // entry of that term, also skip all of the follower's entries of that term.
                         let end = self.log.last_of(term, prev);
                         let known = self.log.term_at(end) == Slot::Present(term);
                         let next = if known { end + 1 } else { conflict_index.min(end + 1) };
@@ -280,7 +280,7 @@ impl<L: LogView> Core<L> {
                 let commit = self.commit;
                 self.send(from, Body::Append { prev, entries: Vec::new(), commit });
             } else {
-                // What was lost is trimmed by now: probe, which leads to a snapshot.
+                // The lost entries have since been trimmed. Probing will lead to a snapshot.
                 peer.probe_from(0);
             }
         }
@@ -296,7 +296,7 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// The snapshot could not be sent: try again from scratch at the next heartbeat's answer.
+    /// Reports that a snapshot could not be sent. The next heartbeat reply triggers a new attempt.
     pub fn snapshot_failed(&mut self, to: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(peer) = leader.peers.get_mut(&to) {
@@ -304,19 +304,19 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// The members that this leader takes for gone: they said nothing for the longest election
-    /// timeout. Whoever `led` before is most likely gone, and has to answer the first heartbeats.
+    /// The members that have not responded for the maximum election timeout. `led` is the previous
+    /// leader, which has probably failed, so its first reply is due in two heartbeat intervals.
     pub fn silent(&self, led: Option<NodeId>) -> BTreeSet<NodeId> {
         let (soon, late) = (2 * self.config.heartbeat_ticks, self.config.election_ticks_max);
         let members = self.followers().into_iter().flatten().filter(|(_, p)| p.leaving.is_none());
         let silent = members.filter(|(id, peer)| {
-            let patience = if led == Some(**id) && !peer.has_answered() { soon } else { late };
-            peer.quiet_ticks() > patience
+            let timeout = if led == Some(**id) && !peer.has_answered() { soon } else { late };
+            peer.quiet_ticks() > timeout
         });
         silent.map(|(id, _)| *id).collect()
     }
 
-    /// What this node knows of its followers while it leads.
+    /// The replication state of each follower, if this node is the leader.
     pub fn followers(&self) -> Option<&BTreeMap<NodeId, Peer>> {
         match &self.role {
             Role::Leader(leader) => Some(&leader.peers),
@@ -324,9 +324,9 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// Commits what a majority holds durably, if it is of the leader's own term: an entry of an
-    /// older term commits only with one after it (Figure 8). The leader counts itself by its own
-    /// disk, like anybody else.
+    /// Commits the highest entry that is durable on a majority, if it is from the current term.
+    /// Entries of older terms commit only indirectly (Figure 8). The leader counts its own copy
+    /// only once that is durable.
     pub(super) fn advance_commit(&mut self) {
         let own = self.intact_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -368,8 +368,8 @@ impl<L: LogView> Core<L> {
         Ok(())
     }
 
-    /// Begins a round for the reads that wait, unless one is on its way or the commit index may be
-    /// behind what earlier leaders committed.
+    /// Starts a confirmation round for the waiting reads, unless one is in flight or the leader has
+    /// not committed in its term yet, in which case its commit index may be stale.
     pub(super) fn start_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
@@ -420,16 +420,16 @@ fn confirmed(
     membership.agreed(|id| if id == own { round } else { peers.get(&id).map_or(0, |p| p.round) })
 }
 
-/// What to send from `peer.next` on, after which entry; none if that is trimmed. No entries if the
-/// follower has everything, or if what comes next is faulty.
+/// The previous entry id and the entries to send from `peer.next`, or `None` if they were trimmed.
+/// The list is empty if the follower is up to date or the next entry is faulty.
 fn next_request<L: LogView>(
-    (log, holes): (&Overlay<L>, &FaultyEntries),
+    (log, faulty): (&Overlay<L>, &FaultyEntries),
     peer: &Peer,
     config: &Config,
 ) -> Option<(EntryId, Vec<Entry>)> {
     let before = peer.next - 1;
     let term = log.term_at(before).present()?;
-    if holes.contains(peer.next) {
+    if faulty.contains(peer.next) {
         return Some((EntryId::new(before, term), Vec::new()));
     }
     let entries = match log.entries(peer.next, config.append_bytes_max) {

@@ -1,13 +1,13 @@
-//! A leader's lease (dissertation 6.4.1): for how long nobody else can have been elected.
+//! The leader lease (dissertation 6.4.1): a period in which no other leader can be elected.
 //!
-//! A follower that answered a heartbeat votes for nobody else for the smallest election timeout
-//! after it came. So, counted from when the heartbeat was *sent*, and shortened by how far clocks
-//! may run apart, a leader that a majority answered is the only one. It rests on clocks, and exists
-//! only where [`Config::lease_drift_percent`](crate::Config::lease_drift_percent) vouches for them.
+//! After receiving a heartbeat, a follower votes for no other node for the minimum election
+//! timeout. Once a majority has replied, the leader is therefore the only one for that long,
+//! measured from when the heartbeat was *sent* and reduced by the possible clock drift. Leases
+//! require a bound on the drift in
+//! [`Config::lease_drift_percent`](crate::Config::lease_drift_percent).
 //!
-//! A leader that told another node to campaign has no lease for the rest of its term, since that
-//! node campaigns although it hears a leader. A node that lost count of time has none until the
-//! next round.
+//! A leader that has sent `TimeoutNow` has no lease for the rest of its term, because the resulting
+//! election bypasses leader stickiness. A node that missed ticks has none until the next round.
 
 use std::collections::VecDeque;
 
@@ -40,7 +40,7 @@ impl Lease {
     }
 }
 
-/// How long a lease lasts. One tick less at each end: a tick may be just over, or just begin.
+/// The lease duration. One tick is subtracted at each end, because either may be a partial tick.
 fn ticks(config: &Config) -> u64 {
     let drift = config.lease_drift_percent.unwrap_or(100).min(100);
     let ticks = u64::from(config.election_ticks_min.saturating_sub(1));

@@ -1,35 +1,34 @@
-//! The log as the core sees it: what the driver has written, with what is still to be written on
-//! top.
+//! The core's view of the log: the written entries, overlaid with changes not yet written.
 //!
-//! Above it the roles; below it whatever implements [`LogView`]: the engine's reader, or a vector
-//! in tests. The core never writes: it changes the [`Overlay`], and the driver writes that as one
-//! batch. Until the log took the batch, the overlay stays, so the core's log is always the newest.
+//! [`LogView`] is implemented by the engine's reader, and by a vector in tests. The core never
+//! writes. It changes the [`Overlay`], which the driver writes as one batch. The overlay is kept
+//! until that write succeeds, so the core always sees its own latest changes.
 //!
-//! A lookup answers with a [`Slot`]: an entry may be present, trimmed, not there yet, or faulty
-//! (its bytes are damaged; its term is known, so elections and the consistency check go on).
+//! A lookup returns a [`Slot`]. The term of a faulty entry is still known, so elections and the
+//! consistency check are unaffected by it.
 //!
-//! INVARIANT: terms never go back from one entry to the next, so the entries of a term are a run
-//! and the ends of runs are found by bisection.
+//! INVARIANT: terms never decrease from one entry to the next, so the entries of a term are
+//! contiguous and their bounds can be found by binary search.
 
 use std::ops::Range;
 
 use hardlog::{Entry, EntryId, Index, Term};
 
-/// What stands at an index.
+/// The result of a lookup by index. It is unrelated to the log's metadata slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Slot<T> {
-    /// This.
+    /// The requested value.
     Present(T),
-    /// It was trimmed: a snapshot covers it.
+    /// The entry was trimmed, and a snapshot covers it.
     Trimmed,
-    /// The log ends before.
+    /// The index is past the end of the log.
     Beyond,
-    /// It is there and cannot be read.
+    /// The entry exists, but its payload cannot be read.
     Faulty,
 }
 
 impl<T> Slot<T> {
-    /// What is present.
+    /// Returns the value, if it is present.
     pub fn present(self) -> Option<T> {
         match self {
             Self::Present(value) => Some(value),
@@ -40,30 +39,30 @@ impl<T> Slot<T> {
 
 /// The entries that the driver has written, durable or not.
 pub trait LogView {
-    /// First index of the window; one past the last while the window is empty.
+    /// The first index in the log, or one past the last index if the log is empty.
     fn first_index(&self) -> Index;
-    /// Id of the last entry; while the window is empty, of the entry before it; all zero when there
-    /// never was one.
+    /// The id of the last entry. For an empty log, this is the id of the entry before the first
+    /// index, or all zeros if there never was one.
     fn last_id(&self) -> EntryId;
-    /// Term of an entry of the window, or of the one just before it. Never `Faulty`.
+    /// The term of an entry in the log, or of the one just before the first. Never `Faulty`.
     fn term_at(&self, index: Index) -> Slot<Term>;
-    /// Entries of `range`, which is not empty, as many as are intact and fit `bytes_max`; at least
-    /// one if the first is present.
+    /// The longest prefix of the non-empty `range` that is intact and fits in `bytes_max`. Returns
+    /// at least one entry if the first is present.
     fn entries(&self, range: Range<Index>, bytes_max: u64) -> Slot<Vec<Entry>>;
 }
 
-/// A log with changes on top that are not written yet.
+/// A log with changes that have not been written yet.
 #[derive(Clone, Debug)]
 pub(super) struct Overlay<L> {
     base: L,
-    /// The base counts no more; the log begins after this id.
+    /// If set, the base is discarded and the log starts after this id.
     reset: Option<EntryId>,
-    /// The base ends before this index.
+    /// If set, the base is truncated from this index.
     truncate_from: Option<Index>,
     /// Entries after the base, or after `reset`.
     tail: Vec<Entry>,
     tail_bytes: u64,
-    /// Id of the last entry of it all.
+    /// The id of the last entry, with all changes applied.
     last: EntryId,
 }
 
@@ -88,7 +87,7 @@ impl<L: LogView> Overlay<L> {
         }
     }
 
-    /// One past the part of the base that counts: where the tail begins.
+    /// The index at which the tail starts, one past the retained part of the base.
     fn tail_start(&self) -> Index {
         match (self.reset, self.truncate_from) {
             (Some(id), _) => id.index + 1,
@@ -97,7 +96,7 @@ impl<L: LogView> Overlay<L> {
         }
     }
 
-    /// Whether the driver has written the entry at `index`, and it stays.
+    /// Whether the entry at `index` is written, and no pending truncation or reset removes it.
     pub(super) fn is_written(&self, index: Index) -> bool {
         self.reset.is_none() && (self.base.first_index()..self.tail_start()).contains(&index)
     }
@@ -155,7 +154,7 @@ impl<L: LogView> Overlay<L> {
     }
 
     /// First index in `low..=high` whose term is at least `term`; `high + 1` if there is none.
-    /// What is trimmed counts as older.
+    /// Trimmed entries count as older.
     fn first_of(&self, term: Term, low: Index, high: Index) -> Index {
         let (mut low, mut end) = (low, high + 1);
         while low < end {
@@ -168,13 +167,13 @@ impl<L: LogView> Overlay<L> {
         low
     }
 
-    /// First index of the run of `term` that ends at or after `index`, within the window.
+    /// The first untrimmed index with `term`, given that the entry at `index` has that term.
     pub(super) fn run_start(&self, term: Term, index: Index) -> Index {
         self.first_of(term, self.first_index(), index)
     }
 
-    /// Last index at or below `index` whose term is at most `term`, just before the window at the
-    /// lowest.
+    /// The last index at or before `index` whose term is at most `term`. If there is none, returns
+    /// the index just before the first entry.
     pub(super) fn last_of(&self, term: Term, index: Index) -> Index {
         let Some(after) = term.checked_add(1) else { return index };
         self.first_of(after, self.first_index(), index).min(index + 1).saturating_sub(1)
@@ -182,7 +181,7 @@ impl<L: LogView> Overlay<L> {
 
     // ---- changes
 
-    /// Appends; the caller has checked that the entries follow.
+    /// Appends entries. The caller must have checked that they follow the last entry.
     pub(super) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             assert!(
@@ -197,7 +196,7 @@ impl<L: LogView> Overlay<L> {
         }
     }
 
-    /// Drops the entries from `from` on, which must lie within the window.
+    /// Removes the entries from `from` onward. `from` must be within the log.
     pub(super) fn truncate(&mut self, from: Index) {
         assert!(
             from >= self.first_index() && from <= self.last.index,
@@ -229,7 +228,7 @@ impl<L: LogView> Overlay<L> {
         }
     }
 
-    /// Begins the log anew after `id`.
+    /// Removes all entries and continues the log after `id`.
     pub(super) fn reset(&mut self, id: EntryId) {
         self.reset = Some(id);
         self.truncate_from = None;
@@ -238,7 +237,7 @@ impl<L: LogView> Overlay<L> {
         self.last = id;
     }
 
-    // ---- what is to be written
+    // ---- pending changes
 
     pub(super) fn is_clean(&self) -> bool {
         self.reset.is_none() && self.truncate_from.is_none() && self.tail.is_empty()
@@ -248,12 +247,12 @@ impl<L: LogView> Overlay<L> {
         self.tail_bytes
     }
 
-    /// What a save must carry: reset, truncation, entries.
+    /// The reset, truncation and entries for the next save.
     pub(super) fn changes(&self) -> (Option<EntryId>, Option<Index>, Vec<Entry>) {
         (self.reset, self.truncate_from, self.tail.clone())
     }
 
-    /// The log took the changes.
+    /// Clears the changes after they were written to the base.
     pub(super) fn written(&mut self) {
         self.forget();
         assert!(
@@ -264,8 +263,8 @@ impl<L: LogView> Overlay<L> {
         );
     }
 
-    /// Back to what the log holds. Returns the last index up to which that is what was seen here;
-    /// none if the log was to begin anew.
+    /// Discards the changes. Returns the last index that they left untouched, or `None` if they
+    /// included a reset.
     pub(super) fn abandon(&mut self) -> Option<Index> {
         let shared = self.reset.is_none().then(|| self.tail_start().saturating_sub(1));
         self.forget();
@@ -281,8 +280,8 @@ impl<L: LogView> Overlay<L> {
     }
 }
 
-/// Bytes an entry counts for in limits: its payload, and the most that it takes in a batch of the
-/// log besides: a row, and a section of its own where the entry before is of another term.
+/// The size of an entry for the purpose of limits: its payload plus its maximum overhead in a
+/// batch, which is a row and, if the term changes, a new section.
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     entry.payload.len() as u64 + 56
 }

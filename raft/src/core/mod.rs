@@ -1,4 +1,4 @@
-//! Raft as a state machine: messages, ticks and proposals go in, a [`Ready`] comes out.
+//! Raft as a state machine. Its inputs are messages, ticks and proposals; its output is [`Ready`].
 //!
 //! ```text
 //!   step(message)  tick()  propose(command)  read(token)      durable(proof)
@@ -7,24 +7,22 @@
 //!                                │
 //!   ready(): save, messages, promises, what may be applied        saved(number)
 //! ```
-//! Above it the driver, which owns the log; below it a [`LogView`] that only reads.
+//! The driver owns the log and calls the core, which reads the log through a [`LogView`].
 //!
-//! The core is a function of what comes in: no clock, no thread, no I/O, no randomness but the
-//! seed. Same inputs, same outputs. It never waits: what has to be written stays in an overlay
-//! over the log until the driver says that the log took it.
+//! The core is deterministic: it has no clock, threads or I/O, and its only randomness comes from
+//! the seed. It never blocks. Changes stay in an overlay until the driver reports them as written.
 //!
 //! Invariants:
-//! - `commit ≤ last`, and neither `term` nor `commit` ever goes back within a run.
-//! - What a message promises is durable before it leaves: see [`crate::durable`].
-//! - A leader never changes or drops an entry of its log while it leads.
-//! - Nothing at or below `commit` is ever truncated. A message that would is a breach of Raft by
-//!   somebody: the core says so in [`Core::violation`] and takes nothing more.
+//! - `commit ≤ last`, and neither `term` nor `commit` decreases within a run.
+//! - A vote or acknowledgement is sent only after its state is durable: see [`crate::durable`].
+//! - A leader never changes or removes an entry of its log while it leads.
+//! - Nothing at or before `commit` is truncated. A message that requires it violates the protocol:
+//!   the core reports it in [`Core::violation`] and ignores all further messages.
+//! - A configuration takes effect when it is appended, and is reverted if it is truncated.
 //!
-//! - A configuration counts from the moment it is in the log, and is gone when it is truncated.
-//!
-//! It does not know client sessions, which are the state machine's.
+//! Client sessions belong to the replicated state machine and are unknown to the core.
 
-// The package allows these; here they would break "same inputs, same outputs".
+// The package allows these, but here they would break determinism.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod candidate;
@@ -69,7 +67,7 @@ pub use self::{
     refused::{Refused, Violation},
 };
 pub(crate) use self::{peer_state::PeerState, rng::Rng};
-// Their paths from the time when they stood in here.
+// The `pub use` below preserves the released paths of items that have moved.
 use crate::{
     config::{Config, Mutation},
     durable::{Durable, Promise, SaveNumber},
@@ -82,7 +80,7 @@ pub use crate::{
     role::RoleName,
 };
 
-/// No term is later. Elections never get there: at one in each nanosecond it takes a century.
+/// The highest valid term. Reaching it takes a century at one election per nanosecond.
 pub(crate) const TERM_MAX: Term = (1 << 62) - 1;
 
 #[derive(Debug)]
@@ -93,7 +91,7 @@ enum Role {
     Leader(Box<Leader>),
 }
 
-/// One node of Raft.
+/// The protocol state of one Raft node.
 #[derive(Debug)]
 pub struct Core<L> {
     id: NodeId,
@@ -109,16 +107,16 @@ pub struct Core<L> {
     ticks: u64,
     election_elapsed: u32,
     election_timeout: u32,
-    /// It may have forgotten what it acknowledged, and has no vote until it has caught up.
+    /// The node may have lost acknowledged entries, and does not vote until it has caught up.
     abstains: bool,
-    /// Ticks for which this node leaves elections to others.
+    /// The remaining ticks for which this node does not campaign.
     pause_ticks: u32,
-    /// Largest term of a candidate that was ignored since it is no voter here and behind. Others may
-    /// have followed it there: the next election of this node begins beyond it.
+    /// The highest term of a candidate that was ignored as a non-voter with an outdated log. Other
+    /// nodes may have adopted that term, so this node's next election uses a later one.
     ignored_term: Term,
-    /// Elections in a row in which a voter had gone on to a later term before it was asked.
+    /// Consecutive elections in which a voter was already in a later term.
     outpaced: u32,
-    /// A learner that was asked for its vote by a candidate that it cannot vote for.
+    /// This learner received a vote request from a candidate with an outdated log.
     asked_to_vote: bool,
     rng: Rng,
     saves: Saves,
@@ -129,26 +127,26 @@ pub struct Core<L> {
     peers: PeerStates,
     slow_disk: SlowDisk,
     violation: Option<Violation>,
-    /// What the next [`Ready`] carries.
+    /// The contents of the next [`Ready`].
     out: Ready,
-    /// What happened, if somebody wants to know.
+    /// Trace events, if tracing is enabled.
     events: Option<EventBuffer>,
 }
 
-/// Who a node is.
+/// A node's id and initial settings.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The node.
+    /// The node's id.
     pub id: NodeId,
-    /// All voters of a cluster that begins with this node, itself among them; nobody for a node
-    /// that is to be added to one. Counts only where the log knows of no configuration.
+    /// The initial voters of a new cluster, including this node, or empty for a node that will join
+    /// an existing cluster. Ignored if the log has a configuration.
     pub voters: Voters,
-    /// Seed of the election timeouts; two nodes should not share one.
+    /// The seed for election timeouts. Each node should have a different one.
     pub seed: u64,
 }
 
 impl<L: LogView> Core<L> {
-    /// A node whose log never held a configuration: as [`Core::restored`] without any.
+    /// Like [`Core::restored`], for a log that has never held a configuration.
     ///
     /// # Panics
     /// If `config` does not pass [`Config::check`].
@@ -157,8 +155,8 @@ impl<L: LogView> Core<L> {
         Self::restored(identity, config, log, (saved, Vec::new()))
     }
 
-    /// A node as its log left it: a follower that knows no leader. `saved` is the hard state and
-    /// the configurations of the last save, as they came in [`Save`].
+    /// Restores a node from its log, as a follower without a known leader. `saved` holds the hard
+    /// state and the configurations that were last written from a [`Save`].
     ///
     /// # Panics
     /// If `config` does not pass [`Config::check`].
@@ -176,7 +174,7 @@ impl<L: LogView> Core<L> {
             configurations.push(Configuration { index: 0, membership });
         }
         let log = Overlay::new(log);
-        // Everything before the window is committed, or it would not have been trimmed.
+        // Only committed entries are trimmed, so everything before the first index is committed.
         let commit = saved.commit.max(log.first_index().saturating_sub(1)).min(log.last_index());
         let mut core = Self {
             id: identity.id,
@@ -215,7 +213,7 @@ impl<L: LogView> Core<L> {
 
     // ---- inputs
 
-    /// Time passed.
+    /// Advances time by one tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.saves.tick(self.is_dirty());
@@ -240,17 +238,17 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// More time passed than ticks were made for: what rests on counted ticks is void.
+    /// Reports that ticks were missed, which invalidates the leader's lease.
     pub fn time_was_lost(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.lease.expire();
         }
     }
 
-    /// A message came in. Whatever it says, this neither panics nor forgets a promise.
+    /// Handles a message. No message can cause a panic or revoke a vote or acknowledgement.
     pub fn step(&mut self, message: Message) {
         let Message { from, to, term, .. } = message;
-        // Whoever is not in the configuration here may be in a newer one (dissertation 4.1).
+        // Unknown senders are accepted: they may be in a newer configuration (dissertation 4.1).
         if to != self.id || from == self.id || self.violation.is_some() {
             return;
         }
@@ -267,7 +265,7 @@ impl<L: LogView> Core<L> {
         }
         if term > self.term {
             match message.body {
-                // Binds nobody: the term it names has not begun.
+                // Pre-votes carry a term that has not started yet, so it is not adopted.
                 Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
                 Body::Vote { transfer: false, .. } if self.has_live_leader() => {
                     self.record_ignored_vote(&message, LEADER_ALIVE);
@@ -309,24 +307,24 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// A command to be replicated; its place in the log, should it ever commit there.
+    /// Proposes a command, and returns the id of its entry. The entry may never commit.
     ///
     /// # Errors
-    /// Why it was not taken.
+    /// If the proposal is refused; see [`Refused`].
     pub fn propose(&mut self, command: &Bytes) -> Result<EntryId, Refused> {
         self.propose_command(command)
     }
 
-    /// A linearizable read: once [`Ready::reads`] names `token`, whatever was committed before this
-    /// call lies at or below its index.
+    /// Starts a linearizable read. When [`Ready::reads`] returns `token`, its index covers every
+    /// entry that was committed before this call.
     ///
     /// # Errors
-    /// If this node does not lead, or too many reads wait.
+    /// If this node is not the leader, or too many reads are pending.
     pub fn read(&mut self, token: ReadToken) -> Result<(), Refused> {
         self.register_read(token)
     }
 
-    /// What the log proved durable: promises may be counted.
+    /// Reports that saves are durable, so that the node's own vote and entries can be counted.
     pub fn durable(&mut self, proof: Durable) {
         self.saves.durable(proof.number());
         self.faulty.durable(proof.number());
@@ -338,15 +336,15 @@ impl<L: LogView> Core<L> {
         self.check_recovered();
     }
 
-    /// What the log was opened with is not durable yet, since there is no room for it: nothing rests
-    /// on it before. It is save number what is returned. To be said at most once, at the start.
+    /// Reports that the recovered log is not durable yet, as the disk is full. It is treated as
+    /// a pending save, whose number is returned. Call this at most once, at startup.
     pub fn found_undurable(&mut self) -> SaveNumber {
         self.saves.found_undurable()
     }
 
     // ---- outputs
 
-    /// What is to be done now. Cheap when there is nothing.
+    /// Returns the pending output. This is cheap if there is none.
     pub fn ready(&mut self) -> Ready {
         if matches!(self.role, Role::Leader(_)) {
             self.start_reads();
@@ -366,10 +364,10 @@ impl<L: LogView> Core<L> {
         ready
     }
 
-    /// The log took the save of the last [`Ready`]; it is visible, not durable.
+    /// Reports that the save of the last [`Ready`] was written. It is readable but not yet durable.
     ///
     /// # Panics
-    /// If it is another save, or the log does not show it.
+    /// If `number` is not that save's number, or the log does not reflect the save.
     pub fn saved(&mut self, number: SaveNumber) {
         assert!(number == self.saves.next_number(), "save {number} is not the one that is due");
         let hard_state = self.hard_state();
@@ -379,14 +377,14 @@ impl<L: LogView> Core<L> {
         self.saves.accepted(hard_state, self.log.last_index());
     }
 
-    /// The log took a commit index outside a save, with a snapshot's mark.
+    /// Reports that a commit index was written outside a save, together with a snapshot mark.
     pub fn commit_saved(&mut self, commit: Index) {
         self.saves.commit_accepted(commit);
     }
 
     // ---- state
 
-    /// Who this is.
+    /// This node's id.
     pub fn id(&self) -> NodeId {
         self.id
     }
@@ -400,7 +398,7 @@ impl<L: LogView> Core<L> {
         self.term
     }
 
-    /// Who leads the current term, if it is known.
+    /// The leader of the current term, if known.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
@@ -410,7 +408,7 @@ impl<L: LogView> Core<L> {
         self.commit
     }
 
-    /// Who takes part, by the newest configuration in the log, committed or not.
+    /// The membership of the newest configuration in the log, whether or not it is committed.
     pub fn membership(&self) -> &Membership {
         &self.configurations.newest().membership
     }
@@ -420,7 +418,7 @@ impl<L: LogView> Core<L> {
         self.configurations.all()
     }
 
-    /// Term of an entry, as far as the log knows it.
+    /// The term of the entry at `index`.
     pub fn term_at(&self, index: Index) -> Slot<Term> {
         self.log.term_at(index)
     }
@@ -430,7 +428,7 @@ impl<L: LogView> Core<L> {
         self.log.last_id()
     }
 
-    /// The part that the node plays.
+    /// The node's current role.
     pub fn role(&self) -> RoleName {
         match self.role {
             Role::Follower => RoleName::Follower,
@@ -440,7 +438,7 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// The breach of Raft that stopped this node.
+    /// The protocol violation that stopped this node, if any.
     pub fn violation(&self) -> Option<Violation> {
         self.violation
     }
@@ -458,11 +456,10 @@ impl<L: LogView> Core<L> {
         self.log.tail_bytes() + self.faulty.bytes()
     }
 
-    // ---- what all roles share
+    // ---- shared by all roles
 
-    /// Whether there is something to write that has to be durable. A commit index alone has not:
-    /// it goes with the next batch, unless it says that this node was removed, after which no other
-    /// may come.
+    /// Whether there are changes that must be made durable. A new commit index alone waits for the
+    /// next batch, unless it commits this node's removal, after which there may be no next batch.
     fn is_dirty(&self) -> bool {
         let saved = self.saves.hard_state();
         let promises = saved.term != self.term || saved.vote != self.vote;
@@ -480,14 +477,14 @@ impl<L: LogView> Core<L> {
         self.out.send.push(Message { from: self.id, to, term, body });
     }
 
-    /// Sends once everything that the core knows now is durable.
+    /// Sends a message once the core's current state is durable.
     fn send_when_durable(&mut self, to: NodeId, body: Body) {
         let message = Message { from: self.id, to, term: self.term, body };
         let needs = self.covering_save();
         self.out.promises.push(Promise::new(needs, message));
     }
 
-    /// The save that covers the state as it is now.
+    /// The number of the save that covers the current state.
     fn covering_save(&self) -> SaveNumber {
         self.saves.next_number() - u64::from(!self.is_dirty())
     }
@@ -501,7 +498,8 @@ impl<L: LogView> Core<L> {
 
     fn become_follower(&mut self, term: Term, leader: Option<NodeId>, why: &'static str) {
         assert!(term >= self.term, "term goes back from {} to {term}", self.term);
-        let news = term > self.term || self.leader != leader || self.role() != RoleName::Follower;
+        let changed =
+            term > self.term || self.leader != leader || self.role() != RoleName::Follower;
         if term > self.term || self.config.has(Mutation::VoteForgotten) && leader.is_none() {
             self.term = term;
             self.vote = None;
@@ -517,12 +515,12 @@ impl<L: LogView> Core<L> {
             self.slow_disk.reset_backoff();
             self.restart_election_timer();
         }
-        if news {
+        if changed {
             self.record_role(why);
         }
     }
 
-    /// Takes the sender for the leader of the current term. False if that cannot be.
+    /// Accepts `from` as the leader of the current term. Returns false if the term has another one.
     fn follow(&mut self, from: NodeId) -> bool {
         if self.leader.is_some_and(|leader| leader != from) {
             self.violation = Some(Violation::TwoLeaders { from, term: self.term });
@@ -532,7 +530,7 @@ impl<L: LogView> Core<L> {
         true
     }
 
-    /// Somebody lives in an older term: it learns of the current one, everything else is void.
+    /// Rejects a request from an older term, so that its sender learns the current term.
     fn answer_old_term(&mut self, message: &Message) {
         let body = match message.body {
             Body::Append { prev, .. } => Body::AppendReply(AppendReply::Rejected {
@@ -570,10 +568,10 @@ impl<L: LogView> Core<L> {
             self.commit,
             self.log.last_index()
         );
-        let news = index > self.commit;
+        let changed = index > self.commit;
         self.commit = index;
         self.configurations.committed(index);
-        if news {
+        if changed {
             self.record_commit();
         }
     }

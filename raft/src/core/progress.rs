@@ -1,61 +1,60 @@
-//! A leader's knowledge of one follower, which decides what to send next (section 5.3).
+//! The leader's replication state for one follower, which decides what to send next (section 5.3).
 //!
-//! INVARIANT: `matched < next`. `matched` moves only by what an answered request proved
-//! (`prev + entries.len()`), never by what was sent, and back only when the follower says that its
-//! log ends before; `next` is a guess and may move both ways, but
-//! never to or below `matched`.
+//! INVARIANT: `matched < next`. `matched` increases only to an acknowledged index
+//! (`prev + entries.len()`), never because of what was sent. It decreases only when the follower
+//! reports that it lost entries. `next` is an estimate and may move in either direction.
 
 use std::collections::VecDeque;
 
 use hardlog::{Index, Term};
 
-/// A follower in its leader's eyes.
+/// The leader's state for one follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Highest index up to which its durable log equals the leader's.
     pub matched: Index,
     /// First index to send next.
     pub next: Index,
-    /// How to send.
+    /// The replication mode.
     pub progress: Progress,
-    /// Whether it was heard since the last check of the quorum.
+    /// Whether it has responded since the last quorum check.
     pub active: bool,
     /// Highest round of leadership confirmation it answered.
     pub round: u64,
-    /// How far it is from voting.
+    /// Its progress towards being eligible for promotion to voter.
     pub catch_up: CatchUp,
-    /// It is no member any more, and is sent what it takes to know that.
+    /// Set if it was removed, and is only being sent entries so that it learns of its removal.
     pub leaving: Option<Leaving>,
 }
 
-/// A node that was removed. Nobody counts it, and it is followed only for a while: it may be gone.
+/// A removed node. It counts toward no quorum, and is tracked only briefly because it may be down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leaving {
-    /// Index of the configuration without it.
+    /// The index of the configuration that removed it.
     pub index: Index,
-    /// Ticks until it is given up.
+    /// Ticks until the leader stops tracking it.
     ticks: u32,
 }
 
-/// Rounds in which a new server catches up (dissertation 4.2.1): in each it is sent what the leader
-/// had when the round began. One that takes less than an election timeout says that the server
-/// would not hold the cluster up for long if it voted.
+/// The catch-up rounds of a new server (dissertation 4.2.1). Each round replicates the entries that
+/// the leader had at its start. A round shorter than an election timeout shows that the server
+/// would not delay commits for long as a voter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatchUp {
-    /// What it must hold for the round to end.
+    /// The match index that ends the round.
     target: Index,
     /// Ticks since the round began.
     elapsed: u32,
-    /// Ticks since it was last heard.
+    /// Ticks since its last response.
     quiet: u32,
-    /// Whether it was heard at all.
+    /// Whether it has ever responded.
     answered: bool,
     /// Whether the last round was short enough.
     done: bool,
 }
 
 impl CatchUp {
-    /// Time passes; the leader's log ends at `last`.
+    /// Advances by one tick. `last` is the leader's last index.
     fn tick(&mut self, matched: Index, last: Index, ticks_max: u32) {
         self.elapsed = self.elapsed.saturating_add(1);
         self.quiet = self.quiet.saturating_add(1);
@@ -71,28 +70,28 @@ impl CatchUp {
     }
 }
 
-/// How entries go to a follower.
+/// The replication mode for a follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Where the logs meet is not known: one request at a time.
+    /// The match index is unknown, so one request is sent at a time.
     Probe {
-        /// A request is on its way; a heartbeat's answer allows the next.
+        /// A request is in flight. A heartbeat reply allows the next one.
         waiting: bool,
     },
-    /// The logs meet: requests follow each other without waiting.
+    /// The match index is known, so requests are pipelined.
     Replicate {
-        /// Last index and bytes of each request that is not answered.
+        /// The last index and size of each unacknowledged request.
         inflight: VecDeque<(Index, u64)>,
         /// Bytes in `inflight`.
         bytes: u64,
         /// Heartbeats answered since `matched` last moved.
         stalled: u32,
     },
-    /// What it needs is trimmed: a snapshot is on its way, entries wait.
+    /// The entries that it needs were trimmed. Replication is paused while a snapshot is sent.
     Snapshot,
 }
 
-/// Bounds of what is on its way to one follower.
+/// Limits on the requests in flight to one follower.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     pub(super) count: usize,
@@ -100,7 +99,7 @@ pub(super) struct Limits {
 }
 
 impl Peer {
-    /// Nothing is known but where the leader's own log ends.
+    /// A follower about which nothing is known yet. Probing starts at `next`.
     pub(super) fn new(next: Index) -> Self {
         let progress = Progress::Probe { waiting: false };
         Self {
@@ -114,13 +113,13 @@ impl Peer {
         }
     }
 
-    /// The configuration at `index` is without it. It is told for `ticks`.
+    /// Marks it as removed by the configuration at `index`, and tracks it for `ticks` more ticks.
     pub(super) fn mark_leaving(&mut self, index: Index, ticks: u32) {
         self.leaving.get_or_insert(Leaving { index, ticks });
     }
 
-    /// A tick passed, after which it has `left` ticks at most if it holds the configuration without
-    /// it and `commit` covers that. Whether it is to be followed on.
+    /// Counts down for a removed node, and returns whether to keep tracking the peer. Once the node
+    /// holds its removal and `commit` covers that, at most `left` ticks remain.
     pub(super) fn tick_leaving(&mut self, commit: Index, left: u32) -> bool {
         let Some(leaving) = &mut self.leaving else { return true };
         if self.matched >= leaving.index && commit >= leaving.index {
@@ -130,20 +129,20 @@ impl Peer {
         leaving.ticks > 0 && self.progress != Progress::Snapshot
     }
 
-    /// It said something.
+    /// Records a response.
     pub(super) fn mark_active(&mut self) {
         self.active = true;
         self.catch_up.quiet = 0;
         self.catch_up.answered = true;
     }
 
-    /// Whether it said anything to this leader.
+    /// Whether it has ever responded to this leader.
     #[must_use]
     pub fn has_answered(&self) -> bool {
         self.catch_up.answered
     }
 
-    /// Ticks since it said something, or since the leader began to follow it.
+    /// Ticks since its last response, or since the leader started tracking it.
     #[must_use]
     pub fn quiet_ticks(&self) -> u32 {
         self.catch_up.quiet
@@ -153,7 +152,7 @@ impl Peer {
         self.catch_up.tick(self.matched, last, ticks_max);
     }
 
-    /// Whether it keeps up with the leader within `ticks_max` of a round.
+    /// Whether it is responsive and completed its last catch-up round in time.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         self.catch_up.done
@@ -183,9 +182,9 @@ impl Peer {
         }
     }
 
-    /// The follower's log equals the leader's up to `index`. Whether that is news.
+    /// Records that the follower's log matches up to `index`. Returns whether `matched` advanced.
     pub(super) fn accepted(&mut self, index: Index, first: Index) -> bool {
-        let news = index > self.matched;
+        let advanced = index > self.matched;
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched + 1);
         match &mut self.progress {
@@ -198,14 +197,14 @@ impl Peer {
                     inflight.pop_front();
                     *bytes -= len;
                 }
-                if news {
+                if advanced {
                     *stalled = 0;
                 }
             }
             Progress::Snapshot if self.matched + 1 >= first => self.replicate(),
             Progress::Snapshot => {}
         }
-        news
+        advanced
     }
 
     fn replicate(&mut self) {
@@ -213,8 +212,8 @@ impl Peer {
         self.progress = Progress::Replicate { inflight: VecDeque::new(), bytes: 0, stalled: 0 };
     }
 
-    /// Whether a rejection of a request after `prev` says something new: requests and answers
-    /// arrive late and twice.
+    /// Whether the rejection of a request after `prev` is current. Requests and replies can be
+    /// delayed or duplicated.
     pub(super) fn is_fresh_rejection(&self, prev: Index) -> bool {
         match self.progress {
             Progress::Probe { .. } => prev + 1 == self.next,
@@ -223,9 +222,8 @@ impl Peer {
         }
     }
 
-    /// The follower's log ends before what it once acknowledged: its disk lost some of it, and said
-    /// so when it was opened. It is sent again. An answer from before only makes the leader count
-    /// less than it could for a moment.
+    /// Handles a rejection that reports lost acknowledged entries, by resending them. Returns
+    /// false for any other rejection. A stale one is harmless: it only lowers `matched` briefly.
     pub(super) fn on_entries_lost(
         &mut self,
         prev: Index,
@@ -242,7 +240,7 @@ impl Peer {
         true
     }
 
-    /// The follower's log ends at `last`, whatever it acknowledged before.
+    /// Lowers `matched` to `last`, regardless of earlier acknowledgements.
     pub(super) fn cap_matched(&mut self, last: Index) {
         if last < self.matched {
             (self.matched, self.next) = (last, last + 1);
@@ -256,7 +254,7 @@ impl Peer {
         self.progress = Progress::Probe { waiting: false };
     }
 
-    /// Probe again at the next heartbeat's answer.
+    /// Probes again after the next heartbeat reply.
     pub(super) fn snapshot_failed(&mut self) {
         if self.progress == Progress::Snapshot {
             self.next = self.matched + 1;
@@ -264,8 +262,8 @@ impl Peer {
         }
     }
 
-    /// A heartbeat was answered. Whether what is on its way seems lost and the log should be
-    /// probed after `next - 1`.
+    /// Handles a heartbeat reply. Returns whether the requests in flight seem to be lost, in which
+    /// case the caller should send an empty request after `next - 1`.
     pub(super) fn on_heartbeat_reply(&mut self) -> bool {
         match &mut self.progress {
             Progress::Probe { waiting } => {
@@ -319,15 +317,15 @@ mod tests {
         peer.sent(5, 10);
         assert!(peer.may_send(6, LIMITS));
         peer.sent(6, 10);
-        assert!(!peer.may_send(7, LIMITS), "two are on their way");
+        assert!(!peer.may_send(7, LIMITS), "two requests are in flight");
         peer.accepted(5, 1);
         assert!(peer.may_send(7, LIMITS));
         peer.sent(7, 90);
         peer.accepted(6, 1);
-        assert!(peer.may_send(8, LIMITS), "90 bytes are on their way");
+        assert!(peer.may_send(8, LIMITS), "90 bytes are in flight");
         let mut peer = replicating();
         peer.sent(5, 100);
-        assert!(!peer.may_send(6, LIMITS), "100 bytes are on their way");
+        assert!(!peer.may_send(6, LIMITS), "100 bytes are in flight");
     }
 
     #[test]
@@ -335,14 +333,14 @@ mod tests {
         let mut peer = replicating();
         peer.sent(9, 10);
         assert_eq!((peer.matched, peer.next), (4, 10));
-        assert!(!peer.accepted(3, 1), "an old answer is no news");
+        assert!(!peer.accepted(3, 1), "a stale reply does not advance the match index");
         assert_eq!((peer.matched, peer.next), (4, 10));
         assert!(peer.accepted(7, 1));
         assert_eq!((peer.matched, peer.next), (7, 10));
     }
 
     #[test]
-    fn an_old_rejection_is_not_believed() {
+    fn a_stale_rejection_is_ignored() {
         let mut peer = Peer::new(9);
         assert!(peer.is_fresh_rejection(8));
         assert!(!peer.is_fresh_rejection(6), "not what was asked last");
@@ -354,9 +352,9 @@ mod tests {
     }
 
     #[test]
-    fn two_idle_heartbeats_with_requests_on_their_way_mean_a_loss() {
+    fn two_heartbeats_without_progress_mean_that_requests_were_lost() {
         let mut peer = replicating();
-        assert!(!peer.on_heartbeat_reply() && !peer.on_heartbeat_reply(), "nothing is on its way");
+        assert!(!peer.on_heartbeat_reply() && !peer.on_heartbeat_reply(), "nothing is in flight");
         peer.sent(5, 10);
         assert!(!peer.on_heartbeat_reply());
         assert!(peer.on_heartbeat_reply());
@@ -366,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_holds_entries_back_until_the_window_is_reached() {
+    fn replication_pauses_until_the_snapshot_reaches_the_first_index() {
         let mut peer = Peer::new(5);
         peer.progress = Progress::Snapshot;
         assert!(!peer.may_send(9, LIMITS));

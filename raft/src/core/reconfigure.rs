@@ -1,13 +1,13 @@
-//! How a leader changes who takes part, and hands its leadership over (dissertation 3.10 and 4).
+//! Membership changes and leadership transfer (dissertation 4 and 3.10).
 //!
-//! INVARIANT: a leader begins a change only after an entry of its own term is committed and the
-//! change before is. Without the first, two leaders of different terms could each change something
-//! else, and the majorities of the two need not overlap (the flaw of 2015 in the dissertation's
+//! INVARIANT: a leader starts a change only after both an entry of its own term and the previous
+//! change are committed. Without the first condition, leaders of different terms could make
+//! different changes whose majorities do not overlap (the bug found in 2015 in the dissertation's
 //! single-server changes).
-//! INVARIANT: nobody votes before it has caught up.
+//! INVARIANT: a node becomes a voter only after it has caught up.
 //!
-//! A leader that is no voter of the newest configuration goes on until that is committed, does not
-//! count itself meanwhile, and then steps down.
+//! A leader that is not a voter in the newest configuration keeps leading, without counting itself,
+//! until that configuration is committed. It then steps down.
 
 use hardlog::{Entry, EntryId, Index};
 
@@ -23,17 +23,17 @@ use crate::{
     payload::Payload,
 };
 
-/// Election timeouts for which a node that was removed is told so, if it is not heard.
-const TELLING_TIMEOUTS: u32 = 4;
+/// Election timeouts for which the leader tries to inform an unresponsive node of its removal.
+const REMOVAL_TIMEOUTS: u32 = 4;
 
 impl<L: LogView> Core<L> {
     // ---- membership, as the leader
 
-    /// Changes the membership; the entry that says so, should it ever commit there. The new
-    /// configuration counts at once.
+    /// Proposes a membership change, and returns the id of its entry. The new configuration takes
+    /// effect immediately, although the entry may never commit.
     ///
     /// # Errors
-    /// Why it was not taken.
+    /// If the change is refused; see [`Refused`].
     pub fn propose_membership(&mut self, change: &Change) -> Result<EntryId, Refused> {
         let next = self.check_change(change)?;
         Ok(self.append_membership(next))
@@ -81,18 +81,18 @@ impl<L: LogView> Core<L> {
         self.log.append([entry]);
         self.configurations.push(Configuration { index, membership });
         self.record_membership();
-        self.meet_peers();
-        // A majority may be smaller now, and nobody may be left whose answer would be awaited.
+        self.update_tracked_peers();
+        // The quorum may have shrunk, so that no further reply is needed or will arrive.
         self.advance_commit();
         self.finish_reads();
         id
     }
 
-    /// Follows those that the newest configuration names, and for a while those that it names no
-    /// more: a node that is removed would not know it otherwise, and would campaign for ever.
-    fn meet_peers(&mut self) {
+    /// Tracks the members of the newest configuration. Removed nodes are tracked for a while, or
+    /// they would never learn of their removal and would campaign forever.
+    fn update_tracked_peers(&mut self) {
         let next = self.log.last_index() + 1;
-        let ticks = TELLING_TIMEOUTS * self.config.election_ticks_max;
+        let ticks = REMOVAL_TIMEOUTS * self.config.election_ticks_max;
         let Role::Leader(leader) = &mut self.role else { return };
         let Configuration { index, membership } = self.configurations.newest();
         for (id, peer) in &mut leader.peers {
@@ -102,18 +102,18 @@ impl<L: LogView> Core<L> {
         }
         for id in membership.members().keys().filter(|id| **id != self.id) {
             let peer = leader.peers.entry(*id).or_insert_with(|| Peer::new(next));
-            // It was on its way out and comes back: one that leaves is sent no snapshot, so what was
-            // found out about it is found out again.
+            // The node was removed and added again. A removed node is not sent the snapshot that it
+            // may need, so its progress has to be probed from scratch.
             if peer.leaving.is_some() {
                 *peer = Peer::new(next);
             }
         }
     }
 
-    /// A new leader takes over who was removed and may not know it yet.
+    /// Makes a new leader track the removed nodes that may not know of their removal yet.
     pub(super) fn track_removed_peers(&mut self) {
         let next = self.log.last_index() + 1;
-        let ticks = TELLING_TIMEOUTS * self.config.election_ticks_max;
+        let ticks = REMOVAL_TIMEOUTS * self.config.election_ticks_max;
         let Role::Leader(leader) = &mut self.role else { return };
         let newest = self.configurations.newest();
         let before = self.configurations.all().iter().flat_map(|c| c.membership.members().keys());
@@ -126,8 +126,8 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// What follows once the newest configuration is committed: a joint one is left, and a leader
-    /// that has no vote steps down.
+    /// Once the newest configuration is committed, leaves joint consensus, or steps down if the
+    /// leader is no longer a voter.
     pub(super) fn after_commit(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         if !leader.committed_in_term || self.configurations.uncommitted() > 0 {
@@ -137,14 +137,14 @@ impl<L: LogView> Core<L> {
             let next = self.membership().leave_joint();
             self.append_membership(next);
         } else if !self.membership().is_voter(self.id) {
-            if let Some(heir) = self.best_transfer_target() {
-                self.send(heir, Body::TimeoutNow);
+            if let Some(successor) = self.best_transfer_target() {
+                self.send(successor, Body::TimeoutNow);
             }
             self.become_follower(self.term, None, "it is no voter any more");
         }
     }
 
-    /// Makes a voter of a learner that is to become one and has caught up.
+    /// Promotes one learner that is marked for promotion and has caught up.
     pub(super) fn promote_learners(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let learners = self.membership().learners();
@@ -152,26 +152,26 @@ impl<L: LogView> Core<L> {
             **promote && leader.peers.get(id).is_some_and(Peer::has_caught_up)
         });
         let Some(id) = due.map(|(id, _)| *id) else { return };
-        // Whatever is in the way now, time passes and this is asked again.
+        // A refused promotion is retried on the next tick.
         let _later = self.propose_membership(&Change::Promote { id });
     }
 
     // ---- membership, as a follower
 
-    /// Whether the newest configuration here is committed and does not name this node.
+    /// Whether the newest configuration is committed and does not include this node.
     pub fn is_removed(&self) -> bool {
         let [committed] = self.configurations() else { return false };
         let membership = &committed.membership;
         !membership.is_empty() && !membership.contains(self.id)
     }
 
-    /// Whether that is so, and was not known while `commit` was the commit index.
+    /// Whether this node was removed by an entry after index `commit`.
     pub(super) fn is_removed_since(&self, commit: Index) -> bool {
         self.configurations.newest().index > commit && self.is_removed()
     }
 
-    /// The configurations among entries of a leader. None if one cannot be read: a node that does
-    /// not know who takes part cannot go on.
+    /// Decodes the configurations in a leader's entries. If one is unreadable, records a violation
+    /// and returns `None`, because a node cannot continue without knowing the membership.
     pub(super) fn read_configurations(
         &mut self,
         from: NodeId,
@@ -193,8 +193,8 @@ impl<L: LogView> Core<L> {
         Some(found)
     }
 
-    /// As many of the entries as bring no more configurations beyond `commit` than a correct leader
-    /// ever has: what a node keeps of them is bounded.
+    /// Shortens `entries` so that the log gets no more configurations after `commit` than a correct
+    /// leader can have. This bounds the number that a node stores.
     pub(super) fn limit_configurations(
         &self,
         mut entries: Vec<Entry>,
@@ -206,17 +206,17 @@ impl<L: LogView> Core<L> {
         };
         let open = |c: &&Configuration| c.index > commit;
         let before = self.configurations().iter().skip(1).filter(|c| c.index < first);
-        let room = UNCOMMITTED_MAX.saturating_sub(before.filter(open).count());
-        if let Some(end) = configurations.iter().filter(open).nth(room).map(|c| c.index) {
+        let allowed = UNCOMMITTED_MAX.saturating_sub(before.filter(open).count());
+        if let Some(end) = configurations.iter().filter(open).nth(allowed).map(|c| c.index) {
             entries.retain(|entry| entry.index() < end);
             configurations.retain(|configuration| configuration.index < end);
         }
         (entries, configurations)
     }
 
-    /// Whether a candidate that is no voter here is to be ignored altogether, its term too: its log
-    /// ends before this one, so it was removed, or is new, and cannot be elected by this node
-    /// (dissertation 4.2.3, without relying on timeouts).
+    /// Whether to ignore a vote request entirely, including its term. A non-voter with an outdated
+    /// log was removed or is new, and cannot get this node's vote anyway (dissertation 4.2.3, but
+    /// without relying on timeouts).
     pub(super) fn is_disruptive_candidate(&self, from: NodeId, body: &Body) -> bool {
         match body {
             Body::Vote { last, .. } | Body::PreVote { last } => {
@@ -228,11 +228,13 @@ impl<L: LogView> Core<L> {
 
     // ---- leadership transfer
 
-    /// Hands the leadership to a voter, the one that has most of the log if none is named. Nothing
-    /// is proposed meanwhile; after an election timeout it is given up. Whom it goes to.
+    /// Starts a leadership transfer and returns its target, which defaults to the most up-to-date
+    /// responsive voter. Proposals are refused meanwhile. The transfer is aborted after an election
+    /// timeout.
     ///
     /// # Errors
-    /// If this node does not lead, hands over to somebody else, or the node is no other voter.
+    /// If this node is not the leader, a transfer to a different node is in progress, or the target
+    /// is not another voter.
     pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<NodeId, Refused> {
         let leader = self.leading()?;
         let under_way = leader.transfer.as_ref().map(|transfer| transfer.to);
@@ -252,7 +254,7 @@ impl<L: LogView> Core<L> {
         Ok(to)
     }
 
-    /// To whom this leader is handing over.
+    /// The target of the leadership transfer in progress, if any.
     pub fn transferring(&self) -> Option<NodeId> {
         self.leading().ok()?.transfer.as_ref().map(|transfer| transfer.to)
     }
@@ -260,7 +262,7 @@ impl<L: LogView> Core<L> {
     pub(super) fn best_transfer_target(&self) -> Option<NodeId> {
         let leader = self.leading().ok()?;
         let voters = leader.peers.iter().filter(|(id, _)| self.membership().is_voter(**id));
-        // One that is gone may hold everything all the same.
+        // Prefer responsive voters: one that is down may still have the highest match index.
         let answers = |peer: &Peer| peer.quiet_ticks() <= 2 * self.config.heartbeat_ticks;
         let best =
             voters.max_by_key(|(id, peer)| (answers(peer), peer.matched, std::cmp::Reverse(**id)));
@@ -278,14 +280,14 @@ impl<L: LogView> Core<L> {
         self.send_timeout_now();
     }
 
-    /// A transfer blocks proposals. It gets extra time for syncs only if the followers are slow too.
+    /// A transfer blocks proposals. It gets extra time for syncs only if followers are slow too.
     fn transfer_ticks_max(&self) -> u32 {
         let only_leader_is_slow = self.leading().is_ok_and(|leader| leader.sampler.last_was_slow);
         let allowance = if only_leader_is_slow { 0 } else { self.sync_allowance() };
         self.config.election_ticks_max.saturating_add(allowance)
     }
 
-    /// Tells the target to campaign once its log equals this one; again if that seems lost.
+    /// Sends `TimeoutNow` once the target has the entire log, and repeats it in case it was lost.
     pub(super) fn send_timeout_now(&mut self) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -295,8 +297,8 @@ impl<L: LogView> Core<L> {
             return;
         };
         let again = self.config.heartbeat_ticks;
-        let told = transfer.timeout_now_sent_at.is_some_and(|told| transfer.elapsed < told + again);
-        if told || peer.matched < last {
+        let sent = transfer.timeout_now_sent_at.is_some_and(|sent| transfer.elapsed < sent + again);
+        if sent || peer.matched < last {
             return;
         }
         transfer.timeout_now_sent_at = Some(transfer.elapsed);

@@ -5,67 +5,67 @@ use hardlog::{Index, Term};
 use super::ChangeError;
 use crate::message::NodeId;
 
-/// Why a proposal, a read or a change was not taken.
+/// The reason why a proposal, read or membership change was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// This node does not lead; the leader, if it is known, does.
+    /// This node is not the leader.
     #[error("this node does not lead (leader: {leader:?})")]
     NotLeader {
-        /// Who leads.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too much is on its way already.
+    /// Too many requests are pending.
     #[error("too many requests are pending")]
     Busy,
     /// The command is larger than [`Config::command_bytes_max`](crate::Config::command_bytes_max).
     #[error("the command is too large")]
     TooLarge,
-    /// The leader is handing over: nothing new is begun until that is done or given up.
-    #[error("the leadership is being handed over")]
+    /// A leadership transfer is in progress. Proposals are refused until it completes or times out.
+    #[error("a leadership transfer is in progress")]
     Transferring,
-    /// Another change of the membership is not committed yet, or no entry of the leader's own term
-    /// is: two leaders could then change different things at once.
+    /// The previous membership change is uncommitted, or the leader has not committed an entry in
+    /// its term. Proceeding could let two leaders make conflicting changes.
     #[error("another change is under way, or the leader has committed nothing yet")]
     ChangeUnderWay,
     /// The node lags or does not respond, and the change depends on it: it would become a voter, or
     /// the remaining voters would have no live majority without it.
     #[error("node {0} has not caught up")]
     NotCaughtUp(NodeId),
-    /// The change makes no sense.
+    /// The change is invalid for the current membership.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// The one that was to take over did not in time; this node leads on.
-    #[error("the transfer was given up; this node still leads")]
+    /// The transfer's target did not take over in time. This node is still the leader.
+    #[error("the leadership transfer timed out; this node is still the leader")]
     GivenUp,
 }
 
-/// A peer said something that no correct node says; going on could lose what is committed.
+/// A peer sent a message that no correct node sends. Continuing could lose committed entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// A leader wants to replace a committed entry.
     #[error("node {from} would replace entry {index}, which is committed up to {commit}")]
     CommittedConflict {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// Which entry.
+        /// The index of the conflicting entry.
         index: Index,
-        /// The commit index here.
+        /// This node's commit index.
         commit: Index,
     },
     /// Two nodes claim to lead the same term.
     #[error("node {from} claims to lead term {term}, which another node leads")]
     TwoLeaders {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// Which term.
+        /// The contested term.
         term: Term,
     },
-    /// A leader's configuration cannot be read here: it was made by a newer version, or is garbage.
+    /// A leader's configuration cannot be decoded. It is from a newer version, or is corrupt.
     #[error("node {from} sent a configuration at {index} that this version cannot read")]
     UnknownConfiguration {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// Where it stands.
+        /// The index of the configuration entry.
         index: Index,
     },
 }

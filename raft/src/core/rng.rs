@@ -1,5 +1,5 @@
-//! Random numbers from a seed that the caller chose: SplitMix64, enough to keep two election
-//! timeouts apart. The same seed gives the same timeouts.
+//! A seeded SplitMix64 generator, which is good enough to randomize election timeouts. The same
+//! seed gives the same timeouts.
 
 /// The generator.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number of `min..=max`.
+    /// Returns a number in `min..=max`.
     pub(crate) fn between(&mut self, min: u32, max: u32) -> u32 {
         let span = u64::from(max - min) + 1;
         min + u32::try_from(self.next() % span).expect("a remainder of a u32 span fits u32")

@@ -1,8 +1,8 @@
-//! Keeps track of saves: which the log has taken, and which are durable.
+//! Tracks which saves are written and which are durable.
 //!
-//! The core counts its saves; the driver says which was taken and, with proof, which is durable.
-//! Here the numbers are turned back into what Raft needs: up to which index the log *as it is now*
-//! is durable. A truncation takes back what earlier saves had made durable.
+//! The core numbers its saves, and the driver reports their progress by number. This module derives
+//! what Raft needs: the index up to which the *current* log is durable. A truncation lowers that
+//! index, because earlier saves no longer cover the replaced entries.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use hardlog::{HardState, Index, Term};
 use super::{Core, LogView};
 use crate::{durable::SaveNumber, trace::What};
 
-/// Election timeouts for which a node whose disk is full or does not read does not campaign.
+/// Election timeouts for which a node does not campaign after a full disk or a read error.
 const PAUSE_TIMEOUTS: u32 = 10;
 /// A sync that spans this many ticks is slow. A fast one can span a single tick by chance.
 pub(super) const SLOW_TICKS: u32 = 2;
@@ -19,13 +19,13 @@ pub(super) const SLOW_TICKS: u32 = 2;
 #[derive(Debug)]
 pub(super) struct Saves {
     next: SaveNumber,
-    /// Last hard state that the log took.
+    /// The last hard state that was written.
     hard_state: HardState,
-    /// Saves that the log took and that are not durable yet.
+    /// Saves that are written but not yet durable.
     pending: VecDeque<Pending>,
     durable_number: SaveNumber,
     durable_index: Index,
-    /// Ticks for which something has been waiting to be taken.
+    /// Ticks for which changes have been waiting to be written.
     dirty_ticks: u32,
     durable_term: Term,
     /// Ticks for which saves have been waiting without any of them becoming durable.
@@ -45,7 +45,7 @@ struct Pending {
 }
 
 impl Saves {
-    /// Everything that recovery found is durable; else see [`Saves::found_undurable`].
+    /// Assumes that the recovered log is durable. Otherwise call [`Saves::found_undurable`].
     pub(super) fn new(hard_state: HardState, last: Index) -> Self {
         Self {
             next: 1,
@@ -61,7 +61,7 @@ impl Saves {
         }
     }
 
-    /// What recovery found is not known to be durable: it is the first save, and is pending.
+    /// Treats the recovered log as a first, pending save, because it is not known to be durable.
     pub(super) fn found_undurable(&mut self) -> SaveNumber {
         let (number, last) = (self.next, std::mem::take(&mut self.durable_index));
         let term = std::mem::take(&mut self.durable_term);
@@ -78,7 +78,7 @@ impl Saves {
         self.hard_state
     }
 
-    /// Up to where the log as it is now is durable.
+    /// The index up to which the current log is durable.
     pub(super) fn durable_index(&self) -> Index {
         self.durable_index
     }
@@ -104,7 +104,7 @@ impl Saves {
         self.stalled_ticks > 0 || self.last_spanned_tick
     }
 
-    /// The log took the next save.
+    /// Records that the next save was written.
     pub(super) fn accepted(&mut self, hard_state: HardState, last: Index) {
         self.hard_state = hard_state;
         let (term, ticks) = (hard_state.term, self.dirty_ticks);
@@ -113,12 +113,12 @@ impl Saves {
         self.dirty_ticks = 0;
     }
 
-    /// The log took a commit index besides.
+    /// Records a commit index that was written outside a save.
     pub(super) fn commit_accepted(&mut self, commit: Index) {
         self.hard_state.commit = self.hard_state.commit.max(commit);
     }
 
-    /// The log was cut before `from`: nothing from there on is durable any more.
+    /// Records a truncation. Indexes from `from` onward no longer count as durable.
     pub(super) fn truncated(&mut self, from: Index) {
         let last = from.saturating_sub(1);
         self.durable_index = self.durable_index.min(last);
@@ -127,7 +127,7 @@ impl Saves {
         }
     }
 
-    /// The log was replaced: nothing of what it held counts.
+    /// Records a reset. No index counts as durable until the next save is.
     pub(super) fn reset(&mut self) {
         self.truncated(0);
     }
@@ -166,10 +166,12 @@ impl Saves {
 }
 
 impl<L: LogView> Core<L> {
-    /// Gives up what the log did not take, as if the node had stopped before and started again:
-    /// the way out when the disk is full, which `why` says. Promises about it are gone too. A leader steps down,
-    /// since it can no longer lead a term whose entries it forgot, and for a while it leaves
-    /// elections to nodes that have room for entries. It still votes.
+    /// Discards all unwritten changes, as if the node had crashed and restarted. This is how a node
+    /// continues on a full disk; `why` is the reason for the trace.
+    ///
+    /// Deferred replies that depend on the changes are dropped. A leader steps down, because it
+    /// cannot lead a term whose entries it has discarded. The node still votes, but for a while
+    /// leaves campaigning to nodes that have disk space.
     pub fn abandon_unsaved(&mut self, why: &'static str) {
         let due = self.saves.next_number();
         self.out.promises.retain(|promise| promise.needs() < due);
@@ -179,9 +181,9 @@ impl<L: LogView> Core<L> {
         self.faulty.abandon();
         self.restart_handshake();
         self.saves.truncated(self.log.last_index() + 1);
-        // What was committed after that is not what the log holds there now.
+        // After `shared`, the log no longer holds the entries that were committed.
         self.commit = self.commit.min(shared).max(self.saves.hard_state().commit);
-        // The log may hold older configurations than are needed: it did not take that they are.
+        // The restored stack may include configurations that a committed one has superseded.
         self.configurations.committed(self.commit);
         self.record_event(|core| What::Recover {
             verdict: "abandoned".into(),
@@ -195,24 +197,24 @@ impl<L: LogView> Core<L> {
         self.pause();
     }
 
-    /// Up to where the log as it is now is durable here.
+    /// The index up to which the current log is durable on this node.
     #[must_use]
     pub fn durable_index(&self) -> Index {
         self.saves.durable_index()
     }
 
-    /// The disk has not answered for so long that it counts as hung.
+    /// Whether no sync has completed for so long that the disk counts as stalled.
     pub(crate) fn disk_hangs(&self) -> bool {
         self.config.disk_ticks_max > 0 && self.saves.stalled_ticks() > self.stall_ticks_max()
     }
 
-    /// For a while this node leaves elections to others, if there are any.
+    /// Stops campaigning for a while, unless this node is the only voter.
     pub(super) fn pause(&mut self) {
         let alone = self.voters().is_empty();
         self.pause_ticks = if alone { 0 } else { PAUSE_TIMEOUTS * self.config.election_ticks_max };
     }
 
-    /// What was in the way is about to go: the others may have the same trouble.
+    /// Shortens the pause when its cause is about to end, since other nodes may be paused too.
     pub(crate) fn shorten_pause(&mut self) {
         self.pause_ticks = self.pause_ticks.min(self.config.election_ticks_max);
     }
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_takes_back_what_older_saves_will_have_made_durable() {
+    fn a_truncation_lowers_the_durable_index_of_pending_saves() {
         let mut saves = saves();
         saves.accepted(HardState::default(), 9);
         saves.truncated(6);
@@ -251,12 +253,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_and_may_yet_be_lost_counts_once_it_is_durable() {
+    fn an_unsynced_recovered_log_counts_once_it_is_durable() {
         let mut saves = saves();
         let number = saves.found_undurable();
         assert_eq!((saves.durable_index(), saves.oldest_age()), (0, 0));
         saves.tick(false);
-        assert_eq!(saves.oldest_age(), 1, "a disk without room is like one that hangs");
+        assert_eq!(saves.oldest_age(), 1, "a full disk counts as stalled");
         saves.accepted(HardState::default(), 4);
         saves.durable(number);
         assert_eq!(saves.durable_index(), 3);

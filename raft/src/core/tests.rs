@@ -1,4 +1,4 @@
-//! Tests of the core, named after what the paper says where it says it.
+//! Tests of the core. Names refer to the section or figure of the paper, where there is one.
 
 #![expect(clippy::cast_possible_truncation, reason = "the numbers of a test are small")]
 

@@ -1,8 +1,7 @@
-//! Notes of the core for a trace: roles, votes with their reasons, commits, memberships.
+//! The core's trace events: role changes, votes with their reasons, commits and memberships.
 //!
-//! Above: whoever drives the core, and takes the notes away after each input. Below: nothing. Until
-//! somebody asks for notes, each costs one comparison. They have no time, since the core has none,
-//! and nothing in here ever looks at them.
+//! The caller collects the events after each input. While tracing is off, an event costs one
+//! comparison. Events have no timestamp, because the core has no clock, and never affect the core.
 
 use hardlog::Term;
 
@@ -12,15 +11,15 @@ use crate::{
     trace::{Part, What},
 };
 
-/// What was noted and not taken yet.
+/// Events that have not been collected yet.
 #[derive(Debug)]
 pub(super) struct EventBuffer {
     list: Vec<What>,
-    /// The part that was noted last.
+    /// The last role that was recorded.
     part: Part,
 }
 
-/// Why a vote is refused.
+/// Reasons for refusing a vote.
 pub(super) const LEADER_ALIVE: &str = "a leader is alive";
 pub(super) const ABSTAINS: &str = "it lost entries and has not caught up";
 pub(super) const DEFERRED: &str = "it may have lost entries and waits for the other voters";
@@ -28,7 +27,8 @@ pub(super) const OLDER_TERM: &str = "older term";
 pub(super) const LOG_OUTDATED: &str = "its log is behind";
 
 impl<L: LogView> Core<L> {
-    /// From now on notes are kept, beginning with how things stand. They must be taken.
+    /// Starts recording trace events, beginning with the current state. The caller must collect
+    /// them with [`Core::take_notes`], or they accumulate without limit.
     pub fn keep_notes(&mut self) {
         self.events = Some(EventBuffer { list: Vec::new(), part: self.part() });
         self.record_membership();
@@ -40,18 +40,18 @@ impl<L: LogView> Core<L> {
         Part::of(self.role(), self.membership().is_voter(self.id))
     }
 
-    /// What happened since the last time, in order.
+    /// Returns the trace events since the previous call, in order.
     pub fn take_notes(&mut self) -> Vec<What> {
-        self.events.as_mut().map(|notes| std::mem::take(&mut notes.list)).unwrap_or_default()
+        self.events.as_mut().map(|events| std::mem::take(&mut events.list)).unwrap_or_default()
     }
 
     #[inline]
     pub(super) fn record_event(&mut self, what: impl FnOnce(&Self) -> What) {
         if self.events.is_some() {
             let (part, what) = (self.part(), what(self));
-            if let Some(notes) = &mut self.events {
-                notes.part = if matches!(what, What::Role { .. }) { part } else { notes.part };
-                notes.list.push(what);
+            if let Some(events) = &mut self.events {
+                events.part = if matches!(what, What::Role { .. }) { part } else { events.part };
+                events.list.push(what);
             }
         }
     }
@@ -77,8 +77,8 @@ impl<L: LogView> Core<L> {
 
     pub(super) fn record_membership(&mut self) {
         self.record_event(|core| What::members(core.configurations.newest()));
-        // Whether a follower is a learner stands in the membership.
-        if self.events.as_ref().is_some_and(|notes| notes.part != self.part()) {
+        // A membership change can turn a follower into a learner, or the reverse.
+        if self.events.as_ref().is_some_and(|events| events.part != self.part()) {
             self.record_role("the membership changed");
         }
     }
@@ -92,8 +92,7 @@ impl<L: LogView> Core<L> {
         });
     }
 
-    /// Somebody asked for this node's vote in a term, or whether it would get it; refused if there
-    /// is a reason.
+    /// Records the decision on a vote or pre-vote request. `refused` is `None` if it was granted.
     pub(super) fn record_vote(
         &mut self,
         candidate: NodeId,
@@ -109,7 +108,7 @@ impl<L: LogView> Core<L> {
         });
     }
 
-    /// The same, where the message is not even looked at further.
+    /// Records the refusal of a vote or pre-vote request that is not processed any further.
     pub(super) fn record_ignored_vote(&mut self, message: &Message, why: &'static str) {
         let pre = match message.body {
             Body::Vote { .. } => false,

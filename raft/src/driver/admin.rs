@@ -1,7 +1,7 @@
-//! Orders of an operator: change the membership, hand the leadership over.
+//! Administrative requests: membership changes and leadership transfers.
 //!
-//! A change is answered once its entry is committed, a transfer once this node leads no more, or
-//! the core gave it up. Whoever asks while the node cannot is told why at once.
+//! A change is answered once its entry is committed. A transfer is answered once this node is no
+//! longer the leader, or the core has aborted it. A request that cannot start is refused at once.
 //!
 //! A change of the voters takes effect as soon as it is appended, and cannot be undone without a
 //! majority of the new voters. Unless it is forced, it is therefore proposed only after such a
@@ -19,14 +19,14 @@ use crate::{
 /// Election timeouts within which a majority of the new voters must respond.
 const CHECK_TIMEOUTS: u32 = 2;
 
-/// Who waits for an order, and may be refused by the core.
+/// The reply handle of a request that the core may refuse.
 pub(crate) type AdminCall<T> = Call<Result<T, Refused>>;
 
-/// Something to be done, and who waits for it.
+/// An administrative request, with its reply handle.
 pub(crate) enum AdminRequest {
     /// Change the membership; the answer is the index of the entry.
     Change(Change, AdminCall<Index>),
-    /// Hand the leadership over; the answer is who leads, or was to.
+    /// Transfer leadership; the answer is the new leader if it is known, or else the target.
     Transfer(Option<NodeId>, AdminCall<NodeId>),
     /// Take a snapshot now.
     Snapshot,
@@ -36,12 +36,12 @@ pub(crate) enum AdminRequest {
     EndGrace(AdminCall<bool>),
 }
 
-/// Orders that are being carried out.
+/// The requests in progress.
 #[derive(Default)]
 pub(super) struct PendingAdmin {
     checking: Option<CheckedChange>,
     changes: Vec<(EntryId, AdminCall<Index>)>,
-    /// The term that is to end, who is to take over, who waits.
+    /// The term in which the transfer started, its target and its reply handle.
     transfer: Option<(Term, NodeId, AdminCall<NodeId>)>,
 }
 
@@ -130,12 +130,12 @@ impl Driver {
         }
     }
 
-    /// Whether an order is waiting for the configuration entry at `index`.
+    /// Whether a request is waiting for the configuration entry at `index`.
     pub(crate) fn is_requested(&self, index: Index) -> bool {
         self.admin.changes.iter().any(|(id, _)| id.index == index)
     }
 
-    /// Changes the membership if that can be done now. Nobody waits for it.
+    /// Proposes a membership change if that is possible now, and ignores the result.
     pub(crate) fn try_change(&mut self, change: &Change) {
         let _later = self.core.propose_membership(change);
     }
@@ -155,7 +155,7 @@ impl Driver {
         }
     }
 
-    /// Answers those whose order is carried out, or can no longer be.
+    /// Answers the requests that have completed or can no longer complete.
     pub(super) fn answer_admin_requests(&mut self) {
         let (commit, term) = (self.core.commit(), self.core.term());
         let leads = self.core.role() == RoleName::Leader;
@@ -166,7 +166,7 @@ impl Driver {
                 call.answer(Ok(Ok(id.index)));
             } else if !committed && leads && id.term == term {
                 self.admin.changes.push((id, call));
-            } // Else it is dropped, which says that the outcome is not known.
+            } // Otherwise the call is dropped, which reports an unknown outcome.
         }
         let Some((of, to, call)) = self.admin.transfer.take() else { return };
         if !leads || term != of {

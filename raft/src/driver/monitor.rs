@@ -20,7 +20,7 @@ const LAG_TIMEOUTS_MAX: u32 = 8;
 const WAIT_TIMEOUTS_MIN: u32 = 2;
 
 pub(super) struct Monitor {
-    board: Arc<StatusCell>,
+    status_cell: Arc<StatusCell>,
     /// The commit index that ends the current round.
     target_index: Option<Index>,
     round_ticks: u32,
@@ -33,9 +33,9 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(board: Arc<StatusCell>) -> Self {
+    pub(super) fn new(status_cell: Arc<StatusCell>) -> Self {
         Self {
-            board,
+            status_cell,
             target_index: None,
             round_ticks: 0,
             caught_up: false,

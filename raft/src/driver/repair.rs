@@ -1,13 +1,13 @@
-//! Has the holes of the log filled: tells the core what is lacking, asks the other nodes for it, and
-//! takes what they give.
+//! Repairs faulty entries: reports them to the core, requests them from peers and handles the
+//! responses.
 //!
-//! - An entry that the others have trimmed comes with their snapshot, where this log holds the last
-//!   entry of that.
-//! - An applied entry that nobody gives goes with a snapshot of this node's own.
-//! - A log that lost its end hears from the leader where that one's ends.
+//! - If the peers have trimmed an entry, their snapshot is fetched instead, provided that this log
+//!   holds the snapshot's last entry.
+//! - If no peer supplies an entry that is already applied, a local snapshot replaces it.
+//! - A node with a lost tail asks the leader for its last index.
 //!
-//! Above: the round of the driver. Below: [`RepairClient`], which decides whom to ask, and the core, which knows
-//! what a node with holes may do. It writes nothing itself: refills go with the next save.
+//! [`RepairClient`] decides which peer to ask, and the core restricts what a node with faulty
+//! entries may do. This module writes nothing itself: refills are part of the next save.
 
 use std::{
     collections::BTreeSet,
@@ -30,32 +30,32 @@ use crate::{
     tasks::{ApplyTask, TransferTask},
 };
 
-/// Seconds without an answer after which an applied entry is left to a snapshot.
-const PATIENCE: u64 = 10;
-/// To list so many holes takes the log some 100 µs. Where there are more, it is asked less often.
-const HOLES_A_TICK: usize = 1000;
+/// Seconds without progress after which a snapshot replaces an applied faulty entry.
+const SNAPSHOT_AFTER_SECS: u64 = 10;
+/// Listing this many faulty entries takes about 100 µs. With more, the log is polled less often.
+const FAULTY_PER_TICK: usize = 1000;
 
 pub(super) struct RepairState {
     client: RepairClient,
     rate: RepairRate,
-    /// Says how far entries are applied.
+    /// Provides the applied index.
     status_cell: Arc<StatusCell>,
-    /// What the log lacks, in the order of indexes.
+    /// The faulty entries, in index order.
     faulty: Vec<Lack>,
-    /// It was said that something is lacking, and not yet that nothing is.
-    told: bool,
-    /// Ticks until the log is asked again.
-    rest: usize,
-    /// Somebody answered, and can be asked again.
+    /// Faulty entries have been logged, and the completion of their repair has not.
+    logged: bool,
+    /// Ticks until the log is polled again.
+    poll_delay: usize,
+    /// A peer has responded, so it can be sent another request.
     answered: bool,
-    /// Ticks for which something has been lacking.
+    /// Ticks since the repair started.
     ticks: u64,
-    /// Ticks since an entry came.
+    /// Ticks since an entry was last refilled.
     idle: u64,
-    /// Entries that came since then, and from whom.
+    /// The number of entries refilled in this repair, and the peers that supplied them.
     repaired: u64,
     sources: BTreeSet<NodeId>,
-    /// A snapshot that is to cover an entry: which entry, and what is known of the snapshot.
+    /// The download of a snapshot that covers a faulty entry.
     fetch: Option<Fetch>,
 }
 
@@ -66,28 +66,28 @@ struct Fetch {
     offset: u64,
 }
 
-/// What a node lacks, for those who look at it.
+/// The state of repair, for the node's status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RepairStatus {
-    /// Entries whose bytes are bad.
+    /// The number of faulty entries.
     pub(crate) faulty_count: u64,
-    /// The first and the last of them.
+    /// The first and last faulty index.
     pub(crate) range: Option<(Index, Index)>,
-    /// The log lost its end, and has not got everything again.
+    /// The log has a lost tail and has not caught up yet.
     pub(crate) tail_lost: bool,
-    /// The first entry that nobody gives.
+    /// The first entry that no peer can supply.
     pub(crate) waits_for: Option<EntryId>,
 }
 
 impl RepairState {
-    pub(super) fn new(pace: RepairRate, board: Arc<StatusCell>) -> Self {
+    pub(super) fn new(rate: RepairRate, status_cell: Arc<StatusCell>) -> Self {
         Self {
-            client: RepairClient::new(pace),
-            rate: pace,
-            status_cell: board,
+            client: RepairClient::new(rate),
+            rate,
+            status_cell,
             faulty: Vec::new(),
-            told: false,
-            rest: 0,
+            logged: false,
+            poll_delay: 0,
             answered: false,
             ticks: 0,
             idle: 0,
@@ -103,156 +103,153 @@ impl RepairState {
 }
 
 impl Driver {
-    /// What the node lacks.
+    /// Summarizes the data that the node is missing.
     pub(crate) fn repair_status(&self) -> RepairStatus {
-        let forgetful = self.core.tail_lost_term().is_some();
-        let Some(healing) = &self.repair else {
-            return RepairStatus { tail_lost: forgetful, ..RepairStatus::default() };
+        let tail_lost = self.core.tail_lost_term().is_some();
+        let Some(state) = &self.repair else {
+            return RepairStatus { tail_lost, ..RepairStatus::default() };
         };
-        let (first, last) = (healing.faulty.first(), healing.faulty.last());
+        let (first, last) = (state.faulty.first(), state.faulty.last());
         RepairStatus {
-            faulty_count: healing.faulty.len() as u64,
+            faulty_count: state.faulty.len() as u64,
             range: first.zip(last).map(|(first, last)| (first.id.index, last.id.index)),
-            tail_lost: forgetful,
-            waits_for: healing.client.waits_for(),
+            tail_lost,
+            waits_for: state.client.waits_for(),
         }
     }
 
-    /// The log is asked what it lacks, and the core is told.
+    /// Gets the current faulty entries from the log and passes them to the core.
     pub(super) fn refresh_faulty_entries(&mut self) {
-        let Some(healing) = &mut self.repair else { return };
-        healing.faulty = self.log.lacks();
-        healing.rest = healing.faulty.len() / HOLES_A_TICK;
-        let told = std::mem::replace(&mut healing.told, !healing.faulty.is_empty());
-        if !told && healing.faulty.is_empty() {
+        let Some(state) = &mut self.repair else { return };
+        state.faulty = self.log.lacks();
+        state.poll_delay = state.faulty.len() / FAULTY_PER_TICK;
+        let logged = std::mem::replace(&mut state.logged, !state.faulty.is_empty());
+        if !logged && state.faulty.is_empty() {
             return;
         }
-        self.core.set_faulty_entries(&healing.faulty, healing.status_cell.applied());
+        self.core.set_faulty_entries(&state.faulty, state.status_cell.applied());
         let id = self.core.id();
         if let (Some(first), Some(last), true) =
-            (healing.faulty.first(), healing.faulty.last(), !told)
+            (state.faulty.first(), state.faulty.last(), !logged)
         {
             let range = (first.id.index, last.id.index);
             let members = self.core.membership().members().keys().copied();
             let others = members.filter(|member| *member != id).collect();
             tracing::info!(
                 "{}",
-                logging::faulty_entries(id, healing.faulty.len() as u64, range, &others)
+                logging::faulty_entries(id, state.faulty.len() as u64, range, &others)
             );
-        } else if healing.faulty.is_empty() {
-            healing.is_healthy(id);
+        } else if state.faulty.is_empty() {
+            state.finish(id);
         }
     }
 
-    /// The log took these entries again.
+    /// Records that refills for `indexes` were written.
     pub(super) fn on_refilled(&mut self, indexes: &BTreeSet<Index>) {
-        let Some(healing) = self.repair.as_mut().filter(|_| !indexes.is_empty()) else { return };
-        healing.faulty.retain(|wanted| !indexes.contains(&wanted.id.index));
-        if healing.faulty.is_empty() {
+        let Some(state) = self.repair.as_mut().filter(|_| !indexes.is_empty()) else { return };
+        state.faulty.retain(|wanted| !indexes.contains(&wanted.id.index));
+        if state.faulty.is_empty() {
             self.refresh_faulty_entries();
         }
     }
 
-    /// Time passes.
+    /// Polls the log for faulty entries and sends the requests that are due.
     pub(super) fn tick_repair(&mut self, out: &mut Output) {
-        let Some(healing) = &mut self.repair else { return };
-        healing.client.tick();
-        if healing.rest > 0 {
-            healing.rest -= 1;
-            self.core.set_applied(healing.status_cell.applied());
+        let Some(state) = &mut self.repair else { return };
+        state.client.tick();
+        if state.poll_delay > 0 {
+            state.poll_delay -= 1;
+            self.core.set_applied(state.status_cell.applied());
         } else {
             self.refresh_faulty_entries();
         }
-        let Some(healing) = &mut self.repair else { return };
-        if healing.faulty.is_empty() {
-            healing.fetch = None;
+        let Some(state) = &mut self.repair else { return };
+        if state.faulty.is_empty() {
+            state.fetch = None;
         } else {
-            healing.ticks += 1;
-            healing.idle += 1;
+            state.ticks += 1;
+            state.idle += 1;
             self.snapshot_past_faulty(out);
         }
-        self.ask(out);
+        self.send_repair_requests(out);
     }
 
-    /// Asks those again who answered. By now the log has what they gave, so nobody is asked for it twice.
+    /// Sends further requests to the peers that have responded. Their refills are written by now,
+    /// so the same entries are not requested twice.
     pub(super) fn send_next_repair_requests(&mut self, out: &mut Output) {
-        let healing = self.repair.as_mut();
-        let answered = healing.is_some_and(|healing| std::mem::take(&mut healing.answered));
+        let state = self.repair.as_mut();
+        let answered = state.is_some_and(|state| std::mem::take(&mut state.answered));
         if answered && self.full_ticks.is_none() {
-            self.ask(out);
+            self.send_repair_requests(out);
         }
     }
 
-    /// Asks whom it is time to ask.
-    fn ask(&mut self, out: &mut Output) {
-        let Some(healing) = &mut self.repair else { return };
-        // A full disk takes nothing that comes. One question a second shows whether there is room.
-        let second = healing.rate.ticks_per_second;
+    /// Sends the requests that are due.
+    fn send_repair_requests(&mut self, out: &mut Output) {
+        let Some(state) = &mut self.repair else { return };
+        // A full disk cannot store responses. One request per second detects when space is free.
+        let second = state.rate.ticks_per_second;
         if self.full_ticks.is_some_and(|ticks| !u64::from(ticks).is_multiple_of(second)) {
             return;
         }
-        let mut errands = Vec::new();
+        let mut goals = Vec::new();
         if (self.core.tail_lost_term().is_some() || self.core.needs_leader_last())
             && let Some(leader) = self.core.leader()
         {
             let ask =
                 RepairRequest::End { term: self.core.term(), last: self.core.trusted_index() };
-            errands.push(RepairGoal { request: ask, only_peer: Some(leader) });
+            goals.push(RepairGoal { request: ask, only_peer: Some(leader) });
         }
-        if let Some(Fetch { reaches, id, offset }) = healing.fetch {
-            errands.push(RepairGoal {
+        if let Some(Fetch { reaches, id, offset }) = state.fetch {
+            goals.push(RepairGoal {
                 request: RepairRequest::Snapshot { reaches, id, offset },
                 only_peer: None,
             });
         }
-        if !errands.is_empty() || !healing.faulty.is_empty() {
+        if !goals.is_empty() || !state.faulty.is_empty() {
             let peers = self.rollback_guard.counters.connected_peers();
-            out.repair_requests.extend(healing.client.next_requests(
-                &peers,
-                &healing.faulty,
-                &errands,
-            ));
+            out.repair_requests.extend(state.client.next_requests(&peers, &state.faulty, &goals));
         }
     }
 
-    /// Another node answers.
+    /// Handles a peer's response.
     pub(super) fn on_repair_response(
         &mut self,
         from: NodeId,
         give: RepairResponse,
         out: &mut Output,
     ) {
-        let Some(healing) = &mut self.repair else {
+        let Some(state) = &mut self.repair else {
             if let RepairData::End { term, last } = give.given {
                 self.core.on_leader_last_index(term, last);
             }
             return;
         };
-        let Some((_, give)) = healing.client.on_response(from, give) else { return };
-        healing.answered = true;
+        let Some((_, give)) = state.client.on_response(from, give) else { return };
+        state.answered = true;
         match give.given {
             RepairData::Entries { entries, without } => {
                 let taken = entries.iter().filter(|entry| self.core.refill(entry)).count();
                 if taken > 0 {
                     metrics::entries_repaired(taken);
-                    healing.repaired += taken as u64;
-                    healing.idle = 0;
-                    healing.sources.insert(from);
+                    state.repaired += taken as u64;
+                    state.idle = 0;
+                    state.sources.insert(from);
                 }
                 self.look_for_snapshot(&without);
             }
-            RepairData::Snapshot(chunk) => self.take_piece(from, chunk, out),
+            RepairData::Snapshot(chunk) => self.on_snapshot_chunk_fetched(from, chunk, out),
             RepairData::End { term, last } => self.core.on_leader_last_index(term, last),
-            // The others may have a newer snapshot by now.
+            // The peers may have a newer snapshot by now.
             RepairData::Nothing => {
-                if let Some(fetch) = &mut healing.fetch {
+                if let Some(fetch) = &mut state.fetch {
                     (fetch.id, fetch.offset) = (None, 0);
                 }
             }
         }
     }
 
-    /// Answers what only a leader knows.
+    /// Answers a request for the last index, which only the leader can serve.
     pub(super) fn on_repair_request(
         &mut self,
         from: NodeId,
@@ -271,55 +268,55 @@ impl Driver {
 
     // ---- snapshots in place of entries
 
-    /// A peer has trimmed an entry that is to be applied here: a snapshot covers it.
+    /// Starts fetching a snapshot if a peer has trimmed an entry that is unapplied here.
     fn look_for_snapshot(&mut self, without: &[(Index, Unavailable)]) {
-        let Some(healing) = self.repair.as_mut().filter(|healing| healing.fetch.is_none()) else {
+        let Some(state) = self.repair.as_mut().filter(|state| state.fetch.is_none()) else {
             return;
         };
         let covers = |(index, why): &(Index, Unavailable)| match why {
-            Unavailable::Trimmed(Some(id)) if healing.is_unapplied(*index) => Some((*index, *id)),
+            Unavailable::Trimmed(Some(id)) if state.is_unapplied(*index) => Some((*index, *id)),
             _ => None,
         };
         let holds = |id: EntryId| self.core.term_at(id.index) == Slot::Present(id.term);
         let found = without.iter().filter_map(covers).find(|(_, id)| holds(*id));
-        healing.fetch = found.map(|(reaches, _)| Fetch { reaches, id: None, offset: 0 });
+        state.fetch = found.map(|(reaches, _)| Fetch { reaches, id: None, offset: 0 });
     }
 
-    fn take_piece(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Output) {
-        let Some(healing) = &mut self.repair else { return };
+    fn on_snapshot_chunk_fetched(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Output) {
+        let Some(state) = &mut self.repair else { return };
         let id = chunk.offer.id;
         if self.core.term_at(id.index) != Slot::Present(id.term) {
-            healing.fetch = None; // Whatever this log holds behind it would have to go.
+            state.fetch = None; // Installing it would discard the later entries.
             return;
         }
-        if let Some(fetch) = &mut healing.fetch {
+        if let Some(fetch) = &mut state.fetch {
             fetch.id = Some(id);
             out.transfer_tasks.push(TransferTask::Received { from, chunk });
         }
     }
 
-    /// A piece of a snapshot is stored, and the next one begins at `offset`.
+    /// Requests the snapshot chunk at `offset`, now that the previous one is stored.
     pub(super) fn on_repair_chunk_stored(&mut self, id: EntryId, offset: u64, out: &mut Output) {
-        let fetch = self.repair.as_mut().and_then(|healing| healing.fetch.as_mut());
+        let fetch = self.repair.as_mut().and_then(|state| state.fetch.as_mut());
         if let Some(fetch) = fetch.filter(|fetch| fetch.id == Some(id)) {
             fetch.offset = offset;
-            self.ask(out);
+            self.send_repair_requests(out);
         }
     }
 
-    /// A snapshot of another node is whole, and the log holds everything behind it. If it covers an
-    /// entry that is lacking and not applied, it takes the place of the log up to there.
+    /// Handles a peer's complete snapshot whose entries the log already holds. If it covers an
+    /// unapplied faulty entry, it replaces the log up to its index.
     pub(super) fn adopt_repair_snapshot(&mut self, mark: SnapshotMark, out: &mut Output) {
-        let Some(healing) = &mut self.repair else { return };
-        healing.fetch = None;
-        let covers = |index| healing.is_unapplied(index) && index <= mark.id.index;
+        let Some(state) = &mut self.repair else { return };
+        state.fetch = None;
+        let covers = |index| state.is_unapplied(index) && index <= mark.id.index;
         let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
-        let lacks = healing.faulty.iter().any(|wanted| covers(wanted.id.index));
+        let lacks = state.faulty.iter().any(|wanted| covers(wanted.id.index));
         if !lacks || marked >= mark.id.index || self.restore.is_some() {
             return;
         }
-        // The applier passes the hole now. What it holds is committed, so that may be before the log
-        // marks the snapshot.
+        // The applier can skip the faulty entry now. The snapshot holds only committed entries, so
+        // it is safe to restore it before its mark is written.
         self.installed.store(mark.id.index, Ordering::Release);
         self.unmarked_snapshot = Some(mark);
         self.dispatched = mark.id.index;
@@ -327,38 +324,43 @@ impl Driver {
         out.apply.push(ApplyTask::Restore(mark.id));
     }
 
-    /// An applied entry that nobody gives is of use only to followers, and a snapshot serves these too.
+    /// Replaces applied faulty entries that no peer supplies with a snapshot. Only followers still
+    /// need those entries, and a snapshot serves them too.
     fn snapshot_past_faulty(&mut self, out: &mut Output) {
-        let Some(healing) = &self.repair else { return };
-        let (pace, ticks) = (healing.rate, healing.ticks);
-        let late = healing.idle >= PATIENCE * pace.ticks_per_second;
-        let hole = healing.faulty.iter().map(|wanted| wanted.id.index);
-        let Some(hole) = hole.filter(|index| !healing.is_unapplied(*index)).max() else { return };
-        if !(late || self.core.wants_snapshot()) || !ticks.is_multiple_of(pace.ticks_per_second) {
+        let Some(state) = &self.repair else { return };
+        let (rate, ticks) = (state.rate, state.ticks);
+        let late = state.idle >= SNAPSHOT_AFTER_SECS * rate.ticks_per_second;
+        let last_faulty = state.faulty.iter().map(|wanted| wanted.id.index);
+        let Some(last_faulty) = last_faulty.filter(|index| !state.is_unapplied(*index)).max()
+        else {
+            return;
+        };
+        if !(late || self.core.wants_snapshot()) || !ticks.is_multiple_of(rate.ticks_per_second) {
             return;
         }
-        if self.log.snapshot_mark().is_some_and(|mark| mark.id.index >= hole) {
+        if self.log.snapshot_mark().is_some_and(|mark| mark.id.index >= last_faulty) {
             self.trim_to_snapshot();
         } else {
             out.apply.push(ApplyTask::Snapshot);
         }
     }
 
-    /// The last entry up to `index` that is lacking, if there is one.
+    /// The last faulty index at or before `index`, if any.
     pub(super) fn last_faulty(&self, index: Index) -> Option<Index> {
-        let lacks = self.repair.iter().flat_map(|healing| &healing.faulty);
-        lacks.map(|wanted| wanted.id.index).filter(|hole| *hole <= index).max()
+        let lacks = self.repair.iter().flat_map(|state| &state.faulty);
+        lacks.map(|wanted| wanted.id.index).filter(|faulty| *faulty <= index).max()
     }
 }
 
 impl RepairState {
-    fn is_healthy(&mut self, id: NodeId) {
-        let (ticks, healed) = (std::mem::take(&mut self.ticks), std::mem::take(&mut self.repaired));
+    fn finish(&mut self, id: NodeId) {
+        let (ticks, repaired) =
+            (std::mem::take(&mut self.ticks), std::mem::take(&mut self.repaired));
         self.idle = 0;
         let took = Duration::from_millis(ticks * 1000 / self.rate.ticks_per_second.max(1));
         tracing::info!(
             "{}",
-            logging::repaired(id, took, healed, &std::mem::take(&mut self.sources))
+            logging::repaired(id, took, repaired, &std::mem::take(&mut self.sources))
         );
     }
 }

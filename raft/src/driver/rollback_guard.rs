@@ -1,11 +1,11 @@
-//! Raises the numbers by which peers know this node's disk (see `rollback`), and keeps back what binds
-//! the node until the peers had a chance to say that the disk was put back.
+//! Raises the counters with which peers detect a rollback of this node's disk (see `rollback`), and
+//! withholds votes and acknowledgements until the peers have had a chance to report a rollback.
 //!
-//! Above: the round of the driver. Below: [`RollbackCounters`], which the connections share.
+//! The [`RollbackCounters`] are shared with the connections.
 //!
-//! Numbers go with the next batch of a save, where there is one, and are told once it is durable. A
-//! node that nobody has asked for anything since its start raises none: a copy that was started
-//! elsewhere by mistake then harms nobody.
+//! Counters are written with the next save, if there is one, and sent once that batch is durable. A
+//! node raises none until it has participated since its start, so a copy that was started elsewhere
+//! by mistake does not cause the original to be rejected.
 
 use std::sync::Arc;
 
@@ -24,22 +24,22 @@ pub(super) struct RollbackGuard {
     pub(super) counters: Arc<RollbackCounters>,
     /// Ticks since the start.
     ticks: u32,
-    /// The tick of the last raise.
+    /// The tick at which the counters were last raised.
     raised_at: Option<u32>,
-    /// The batch with numbers that are to be told once it is durable.
+    /// The batch whose counters are to be sent once it is durable.
     written: Option<Ticket>,
-    /// The next batch holds numbers.
+    /// The batch being built includes counters.
     pending: bool,
-    /// Since its start the node has answered somebody who counts on it, or has led.
-    takes_part: bool,
-    /// All peers had their say, or time enough for it.
-    is_known: bool,
-    /// Durable promises that wait for that.
-    kept: Vec<Message>,
+    /// Since its start, the node has sent a deferred reply or has been the leader.
+    participates: bool,
+    /// Every peer has had a chance to report a rollback, or the wait has timed out.
+    verified: bool,
+    /// Durable replies that are withheld until then.
+    withheld: Vec<Message>,
 }
 
-/// Whether others count on what the message says, and a disk that forgot something must not say it.
-fn binds(body: &Body) -> bool {
+/// Whether peers rely on the message, so that a node with a rolled-back disk must not send it.
+fn is_binding(body: &Body) -> bool {
     match body {
         Body::Vote { .. }
         | Body::VoteReply { granted: true }
@@ -58,17 +58,17 @@ fn binds(body: &Body) -> bool {
 }
 
 impl RollbackGuard {
-    /// `found` is what the log was opened with, if that is not known to be durable.
-    pub(super) fn new(numbers: Arc<RollbackCounters>, found: Option<Ticket>) -> Self {
+    /// `found` is the ticket of the recovered log, if that is not known to be durable.
+    pub(super) fn new(counters: Arc<RollbackCounters>, found: Option<Ticket>) -> Self {
         Self {
-            counters: numbers,
+            counters,
             ticks: 0,
             raised_at: None,
             written: found,
             pending: false,
-            takes_part: false,
-            is_known: false,
-            kept: Vec::new(),
+            participates: false,
+            verified: false,
+            withheld: Vec::new(),
         }
     }
 
@@ -76,26 +76,26 @@ impl RollbackGuard {
         self.ticks = self.ticks.saturating_add(1);
     }
 
-    /// A batch is made, without numbers so far.
+    /// Starts a new batch, which has no counters yet.
     pub(super) fn begin(&mut self) {
         self.pending = false;
     }
 
-    /// The slot's new value, if it is to go with the next batch. `saves` if that holds a save.
+    /// The counter slot's new value, if it needs writing. `saves` is whether the batch has a save.
     pub(super) fn slot_update(
         &mut self,
         saves: bool,
         role: RoleName,
         membership: &Membership,
     ) -> Option<Bytes> {
-        self.takes_part |= role == RoleName::Leader;
+        self.participates |= role == RoleName::Leader;
         if saves {
             self.counters.mark_raise_due();
         }
         let every = self.counters.config.ticks;
         let rested = self.raised_at.is_none_or(|at| self.ticks - at >= every);
-        // One raise at a time: what is told must be in a batch that is durable.
-        if self.takes_part && rested && self.written.is_none() && self.counters.raise() {
+        // Raise once at a time, because every counter that is sent must be in a durable batch.
+        if self.participates && rested && self.written.is_none() && self.counters.raise() {
             self.raised_at = Some(self.ticks);
         }
         let value = self.counters.unsaved(membership);
@@ -103,7 +103,7 @@ impl RollbackGuard {
         value
     }
 
-    /// The log took the batch. Whether it held numbers, which are to become durable soon.
+    /// Records that the batch was written. Returns whether it has counters and so needs a sync.
     pub(super) fn written(&mut self, ticket: Ticket) -> bool {
         let held = std::mem::take(&mut self.pending);
         if held {
@@ -113,7 +113,7 @@ impl RollbackGuard {
         held
     }
 
-    /// The log is durable up to here. Returns the new numbers and who is to hear them.
+    /// Handles a new durable watermark. Returns the counters to send, with their receivers.
     pub(super) fn durable(&mut self, durable: Ticket) -> Vec<(NodeId, u64)> {
         match self.written {
             Some(ticket) if ticket <= durable || self.counters.config.sends_before_durable => {
@@ -124,35 +124,35 @@ impl RollbackGuard {
         }
     }
 
-    /// Whether the node may say what binds it: once each of `peers` had its say since the start, or
-    /// `patience` ticks after it. Nobody campaigns sooner, so a peer that is away delays little.
+    /// Whether binding messages may be sent: once all `peers` have responded since the start, or
+    /// after `timeout` ticks. No node campaigns sooner, so an absent peer causes little delay.
     pub(super) fn may_send_replies(
         &mut self,
         peers: impl Iterator<Item = NodeId>,
-        patience: u32,
+        timeout: u32,
     ) -> bool {
-        self.is_known =
-            self.is_known || self.ticks >= patience || self.counters.have_answered(peers);
-        self.is_known
+        self.verified =
+            self.verified || self.ticks >= timeout || self.counters.have_answered(peers);
+        self.verified
     }
 
     /// The last result of [`RollbackGuard::may_send_replies`].
     pub(super) fn is_verified(&self) -> bool {
-        self.is_known
+        self.verified
     }
 
-    /// A promise that the disk covers: it leaves, or is kept for now.
+    /// Sends a durable reply, or withholds it if it is binding and the disk is not verified yet.
     pub(super) fn release(&mut self, message: Message, out: &mut Vec<Message>) {
-        if self.is_known || !binds(&message.body) {
-            self.takes_part |= !matches!(message.body, Body::Vote { .. });
+        if self.verified || !is_binding(&message.body) {
+            self.participates |= !matches!(message.body, Body::Vote { .. });
             out.push(message);
         } else {
-            self.kept.push(message);
+            self.withheld.push(message);
         }
     }
 
-    /// What was kept and may leave now.
+    /// Returns the withheld replies, if they may be sent now.
     pub(super) fn take_withheld(&mut self) -> Vec<Message> {
-        if self.is_known { std::mem::take(&mut self.kept) } else { Vec::new() }
+        if self.verified { std::mem::take(&mut self.withheld) } else { Vec::new() }
     }
 }

@@ -1,5 +1,4 @@
-//! Writes each save as one batch of the log, and handles the consequences: trims, full disks,
-//! losses.
+//! Writes each save to the log as one batch, and handles trims, full disks and recovery from loss.
 
 use std::sync::{Arc, PoisonError, atomic::Ordering};
 
@@ -17,14 +16,14 @@ use crate::{
     trace::What,
 };
 
-/// On a full disk a snapshot is tried again after so many ticks.
+/// The interval between snapshot attempts on a full disk.
 const SNAPSHOT_AGAIN_TICKS: u32 = 100;
 
 impl Driver {
-    /// Writes what is due: the core's save, the mark of a snapshot of this node's own, or both.
+    /// Writes the core's save, a pending snapshot mark, or both.
     pub(super) fn write(&mut self, save: Option<Save>, out: &mut Output) -> Result<(), Error> {
         let due = save.as_ref().map(|save| save.number);
-        let told = self.write_events(save.as_ref());
+        let events = self.write_events(save.as_ref());
         let first = self.log.first_log_index();
         if let Some(save) = &save {
             self.sizes.add(&save.entries);
@@ -35,12 +34,12 @@ impl Driver {
         let replaces = save.as_ref().is_some_and(replaces);
         let batch = self.batch(save);
         if batch.is_empty() {
-            self.note_whole(self.log.written());
+            self.record_tail_recovery(self.log.written());
             return Ok(());
         }
         match self.log.try_write(&batch) {
             Ok(ticket) => {
-                self.trace_written(told, ticket);
+                self.trace_written(events, ticket);
                 self.written(due, ticket);
                 if replaces {
                     self.refresh_faulty_entries();
@@ -52,15 +51,15 @@ impl Driver {
             }
             Err(LogError::WouldBlock) => out.retry_soon = true,
             Err(error @ LogError::Full { .. }) => {
-                tracing::warn!(%error, "the disk is full: the node takes no entries until there is room");
-                self.give_up(due, "its disk is full");
+                tracing::warn!(%error, "the disk is full; refusing entries until space is freed");
+                self.abandon_save(due, "its disk is full");
                 self.full_ticks.get_or_insert(0);
             }
-            // The node was started with limits that fit, so a peer with others sent it. It harms
-            // nobody but who sends it again and again.
+            // This node's limits were checked at startup, so a peer with higher limits sent the
+            // entries. That only hurts the sender, which will keep resending them.
             Err(error @ LogError::TooLarge { .. }) => {
-                tracing::error!(%error, "a peer sent more than a batch of this log holds");
-                self.give_up(due, "more than a batch of its log holds");
+                tracing::error!(%error, "a peer's entries exceed this log's batch size limit");
+                self.abandon_save(due, "more than a batch of its log holds");
             }
             Err(error) => return Err(Error::Log(error)),
         }
@@ -77,7 +76,7 @@ impl Driver {
             }
             if let Some(id) = save.reset {
                 batch.reset(id.index + 1, Some(id));
-                // The applier may meet the hole as soon as the batch is written.
+                // The applier may find its next entries gone as soon as the batch is written.
                 self.installed.store(id.index, Ordering::Release);
             }
             if let Some(from) = save.truncate_from {
@@ -96,7 +95,7 @@ impl Driver {
                 let mark = self.install.expect("the core resets only what is installed");
                 assert!(Some(mark.id) == save.reset, "{mark:?} is not {:?}", save.reset);
                 batch.snapshot_mark(mark);
-                // Older than what is installed, so never to be marked.
+                // A pending local snapshot is older than the installed one, so it is never marked.
                 self.unmarked_snapshot = None;
             }
         } else if self.due_mark().is_some() && self.core.hard_state() != self.log.hard_state() {
@@ -106,7 +105,7 @@ impl Driver {
         if self.seen_peers_dirty {
             boot::put_seen_peers(&mut batch, &mut self.seen_peers, self.core.membership());
         }
-        // On a full disk numbers go only with what is tried anyway.
+        // On a full disk, counters are only added to a batch that is being written anyway.
         if saves || self.seen_peers_dirty || self.full_ticks.is_none() {
             self.put_counters(&mut batch, saves);
         }
@@ -131,48 +130,48 @@ impl Driver {
         }
     }
 
-    /// Whether what this log may have lost before it was opened no longer matters: it holds, durably, all
-    /// that its leader had, or a committed entry of a later term than the one in which it was opened.
+    /// Whether the node has recovered from a loss of entries. The log must durably hold everything
+    /// that its leader had, or a committed entry of a later term than the one it was opened in.
     ///
-    /// Why that: terms are promises and never forgotten, so whatever this node acknowledged before
-    /// was of that term or an older one. What of it was committed stands before every entry of a
-    /// later term (Leader Completeness), and where an entry matches, so does everything before it
-    /// (Log Matching). The same term proves nothing: its leader may have counted what is lost.
+    /// Terms are never lost, so everything that this node acknowledged was from that term or an
+    /// earlier one. Whatever of it was committed precedes every entry of a later term (Leader
+    /// Completeness), and a matching entry implies that all earlier ones match (Log Matching). An
+    /// entry of the same term proves nothing, because its leader may have counted the lost entries.
     fn has_made_up_for_loss(&self) -> bool {
         let Some(opened_in) = self.loss_term else { return false };
-        // DURABILITY: a power cut may leave a promise and take the entries that were written with it.
+        // DURABILITY: a power cut may keep a promise slot but lose the entries of its batch.
         let asked = self.tail_recovered_at.is_some_and(|ticket| self.log.durable() >= ticket);
         asked || matches!(self.core.term_at(self.apply_to), Slot::Present(term) if term > opened_in)
     }
 
-    /// The log holds all that the core does, with the batch of `ticket`.
-    fn note_whole(&mut self, ticket: Ticket) {
+    /// Remembers `ticket`, which covers all of the core's entries, if it completes a lost tail.
+    fn record_tail_recovery(&mut self, ticket: Ticket) {
         if self.core.tail_lost_term().is_none() && boot::tail_lost_term(&self.log).is_some() {
             self.tail_recovered_at.get_or_insert(ticket);
         }
     }
 
-    /// The snapshot of this node's own that may be marked now: never one ahead of the commit index,
-    /// which goes back where a full disk took what was committed.
+    /// The pending snapshot mark, if it may be written now. It must not be ahead of the commit
+    /// index, which decreases when a full disk forces committed entries to be discarded.
     pub(super) fn due_mark(&self) -> Option<SnapshotMark> {
         self.unmarked_snapshot.filter(|mark| mark.id.index <= self.core.commit())
     }
 
-    /// First index to keep once a snapshot up to `index` is marked: some entries stay for followers
-    /// that are a little behind, and those that a follower needs to catch up.
-    /// On a full disk nothing stays: whoever is behind is sent a snapshot.
+    /// The first index to keep once a snapshot at `index` is marked. Some entries are retained for
+    /// followers that lag slightly or are catching up. On a full disk none are, and lagging
+    /// followers get a snapshot instead.
     pub(super) fn trim_to(&self, index: Index) -> Index {
         let end = index + 1;
         let kept = end.saturating_sub(self.retained_entries).max(self.sizes.keep_from(end));
         let kept = kept.min(self.retention.floor());
-        // Nobody can be sent what is lacking, so it need not stay.
-        let kept = kept.max(self.last_faulty(index).map_or(0, |hole| hole + 1));
+        // A faulty entry cannot be sent, so there is no point in retaining it or earlier ones.
+        let kept = kept.max(self.last_faulty(index).map_or(0, |faulty| faulty + 1));
         let from = if self.full_ticks.is_some() { end } else { kept };
         from.min(self.transfers.floor())
     }
 
-    /// The way out of a full disk: what is behind the newest snapshot goes, and a newer one is
-    /// asked for, which may find the room that this made.
+    /// Recovers from a full disk: trims the entries that the newest snapshot covers, and requests a
+    /// newer snapshot, which may fit in the freed space.
     pub(super) fn free_disk_space(&mut self, out: &mut Output) {
         let Some(ticks) = self.full_ticks else { return };
         self.full_ticks = Some(ticks.saturating_add(1));
@@ -183,34 +182,34 @@ impl Driver {
         self.trim_to_snapshot();
     }
 
-    /// Drops what need not stay behind the snapshot that the log marks. Returns false if the
-    /// log did not accept the trim.
+    /// Trims the entries that the marked snapshot covers and that need not be retained. Returns
+    /// false if the log did not accept the trim.
     pub(super) fn trim_to_snapshot(&mut self) -> bool {
         let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let (first, to) = (self.log.first_log_index(), self.trim_to(marked));
         if marked == 0 || to <= first || self.due_mark().is_some() {
             return true;
         }
-        // By itself: with entries beside it the batch might find no room either.
+        // Use a separate batch, because one with entries might not fit on a full disk.
         let mut batch = Batch::new();
         batch.trim_before(to);
         boot::keep_maybe_lost(&mut batch, &self.log);
-        let mut told = self.write_events(None);
-        told.push(What::TrimPrefix { first: to });
+        let mut events = self.write_events(None);
+        events.push(What::TrimPrefix { first: to });
         match self.log.try_write(&batch) {
             Ok(ticket) => {
-                self.trace_written(told, ticket);
+                self.trace_written(events, ticket);
                 self.trimmed(first, ticket);
                 true
             }
             Err(error) => {
-                tracing::debug!(%error, "nothing can be trimmed for now");
+                tracing::debug!(%error, "could not trim the log; will retry");
                 false
             }
         }
     }
 
-    /// The log took a batch; before, it began at `first`.
+    /// Handles a trim in the batch that was just written. `first` is the previous first index.
     fn trimmed(&mut self, first: Index, ticket: Ticket) {
         let now = self.log.first_log_index();
         if now == first {
@@ -220,21 +219,21 @@ impl Driver {
         if self.full_ticks.is_some() {
             tracing::info!(
                 first = now,
-                "the disk is full: entries behind the snapshot are trimmed"
+                "the disk is full; trimmed the entries that the snapshot covers"
             );
-            // DURABILITY: files go only once the trim is durable, and nothing else may ask for that.
+            // DURABILITY: files are deleted only once the trim is durable; no other sync may come.
             self.request_sync(ticket);
             self.core.shorten_pause();
         }
     }
 
     fn written(&mut self, due: Option<SaveNumber>, ticket: Ticket) {
-        // The commit index and a snapshot's mark promise nothing to anybody.
-        // DURABILITY: a batch of those alone is not synced; it goes with the next sync, and the
-        // engine removes no file before the mark that allows it is durable.
+        // No peer relies on the commit index or a snapshot mark being durable.
+        // DURABILITY: a batch with only those is not synced, and is covered by the next sync. The
+        // engine deletes no file before the mark that allows it is durable.
         self.unmarked_snapshot =
             self.unmarked_snapshot.filter(|mark| mark.id.index > self.core.commit());
-        self.note_whole(ticket);
+        self.record_tail_recovery(ticket);
         if self.abstains && !boot::abstains(&self.log) {
             tracing::info!("the node has caught up and votes again");
             (self.abstains, self.loss_term) = (false, None);
@@ -246,14 +245,14 @@ impl Driver {
             self.request_sync(ticket);
         }
         if std::mem::take(&mut self.seen_peers_dirty) {
-            // DURABILITY: what a peer showed of itself outlives a restart of all: the slot is a
-            // promise, since to forget it is to accept an older copy of that peer's disk. Nobody
-            // waits for this sync.
+            // DURABILITY: the peers' identities must survive a restart of the entire cluster. They
+            // are in a promise slot, because forgetting them would let an older copy of a peer's
+            // disk be accepted. Nothing waits for this sync.
             self.request_sync(ticket);
         }
         if self.rollback_guard.written(ticket) {
-            // DURABILITY: peers hear a number only once it is durable, or a healthy disk could hold
-            // less than they know; and what they told is remembered like a promise. Nobody waits.
+            // DURABILITY: a counter is sent only once it is durable, or a healthy disk could look
+            // rolled back. The peers' counters are in the same promise slot. Nothing else waits.
             self.request_sync(ticket);
         }
         let Some(number) = due else {
@@ -269,7 +268,7 @@ impl Driver {
         self.request_sync(ticket);
     }
 
-    /// DURABILITY: the sync that covers `ticket`; one serves all that are asked for meanwhile.
+    /// DURABILITY: requests a sync that covers `ticket`. Concurrent requests share one sync.
     pub(super) fn request_sync(&self, ticket: Ticket) {
         let wake = Arc::clone(&self.wake);
         let failure = Arc::clone(&self.sync_failure);
@@ -281,14 +280,14 @@ impl Driver {
         });
     }
 
-    /// Looks whether a sync failed. A full disk is asked again at the next tick; after anything else
-    /// the log has stopped, and so does the node: it would keep silent for ever.
+    /// Checks for a failed sync. On a full disk it is retried on the next tick. Any other error has
+    /// poisoned the log, so the node stops instead of staying unresponsive forever.
     pub(super) fn check_sync(&mut self) -> Result<(), Error> {
         let failure = self.sync_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
         match failure {
             None => Ok(()),
             Some(error @ LogError::Full { .. }) => {
-                tracing::warn!(%error, "a sync failed and is tried again");
+                tracing::warn!(%error, "a sync failed because the disk is full; will retry");
                 self.retry_sync = true;
                 Ok(())
             }
@@ -296,18 +295,18 @@ impl Driver {
         }
     }
 
-    /// The log does not take it: as if the node had stopped before this save and started again.
-    fn give_up(&mut self, due: Option<SaveNumber>, why: &'static str) {
+    /// Discards a save that the log rejected, as if the node had restarted just before it.
+    fn abandon_save(&mut self, due: Option<SaveNumber>, why: &'static str) {
         let Some(due) = due else { return };
         self.core.abandon_unsaved(why);
-        // What made up for a loss may be gone, and what was replaced may be back.
+        // The discarded changes may have made up for a loss, or replaced faulty entries.
         self.remember_loss();
         self.refresh_faulty_entries();
         self.deferred_replies.retain(|promise| promise.needs() < due);
         self.install = None;
     }
 
-    /// Once the batch that marks an installed snapshot is durable, the state machine gets it.
+    /// Restores an installed snapshot to the state machine once its mark is durable.
     pub(super) fn finish_install(&mut self, proof: Durable, out: &mut Output) {
         let Some((number, mark)) = self.restore else { return };
         if number <= proof.number() {

@@ -1,36 +1,34 @@
-//! Estimates the bytes of log behind a snapshot. A limit on the number of entries alone would keep
-//! far too much if entries are large.
+//! Estimates the size of the entries that are retained before a snapshot. A limit on their number
+//! alone would retain far too much if entries are large.
 //!
-//! Entries are counted in blocks, so what is kept may be less than the bound by one block, and never
-//! more. What the log held when it was opened is one block.
-//!
-//! Above: the driver, which trims. Below: nothing.
+//! Entries are counted in blocks, so the retained size may be up to one block below the limit, but
+//! never above it. The entries that the log held when it was opened form one block.
 
 use std::{collections::VecDeque, ops::Range};
 
 use hardlog::{Entry, Index};
 
-/// Blocks into which the bound is divided.
+/// The number of blocks into which the limit is divided.
 const BLOCKS: u64 = 32;
 /// Keeps estimates accurate if the bound is very large.
 const BLOCK_BYTES_MAX: u64 = 1 << 20;
-/// What an entry counts besides its payload.
+/// Bytes counted per entry in addition to its payload.
 const ENTRY_OVERHEAD: u64 = 32;
 
 #[derive(Debug)]
 pub(super) struct LogSizeEstimator {
     bytes_max: u64,
-    /// First index and bytes of each, oldest first.
+    /// The first index and size of each block, oldest first.
     blocks: VecDeque<(Index, u64)>,
 }
 
 impl LogSizeEstimator {
-    /// A log that begins at `first` and holds `bytes`; `bytes_max` are to stay behind a snapshot.
+    /// For a log that starts at `first` and holds `bytes`. At most `bytes_max` are to be retained.
     pub(super) fn new(bytes_max: u64, first: Index, bytes: u64) -> Self {
         Self { bytes_max, blocks: VecDeque::from([(first, bytes)]) }
     }
 
-    /// These stand in the log now, and nothing after them.
+    /// Records appended entries, which replace any at the same or later indexes.
     pub(super) fn add(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first().map(Entry::index) else { return };
         while self.blocks.back().is_some_and(|(begin, _)| *begin >= first) {
@@ -46,7 +44,7 @@ impl LogSizeEstimator {
         }
     }
 
-    /// The log begins at `first` now.
+    /// Records that the log now starts at `first`.
     pub(super) fn trim(&mut self, first: Index) {
         while self.blocks.get(1).is_some_and(|(next, _)| *next <= first) {
             self.blocks.pop_front();
@@ -63,7 +61,7 @@ impl LogSizeEstimator {
         shares.sum()
     }
 
-    /// First index to keep where a snapshot reaches up to `end`, which is not part of it.
+    /// The first index to keep, given a snapshot that covers the entries before `end`.
     pub(super) fn keep_from(&self, end: Index) -> Index {
         let (mut from, mut bytes) = (end, 0_u64);
         for (first, block) in self.blocks.iter().rev().filter(|(first, _)| *first < end) {
@@ -86,22 +84,22 @@ mod tests {
     }
 
     #[test]
-    fn no_more_bytes_stay_than_are_wanted_and_small_entries_all_stay() {
+    fn retained_bytes_stay_within_the_limit() {
         let mut sizes = LogSizeEstimator::new(32_000, 1, 0);
         sizes.add(&entries(1, 100, 968));
         assert_eq!(sizes.keep_from(101), 69, "32 entries of 1000 bytes");
-        assert_eq!(sizes.keep_from(91), 59, "what stands after a snapshot is not behind it");
+        assert_eq!(sizes.keep_from(91), 59, "entries after the snapshot do not count");
         sizes.trim(69);
         assert_eq!((sizes.keep_from(101), sizes.blocks.len()), (69, 32));
         let mut sizes = LogSizeEstimator::new(32_000, 1, 5000);
         sizes.add(&entries(60, 100, 8));
-        assert_eq!(sizes.keep_from(101), 1, "all of it is little");
+        assert_eq!(sizes.keep_from(101), 1, "everything fits within the limit");
         sizes.add(&entries(101, 101, 40_000));
-        assert_eq!(sizes.keep_from(102), 102, "one entry is more than may stay");
+        assert_eq!(sizes.keep_from(102), 102, "a single entry exceeds the limit");
     }
 
     #[test]
-    fn what_was_cut_off_does_not_count() {
+    fn truncated_entries_do_not_count() {
         let mut sizes = LogSizeEstimator::new(32_000, 1, 0);
         sizes.add(&entries(1, 10, 968));
         sizes.add(&entries(11, 40, 5000));

@@ -1,5 +1,5 @@
-//! Whole clusters of drivers over simulated disks, in one thread, from one seed: what the pure
-//! core's own tests cannot see, the log under it and the order of saving, syncing and sending.
+//! Runs clusters of drivers on simulated disks, in one thread and from one seed. This covers what
+//! the core's tests cannot: the real log, and the order of writing, syncing and sending.
 
 mod changes;
 mod disk_full;

@@ -1,8 +1,7 @@
-//! Notes of the driver for a trace: those of the core, and events of the log.
+//! The driver's trace events: those forwarded from the core, and those about the log.
 //!
-//! Above: the round of the driver. Below: a [`Voice`](crate::trace::Voice), which says nothing
-//! unless somebody listens. Time is looked at here and nowhere else in the driver, to measure;
-//! nothing depends on it.
+//! Events go to a [`Voice`](crate::trace::Voice), which discards them unless tracing is enabled.
+//! This is the only place where the driver reads a clock, and it does so only for measurement.
 
 use std::collections::VecDeque;
 
@@ -11,7 +10,7 @@ use hardlog::{EntryId, Ticket};
 use super::Driver;
 use crate::{ready::Save, trace::What};
 
-/// Batches that the log took and that are not known to be durable, with the time of each.
+/// Batches that are written but not known to be durable, each with the time of its write.
 #[derive(Debug)]
 pub(super) struct Unsynced {
     batches: VecDeque<(Ticket, u64)>,
@@ -28,7 +27,7 @@ impl Unsynced {
 }
 
 impl Driver {
-    /// Passes on what the core noted.
+    /// Forwards the core's trace events.
     #[inline]
     pub(super) fn trace_core_events(&mut self) {
         if self.node_tracer.is_on() {
@@ -41,18 +40,18 @@ impl Driver {
         self.node_tracer.note(|| What::Snapshot { what: what.into(), index, term });
     }
 
-    /// What is to be told of the next batch once the log took it.
+    /// The events to emit if the next batch is written successfully.
     pub(super) fn write_events(&self, save: Option<&Save>) -> Vec<What> {
         if !self.node_tracer.is_on() {
             return Vec::new();
         }
-        let mut told = Vec::new();
+        let mut events = Vec::new();
         if let Some(after) = save.and_then(|save| save.truncate_from) {
-            told.push(What::TrimTail { after: after.saturating_sub(1) });
+            events.push(What::TrimTail { after: after.saturating_sub(1) });
         }
         let hard_state = save.and_then(|save| save.hard_state);
         let entries = save.map_or(&[][..], |save| &save.entries);
-        told.push(What::Write {
+        events.push(What::Write {
             first: entries.first().map(hardlog::Entry::index),
             last: entries.last().map(hardlog::Entry::index),
             term: hard_state.map(|state| state.term),
@@ -63,15 +62,15 @@ impl Driver {
         let trim = self.due_mark().map(|mark| self.trim_to(mark.id.index));
         let first = self.log.first_log_index();
         let begins = reset.or(trim.filter(|to| *to > first));
-        told.extend(begins.map(|first| What::TrimPrefix { first }));
-        told
+        events.extend(begins.map(|first| What::TrimPrefix { first }));
+        events
     }
 
-    /// The log took it.
-    pub(super) fn trace_written(&mut self, told: Vec<What>, ticket: Ticket) {
+    /// Emits the events of a batch that was written.
+    pub(super) fn trace_written(&mut self, events: Vec<What>, ticket: Ticket) {
         self.unsynced.count += 1;
         self.unsynced.batches.push_back((ticket, self.node_tracer.now()));
-        told.into_iter().for_each(|what| self.node_tracer.note(|| what));
+        events.into_iter().for_each(|what| self.node_tracer.note(|| what));
         let segment = self.log.incarnation();
         if segment != self.unsynced.segment {
             self.unsynced.segment = segment;
@@ -79,7 +78,7 @@ impl Driver {
         }
     }
 
-    /// The log's watermark may have risen.
+    /// Emits a sync event if more batches have become durable.
     pub(super) fn trace_synced(&mut self) {
         let durable = self.syncer.durable();
         let done = self.unsynced.batches.partition_point(|(ticket, _)| *ticket <= durable);

@@ -1,8 +1,8 @@
-//! Snapshots on their way to followers: who gets which, and when to try again.
+//! Tracks the snapshots being sent to followers, and retries stalled transfers.
 //!
-//! One piece at a time: the follower's answer to one asks for the next. Answers may be lost, so a
-//! transfer that stands still is offered again, and given up after a while; the core then probes
-//! the follower afresh.
+//! One chunk is in flight at a time, and the follower's reply requests the next. Replies may be
+//! lost, so a stalled transfer is offered again and eventually aborted. The core then probes the
+//! follower again.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::{
 
 /// Ticks without an answer after which a snapshot is offered again.
 const OFFER_AGAIN_TICKS: u32 = 15;
-/// Offers without progress after which the transfer is given up.
+/// Offers without progress after which the transfer is aborted.
 const OFFERS_MAX: u32 = 10;
 
 #[derive(Debug, Default)]
@@ -26,20 +26,20 @@ pub(super) struct Transfers(BTreeMap<NodeId, Transfer>);
 #[derive(Debug)]
 struct Transfer {
     id: EntryId,
-    /// What was last asked for.
+    /// The offset that was last requested.
     offset: Option<u64>,
     quiet_ticks: u32,
     offers: u32,
 }
 
 impl Transfers {
-    /// The follower needs a snapshot.
+    /// Starts sending the snapshot `id` to a follower.
     pub(super) fn begin(&mut self, to: NodeId, id: EntryId, out: &mut Output) {
         self.0.insert(to, Transfer { id, offset: None, quiet_ticks: 0, offers: 1 });
         out.transfer_tasks.push(TransferTask::Offer { to, id });
     }
 
-    /// The follower asks for bytes. The same question twice in a row is a doubled message.
+    /// Handles a request for the chunk at `offset`. A quick repeat is ignored as a duplicate.
     pub(super) fn on_chunk_request(
         &mut self,
         to: NodeId,
@@ -65,7 +65,7 @@ impl Transfers {
         self.0.remove(&to);
     }
 
-    /// Forgets followers that need no snapshot any more.
+    /// Ends the transfers to followers that no longer need a snapshot.
     pub(super) fn retain<L: LogView>(&mut self, core: &Core<L>, out: &mut Output) {
         let needs = |id: &NodeId| {
             let peer = core.followers().and_then(|followers| followers.get(id));
@@ -80,7 +80,7 @@ impl Transfers {
         });
     }
 
-    /// Time passes. Returns the transfers that are given up.
+    /// Advances by one tick. Returns the followers whose transfers were aborted.
     pub(super) fn tick(&mut self, out: &mut Output) -> Vec<NodeId> {
         let mut failed = Vec::new();
         for (to, transfer) in &mut self.0 {
@@ -100,7 +100,7 @@ impl Transfers {
         failed
     }
 
-    /// First index that a snapshot on its way needs to stay.
+    /// The first index that must not be trimmed, because it follows a snapshot being sent.
     pub(super) fn floor(&self) -> Index {
         self.0.values().map(|transfer| transfer.id.index + 1).min().unwrap_or(Index::MAX)
     }
@@ -112,42 +112,42 @@ mod tests {
 
     const ID: EntryId = EntryId::new(9, 2);
 
-    fn carried(act: impl FnOnce(&mut Output)) -> Vec<String> {
+    fn tasks_of(act: impl FnOnce(&mut Output)) -> Vec<String> {
         let mut out = Output::default();
         act(&mut out);
         let name = |job: &TransferTask| match job {
             TransferTask::Offer { to, .. } => format!("offer {to}"),
-            TransferTask::SendChunk { to, offset, .. } => format!("piece {to} {offset}"),
-            TransferTask::Close { to } => format!("forget {to}"),
+            TransferTask::SendChunk { to, offset, .. } => format!("chunk {to} {offset}"),
+            TransferTask::Close { to } => format!("close {to}"),
             TransferTask::Received { from, .. } => format!("received {from}"),
         };
         out.transfer_tasks.iter().map(name).collect()
     }
 
     #[test]
-    fn pieces_follow_the_followers_answers_and_doubled_answers_send_nothing() {
+    fn chunks_are_sent_on_request_and_duplicate_requests_are_ignored() {
         let mut transfers = Transfers::default();
-        assert_eq!(carried(|out| transfers.begin(2, ID, out)), ["offer 2"]);
+        assert_eq!(tasks_of(|out| transfers.begin(2, ID, out)), ["offer 2"]);
         assert_eq!(transfers.floor(), 10);
-        assert_eq!(carried(|out| transfers.on_chunk_request(2, ID, 0, out)), ["piece 2 0"]);
-        assert!(carried(|out| transfers.on_chunk_request(2, ID, 0, out)).is_empty());
-        assert_eq!(carried(|out| transfers.on_chunk_request(2, ID, 100, out)), ["piece 2 100"]);
+        assert_eq!(tasks_of(|out| transfers.on_chunk_request(2, ID, 0, out)), ["chunk 2 0"]);
+        assert!(tasks_of(|out| transfers.on_chunk_request(2, ID, 0, out)).is_empty());
+        assert_eq!(tasks_of(|out| transfers.on_chunk_request(2, ID, 100, out)), ["chunk 2 100"]);
         assert!(
-            carried(|out| transfers.on_chunk_request(2, EntryId::new(8, 2), 0, out)).is_empty()
+            tasks_of(|out| transfers.on_chunk_request(2, EntryId::new(8, 2), 0, out)).is_empty()
         );
-        assert!(carried(|out| transfers.on_chunk_request(3, ID, 0, out)).is_empty());
+        assert!(tasks_of(|out| transfers.on_chunk_request(3, ID, 0, out)).is_empty());
     }
 
     #[test]
-    fn a_transfer_that_stands_still_is_offered_again_and_given_up_in_the_end() {
+    fn a_stalled_transfer_is_offered_again_and_eventually_aborted() {
         let mut transfers = Transfers::default();
         transfers.begin(2, ID, &mut Output::default());
         let mut offers = 0;
         for tick in 1.. {
             let mut failed = Vec::new();
-            let jobs = carried(|out| failed = transfers.tick(out));
+            let jobs = tasks_of(|out| failed = transfers.tick(out));
             if !failed.is_empty() {
-                assert_eq!((failed, jobs), (vec![2], vec!["forget 2".to_owned()]));
+                assert_eq!((failed, jobs), (vec![2], vec!["close 2".to_owned()]));
                 break;
             }
             offers += jobs.len();

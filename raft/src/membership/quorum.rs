@@ -1,8 +1,7 @@
-//! Majorities, as pure functions over one set of voters, or over two of which both have to agree
-//! (joint consensus, section 6).
+//! Majority calculations over one set of voters, or over two sets that must both agree (joint
+//! consensus, section 6).
 //!
-//! Nothing else counts nodes. A node that is not in a set never counts, whatever it
-//! says.
+//! All quorum counting is done here. A node outside the sets never counts.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +9,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::NodeId;
 
-/// The nodes whose majority decides.
+/// A set of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voters(BTreeSet<NodeId>);
 
-/// How a vote stands.
+/// The state of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tally {
-    /// A majority said yes.
+    /// A majority granted the vote.
     Won,
     /// A majority can no longer be reached.
     Lost,
-    /// Neither yet.
+    /// The result is still undecided.
     Open,
 }
 
@@ -32,7 +31,7 @@ impl FromIterator<NodeId> for Voters {
 }
 
 impl Voters {
-    /// Whether the node counts.
+    /// Whether the node is in the set.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.0.contains(&id)
@@ -43,7 +42,7 @@ impl Voters {
         self.0.iter().copied()
     }
 
-    /// Whether nobody votes.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -57,13 +56,13 @@ impl Voters {
         self.0.remove(&id);
     }
 
-    /// How many make a majority.
+    /// The size of a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.0.len() / 2 + 1
     }
 
-    /// How a vote stands: each voter's answer is yes, no, or not known yet.
+    /// Counts the votes. `answer` returns a voter's decision, or `None` if it has not replied.
     pub fn tally(&self, answer: impl Fn(NodeId) -> Option<bool>) -> Tally {
         let answers: Vec<_> = self.iter().map(answer).collect();
         let yes = answers.iter().filter(|a| **a == Some(true)).count();
@@ -85,7 +84,7 @@ impl Voters {
     }
 }
 
-/// How a vote stands that `voters` and, unless it is empty, `outgoing` have to win.
+/// Counts a vote that needs a majority of `voters` and, unless it is empty, of `outgoing`.
 pub fn joint_tally(
     voters: &Voters,
     outgoing: &Voters,
@@ -141,7 +140,7 @@ mod tests {
         assert_eq!(tally([Some(true), None, Some(true)]), Tally::Won);
         assert_eq!(tally([Some(true), Some(false), Some(false)]), Tally::Lost);
         assert_eq!(tally([Some(true), Some(false), None]), Tally::Open);
-        assert_eq!(voters(0).tally(|_| Some(true)), Tally::Lost, "nobody elects nobody");
+        assert_eq!(voters(0).tally(|_| Some(true)), Tally::Lost, "an empty set cannot win a vote");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Memberships as values.
+//! Tests of membership changes, validation and encoding.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ fn section_6_a_joint_membership_needs_both_majorities_and_is_left_for_the_new_on
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused() {
+fn invalid_changes_are_refused() {
     let three = voters(&[1, 2, 3]);
     let refused = |membership: &Membership, change| membership.after(&change).unwrap_err();
     assert_eq!(refused(&three, learner(2)), ChangeError::Member(2));
@@ -74,7 +74,7 @@ fn the_largest_membership_fits_a_slot_of_the_log() {
 }
 
 #[test]
-fn bytes_that_are_no_sound_membership_are_refused() {
+fn invalid_encodings_are_rejected() {
     let good = voters(&[1, 2]).encode();
     assert_eq!(Membership::decode(&good), Some(voters(&[1, 2])));
     for len in 0..good.len() {
@@ -86,15 +86,15 @@ fn bytes_that_are_no_sound_membership_are_refused() {
         !membership.is_sound()
             && Membership::decode(&encode_small(&membership, ENCODED_MAX).unwrap()).is_none()
     };
-    assert!(unsound(&|m| m.voters.insert(3)), "a voter that is no member");
+    assert!(unsound(&|m| m.voters.insert(3)), "a voter that is not a member");
     assert!(
         unsound(&|m| assert!(m.learners.insert(1, true).is_none())),
-        "a voter that only learns"
+        "a voter that is also a learner"
     );
-    assert!(unsound(&|m| m.voters.remove(1)), "a member without a part");
+    assert!(unsound(&|m| m.voters.remove(1)), "a member that is neither voter nor learner");
     assert!(
         unsound(&|m| assert!(m.learners.insert(3, true).is_none())),
-        "a learner that is no member"
+        "a learner that is not a member"
     );
     assert!(unsound(&|m| {
         m.members.insert(0, Member::default());

@@ -42,7 +42,7 @@ fn a_lone_voter_elects_itself_once_its_vote_is_durable() {
 }
 
 #[test]
-fn a_vote_request_leaves_only_after_term_and_own_vote_are_durable() {
+fn a_vote_request_is_sent_only_after_term_and_own_vote_are_durable() {
     let mut net = Net::new(3, classic(), 1);
     net.core(1).campaign();
     net.collect(1);
@@ -53,7 +53,7 @@ fn a_vote_request_leaves_only_after_term_and_own_vote_are_durable() {
 }
 
 #[test]
-fn a_vote_leaves_only_after_it_is_durable_and_is_remembered_after_a_crash() {
+fn a_vote_is_sent_only_after_it_is_durable_and_survives_a_crash() {
     let mut net = Net::new(3, classic(), 1);
     let ask = |from| says(from, 3, 1, Body::Vote { last: EntryId::default(), transfer: false });
     net.core(3).step(ask(1));
@@ -78,7 +78,7 @@ fn a_vote_that_never_reached_the_disk_was_never_sent() {
     net.crash(3);
     net.core(3).step(says(2, 3, 1, Body::Vote { last: EntryId::default(), transfer: false }));
     net.settle();
-    assert_eq!(net.node(3).disk.hard_state.vote, Some(2), "the first vote bound nobody");
+    assert_eq!(net.node(3).disk.hard_state.vote, Some(2), "the first vote was never sent");
 }
 
 #[test]
@@ -114,8 +114,8 @@ fn a_node_without_the_committed_entry_is_not_elected() {
     assert_eq!(net.core(1).term(), 2, "but its term is adopted");
 }
 
-/// Of eliben/raft by this name: a candidate that hears a leader of its own term steps down and
-/// remembers whom it voted for.
+/// Named after a test in eliben/raft. A candidate that hears from a leader of its own term steps
+/// down and keeps its vote.
 #[test]
 fn become_follower_same_term_preserves_voted_for() {
     let mut net = Net::new(3, classic(), 1);
@@ -127,7 +127,7 @@ fn become_follower_same_term_preserves_voted_for() {
     assert_eq!(net.core(1).hard_state(), HardState { term: 1, vote: Some(1), commit: 0 });
 }
 
-/// Of eliben/raft by this name: in a newer term a node is free again, whoever tells it of the term.
+/// Named after a test in eliben/raft. Any message with a newer term clears the vote.
 #[test]
 fn higher_term_resets_voted_for() {
     let last = EntryId::default();
@@ -147,7 +147,7 @@ fn higher_term_resets_voted_for() {
     }
 }
 
-/// Of eliben/raft by this name: who voted is asked directly by another candidate of the same term.
+/// Named after a test in eliben/raft. A node that has voted refuses other candidates in that term.
 #[test]
 fn same_term_double_vote_prevented() {
     let mut net = Net::new(5, classic(), 1);
@@ -163,14 +163,14 @@ fn same_term_double_vote_prevented() {
 }
 
 #[test]
-fn a_candidate_asks_those_again_who_have_not_answered() {
+fn a_candidate_repeats_unanswered_vote_requests() {
     for config in [classic(), Config::production()] {
         let mut net = Net::new(5, config.clone(), 1);
         net.cut = (2..=5).map(|peer| (1, peer)).collect();
         net.core(1).campaign();
         net.settle();
         net.heal();
-        // With a pre-vote first there are two questions to ask.
+        // With pre-vote, the election takes two rounds of requests.
         for _ in 0..config.heartbeat_ticks {
             net.core(1).tick();
         }
@@ -191,7 +191,7 @@ fn a_candidate_asks_those_again_who_have_not_answered() {
     assert_eq!(
         std::mem::take(&mut net.wire).len(),
         4,
-        "each is asked once, whatever time that took"
+        "each voter is asked once, however long the sync took"
     );
     net.core(1).step(says(2, 1, 1, Body::VoteReply { granted: true }));
     net.core(1).step(says(4, 1, 1, Body::VoteReply { granted: false }));
@@ -225,10 +225,10 @@ fn split_votes_resolve_by_random_timeouts() {
 }
 
 #[test]
-fn a_candidate_meets_a_voter_whose_clock_runs_faster_and_who_campaigns_too() {
-    // Node 1 still believes in a configuration of others, who are gone, and never asks node 2. Only
-    // node 2 can be elected, and only by node 1, which is in a later term each time it is asked:
-    // seed 16503 of the simulator had no leader for a minute.
+fn a_candidate_catches_up_with_a_campaigning_voter_whose_clock_is_faster() {
+    // Node 1 has an outdated configuration whose other voters are gone, and never asks node 2. Only
+    // node 2 can be elected, and it needs node 1, which is in a later term each time it is asked.
+    // Seed 16503 of the simulator had no leader for a minute.
     for faster in [3, 9] {
         let mut net = Net::with_logs(classic(), &[&[1], &[1, 1]]);
         net.first = Membership::of_voters([1, 3, 4].into_iter().collect());
@@ -249,13 +249,13 @@ fn a_candidate_meets_a_voter_whose_clock_runs_faster_and_who_campaigns_too() {
 }
 
 #[test]
-fn terms_end_and_a_node_that_is_there_stays_follower() {
+fn a_node_at_the_maximum_term_stays_a_follower() {
     for config in [Config::classic(), Config::production()] {
         let mut net = Net::new(3, config.clone(), 1);
         net.start(1, Memory { hard_state: term(TERM_MAX - 1), ..Memory::default() });
         net.core(1).outpaced = 6;
         net.elect(1);
-        assert_eq!(net.core(1).term(), TERM_MAX, "the last one is led like any other");
+        assert_eq!(net.core(1).term(), TERM_MAX, "the maximum term can have a leader");
         net.propose(1, "x");
         net.tick(10);
         assert_eq!(net.commands(2), ["x"]);
@@ -269,7 +269,7 @@ fn terms_end_and_a_node_that_is_there_stays_follower() {
             assert!(told.contains("there is no later term"), "{told}");
             assert_eq!((net.core(id).role(), net.core(id).term()), (RoleName::Follower, TERM_MAX));
         }
-        // Nor does one that finds such a term on its own disk do anything but wait.
+        // A node that recovers such a term from its own disk also stays a follower.
         for own in [TERM_MAX, TERM_MAX + 1, u64::MAX] {
             let mut net = Net::new(1, config.clone(), 1);
             net.start(1, Memory { hard_state: term(own), ..Memory::default() });
@@ -280,7 +280,7 @@ fn terms_end_and_a_node_that_is_there_stays_follower() {
 }
 
 #[test]
-fn a_term_that_no_election_can_have_reached_is_not_heard() {
+fn messages_with_a_term_above_the_maximum_are_ignored() {
     let last = EntryId::new(9, 9);
     let rejected = AppendReply::Rejected { prev: 1, conflict_term: None, conflict_index: 1 };
     for body in [
@@ -305,7 +305,7 @@ fn a_term_that_no_election_can_have_reached_is_not_heard() {
             assert_eq!(net.leaders(), [(1, 1)], "{body:?}");
         }
     }
-    // Nor is it one to begin beyond, from a candidate that is ignored.
+    // An ignored candidate with such a term does not affect the next election's term either.
     let mut net = Net::with_logs(classic(), &[&[1], &[1]]);
     net.core(1).step(says(
         7,
@@ -330,7 +330,7 @@ fn a_node_that_comes_back_from_a_partition_does_not_depose_the_leader() {
 }
 
 #[test]
-fn without_pre_vote_it_does() {
+fn without_pre_vote_a_returning_node_deposes_the_leader() {
     let mut net = Net::new(3, classic(), 1);
     net.elect(1);
     net.isolate(3);
@@ -353,11 +353,11 @@ fn check_quorum_a_leader_without_followers_steps_down() {
     net.elect(1);
     net.isolate(1);
     net.tick(100);
-    assert!(net.leaders().iter().any(|(id, _)| *id == 1), "the paper's leader goes on");
+    assert!(net.leaders().iter().any(|(id, _)| *id == 1), "the leader stays without check-quorum");
 }
 
 #[test]
-fn nobody_votes_while_a_leader_is_heard() {
+fn vote_requests_are_ignored_while_the_leader_is_alive() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     for voter in [1, 2] {
@@ -375,7 +375,7 @@ fn nobody_votes_while_a_leader_is_heard() {
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_loses_its_leadership() {
+fn a_leader_with_a_stalled_disk_loses_its_leadership() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     net.hung.push(1);
@@ -385,7 +385,7 @@ fn a_leader_whose_disk_hangs_loses_its_leadership() {
     net.tick(100);
     let leaders = net.leaders();
     assert!(leaders.len() == 1 && leaders[0].0 != 1, "{leaders:?}");
-    assert_eq!(net.commands(2), ["x"], "the others had it and go on");
+    assert_eq!(net.commands(2), ["x"], "the followers commit the entry");
 }
 
 #[test]
@@ -399,7 +399,7 @@ fn two_leaders_of_one_term_stop_the_node_that_sees_them() {
 }
 
 #[test]
-fn what_is_meant_for_others_or_comes_from_itself_is_not_heard() {
+fn misaddressed_messages_and_messages_from_itself_are_ignored() {
     let mut net = Net::new(3, classic(), 1);
     for (from, to) in [(1, 1), (2, 3)] {
         net.core(1).step(says(from, to, 9, Body::Heartbeat { commit: 0, round: 0 }));
@@ -408,7 +408,7 @@ fn what_is_meant_for_others_or_comes_from_itself_is_not_heard() {
 }
 
 #[test]
-fn giving_up_unsaved_work_is_like_a_restart() {
+fn abandoning_unsaved_changes_is_like_a_restart() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     net.propose(1, "a");
@@ -437,13 +437,13 @@ fn a_node_with_a_full_disk_leaves_elections_to_others_for_a_while_and_votes() {
     net.core(1).step(says(2, 1, 9, Body::Vote { last: EntryId::new(9, 9), transfer: false }));
     assert_eq!(net.core(1).hard_state().vote, Some(2));
     net.tick(400);
-    assert!(net.core(1).term() > 9, "not for ever: the others may be gone");
+    assert!(net.core(1).term() > 9, "the pause ends, as the others may be down");
 }
 
 #[test]
-fn giving_up_a_truncation_takes_back_what_was_committed_after_it() {
-    // A full disk refused to replace entries 2 and 3 by what the leader had committed there: with
-    // the commit index left as it was, the node took its own stale entry 2 for the committed one.
+fn abandoning_a_truncation_lowers_the_commit_index() {
+    // Regression test: a full disk prevented replacing entries 2 and 3 with the leader's committed
+    // entry. The commit index stayed, so the node treated its own stale entry 2 as committed.
     let mut net = Net::with_logs(classic(), &[&[1, 1, 1], &[], &[]]);
     let entries = vec![hardlog::Entry::new(2, 3, "x")];
     let request = Body::Append { prev: EntryId::new(1, 1), entries, commit: 2 };
@@ -455,7 +455,7 @@ fn giving_up_a_truncation_takes_back_what_was_committed_after_it() {
 }
 
 #[test]
-fn a_node_starts_as_its_disk_left_it() {
+fn a_node_restores_its_state_from_disk() {
     let disk = Memory {
         hard_state: HardState { term: 5, vote: Some(2), commit: 2 },
         ..memory(&[1, 1, 4])
@@ -469,7 +469,7 @@ fn a_node_starts_as_its_disk_left_it() {
 }
 
 #[test]
-fn a_follower_whose_disk_hangs_answers_nobody() {
+fn a_follower_with_a_stalled_disk_sends_no_replies() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     net.hung.push(2);
@@ -487,18 +487,18 @@ fn a_follower_whose_disk_hangs_answers_nobody() {
 }
 
 #[test]
-fn a_node_that_abstains_gives_no_vote_whichever_way_it_is_asked() {
+fn an_abstaining_node_grants_neither_votes_nor_pre_votes() {
     let mut net = Net::new(3, classic(), 1);
     net.core(3).abstain(true);
     let last = EntryId::new(9, 9);
     net.core(3).step(says(1, 3, 9, Body::PreVote { last }));
     net.collect(3);
-    assert!(net.wire.is_empty(), "it says nothing to whoever asks beforehand: {:?}", net.wire);
+    assert!(net.wire.is_empty(), "a pre-vote gets no reply: {:?}", net.wire);
     net.core(3).step(says(1, 3, 9, Body::Vote { last, transfer: false }));
     net.collect(3);
     net.sync(3, 1);
     assert_eq!(net.wire.pop(), Some(says(3, 1, 9, Body::VoteReply { granted: false })));
-    assert_eq!(net.core(3).hard_state(), term(9), "the term is one that it promises all the same");
+    assert_eq!(net.core(3).hard_state(), term(9), "the term is still adopted");
     net.core(3).abstain(false);
     net.core(3).step(says(1, 3, 9, Body::Vote { last, transfer: false }));
     net.collect(3);
@@ -506,7 +506,7 @@ fn a_node_that_abstains_gives_no_vote_whichever_way_it_is_asked() {
 }
 
 #[test]
-fn a_candidate_that_was_outpaced_forgets_it_once_there_is_a_leader() {
+fn the_term_increment_is_reset_once_there_is_a_leader() {
     let mut net = Net::new(3, classic(), 1);
     net.core(1).campaign();
     net.collect(1);
@@ -516,5 +516,5 @@ fn a_candidate_that_was_outpaced_forgets_it_once_there_is_a_leader() {
     assert_eq!(net.core(1).term(), 7, "two terms further");
     net.core(1).step(says(2, 1, 8, Body::Heartbeat { commit: 0, round: 0 }));
     net.core(1).campaign();
-    assert_eq!(net.core(1).term(), 9, "one term further, as ever");
+    assert_eq!(net.core(1).term(), 9, "one term further, as usual");
 }

@@ -1,4 +1,4 @@
-//! Entries whose bytes are bad: what a node that has some says, and how it gets them back.
+//! How a node with faulty entries replies to its leader, and how the entries are refilled.
 
 use hardlog::{Entry, EntryId, HardState};
 
@@ -10,10 +10,10 @@ use crate::{
     payload::Payload,
 };
 
-/// Three nodes with the same entries, so many of them committed, whose damage is known.
+/// Three nodes with repair enabled, identical logs and the commit index `commit`.
 fn net(terms: &[u64], commit: u64) -> Net {
     let mut net = Net::new(3, Config::production(), 1);
-    net.heals = true;
+    net.repair_enabled = true;
     for id in 1..=3 {
         let mut disk = memory(terms);
         disk.hard_state = HardState { commit, ..disk.hard_state };
@@ -28,7 +28,7 @@ fn append(prev: u64, last: u64, commit: u64) -> Body {
     Body::Append { prev: EntryId::new(prev, 1), entries: entries.collect(), commit }
 }
 
-/// What node 1 answers to its leader, node 2, once its disk is done.
+/// Node 1's replies to a request from its leader, node 2, after a sync.
 fn answers(net: &mut Net, body: Body) -> Vec<AppendReply> {
     net.wire.clear();
     net.core(1).step(says(2, 1, 1, body));
@@ -44,13 +44,13 @@ fn ends_before(prev: u64, index: u64) -> AppendReply {
 }
 
 #[test]
-fn a_hole_above_the_commit_index_counts_as_the_end_until_the_leader_sends_it_again() {
+fn an_uncommitted_faulty_entry_is_reported_as_the_end_of_the_log_until_it_is_resent() {
     let mut net = net(&[1; 5], 1);
-    net.rot(1, &[3, 5]);
+    net.corrupt(1, &[3, 5]);
     assert_eq!(answers(&mut net, append(5, 6, 1)), [ends_before(5, 3)]);
-    assert_eq!(net.terms(1).len(), 6, "nothing that it held is gone");
+    assert_eq!(net.terms(1).len(), 6, "no entry was removed");
     let heartbeat = Body::Heartbeat { commit: 2, round: 1 };
-    assert_eq!(answers(&mut net, heartbeat), [ends_before(6, 3)], "also if nothing new comes");
+    assert_eq!(answers(&mut net, heartbeat), [ends_before(6, 3)], "a heartbeat reports it too");
     assert_eq!(answers(&mut net, append(2, 3, 1)), [AppendReply::Accepted { matched: 3 }]);
     assert_eq!(answers(&mut net, append(3, 4, 1)), [AppendReply::Accepted { matched: 4 }]);
     assert_eq!(answers(&mut net, append(4, 6, 1)), [AppendReply::Accepted { matched: 6 }]);
@@ -58,9 +58,9 @@ fn a_hole_above_the_commit_index_counts_as_the_end_until_the_leader_sends_it_aga
 }
 
 #[test]
-fn a_committed_hole_is_acknowledged_and_the_entries_before_it_are_applied() {
+fn a_committed_faulty_entry_is_acknowledged_and_earlier_entries_are_applied() {
     let mut net = net(&[1; 5], 1);
-    net.rot(1, &[3]);
+    net.corrupt(1, &[3]);
     assert_eq!(answers(&mut net, append(5, 6, 6)), [AppendReply::Accepted { matched: 6 }]);
     net.collect(1);
     assert_eq!(net.commands(1), ["1.1", "2.1"]);
@@ -71,7 +71,7 @@ fn a_committed_hole_is_acknowledged_and_the_entries_before_it_are_applied() {
 #[test]
 fn an_acknowledgement_of_a_refill_waits_for_the_disk() {
     let mut net = net(&[1; 3], 1);
-    net.rot(1, &[3]);
+    net.corrupt(1, &[3]);
     net.core(1).step(says(2, 1, 1, append(2, 3, 1)));
     net.collect(1);
     assert!(net.wire.is_empty());
@@ -82,10 +82,10 @@ fn an_acknowledgement_of_a_refill_waits_for_the_disk() {
 }
 
 #[test]
-fn whoever_lacks_an_entry_that_it_has_to_apply_leads_nobody() {
+fn a_node_with_an_unapplied_faulty_entry_does_not_campaign() {
     let mut net = net(&[1; 3], 3);
     net.settle();
-    net.rot(1, &[2]);
+    net.corrupt(1, &[2]);
     net.core(1).campaign();
     assert_ne!(net.core(1).role(), RoleName::Follower, "it has applied the entry");
     net.crash(1);
@@ -95,21 +95,21 @@ fn whoever_lacks_an_entry_that_it_has_to_apply_leads_nobody() {
     assert_eq!(net.core(1).leader(), Some(2), "it votes");
     net.core(2).transfer_leadership(Some(1)).expect("a voter");
     net.settle();
-    assert_eq!(net.core(1).role(), RoleName::Follower, "it refuses what is handed to it");
+    assert_eq!(net.core(1).role(), RoleName::Follower, "it ignores the leadership transfer");
     net.fetch(1, &[2]);
     net.tick(10);
-    assert_eq!(net.core(1).role(), RoleName::Leader, "it is told again");
+    assert_eq!(net.core(1).role(), RoleName::Leader, "TimeoutNow is repeated");
 }
 
 #[test]
-fn three_nodes_with_damage_in_three_places_fill_each_other_and_then_elect() {
+fn three_nodes_with_different_faulty_entries_repair_each_other_and_then_elect() {
     let mut net = net(&[1; 9], 9);
     for (id, index) in [(1, 5), (2, 7), (3, 9)] {
-        net.rot(id, &[index]);
+        net.corrupt(id, &[index]);
         net.crash(id);
     }
     net.tick(200);
-    assert_eq!(net.leaders().len(), 0, "each lacks something");
+    assert_eq!(net.leaders().len(), 0, "every node has a faulty entry");
     for (id, peers) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
         net.fetch(id, &peers);
     }
@@ -121,41 +121,41 @@ fn three_nodes_with_damage_in_three_places_fill_each_other_and_then_elect() {
 }
 
 #[test]
-fn bytes_of_another_entry_are_never_taken() {
+fn a_refill_that_does_not_match_is_rejected() {
     let mut net = net(&[1; 3], 0);
-    net.rot(1, &[3]);
+    net.corrupt(1, &[3]);
     let other = |term, text: &str| Entry::new(3, term, Payload::command(text.as_bytes()));
     assert!(!net.core(1).refill(&other(2, "3.1")), "an entry of another term");
     assert!(!net.core(1).refill(&other(1, "3.x")), "other bytes");
-    assert!(!net.core(1).refill(&Entry::new(2, 1, Payload::command(b"2.1"))), "it is not lacking");
+    assert!(!net.core(1).refill(&Entry::new(2, 1, Payload::command(b"2.1"))), "it is not faulty");
     // Before the answer comes, a leader replaces the entry.
     let new = vec![other(2, "new")];
     let prev = EntryId::new(2, 1);
     net.core(1).step(says(2, 1, 2, Body::Append { prev, entries: new, commit: 0 }));
-    assert!(!net.core(1).refill(&other(1, "3.1")), "it is gone");
+    assert!(!net.core(1).refill(&other(1, "3.1")), "it was replaced");
     net.settle();
     assert_eq!(net.terms(1), [1, 1, 2]);
     assert!(net.core(1).refills().is_empty());
 }
 
-/// A leader whose newest entry rots before node 3 has it; node 2 has it if it is `committed`.
-fn leader_with_a_hole(committed: bool) -> Net {
+/// A leader whose last entry is corrupted before node 3 has it. Node 2 has it if `committed`.
+fn leader_with_faulty_entry(committed: bool) -> Net {
     let mut net = Net::new(3, Config::classic(), 1);
-    net.heals = true;
+    net.repair_enabled = true;
     net.elect(1);
     net.isolate(if committed { 3 } else { 1 });
     let id = net.propose(1, "a");
     net.settle();
-    net.rot(1, &[id.index]);
+    net.corrupt(1, &[id.index]);
     net.heal();
     net.tick(10);
-    assert_eq!(net.core(1).role(), RoleName::Leader, "it waits for whoever has the entry");
+    assert_eq!(net.core(1).role(), RoleName::Leader, "the leader waits for a repair");
     net
 }
 
 #[test]
-fn a_leader_that_has_applied_what_it_cannot_send_wants_a_snapshot_in_its_place() {
-    let mut net = leader_with_a_hole(true);
+fn a_leader_wants_a_snapshot_to_replace_an_applied_entry_that_it_cannot_send() {
+    let mut net = leader_with_faulty_entry(true);
     assert!(!net.core(1).wants_snapshot());
     net.tick(40);
     assert_eq!(net.core(1).role(), RoleName::Leader);
@@ -167,8 +167,8 @@ fn a_leader_that_has_applied_what_it_cannot_send_wants_a_snapshot_in_its_place()
 }
 
 #[test]
-fn a_leader_steps_aside_for_an_entry_that_nobody_has_and_the_entry_goes() {
-    let mut net = leader_with_a_hole(false);
+fn a_leader_steps_down_for_an_unrepairable_entry_which_is_then_truncated() {
+    let mut net = leader_with_faulty_entry(false);
     net.tick(100);
     let leaders = net.leaders();
     assert!(matches!(leaders[..], [(2 | 3, _)]), "{leaders:?}");

@@ -1,4 +1,4 @@
-//! A node whose log lost its end: whom it votes for, and what makes it whole again.
+//! A node with a lost tail: which candidates it votes for, and how it recovers.
 
 use hardlog::{EntryId, HardState};
 
@@ -31,7 +31,7 @@ fn votes(net: &mut Net, term: u64, last: (u64, u64)) -> bool {
 
 #[test]
 fn it_votes_only_for_a_log_of_a_later_term_than_the_loss() {
-    assert!(!votes(&mut net(), 3, (1, 1)), "this one may lack what it acknowledged");
+    assert!(!votes(&mut net(), 3, (1, 1)), "this log may lack acknowledged entries");
     assert!(!votes(&mut net(), 3, (9, 2)), "and so may this one");
     assert!(votes(&mut net(), 4, (3, 3)));
     let mut net = net();
@@ -40,7 +40,7 @@ fn it_votes_only_for_a_log_of_a_later_term_than_the_loss() {
 }
 
 #[test]
-fn it_leads_nobody_and_the_others_wait_for_who_has_what_it_forgot() {
+fn it_does_not_campaign_and_elections_wait_for_a_node_with_the_lost_entries() {
     let mut net = net();
     net.isolate(2);
     net.tick(300);
@@ -51,31 +51,31 @@ fn it_leads_nobody_and_the_others_wait_for_who_has_what_it_forgot() {
 }
 
 #[test]
-fn it_is_whole_once_it_holds_the_leaders_log_up_to_where_that_ended() {
+fn it_recovers_once_its_log_matches_up_to_the_leaders_last_index() {
     let mut net = net();
     net.elect(2);
     let term = net.core(2).term();
     net.core(1).set_tail_lost(Some(term));
     net.tick(10);
-    assert_eq!(net.core(1).tail_lost_term(), Some(term), "nobody said where the leader's log ends");
+    assert_eq!(net.core(1).tail_lost_term(), Some(term), "the leader's last index is unknown");
     let last = net.core(1).last_id().index;
     assert_eq!(
         net.core(2).answer_last_index_request(1, term - 1, last),
         None,
         "it does not lead that term"
     );
-    assert_eq!(net.core(3).answer_last_index_request(1, term, last), None, "it leads nobody");
+    assert_eq!(net.core(3).answer_last_index_request(1, term, last), None, "it is not the leader");
     let end = net.core(2).answer_last_index_request(1, term, last).expect("it leads");
     net.core(1).on_leader_last_index(term, end);
     net.settle();
-    assert_eq!(net.core(1).tail_lost_term(), None, "also though nothing new came");
+    assert_eq!(net.core(1).tail_lost_term(), None, "it recovers without new entries");
     net.core(2).transfer_leadership(Some(1)).expect("a voter");
     net.settle();
     assert_eq!(net.core(1).role(), RoleName::Leader);
 }
 
 #[test]
-fn a_leader_counts_it_only_for_what_it_holds_still() {
+fn the_leader_lowers_the_match_index_to_what_it_still_holds() {
     let mut net = net();
     net.elect(2);
     net.isolate(3);
@@ -101,9 +101,9 @@ fn it_does_not_lead_though_it_knows_of_no_other_voter() {
     assert_eq!(net.leaders().len(), 1);
 }
 
-/// The lost end had replaced an entry. The old one stands in the log again.
+/// The lost tail had replaced an entry, so the old entry is visible again.
 #[test]
-fn it_commits_nothing_that_what_it_lost_had_replaced() {
+fn it_does_not_commit_an_entry_that_the_lost_tail_had_replaced() {
     for asks in [true, false] {
         let mut net = Net::new(3, Config::production(), 1);
         for (id, terms) in [(1, &[1, 1][..]), (2, &[1, 2]), (3, &[1])] {
@@ -114,7 +114,7 @@ fn it_commits_nothing_that_what_it_lost_had_replaced() {
         net.elect(2);
         net.settle();
         let (term, end) = (net.core(2).term(), net.core(2).last_id().index);
-        // Node 1 is as it was before all that, and in the leader's term.
+        // Node 1 gets its original log back, but keeps the leader's term.
         let mut disk = memory(&[1, 1]);
         disk.hard_state = HardState { term, vote: Some(2), commit: 1 };
         net.start(1, disk);
@@ -136,7 +136,7 @@ fn it_commits_nothing_that_what_it_lost_had_replaced() {
 }
 
 #[test]
-fn a_leader_does_not_leave_it_alone_before_it_is_whole() {
+fn it_does_not_become_the_only_voter_before_it_has_recovered() {
     let mut net = Net::new(2, Config::production(), 1);
     net.elect(2);
     net.propose(2, "x");

@@ -1,4 +1,4 @@
-//! Section 6; dissertation 4.1 to 4.3, and the flaw of 2015 in 4.1.
+//! Section 6; dissertation 4.1 to 4.3, and the bug found in 4.1 in 2015.
 
 use hardlog::{Entry, EntryId};
 
@@ -33,7 +33,7 @@ fn voters(net: &mut Net, id: NodeId) -> Vec<NodeId> {
 }
 
 #[test]
-fn section_6_a_configuration_counts_as_soon_as_it_is_in_the_log() {
+fn section_6_a_configuration_takes_effect_as_soon_as_it_is_in_the_log() {
     let mut net = led(3, Config::production());
     net.cut = vec![(1, 2), (1, 3), (2, 1), (3, 1)];
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
@@ -41,11 +41,11 @@ fn section_6_a_configuration_counts_as_soon_as_it_is_in_the_log() {
     net.cut = vec![(1, 3), (3, 1)];
     net.tick(5);
     assert_eq!(voters(&mut net, 2), [1, 2]);
-    assert_eq!(voters(&mut net, 3), [1, 2, 3], "nobody told it");
+    assert_eq!(voters(&mut net, 3), [1, 2, 3], "node 3 has not received the entry");
 }
 
 #[test]
-fn section_6_a_configuration_is_gone_with_its_entry() {
+fn section_6_a_configuration_is_reverted_when_its_entry_is_truncated() {
     let mut net = led(3, Config::classic());
     net.isolate(1);
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
@@ -79,7 +79,7 @@ fn a_configuration_survives_a_crash_exactly_if_its_entry_does() {
 }
 
 #[test]
-fn giving_up_unsaved_work_gives_its_configuration_up() {
+fn abandoning_unsaved_changes_reverts_their_configuration() {
     let mut net = led(3, Config::production());
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
     let _refused_by_the_disk = net.core(1).ready();
@@ -88,9 +88,9 @@ fn giving_up_unsaved_work_gives_its_configuration_up() {
 }
 
 #[test]
-fn giving_up_unsaved_work_brings_no_configuration_back_that_is_out_of_force() {
-    // Found by the simulator: the commit index was written with the mark of a snapshot, then the
-    // disk was full, and the leader counted a change as under way that had long been committed.
+fn abandoning_unsaved_changes_does_not_restore_a_superseded_configuration() {
+    // Found by the simulator: the commit index was written with a snapshot mark, then the disk
+    // filled up, and the leader treated a long-committed change as still in progress.
     let mut net = led(3, Config::production());
     let entry = change(&mut net, &Change::Remove { id: 3 }).unwrap();
     net.collect(1);
@@ -103,7 +103,7 @@ fn giving_up_unsaved_work_brings_no_configuration_back_that_is_out_of_force() {
     net.core(1).abandon_unsaved("its disk is full");
     assert_eq!(net.core(1).commit(), entry.index);
     let indexes: Vec<_> = net.core(1).configurations().iter().map(|c| c.index).collect();
-    assert_eq!(indexes, [entry.index], "what came before it counts no more");
+    assert_eq!(indexes, [entry.index], "earlier configurations are dropped");
 }
 
 #[test]
@@ -120,9 +120,9 @@ fn dissertation_4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
 
 #[test]
 fn dissertation_4_1_the_flaw_of_2015_two_disjoint_majorities_cannot_come_about() {
-    // Node 1 wants to add a voter and is cut off at once; node 2, which does not know of that,
-    // removes one. Without an entry of its own term between them, {1, 5, ...} and {2, 3} could
-    // both decide.
+    // Node 1 removes a voter while it is partitioned. Node 2, unaware of that, removes another.
+    // Unless node 2 first commits an entry of its own term, {1, 4} and {2, 3} could both be
+    // majorities.
     let mut net = led(4, Config::classic());
     net.isolate(1);
     change(&mut net, &Change::Remove { id: 2 }).unwrap();
@@ -172,18 +172,18 @@ fn dissertation_4_2_1_a_new_server_learns_catches_up_and_then_votes() {
     assert_eq!(net.commands(id), net.commands(1));
     net.isolate(1);
     net.tick(100);
-    assert_eq!(net.leaders().len(), 1, "three of four go on: {:?}", net.leaders());
+    assert_eq!(net.leaders().len(), 1, "three of four elect a leader: {:?}", net.leaders());
 }
 
 #[test]
-fn dissertation_4_2_1_a_new_server_that_is_out_of_reach_never_votes_and_holds_nobody_up() {
+fn dissertation_4_2_1_an_unreachable_new_server_is_not_promoted_and_delays_nothing() {
     let mut net = led(3, Config::production());
     change(&mut net, &add(9)).unwrap();
     net.propose(1, "x");
     net.tick(100);
     assert_eq!(net.leaders(), [(1, 1)]);
     assert_eq!(net.commands(2), ["first", "x"]);
-    assert!(net.core(1).membership().is_learner(9), "it still may come");
+    assert!(net.core(1).membership().is_learner(9), "it may still join");
     let refused = change(&mut net, &Change::Promote { id: 9 });
     assert_eq!(refused, Err(Refused::NotCaughtUp(9)));
     let ids = [1, 9].into();
@@ -194,7 +194,7 @@ fn dissertation_4_2_1_a_new_server_that_is_out_of_reach_never_votes_and_holds_no
 }
 
 #[test]
-fn a_learner_counts_for_nothing_and_never_campaigns() {
+fn a_learner_is_in_no_quorum_and_does_not_campaign() {
     let mut net = led(3, Config::production());
     let id = net.join();
     change(&mut net, &Change::AddLearner { id, member: Member::default(), promote: false })
@@ -218,7 +218,7 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_does_not_count_itself_and_the
     net.cut = vec![(3, 1), (1, 3)];
     let entry = change(&mut net, &Change::Remove { id: 1 }).unwrap();
     net.settle();
-    assert_eq!(net.core(1).role(), RoleName::Leader, "it leads on");
+    assert_eq!(net.core(1).role(), RoleName::Leader, "it is still the leader");
     assert!(net.core(1).commit() < entry.index, "node 2 alone is no majority of 2, 3");
     net.heal();
     net.tick(10);
@@ -228,7 +228,7 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_does_not_count_itself_and_the
     assert!(leaders.len() == 1 && leaders[0].0 != 1, "{leaders:?}");
     assert_eq!(voters(&mut net, 3), [2, 3]);
     net.tick(100);
-    assert_eq!(net.leaders(), leaders, "the removed one disturbs nobody");
+    assert_eq!(net.leaders(), leaders, "the removed node causes no election");
     let (leader, _) = leaders[0];
     net.propose(leader, "y");
     net.tick(10);
@@ -237,8 +237,8 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_does_not_count_itself_and_the
 
 #[test]
 fn dissertation_4_2_2_a_server_that_is_not_in_its_newest_configuration_still_campaigns() {
-    // Two of two are left without a leader: node 2 needs the vote of node 1, whose log is longer
-    // by the very entry that removes node 1. A random run found that nobody ever led again.
+    // Neither of two nodes is the leader. Node 2 needs the vote of node 1, whose log is longer by
+    // the entry that removes node 1. A random run found that no leader was ever elected again.
     let mut net = led(2, Config::production());
     net.isolate(1);
     change(&mut net, &Change::Remove { id: 1 }).unwrap();
@@ -267,9 +267,9 @@ fn dissertation_4_2_3_a_removed_server_does_not_disturb_under_either_profile() {
 }
 
 #[test]
-fn an_election_begins_beyond_the_terms_of_a_removed_server() {
-    // Others who lag behind may have followed it there, and given it their votes: a candidate that
-    // goes up one term at a time would meet them too late again and again.
+fn an_election_uses_a_later_term_than_a_removed_server() {
+    // Lagging nodes may have adopted the removed server's term and voted for it. A candidate that
+    // advances one term at a time would then be rejected repeatedly.
     let mut net = led(4, Config::classic());
     net.isolate(4);
     change(&mut net, &Change::Remove { id: 4 }).unwrap();
@@ -290,9 +290,9 @@ fn an_election_begins_beyond_the_terms_of_a_removed_server() {
 
 #[test]
 fn dissertation_4_2_2_a_learner_whose_vote_is_needed_elsewhere_leads_if_nobody_else_can() {
-    // Node 1 made a voter of node 4, which does not know that: a later leader, gone for good, gave
-    // it another entry instead. Node 1 needs the vote of node 4, whose log is more up-to-date, and
-    // node 3 that of node 1: seed 29508 of the simulator had no leader for a minute.
+    // Node 1 promoted node 4, which does not know that: a later leader, now gone, sent it a
+    // different entry. Node 1 needs the vote of node 4, whose log is more up-to-date, and node 3
+    // needs that of node 1. Seed 29508 of the simulator had no leader for a minute.
     for config in [Config::classic(), Config::production()] {
         let mut net = Net::new(4, config, 1);
         let learns = Membership::of_voters([1, 2, 3].into_iter().collect()).after(&add(4)).unwrap();
@@ -328,14 +328,14 @@ fn dissertation_4_2_2_a_learner_whose_vote_is_needed_elsewhere_leads_if_nobody_e
 }
 
 #[test]
-fn a_removed_server_is_told_so_and_does_not_even_ask_for_votes_any_more() {
+fn a_removed_server_is_informed_and_stops_campaigning() {
     for config in [Config::classic(), Config::production()] {
         let mut net = led(4, config);
         change(&mut net, &Change::Remove { id: 4 }).unwrap();
         assert!(!net.core(4).is_removed());
         net.tick(20);
         assert!(net.core(4).is_removed());
-        assert!(!net.core(1).followers().unwrap().contains_key(&4), "it was told and is let go");
+        assert!(!net.core(1).followers().unwrap().contains_key(&4), "it is no longer tracked");
         let term = net.core(4).term();
         net.isolate(4);
         net.tick(300);
@@ -346,7 +346,7 @@ fn a_removed_server_is_told_so_and_does_not_even_ask_for_votes_any_more() {
 }
 
 #[test]
-fn a_removed_server_counts_for_nothing_while_it_is_told_and_is_given_up_if_it_is_gone() {
+fn a_removed_server_is_in_no_quorum_and_is_dropped_if_it_does_not_respond() {
     let mut net = led(4, Config::production());
     net.isolate(4);
     net.cut.extend([(1, 2), (2, 1)]);
@@ -365,18 +365,18 @@ fn a_removed_server_counts_for_nothing_while_it_is_told_and_is_given_up_if_it_is
     net.isolate(4);
     net.tick(130);
     let (leader, _) = net.leaders()[0];
-    assert!(!net.core(leader).followers().unwrap().contains_key(&4), "not for ever");
+    assert!(!net.core(leader).followers().unwrap().contains_key(&4), "tracking times out");
 }
 
 #[test]
-fn a_new_leader_tells_whom_the_old_one_removed() {
+fn a_new_leader_informs_a_server_that_the_old_one_removed() {
     let mut net = led(4, Config::production());
     net.isolate(4);
     change(&mut net, &Change::Remove { id: 4 }).unwrap();
     net.collect(1);
     net.sync(1, 1);
     net.collect(1);
-    // The entry reaches the others; whether it is committed they do not know.
+    // The entry reaches the followers, but they do not learn whether it is committed.
     for message in std::mem::take(&mut net.wire).into_iter().filter(|m| m.to != 4) {
         net.core(message.to).step(message);
     }
@@ -388,7 +388,7 @@ fn a_new_leader_tells_whom_the_old_one_removed() {
 }
 
 #[test]
-fn a_member_moves_and_nothing_else_changes() {
+fn updating_an_address_changes_nothing_else() {
     let mut net = led(3, Config::production());
     let member = Member::at("127.0.0.1:7003".parse().unwrap());
     let update = |id, member: &Member| Change::Update { id, member: member.clone() };
@@ -476,7 +476,7 @@ fn section_7_a_snapshot_brings_the_configuration() {
 }
 
 #[test]
-fn a_change_that_makes_no_sense_is_refused_and_followers_take_none() {
+fn invalid_changes_and_changes_on_a_follower_are_refused() {
     let mut net = led(3, Config::production());
     let refused = change(&mut net, &Change::Promote { id: 2 });
     assert_eq!(refused, Err(Refused::Change(ChangeError::NotALearner(2))));
@@ -495,7 +495,7 @@ fn a_configuration_that_cannot_be_read_stops_the_node() {
 }
 
 #[test]
-fn what_a_node_keeps_of_configurations_is_bounded_whatever_a_leader_sends() {
+fn stored_configurations_are_bounded_whatever_a_leader_sends() {
     let mut net = Net::new(3, Config::classic(), 1);
     let payload = Payload::membership(net.core(2).membership());
     let entries: Vec<_> = (1..=9).map(|index| Entry::new(index, 1, payload.clone())).collect();

@@ -21,18 +21,18 @@ use crate::{
 /// A log in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Memory {
-    /// Id of the entry before the window.
+    /// The id of the entry before the first.
     pub(super) prev: EntryId,
     pub(super) entries: Vec<Entry>,
     pub(super) hard_state: HardState,
     pub(super) configurations: Vec<Configuration>,
     /// Entries whose bytes are damaged.
     pub(super) faulty: Vec<Index>,
-    /// The configuration as of `prev`; the one of the start if it names nobody.
+    /// The configuration as of `prev`. If it is empty, the initial configuration applies.
     pub(super) before: Configuration,
 }
 
-/// Several owners, one log: the core reads, the test writes.
+/// A shared log, which the core reads and the test writes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shared(pub(super) Rc<RefCell<Memory>>);
 
@@ -54,7 +54,7 @@ impl Memory {
 
     fn refill(&mut self, entries: &[Entry]) {
         for entry in entries {
-            assert!(self.entries.contains(entry), "{entry:?} is not what stood there");
+            assert!(self.entries.contains(entry), "{entry:?} differs from the original entry");
             self.faulty.retain(|index| *index != entry.index());
         }
     }
@@ -65,7 +65,7 @@ impl Memory {
             self.entries.clear();
         }
         if let Some(from) = save.truncate_from {
-            let keep = self.offset(from).expect("within the window");
+            let keep = self.offset(from).expect("within the log");
             assert!(keep < self.entries.len() && from > self.hard_state.commit);
             self.entries.truncate(keep);
             self.faulty.retain(|index| *index < from);
@@ -131,7 +131,7 @@ impl LogView for Shared {
     }
 }
 
-/// A node: a core, the log it sees, and what of it is on disk.
+/// A core, its log, and the durable part of that log.
 pub(super) struct Node {
     pub(super) core: Core<Shared>,
     pub(super) log: Shared,
@@ -147,7 +147,7 @@ pub(super) struct Node {
 pub(super) struct Net {
     pub(super) config: Config,
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    /// On their way, oldest first.
+    /// Messages in flight, oldest first.
     pub(super) wire: Vec<Message>,
     /// Pairs whose messages are lost.
     pub(super) cut: Vec<(NodeId, NodeId)>,
@@ -157,8 +157,8 @@ pub(super) struct Net {
     pub(super) size: u64,
     /// The voters that the cluster begins with.
     pub(super) first: Membership,
-    /// Nodes know which entries they lack, and somebody may give them.
-    pub(super) heals: bool,
+    /// Whether repair is enabled, so that cores are told about their faulty entries.
+    pub(super) repair_enabled: bool,
 }
 
 impl Net {
@@ -172,7 +172,7 @@ impl Net {
             seed,
             size,
             first: Membership::of_voters((1..=size).collect()),
-            heals: false,
+            repair_enabled: false,
         };
         for id in 1..=size {
             net.start(id, Memory::default());
@@ -180,7 +180,7 @@ impl Net {
         net
     }
 
-    /// Three nodes whose logs hold entries of these terms.
+    /// One node per element of `logs`, with entries of those terms.
     pub(super) fn with_logs(config: Config, logs: &[&[Term]]) -> Self {
         let mut net = Self::new(logs.len() as u64, config, 1);
         for (id, terms) in (1..).zip(logs) {
@@ -208,12 +208,12 @@ impl Net {
             reads_lost: Vec::new(),
         };
         self.nodes.insert(id, node);
-        self.look_for_holes(id);
+        self.refresh_faulty_entries(id);
     }
 
-    /// The log tells its core what it lacks.
-    pub(super) fn look_for_holes(&mut self, id: NodeId) {
-        if self.heals {
+    /// Reports the log's faulty entries to the core.
+    pub(super) fn refresh_faulty_entries(&mut self, id: NodeId) {
+        if self.repair_enabled {
             let node = self.node(id);
             let lacks = node.log.0.borrow().lacks();
             let applied = node.applied.last().map_or(node.log.0.borrow().prev.index, Entry::index);
@@ -221,14 +221,14 @@ impl Net {
         }
     }
 
-    /// Bytes of entries rot.
-    pub(super) fn rot(&mut self, id: NodeId, indexes: &[Index]) {
+    /// Corrupts the payloads at `indexes`.
+    pub(super) fn corrupt(&mut self, id: NodeId, indexes: &[Index]) {
         self.node(id).log.0.borrow_mut().faulty.extend(indexes);
         self.node(id).disk.faulty.extend(indexes);
-        self.look_for_holes(id);
+        self.refresh_faulty_entries(id);
     }
 
-    /// A node gets what it lacks from others, as far as they are there and have it.
+    /// Refills the node's faulty entries from those nodes in `from` that have them.
     pub(super) fn fetch(&mut self, id: NodeId, from: &[NodeId]) {
         let lacks = self.node(id).log.0.borrow().lacks();
         for index in lacks.iter().map(|lack| lack.id.index) {
@@ -242,14 +242,14 @@ impl Net {
         self.settle();
     }
 
-    /// A machine that waits to be added. Its id.
+    /// Starts a node that waits to be added, and returns its id.
     pub(super) fn join(&mut self) -> NodeId {
         self.size += 1;
         self.start(self.size, Memory::default());
         self.size
     }
 
-    /// The node forgets what was not synced and begins again.
+    /// Restarts the node without its unsynced changes.
     pub(super) fn crash(&mut self, id: NodeId) {
         let disk = self.node(id).disk.clone();
         self.wire.retain(|message| message.from != id && message.to != id);
@@ -264,7 +264,7 @@ impl Net {
         &mut self.node(id).core
     }
 
-    /// Takes what the core has ready: writes at once, syncs nothing.
+    /// Processes the core's output. Saves are written immediately but not synced.
     pub(super) fn collect(&mut self, id: NodeId) {
         loop {
             let node = self.nodes.get_mut(&id).expect("a node of the net");
@@ -284,12 +284,12 @@ impl Net {
                 self.wire.push(offer(id, peer, node, &self.first));
             }
             for (from, chunk) in ready.snapshots.chunks {
-                // In this net a snapshot is its own name: it arrives whole.
+                // Snapshots have no data here, so the first chunk completes them.
                 let configuration = Configuration::decode(&chunk.offer.meta).expect("its own");
                 let _: Install = node.core.install_snapshot(from, chunk.offer.id, configuration);
             }
             self.wire.extend(ready.send);
-            self.look_for_holes(id);
+            self.refresh_faulty_entries(id);
             self.release(id, 0);
             if !saved {
                 return;
@@ -297,7 +297,7 @@ impl Net {
         }
     }
 
-    /// The disk finishes the first `count` saves, at least those proven before.
+    /// Makes the first `count` unsynced saves durable.
     pub(super) fn sync(&mut self, id: NodeId, count: usize) {
         let node = self.nodes.get_mut(&id).expect("a node of the net");
         let Some((number, log)) = node.unsynced.drain(..count).next_back() else { return };
@@ -306,7 +306,7 @@ impl Net {
         self.release(id, number);
     }
 
-    /// One node does what it can, its disk included.
+    /// Processes one node's output and syncs its disk.
     pub(super) fn settle_one(&mut self, id: NodeId) {
         self.collect(id);
         let count = self.node(id).unsynced.len();
@@ -329,7 +329,7 @@ impl Net {
         self.cut.contains(&(message.from, message.to))
     }
 
-    /// Everything that can happen without time passing happens.
+    /// Runs until nothing more can happen without a tick.
     pub(super) fn settle(&mut self) {
         for _ in 0..10_000 {
             for id in 1..=self.size {
@@ -351,7 +351,7 @@ impl Net {
                 }
             }
         }
-        panic!("the net does not come to rest");
+        panic!("the network does not become idle");
     }
 
     pub(super) fn tick(&mut self, ticks: u32) {
@@ -366,7 +366,7 @@ impl Net {
     /// Makes a node the leader now.
     pub(super) fn elect(&mut self, id: NodeId) {
         for ticks in 0..10 {
-            // Whoever still hears the old leader has to forget it first.
+            // Make the peers forget the old leader, or leader stickiness blocks the election.
             if ticks > 0 {
                 for peer in (1..=self.size).filter(|peer| *peer != id) {
                     self.core(peer).election_elapsed = 0;
@@ -426,7 +426,7 @@ impl Node {
         let mut next = self.applied.last().map_or(log.prev.index, Entry::index) + 1;
         next = next.max(log.prev.index + 1);
         for index in (next..=to).take_while(|index| !log.faulty.contains(index)) {
-            let offset = log.offset(index).expect("within the window");
+            let offset = log.offset(index).expect("within the log");
             let entry = log.entries[offset].clone();
             let durable = self.disk.entries.contains(&entry);
             assert!(durable, "entry {index} is applied before it is durable");
@@ -461,7 +461,7 @@ pub(super) fn memory(terms: &[Term]) -> Memory {
     Memory { entries, hard_state, ..Memory::default() }
 }
 
-/// A message of a peer.
+/// Builds a message.
 pub(super) fn says(from: NodeId, to: NodeId, term: Term, body: Body) -> Message {
     Message { from, to, term, body }
 }

@@ -1,13 +1,14 @@
-//! Random runs of whole clusters, each from one seed: messages lost, doubled, delayed and
-//! reordered, partitions, slow disks, crashes that lose what was not synced, trims, and, in half of
-//! the runs, changes of the membership of both kinds and leadership transfers.
+//! Seeded random runs of entire clusters. They include lost, duplicated, delayed and reordered
+//! messages, partitions, slow disks, crashes that lose unsynced data, and trims. Half of the runs
+//! also have both kinds of membership change, and leadership transfers.
 //!
-//! Checked after every step: at most one leader in a term; what was committed at an index never
-//! changes, on any node, across crashes; a new leader holds every committed entry; the logs of any
-//! two nodes are equal up to the last entry that both hold with one term; each node's configuration
-//! is the newest in its log, at most one of a leader's is uncommitted, majorities of one committed
-//! configuration and the next overlap, and a leader has a vote unless its removal is not committed.
-//! At the end the network heals and all members must agree.
+//! Checked after every step: a term has at most one leader, a committed entry never changes on any
+//! node, and a new leader holds every committed entry.
+//!
+//! Checked periodically: any two logs are equal up to their last common entry; each node uses the
+//! newest configuration in its log; a leader has at most one uncommitted configuration; majorities
+//! of consecutive committed configurations overlap; and a leader is a voter unless its removal is
+//! uncommitted. At the end the partitions are removed and all members must agree.
 
 use std::collections::BTreeMap;
 
@@ -149,7 +150,7 @@ impl Run {
         let _refused = self.net.core(id).propose(&command);
     }
 
-    /// Asks everybody for a change of the membership, or a transfer.
+    /// Asks every node for a membership change or a transfer.
     fn reconfigure(&mut self) {
         let (subject, kind) = (self.any(), self.rng.below(10));
         let change = match kind {
@@ -175,7 +176,7 @@ impl Run {
         }
     }
 
-    /// Remembers what was committed anywhere when the read began.
+    /// Starts a read, and records the highest index committed on any node at that time.
     fn read(&mut self) {
         let id = self.any();
         let token = self.reads.len() as u64;
@@ -196,7 +197,7 @@ impl Run {
         }
     }
 
-    /// A snapshot of what is applied, as far as the trim is concerned.
+    /// Trims the applied entries, as if a snapshot had been taken.
     fn trim(&mut self) {
         let id = self.any();
         let node = self.net.node(id);
@@ -210,7 +211,7 @@ impl Run {
         }
     }
 
-    /// What a driver does when a transfer makes no progress.
+    /// Aborts all snapshot transfers, as the driver does when they stall.
     fn retry_snapshots(&mut self) {
         for id in 1..=self.size {
             for peer in 1..=self.size {
@@ -257,7 +258,7 @@ impl Run {
                 _ => None,
             });
             let all = node.core.configurations();
-            // Not while the core is ahead of the log.
+            // Skip the check while the core has unwritten changes.
             if let Some((index, membership)) = newest.filter(|_| node.core.log.is_clean()) {
                 let newest = all.last().expect("there is one");
                 assert_eq!((newest.index, &newest.membership), (index, &membership), "node {id}");
@@ -306,7 +307,7 @@ impl Run {
         self.retry_snapshots();
         self.net.tick(100);
         let mut leaders = Vec::new();
-        // The first command may end a term: a joint membership is left, and its leader goes.
+        // The first command may end the term, if the leader is removed on leaving joint consensus.
         for _ in 0..3 {
             for _ in 0..30 {
                 leaders = self.net.leaders();
@@ -334,7 +335,7 @@ impl Run {
     }
 }
 
-/// Whether no majority that decides in one can miss all that decide in the other: tried out.
+/// Whether every quorum of `a` intersects every quorum of `b`, by exhaustive search.
 fn overlap(a: &Membership, b: &Membership) -> bool {
     let ids: Vec<NodeId> = a.members().keys().chain(b.members().keys()).copied().collect();
     let most = ids.iter().max().map_or(0, |most| *most);
@@ -345,7 +346,7 @@ fn overlap(a: &Membership, b: &Membership) -> bool {
 }
 
 #[test]
-fn random_networks_keep_the_promises_of_figure_3() {
+fn random_runs_preserve_the_properties_of_figure_3() {
     let mut commands = 0;
     let mut terms = 0;
     let (mut changed, mut transferred) = (0, 0);

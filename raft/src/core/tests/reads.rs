@@ -20,13 +20,13 @@ fn a_read_is_answered_at_the_commit_index_once_a_majority_confirms_the_leader() 
     let mut net = led();
     net.core(1).read(7).unwrap();
     net.collect(1);
-    assert!(net.node(1).reads.is_empty(), "nobody has confirmed anything");
+    assert!(net.node(1).reads.is_empty(), "no follower has confirmed the leader");
     net.settle();
     assert_eq!(net.node(1).reads, [ReadReady { token: 7, index: 2 }]);
 }
 
 #[test]
-fn one_voter_needs_nobody() {
+fn a_sole_voter_needs_no_confirmation() {
     let mut net = Net::new(1, Config::production(), 1);
     net.elect(1);
     net.settle();
@@ -121,14 +121,14 @@ fn dissertation_6_4_1_a_lease_answers_reads_without_asking_and_ends_before_an_el
         net.collect(leader);
         let now = net.node(leader).reads.len();
         let newest = net.leaders().iter().map(|(_, term)| *term).max();
-        assert!(now == served || newest == Some(term), "a read beside a newer leader");
+        assert!(now == served || newest == Some(term), "a read was served despite a newer leader");
         served = now;
     }
     assert!((8..14).contains(&served), "{served} reads in as many ticks");
 }
 
 #[test]
-fn dissertation_6_4_1_no_lease_without_a_bound_after_lost_time_or_after_handing_over() {
+fn dissertation_6_4_1_no_lease_without_a_drift_bound_or_after_missed_ticks_or_a_transfer() {
     let waits = |net: &mut Net, leader| {
         net.core(leader).read(7).unwrap();
         net.collect(leader);
@@ -139,12 +139,12 @@ fn dissertation_6_4_1_no_lease_without_a_bound_after_lost_time_or_after_handing_
     let mut net = leased();
     let leader = net.leaders()[0].0;
     net.core(leader).time_was_lost();
-    assert!(waits(&mut net, leader), "the thread was held up");
+    assert!(waits(&mut net, leader), "ticks were missed");
     let mut net = leased();
     let leader = net.leaders()[0].0;
     let heir = 1 + leader % 3;
     net.core(leader).transfer_leadership(Some(heir)).unwrap();
-    assert!(waits(&mut net, leader), "the other campaigns whoever is heard");
+    assert!(waits(&mut net, leader), "the target bypasses leader stickiness");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn dissertation_6_4_1_a_voter_that_restarts_keeps_the_lease_that_it_may_have_giv
 }
 
 #[test]
-fn a_read_that_waits_is_answered_when_a_change_leaves_nobody_to_ask() {
+fn a_pending_read_is_answered_when_the_leader_becomes_the_only_voter() {
     let mut net = Net::new(2, Config::production(), 1);
     net.elect(1);
     net.propose(1, "a");

@@ -1,4 +1,4 @@
-//! Sections 5.3, 5.4.2, 5.5: replication, back-up, commitment.
+//! Sections 5.3, 5.4.2 and 5.5: replication, log backtracking and commitment.
 
 use bytes::Bytes;
 use hardlog::{Entry, EntryId};
@@ -79,7 +79,7 @@ fn proposals_that_come_together_share_one_request_to_each_follower_and_one_save(
 }
 
 #[test]
-fn append_entries_leave_before_the_leaders_own_disk_is_done_and_it_counts_itself_after() {
+fn the_leader_replicates_before_its_own_sync_and_counts_itself_only_after_it() {
     let mut net = Net::new(3, classic(), 1);
     net.elect(1);
     net.hung.push(1);
@@ -121,10 +121,10 @@ fn a_followers_answers_to_requests_that_do_not_fit_5_3() {
         Some(AppendReply::Rejected { prev, conflict_term, conflict_index })
     };
     let cases = [
-        (append((3, 1), &[9], 0), rejected(3, None, 3), "no entry there: the end"),
+        (append((3, 1), &[9], 0), rejected(3, None, 3), "past the end of the log"),
         (append((2, 2), &[9], 0), rejected(2, Some(1), 1), "the run of term 1 begins at 1"),
         (append((2, 1), &[9], 0), Some(AppendReply::Accepted { matched: 3 }), "fits"),
-        (append((1, 1), &[1], 0), Some(AppendReply::Accepted { matched: 2 }), "is there"),
+        (append((1, 1), &[1], 0), Some(AppendReply::Accepted { matched: 2 }), "a duplicate"),
         (append((0, 0), &[], 0), Some(AppendReply::Accepted { matched: 0 }), "an empty request"),
     ];
     for (request, reply, why) in cases {
@@ -137,7 +137,7 @@ fn a_stale_append_truncates_nothing() {
     let late = append((0, 0), &[1], 0);
     let (mut net, replies) = replies(&[], 1, &[append((0, 0), &[1, 1, 1], 0), late]);
     assert_eq!(net.terms(1), [1, 1, 1]);
-    assert_eq!(replies.last(), Some(&AppendReply::Accepted { matched: 1 }), "what it proved");
+    assert_eq!(replies.last(), Some(&AppendReply::Accepted { matched: 1 }), "only what was sent");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn figure_7() {
 
 #[test]
 fn back_up_skips_a_term_at_a_time_5_3() {
-    // (the leader's terms, the follower's, rejections until they meet)
+    // (the leader's terms, the follower's terms, the most rejections until the logs match)
     let cases: &[(&[u64], &[u64], usize)] = &[
         (&[1, 1, 1, 1, 1, 1], &[1], 1),
         (&[1, 5, 5, 5, 5, 5], &[1, 2, 2, 2, 2, 2], 1),
@@ -226,7 +226,7 @@ fn back_up_skips_a_term_at_a_time_5_3() {
     }
 }
 
-/// A leader meets a follower; how many of its requests are rejected.
+/// Replicates from a new leader to a follower, and counts the rejected requests.
 fn back_up(leader: &[u64], follower: &[u64]) -> (Net, usize) {
     let mut net = Net::with_logs(classic(), &[leader, follower, leader]);
     net.core(1).term = 10;
@@ -253,7 +253,7 @@ fn back_up(leader: &[u64], follower: &[u64]) -> (Net, usize) {
 }
 
 #[test]
-fn lost_requests_and_lost_answers_are_made_up_for_without_new_proposals() {
+fn lost_requests_and_replies_are_recovered_without_new_proposals() {
     for lose_answers in [false, true] {
         let mut net = Net::new(3, classic(), 1);
         net.elect(1);
@@ -404,8 +404,8 @@ fn a_long_log_goes_out_in_bounded_requests() {
 }
 
 #[test]
-fn a_follower_that_lost_what_it_acknowledged_is_sent_it_again_in_the_same_term() {
-    // Its disk dropped an un-proven end, and the leader went on believing its old answers.
+fn lost_acknowledged_entries_are_resent_in_the_same_term() {
+    // Regression test: recovery dropped an unproven end, but the leader kept the old match index.
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     for command in ["a", "b", "c"] {
@@ -424,8 +424,8 @@ fn a_follower_that_lost_what_it_acknowledged_is_sent_it_again_in_the_same_term()
 }
 
 #[test]
-fn a_follower_that_lost_what_it_acknowledged_is_sent_it_again_though_nothing_new_comes() {
-    // A torn end: what it had acknowledged was durable, and is no longer there.
+fn lost_acknowledged_entries_are_resent_without_new_proposals() {
+    // A torn write destroyed entries that were durable and acknowledged.
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     for command in ["a", "b", "c"] {
@@ -447,8 +447,8 @@ fn a_follower_that_lost_what_it_acknowledged_is_sent_it_again_though_nothing_new
 }
 
 #[test]
-fn a_leader_that_cannot_read_what_a_follower_needs_makes_room_for_one_that_can() {
-    // It kept leading and sent nothing, and the follower stayed behind for ever.
+fn a_leader_that_cannot_read_a_needed_entry_steps_down() {
+    // Regression test: the leader stayed but sent nothing, so the follower never caught up.
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     net.tick(3);
@@ -467,7 +467,7 @@ fn a_leader_that_cannot_read_what_a_follower_needs_makes_room_for_one_that_can()
 }
 
 #[test]
-fn a_leader_with_no_other_voter_leads_on_with_an_entry_that_it_cannot_read() {
+fn a_sole_voter_keeps_leading_with_an_unreadable_entry() {
     let mut net = Net::new(1, Config::production(), 1);
     net.elect(1);
     let entry = net.propose(1, "x");
@@ -478,11 +478,11 @@ fn a_leader_with_no_other_voter_leads_on_with_an_entry_that_it_cannot_read() {
     let add = crate::core::Change::AddLearner { id, member, promote: true };
     net.core(1).propose_membership(&add).unwrap();
     net.tick(60);
-    assert_eq!(net.leaders(), [(1, 1)], "nobody else could");
+    assert_eq!(net.leaders(), [(1, 1)], "no other node could lead");
 }
 
 #[test]
-fn a_follower_that_lives_is_never_silent_and_one_that_is_gone_is_before_long() {
+fn only_unresponsive_followers_are_reported_as_silent() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     let silent = |net: &mut Net, led| net.core(1).silent(led).into_iter().collect::<Vec<_>>();
@@ -499,7 +499,7 @@ fn a_follower_that_lives_is_never_silent_and_one_that_is_gone_is_before_long() {
 }
 
 #[test]
-fn a_leader_that_was_replaced_because_it_is_gone_is_silent_at_once() {
+fn an_unresponsive_previous_leader_is_reported_as_silent_early() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(2);
     net.isolate(2);
@@ -512,5 +512,5 @@ fn a_leader_that_was_replaced_because_it_is_gone_is_silent_at_once() {
     assert!(net.core(leader).silent(Some(2)).is_empty(), "it had no time to answer");
     net.tick(2 * Config::production().heartbeat_ticks + 1);
     assert_eq!(net.core(leader).silent(Some(2)).into_iter().collect::<Vec<_>>(), [2]);
-    assert!(net.core(leader).silent(None).is_empty(), "of others it is not known yet");
+    assert!(net.core(leader).silent(None).is_empty(), "other nodes get a longer timeout");
 }

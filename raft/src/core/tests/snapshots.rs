@@ -25,7 +25,7 @@ fn behind() -> Net {
 }
 
 #[test]
-fn a_follower_behind_the_window_gets_a_snapshot_and_then_entries() {
+fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_and_then_entries() {
     let mut net = behind();
     net.heal();
     net.tick(20);
@@ -104,7 +104,7 @@ fn a_snapshot_of_what_is_committed_already_is_answered_at_once() {
 }
 
 #[test]
-fn a_request_from_below_the_window_is_answered_with_the_first_index() {
+fn a_request_before_the_first_index_is_answered_with_the_first_index() {
     let mut net = Net::new(3, Config::classic(), 1);
     net.start(1, Memory { prev: EntryId::new(10, 1), ..memory(&[]) });
     let request = Body::Append { prev: EntryId::new(4, 1), entries: vec![], commit: 0 };
@@ -138,7 +138,7 @@ fn a_lost_request_whose_entries_are_trimmed_meanwhile_ends_in_a_snapshot() {
 }
 
 #[test]
-fn giving_up_an_installation_keeps_the_commit_index_that_was_written() {
+fn abandoning_an_installation_keeps_the_commit_index_that_was_written() {
     let mut net = Net::with_logs(Config::classic(), &[&[1, 1, 1], &[], &[]]);
     net.core(1).step(says(2, 1, 1, Body::Heartbeat { commit: 2, round: 0 }));
     net.core(1).commit_saved(2);

@@ -23,13 +23,13 @@ fn dissertation_3_10_a_follower_that_has_everything_leads_at_once() {
         let mut net = led(config);
         assert_eq!(net.core(1).transfer_leadership(Some(3)), Ok(3));
         net.settle();
-        assert_eq!(net.leaders(), [(3, 2)], "though everybody still hears the old leader");
+        assert_eq!(net.leaders(), [(3, 2)], "the transfer bypasses leader stickiness");
         assert_eq!(net.core(1).role(), RoleName::Follower);
     }
 }
 
 #[test]
-fn dissertation_3_10_the_target_is_brought_up_to_date_first_and_nothing_new_is_taken() {
+fn dissertation_3_10_the_target_catches_up_first_and_proposals_are_refused() {
     let mut net = led(Config::production());
     net.cut = vec![(1, 3), (3, 1)];
     net.propose(1, "second");
@@ -49,7 +49,7 @@ fn dissertation_3_10_the_target_is_brought_up_to_date_first_and_nothing_new_is_t
 }
 
 #[test]
-fn dissertation_3_10_a_transfer_that_does_not_happen_is_given_up_after_an_election_timeout() {
+fn dissertation_3_10_a_transfer_is_aborted_after_an_election_timeout() {
     let mut net = led(Config::production());
     net.isolate(3);
     net.core(1).transfer_leadership(Some(3)).unwrap();
@@ -63,7 +63,7 @@ fn dissertation_3_10_a_transfer_that_does_not_happen_is_given_up_after_an_electi
 }
 
 #[test]
-fn a_lost_timeout_now_is_said_again() {
+fn a_lost_timeout_now_is_resent() {
     let mut net = led(Config::production());
     net.cut = vec![(1, 3)];
     net.core(1).transfer_leadership(Some(3)).unwrap();
@@ -87,9 +87,9 @@ fn a_vote_request_that_is_lost_costs_a_transfer_no_election_timeout() {
 }
 
 #[test]
-fn who_is_told_to_take_over_takes_the_next_term_whatever_it_heard_of_later_ones() {
-    // Votes for it are given though a leader is heard. A leader elected in a term that it left out
-    // could still answer reads from its lease.
+fn a_transfer_uses_the_next_term_even_if_later_terms_were_ignored() {
+    // A transfer bypasses leader stickiness. If it skipped a term, a leader elected in that term
+    // could still serve reads from its lease.
     let mut net = led(Config::production());
     net.core(3).ignored_term = 7;
     net.core(1).transfer_leadership(Some(3)).unwrap();
@@ -98,7 +98,7 @@ fn who_is_told_to_take_over_takes_the_next_term_whatever_it_heard_of_later_ones(
 }
 
 #[test]
-fn without_a_name_the_voter_with_most_of_the_log_is_chosen() {
+fn the_default_target_is_the_most_up_to_date_voter() {
     let mut net = led(Config::production());
     net.cut = vec![(1, 2), (2, 1)];
     net.propose(1, "second");
@@ -108,7 +108,7 @@ fn without_a_name_the_voter_with_most_of_the_log_is_chosen() {
 }
 
 #[test]
-fn who_is_gone_is_not_handed_the_leadership_though_it_holds_everything() {
+fn an_unresponsive_voter_is_not_the_default_target() {
     let mut net = led(Config::production());
     net.isolate(2);
     net.tick(10);

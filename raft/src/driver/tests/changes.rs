@@ -1,5 +1,5 @@
-//! Random runs with membership changes and transfers over real logs that lose power: who takes part
-//! is what the log says, and nothing that a caller was told is done is ever lost.
+//! Random runs with membership changes, transfers and power cuts on real logs. The membership must
+//! match the log, and no acknowledged command may be lost.
 
 use hardlog::fs::sim::Model;
 
@@ -59,7 +59,7 @@ impl Run {
         }
     }
 
-    /// Everybody takes part again, one after the other.
+    /// Makes all three nodes voters again, one at a time.
     fn gather(&mut self) {
         for _ in 0..60 {
             self.rig.rounds(20);
@@ -71,10 +71,10 @@ impl Run {
                 false => Change::AddLearner { id, member: Member::default(), promote: true },
             };
             self.rig.change(leader, &add);
-            // In a term without a command nothing can be changed.
+            // A leader can change the membership only after committing an entry in its term.
             self.rig.propose(leader, "goes on".to_owned());
         }
-        panic!("not everybody takes part again");
+        panic!("not all nodes became voters again");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Room on the disk: what stays behind a snapshot, and the way out where there is none.
+//! Disk space: the entries retained before a snapshot, and recovery from a full disk.
 
 use super::rig::{REPLACED, Rig};
 use crate::{ProposeError, RoleName};
@@ -8,9 +8,9 @@ fn large(n: usize) -> String {
 }
 
 #[test]
-fn large_entries_do_not_stay_behind_a_snapshot_because_they_are_few() {
+fn retained_entries_are_limited_by_size_as_well_as_count() {
     let mut rig = Rig::new(1, 1, 100_000);
-    rig.keep_behind = 10_000;
+    rig.retained_entries = 10_000;
     rig.config.keep_behind_bytes = Some(100_000);
     let disk = rig.machine(1).disk.kill_image();
     rig.machines.remove(&1);
@@ -22,14 +22,14 @@ fn large_entries_do_not_stay_behind_a_snapshot_because_they_are_few() {
     }
     rig.settle("last");
     let log = rig.machine(1).driver.log();
-    // One bound behind the last snapshot, and one until the next.
-    assert!(log.live_bytes() < 210_000, "{} bytes stay", log.live_bytes());
-    assert!(log.live_bytes() > 50_000, "what is small enough stays");
+    // Up to the limit before the last snapshot, and as much again until the next one.
+    assert!(log.live_bytes() < 210_000, "{} bytes are retained", log.live_bytes());
+    assert!(log.live_bytes() > 50_000, "entries within the limit are retained");
     rig.check();
 }
 
 #[test]
-fn a_node_whose_disk_is_full_makes_room_by_itself_and_serves_again() {
+fn a_node_with_a_full_disk_frees_space_and_recovers() {
     for size in [1, 3] {
         // Nothing is trimmed before the disk is full, and no snapshot is taken.
         let mut rig = Rig::new(size, 1, 1 << 30);
@@ -50,7 +50,7 @@ fn a_node_whose_disk_is_full_makes_room_by_itself_and_serves_again() {
         }
         assert!(is_full(&rig), "the disk is never full");
         rig.settle("there is room again");
-        // And it lasts.
+        // The node keeps working under further load.
         for n in 0..1000 {
             let leads =
                 rig.leader().filter(|id| rig.machines[id].core().role() == RoleName::Leader);

@@ -26,7 +26,7 @@ fn led() -> (Rig, u64) {
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_steps_down_and_goes_on_once_there_is_room() {
+fn a_leader_with_a_full_disk_steps_down_and_recovers_once_space_is_free() {
     let (mut rig, leader) = led();
     let disk = rig.machine(leader).disk.clone();
     disk.set_capacity(Some(disk.used()));
@@ -47,7 +47,7 @@ fn a_leader_whose_disk_is_full_steps_down_and_goes_on_once_there_is_room() {
 }
 
 #[test]
-fn what_no_batch_of_the_log_holds_costs_a_leader_its_term_and_no_node_its_life() {
+fn an_oversized_batch_deposes_the_leader_but_stops_no_node() {
     let (mut rig, leader) = led();
     rig.propose(leader, "x".repeat(600 << 10));
     rig.rounds(3);
@@ -79,15 +79,15 @@ fn a_node_whose_disk_fails_stops_and_answers_nobody() {
     rig.wire.clear();
     rig.rounds(200);
     assert!(rig.leader().is_some_and(|id| id != leader));
-    // Its disk is mended, and it comes back with what was durable.
+    // The disk works again, and the node restarts with its durable state.
     rig.power_cut(leader, Model::Strict);
     rig.settle("mended");
     rig.check();
 }
 
 #[test]
-fn a_log_that_stops_in_a_sync_stops_the_node_even_if_nothing_is_written_any_more() {
-    // It kept all its promises back and went on following in silence.
+fn a_failed_sync_stops_the_node_even_without_further_writes() {
+    // Regression test: the node kept running, but never sent its deferred replies.
     let (mut rig, leader) = led();
     let follower = 1 + leader % 3;
     let disk = rig.machine(follower).disk.clone();
@@ -103,7 +103,7 @@ fn a_log_that_stops_in_a_sync_stops_the_node_even_if_nothing_is_written_any_more
 }
 
 #[test]
-fn a_disk_that_hangs_ends_the_leadership() {
+fn a_leader_with_a_stalled_disk_steps_down() {
     let (mut rig, leader) = led();
     rig.propose(leader, "x".to_owned());
     // Time passes and messages flow, but the leader's disk does not answer.
@@ -119,7 +119,7 @@ fn a_disk_that_hangs_ends_the_leadership() {
         }
     }
     assert_ne!(rig.machine(leader).core().role(), RoleName::Leader);
-    let other = rig.leader().expect("somebody else leads");
+    let other = rig.leader().expect("another node is the leader");
     assert!(rig.state(other).contains(&"x".to_owned()));
     rig.settle("end");
     rig.check();
@@ -145,7 +145,7 @@ fn an_installed_snapshot_reaches_the_machine_only_after_its_mark_is_durable() {
         if installed {
             break;
         }
-        // Everything but the follower's disk goes on; that syncs only until the mark is written.
+        // The follower's disk syncs only until the mark is written. Everything else keeps running.
         for id in 1..=3 {
             rig.tick(id);
             let pending = rig.machine(follower).driver.install.is_some();
@@ -167,7 +167,7 @@ fn an_installed_snapshot_reaches_the_machine_only_after_its_mark_is_durable() {
 
 #[test]
 fn a_snapshot_that_was_being_written_while_a_newer_one_was_installed_is_not_marked() {
-    // The mark went back behind the first entry of the log, and the node did not start again.
+    // Regression test: the mark moved before the log's first entry, and the restart failed.
     let mut rig = Rig::new(3, 5, 400);
     rig.settle("first");
     let leader = rig.leader().expect("a leader");
@@ -196,9 +196,9 @@ fn a_snapshot_that_was_being_written_while_a_newer_one_was_installed_is_not_mark
 }
 
 #[test]
-fn a_node_does_not_begin_on_entries_that_are_not_durable() {
-    // A log without room for a new segment was handed out for reading; the core took what it found
-    // for durable and acknowledged entries that a power cut then took away.
+fn a_node_does_not_start_with_entries_that_are_not_durable() {
+    // Regression test: a log without space for a new segment was opened read-only. The core assumed
+    // that its entries were durable and acknowledged them, and a power cut then lost them.
     let options = || Options::new().background(false).segment_size(64 << 10);
     let disk = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("a log");
@@ -208,14 +208,14 @@ fn a_node_does_not_begin_on_entries_that_are_not_durable() {
     killed.set_capacity(Some(0));
     let (log, report) = Log::open_on(Arc::new(killed.clone()), options()).expect("to be read");
     assert!(report.read_only.is_some() && log.last_log_index() == Some(1), "{report}");
-    assert!(start::sync_recovered(&log).is_err(), "there is no room to make it durable");
+    assert!(start::sync_recovered(&log).is_err(), "there is no space to make the log durable");
     killed.set_capacity(None);
-    start::sync_recovered(&log).expect("there is room now");
+    start::sync_recovered(&log).expect("there is space now");
     assert_eq!(log.durable(), log.written());
 }
 
 #[test]
-fn a_node_that_starts_on_a_full_disk_waits_and_promises_nothing_until_there_is_room() {
+fn a_node_started_on_a_full_disk_acknowledges_nothing_until_space_is_free() {
     let (mut rig, leader) = led();
     let follower = 1 + leader % 3;
     rig.propose(leader, "in the page cache".to_owned());
@@ -224,7 +224,7 @@ fn a_node_that_starts_on_a_full_disk_waits_and_promises_nothing_until_there_is_r
     }
     let last = rig.machine(follower).core().last_id();
     let disk = rig.machine(follower).disk.kill_image();
-    // Nor is the space there that the log keeps for votes.
+    // Also remove the space that the log reserves for votes.
     disk.names(Dir::Tmp).iter().for_each(|name| disk.remove_file(Dir::Tmp, name));
     disk.set_capacity(Some(0));
     rig.machines.remove(&follower);
@@ -257,16 +257,24 @@ fn a_node_whose_loss_was_accepted_has_no_vote_until_a_later_term_has_committed()
     rig.machines.remove(&follower);
     rig.wire.clear();
     rig.boot(follower, disk);
-    // The leader is gone, and the other one needs a vote.
+    // The leader is unreachable, so the third node needs the abstaining node's vote.
     rig.cut = vec![leader];
     rig.rounds(300);
-    assert_ne!(rig.machine(third).core().role(), RoleName::Leader, "who voted for it?");
+    assert_ne!(
+        rig.machine(third).core().role(),
+        RoleName::Leader,
+        "the abstaining node must not vote"
+    );
     let role = rig.machine(follower).core().role();
-    assert_eq!(role, RoleName::Follower, "nor does it campaign");
+    assert_eq!(role, RoleName::Follower, "the abstaining node must not campaign");
     rig.kill(follower);
     rig.rounds(100);
-    assert_ne!(rig.machine(third).core().role(), RoleName::Leader, "it remembers");
-    // With a majority that does not need it a later term commits, and it may vote again.
+    assert_ne!(
+        rig.machine(third).core().role(),
+        RoleName::Leader,
+        "it still abstains after a restart"
+    );
+    // The other two nodes commit an entry in a later term, after which it may vote again.
     rig.cut.clear();
     rig.settle("caught up");
     assert!(!boot::abstains(rig.machine(follower).driver.log()));
@@ -282,7 +290,7 @@ fn a_node_whose_loss_was_accepted_has_no_vote_until_a_later_term_has_committed()
 }
 
 #[test]
-fn a_lone_voter_whose_loss_was_accepted_goes_on_with_what_is_left() {
+fn a_sole_voter_continues_after_an_accepted_loss() {
     let mut rig = Rig::new(1, 1, 1 << 30);
     rig.settle("first");
     let disk = rig.machine(1).disk.kill_image();
@@ -297,7 +305,7 @@ fn a_lone_voter_whose_loss_was_accepted_goes_on_with_what_is_left() {
 }
 
 #[test]
-fn what_may_be_lost_is_acknowledged_once_the_log_matches_the_leaders_last_index() {
+fn maybe_lost_is_cleared_once_the_log_matches_the_leaders_last_index() {
     let (mut rig, leader) = led();
     let follower = 1 + leader % 3;
     let lost = |rig: &mut Rig| rig.machine(follower).driver.log().maybe_lost();
@@ -312,7 +320,7 @@ fn what_may_be_lost_is_acknowledged_once_the_log_matches_the_leaders_last_index(
         }
         rig.rounds(5);
     }
-    assert!(lost(&mut rig).is_some(), "no power cut left doubts");
+    assert!(lost(&mut rig).is_some(), "no power cut caused maybe_lost");
     rig.settle("in the same term");
     assert_eq!(rig.leader(), Some(leader));
     assert_eq!(lost(&mut rig), None);
@@ -320,19 +328,19 @@ fn what_may_be_lost_is_acknowledged_once_the_log_matches_the_leaders_last_index(
 }
 
 #[test]
-fn after_a_start_nothing_is_promised_before_the_peers_had_their_say() {
+fn acknowledgements_wait_for_the_rollback_check_after_a_start() {
     let (mut rig, leader) = led();
     let follower = 1 + leader % 3;
     rig.peers_answer = false;
-    // Without an answer it waits as long as nobody campaigns.
+    // If the peers do not respond, the node waits for the minimum election timeout.
     for (answered_at, promises_at) in [(None, 15..18), (Some(5), 5..8)] {
         rig.kill(follower);
         rig.propose(leader, format!("{answered_at:?}"));
         let (mut heartbeat, mut promise) = (None, None);
         for tick in 1..30 {
             if Some(tick) == answered_at {
-                let numbers = &rig.machine(follower).driver.rollback_guard.counters;
-                (1..=3).for_each(|peer| numbers.mark_answered(peer));
+                let counters = &rig.machine(follower).driver.rollback_guard.counters;
+                (1..=3).for_each(|peer| counters.mark_answered(peer));
             }
             (1..=3).for_each(|id| rig.tick(id));
             (1..=3).for_each(|id| rig.sync(id));

@@ -1,11 +1,10 @@
-//! Random runs with power cuts, and with disks that fail or are full: nothing that a caller was
-//! told is done is ever lost.
+//! Random runs with power cuts and with failing or full disks. No acknowledged command may be lost.
 
 use hardlog::fs::sim::{EIO, ENOSPC, Effect, Fault, Model, When};
 
 use super::rig::Rig;
 
-/// What happened in a run.
+/// Counts of the events in a run.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Sum {
     done: usize,
@@ -36,7 +35,7 @@ impl Run {
             }
             0..65 => rig.tick(id),
             65..80 => rig.sync(id),
-            91..94 if self.faults => self.spoil(id),
+            91..94 if self.faults => self.inject_fault(id),
             80..95 => {
                 let leader = rig.leader().unwrap_or(id);
                 rig.propose(leader, format!("{}-{step}", self.seed));
@@ -51,8 +50,8 @@ impl Run {
         }
     }
 
-    /// The disk fails once soon, or is full for now.
-    fn spoil(&mut self, id: u64) {
+    /// Schedules one I/O error, or makes the disk nearly full.
+    fn inject_fault(&mut self, id: u64) {
         let disk = self.rig.machine(id).disk.clone();
         let soon = disk.ops() + self.rig.rng.below(10) as u64;
         let effect = match self.rig.rng.below(5) {
@@ -68,8 +67,8 @@ impl Run {
         disk.inject(Fault::once(When::Mutating(soon), effect));
     }
 
-    /// Disks are mended, and nodes that had stopped begin again.
-    fn mend(&mut self) {
+    /// Clears the disk faults and restarts the nodes that had stopped.
+    fn clear_faults(&mut self) {
         for id in 1..=3 {
             let machine = self.rig.machine(id);
             machine.disk.clear_faults();
@@ -83,12 +82,12 @@ impl Run {
 
     fn finish(mut self) -> Sum {
         self.rig.cut.clear();
-        // A log that stopped is noticed at its next write only.
+        // A poisoned log is only noticed at its next write.
         for _ in 0..5 {
-            self.mend();
+            self.clear_faults();
             self.rig.rounds(40);
         }
-        self.mend();
+        self.clear_faults();
         self.rig.settle("the last");
         self.rig.check();
         self.sum.done = self.rig.done.lock().unwrap().len();
@@ -103,9 +102,9 @@ fn run(seed: u64, model: Model, faults: bool) -> Sum {
     for step in 0..600 {
         run.step(step);
         if step % 100 == 99 {
-            // Long enough for somebody to win, so that a run is not all elections.
+            // Run long enough to elect a leader, so that a run is not all elections.
             run.rig.cut.clear();
-            run.mend();
+            run.clear_faults();
             run.rig.rounds(40);
         }
     }
@@ -128,17 +127,17 @@ fn campaign(model: Model, faults: bool, seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn nothing_that_is_done_is_lost_by_power_cuts_with_names_in_any_order() {
+fn acknowledged_commands_survive_power_cuts_in_the_strict_model() {
     campaign(Model::Strict, false, 1..31);
 }
 
 #[test]
-fn nothing_that_is_done_is_lost_by_power_cuts_with_names_in_order() {
+fn acknowledged_commands_survive_power_cuts_in_the_journal_model() {
     campaign(Model::Journal, false, 101..121);
 }
 
 #[test]
-fn nothing_that_is_done_is_lost_by_disks_that_fail_or_are_full() {
+fn acknowledged_commands_survive_failing_and_full_disks() {
     campaign(Model::Strict, true, 201..231);
 }
 

@@ -1,4 +1,4 @@
-//! Entries whose bytes rot on real logs, and logs that lost their end.
+//! Repair of corrupt payloads and lost tails, on real logs.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use hardlog::{
 use super::rig::Rig;
 use crate::{RoleName, boot, core::Change, message::NodeId};
 
-/// Three nodes that heal and hold commands 1 to 9. `snapshot_every_bytes` as for [`Rig::new`].
+/// Three nodes with repair enabled that hold commands 1 to 9. See [`Rig::new`] for the argument.
 fn rig(snapshot_every_bytes: u64) -> Rig {
     let mut rig = Rig::new(3, 7, snapshot_every_bytes);
-    rig.heals = true;
+    rig.repair_enabled = true;
     (1..=3).for_each(|id| rig.kill(id));
     for number in 1..=9 {
         rig.settle(&format!("command {number}"));
@@ -25,8 +25,8 @@ fn rig(snapshot_every_bytes: u64) -> Rig {
     rig
 }
 
-/// Flips a bit of a command wherever it stands.
-fn rot(disk: &SimFs, command: &str) {
+/// Flips a bit in every copy of `command` in the segment files.
+fn corrupt(disk: &SimFs, command: &str) {
     let mut found = 0;
     for name in disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal")) {
         let bytes = disk.read_file(Dir::Root, &name).expect("a file");
@@ -36,12 +36,12 @@ fn rot(disk: &SimFs, command: &str) {
             found += 1;
         }
     }
-    assert!(found > 0, "{command} stands nowhere");
+    assert!(found > 0, "{command} is in no segment");
 }
 
-fn rot_and_restart(rig: &mut Rig, id: NodeId, commands: &[&str]) {
+fn corrupt_and_restart(rig: &mut Rig, id: NodeId, commands: &[&str]) {
     for command in commands {
-        rot(&rig.machine(id).disk, command);
+        corrupt(&rig.machine(id).disk, command);
     }
     rig.kill(id);
 }
@@ -56,11 +56,11 @@ fn lacks(rig: &mut Rig, id: NodeId) -> Vec<Index> {
 }
 
 #[test]
-fn three_nodes_that_lack_other_entries_fill_each_other_before_anybody_leads() {
+fn nodes_with_different_faulty_entries_repair_each_other_without_a_leader() {
     let mut rig = rig(u64::MAX);
-    rot_and_restart(&mut rig, 1, &["command 2", "command 5"]);
-    rot_and_restart(&mut rig, 2, &["command 3"]);
-    rot_and_restart(&mut rig, 3, &["command 4", "command 7"]);
+    corrupt_and_restart(&mut rig, 1, &["command 2", "command 5"]);
+    corrupt_and_restart(&mut rig, 2, &["command 3"]);
+    corrupt_and_restart(&mut rig, 3, &["command 4", "command 7"]);
     assert_eq!(lacks(&mut rig, 1).len(), 2);
     for _ in 0..10 {
         rig.round();
@@ -79,9 +79,9 @@ fn three_nodes_that_lack_other_entries_fill_each_other_before_anybody_leads() {
 }
 
 #[test]
-fn an_entry_that_came_is_not_asked_for_again() {
+fn a_refilled_entry_is_not_requested_again() {
     let mut rig = rig(u64::MAX);
-    rot_and_restart(&mut rig, 1, &["command 2", "command 3", "command 5"]);
+    corrupt_and_restart(&mut rig, 1, &["command 2", "command 3", "command 5"]);
     rig.settle("and on");
     assert!(lacks(&mut rig, 1).is_empty());
     let given: Vec<_> = rig.given.iter().map(|(to, id)| (*to, id.index)).collect();
@@ -89,10 +89,10 @@ fn an_entry_that_came_is_not_asked_for_again() {
 }
 
 #[test]
-fn an_entry_that_all_others_have_trimmed_comes_with_their_snapshot() {
+fn an_entry_that_all_peers_have_trimmed_is_repaired_with_their_snapshot() {
     let mut rig = rig(u64::MAX);
-    rig.keep_behind = 0;
-    rot_and_restart(&mut rig, 1, &["command 5"]);
+    rig.retained_entries = 0;
+    corrupt_and_restart(&mut rig, 1, &["command 5"]);
     rig.cut.push(1);
     rig.rounds(3);
     for id in [2, 3] {
@@ -107,16 +107,16 @@ fn an_entry_that_all_others_have_trimmed_comes_with_their_snapshot() {
 }
 
 #[test]
-fn an_applied_entry_that_nobody_has_goes_with_the_next_snapshot() {
+fn an_applied_entry_that_is_faulty_everywhere_is_trimmed() {
     let mut rig = rig(u64::MAX);
     for id in 1..=3 {
         rig.snapshot(id);
     }
     rig.settle("behind the snapshots");
     for id in 1..=3 {
-        rot_and_restart(&mut rig, id, &["command 9"]);
+        corrupt_and_restart(&mut rig, id, &["command 9"]);
     }
-    assert_eq!(lacks(&mut rig, 1).len(), 1, "it is kept behind the snapshot");
+    assert_eq!(lacks(&mut rig, 1).len(), 1, "the entry is retained before the snapshot");
     rig.settle("and on");
     rig.rounds(120);
     rig.check();
@@ -126,11 +126,11 @@ fn an_applied_entry_that_nobody_has_goes_with_the_next_snapshot() {
 }
 
 #[test]
-fn an_entry_that_nobody_has_is_waited_for_and_given_up_by_nobody() {
+fn nodes_wait_for_an_entry_that_no_reachable_peer_has() {
     let mut rig = rig(u64::MAX);
     rig.kill(3);
     for id in [1, 2] {
-        rot_and_restart(&mut rig, id, &["command 5"]);
+        corrupt_and_restart(&mut rig, id, &["command 5"]);
     }
     rig.cut.push(3);
     rig.rounds(300);
@@ -145,7 +145,7 @@ fn an_entry_that_nobody_has_is_waited_for_and_given_up_by_nobody() {
 }
 
 #[test]
-fn a_node_that_lost_its_end_is_whole_after_a_word_of_the_leader() {
+fn a_lost_tail_is_cleared_once_the_leader_reports_its_last_index() {
     let mut rig = rig(u64::MAX);
     let leader = rig.leader().expect("somebody leads");
     let id = 1 + leader % 3;
@@ -164,12 +164,12 @@ fn a_node_that_lost_its_end_is_whole_after_a_word_of_the_leader() {
         "in the same term, with nothing new"
     );
     rig.rounds(3);
-    assert_eq!(boot::tail_lost_term(rig.machine(id).driver.log()), None, "and for good");
+    assert_eq!(boot::tail_lost_term(rig.machine(id).driver.log()), None, "the slot is cleared too");
     assert_eq!(rig.machine(leader).core().role(), RoleName::Leader);
 }
 
 #[test]
-fn a_power_cut_leaves_no_log_that_lacks_its_end_and_does_not_say_so() {
+fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() {
     let mut rig = rig(u64::MAX);
     let id = 1 + rig.leader().expect("somebody leads") % 3;
     let disk = rig.machine(id).disk.kill_image();
@@ -196,7 +196,7 @@ fn a_power_cut_leaves_no_log_that_lacks_its_end_and_does_not_say_so() {
 }
 
 #[test]
-fn a_power_cut_after_a_mend_leaves_the_members_that_the_entries_name() {
+fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
     let mut rig = rig(u64::MAX);
     let id = rig.leader().expect("somebody leads");
     assert!(rig.change(id, &Change::Remove { id: 1 + id % 3 }));
@@ -223,12 +223,12 @@ fn a_power_cut_after_a_mend_leaves_the_members_that_the_entries_name() {
 }
 
 #[test]
-fn a_node_without_room_asks_once_a_second_for_what_it_lacks() {
+fn a_node_with_a_full_disk_sends_one_repair_request_per_second() {
     let mut rig = rig(u64::MAX);
     let id = 1 + rig.leader().expect("somebody leads") % 3;
     rig.settle(&format!("large {}", "x".repeat(400 << 10)));
-    rig.settle("behind it"); // Else nothing proves that it was there.
-    rot_and_restart(&mut rig, id, &["large "]);
+    rig.settle("behind it"); // Proves that the large entry was durable.
+    corrupt_and_restart(&mut rig, id, &["large "]);
     let disk = rig.machine(id).disk.clone();
     disk.set_capacity(Some(0));
     rig.given.clear();

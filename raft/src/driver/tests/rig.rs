@@ -36,13 +36,13 @@ use crate::{
     view::View,
 };
 
-/// What was applied anywhere, by index. The same index never gets another command.
+/// The commands applied on any node, by index. All nodes must apply the same one at each index.
 pub(super) type History = Arc<Mutex<BTreeMap<Index, (Term, String)>>>;
 
-/// Commands that begin so leave no trace in the state.
+/// Commands with this prefix are not kept in the state.
 pub(super) const REPLACED: &str = "replaced ";
 
-/// A state machine that compares itself with the history.
+/// A state machine that checks each command against the history.
 pub(super) struct Witness {
     history: History,
     state: Vec<String>,
@@ -56,7 +56,7 @@ impl StateMachine for Witness {
             let applied = (command.term, text.clone());
             let known = history.entry(command.index).or_insert_with(|| applied.clone());
             assert_eq!(*known, applied, "another command was applied at {}", command.index);
-            // Like a value that is replaced: what was written is no part of the state.
+            // Models an overwritten value, which grows the log but not the state.
             if !text.starts_with(REPLACED) {
                 self.state.push(text);
             }
@@ -84,21 +84,21 @@ impl FrozenSnapshot for Frozen {
     }
 }
 
-type Views = Receiver<SnapshotJob>;
+type SnapshotJobs = Receiver<SnapshotJob>;
 
 /// One node without threads.
 pub(super) struct Machine {
     pub(super) disk: SimFs,
     pub(super) driver: Driver,
     applier: Applier<Witness>,
-    courier: SnapshotTransferWorker,
+    transfer_worker: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
-    views: Views,
+    snapshot_jobs: SnapshotJobs,
     busy: Arc<AtomicBool>,
     applies: VecDeque<ApplyTask>,
     asks: Vec<(NodeId, RepairRequest)>,
     states: Vec<(NodeId, PeerState)>,
-    /// Peers that it can ask.
+    /// Keeps the peers registered as connected, so that they get repair requests.
     _connected: Vec<Connected>,
     /// Why it stopped.
     pub(super) failed: Option<Error>,
@@ -111,19 +111,19 @@ pub(super) struct Rig {
     pub(super) wire: Vec<Message>,
     pub(super) cut: Vec<NodeId>,
     pub(super) history: History,
-    /// Commands whose caller was told that they are done.
+    /// Commands that were acknowledged to their callers.
     pub(super) done: Arc<Mutex<Vec<String>>>,
     pub(super) refused: Arc<Mutex<Vec<ProposeError>>>,
     pub(super) rng: Rng,
     snapshot_every_bytes: u64,
-    pub(super) keep_behind: u64,
+    pub(super) retained_entries: u64,
     pub(super) segment_size: u64,
-    /// A node that starts hears at once that nobody knows a newer disk of it.
+    /// Whether the peers pass a starting node's rollback check immediately.
     pub(super) peers_answer: bool,
-    /// Entries that nodes asked for and were given.
+    /// The entries that were served for repairs, each with the node that requested it.
     pub(super) given: Vec<(NodeId, EntryId)>,
-    /// Nodes fetch what their logs lack.
-    pub(super) heals: bool,
+    /// Whether repair from peers is enabled.
+    pub(super) repair_enabled: bool,
     size: u64,
     boots: u64,
 }
@@ -141,11 +141,11 @@ impl Rig {
             refused: Arc::default(),
             rng: Rng::new(seed),
             snapshot_every_bytes,
-            keep_behind: 3,
+            retained_entries: 3,
             segment_size: if snapshot_every_bytes > 1 << 20 { 1 << 20 } else { 64 << 10 },
             peers_answer: true,
             given: Vec::new(),
-            heals: false,
+            repair_enabled: false,
             size,
             boots: seed,
         };
@@ -160,14 +160,18 @@ impl Rig {
             .background(false)
             .segment_size(self.segment_size)
             .snapshot_chunk(4096)
-            .on_damage(if self.heals { OnDamage::Faulty } else { OnDamage::Refuse })
+            .on_damage(if self.repair_enabled { OnDamage::Faulty } else { OnDamage::Refuse })
             .create_if_missing(true);
         Log::open_on(Arc::new(disk.clone()), options).expect("a log").0
     }
 
-    fn photographer(&self, views: Sender<SnapshotJob>, busy: Arc<AtomicBool>) -> SnapshotTrigger {
+    fn snapshot_trigger(
+        &self,
+        snapshot_jobs: Sender<SnapshotJob>,
+        busy: Arc<AtomicBool>,
+    ) -> SnapshotTrigger {
         SnapshotTrigger {
-            jobs: views,
+            jobs: snapshot_jobs,
             busy,
             every_bytes: self.snapshot_every_bytes,
             size_factor: self.policy.snapshot_size_factor,
@@ -187,57 +191,58 @@ impl Rig {
         let applied = boot.applied;
         let inbox = Arc::new(Inbox::new(1 << 30));
         let installed = Arc::default();
-        let board = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
-        let (views_sender, views) = channel();
+        let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
+        let (job_sender, snapshot_jobs) = channel();
         let busy: Arc<AtomicBool> = Arc::default();
         let applier = Applier {
             machine: witness,
             reader: log.reader(),
             store: log.snapshots(),
-            status_cell: Arc::clone(&board),
+            status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
-            snapshot_trigger: self.photographer(views_sender, Arc::clone(&busy)),
+            snapshot_trigger: self.snapshot_trigger(job_sender, Arc::clone(&busy)),
             configuration: boot.configuration.clone(),
             node_tracer: Tracer::off().of(id),
-            repair_enabled: self.heals,
+            repair_enabled: self.repair_enabled,
         };
         let chunk = self.config.snapshot_chunk_bytes;
-        let courier = SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk);
+        let transfer_worker =
+            SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk);
         let seed = self.boots * 1000 + id;
         let identity = Identity { id, voters: (1..=self.size).collect(), seed };
         let core = boot.core(&log, identity, self.config.clone());
-        let voice = Tracer::off().of(id);
-        let numbers =
-            Arc::new(RollbackCounters::of(&log, CounterConfig::default()).expect("numbers"));
+        let node_tracer = Tracer::off().of(id);
+        let counters =
+            Arc::new(RollbackCounters::of(&log, CounterConfig::default()).expect("counters"));
         if self.peers_answer {
-            (1..=self.size).for_each(|peer| numbers.mark_answered(peer));
+            (1..=self.size).for_each(|peer| counters.mark_answered(peer));
         }
         let others = (1..=self.size).filter(|peer| *peer != id);
-        let connected = others.map(|peer| numbers.connected(peer)).collect();
+        let connected = others.map(|peer| counters.connected(peer)).collect();
         let driver = Driver::new(DriverParts {
-            counters: numbers,
+            counters,
             policy: self.policy,
-            status_cell: board,
+            status_cell,
             repair_rate: self
-                .heals
+                .repair_enabled
                 .then_some(RepairRate { ticks_per_second: 5, bytes_per_second: 1 << 20 }),
             core,
             log,
             applied,
-            retained_entries: self.keep_behind,
+            retained_entries: self.retained_entries,
             retained_bytes: self.config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
             installed,
-            node_tracer: voice,
+            node_tracer,
         });
         let machine = Machine {
             disk,
             driver,
             applier,
-            courier,
+            transfer_worker,
             inbox,
-            views,
+            snapshot_jobs,
             busy,
             applies: VecDeque::new(),
             asks: Vec::new(),
@@ -248,8 +253,8 @@ impl Rig {
         self.machines.insert(id, machine);
     }
 
-    /// The power fails: the disk keeps one of the states that it may keep. A sector that went bad
-    /// is left out: a log that was damaged refuses to open, which is for an operator.
+    /// Restarts the node from a random state that a power cut could leave. States with a corrupted
+    /// sector are excluded, because such a log does not open without an operator's repair.
     pub(super) fn power_cut(&mut self, id: NodeId, model: Model) {
         let disk = self.machine(id).disk.clone();
         let images = disk.crash_images(model, 8, &mut self.rng);
@@ -258,7 +263,7 @@ impl Rig {
         self.restart(id, image.fs);
     }
 
-    /// The process is killed: the page cache stays.
+    /// Kills and restarts the process. The page cache survives.
     pub(super) fn kill(&mut self, id: NodeId) {
         let disk = self.machine(id).disk.kill_image();
         self.restart(id, disk);
@@ -280,7 +285,7 @@ impl Rig {
         self.wire.extend(sent);
     }
 
-    /// The disk of a node catches up with what was written.
+    /// Syncs the node's log.
     pub(super) fn sync(&mut self, id: NodeId) {
         let machine = self.machine(id);
         if machine.failed.is_none() {
@@ -293,7 +298,7 @@ impl Rig {
         let machine = self.machine(id);
         let mut out = Output::default();
         machine.driver.tick(&mut out);
-        let sent = machine.carry_out(out);
+        let sent = machine.dispatch_output(out);
         self.wire.extend(sent);
         self.pump(id);
     }
@@ -324,7 +329,7 @@ impl Rig {
         }
     }
 
-    /// Whether the change was taken.
+    /// Proposes a membership change, and returns whether it was accepted.
     pub(super) fn change(&mut self, id: NodeId, change: &Change) -> bool {
         let machine = self.machine(id);
         let before = machine.core().last_id();
@@ -343,12 +348,12 @@ impl Rig {
         let machine = self.machine(id);
         let mut out = Output::default();
         machine.driver.admin_request(AdminRequest::Snapshot, &mut out);
-        let sent = machine.carry_out(out);
+        let sent = machine.dispatch_output(out);
         self.wire.extend(sent);
         self.pump(id);
     }
 
-    /// Whether the transfer was begun.
+    /// Requests a leadership transfer, and returns whether it started.
     pub(super) fn transfer(&mut self, id: NodeId, to: NodeId) -> bool {
         let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
         let machine = self.machine(id);
@@ -360,7 +365,7 @@ impl Rig {
         begun
     }
 
-    /// A round of everything, without faults.
+    /// Ticks and syncs every node, and delivers all messages.
     pub(super) fn round(&mut self) {
         for id in 1..=self.size {
             self.tick(id);
@@ -405,7 +410,7 @@ impl Rig {
         leads.max_by_key(|(_, machine)| machine.core().term()).map(|(id, _)| *id)
     }
 
-    /// Runs until a command of its own is done, and everybody that lives has applied the same.
+    /// Runs until `command` is acknowledged and all live nodes have applied the same entries.
     pub(super) fn settle(&mut self, command: &str) {
         for round in 0..3000 {
             if self.done.lock().unwrap().iter().any(|done| done == command) && self.agrees() {
@@ -454,7 +459,7 @@ impl Rig {
         &self.machines[&id].applier.machine.state
     }
 
-    /// Every command that was reported done is in every machine, in the same order.
+    /// Checks that all state machines are equal and hold every acknowledged command.
     pub(super) fn check(&self) {
         let states: Vec<_> = (1..=self.size).map(|id| self.state(id)).collect();
         for (id, machine) in &self.machines {
@@ -462,7 +467,7 @@ impl Rig {
         }
         assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "the machines differ");
         for command in self.done.lock().unwrap().iter().filter(|c| !c.starts_with(REPLACED)) {
-            assert!(states[0].contains(command), "{command} was done and is lost");
+            assert!(states[0].contains(command), "{command} was acknowledged but is lost");
         }
     }
 }
@@ -482,7 +487,7 @@ impl Machine {
         out.repair_responses.remove(0).1
     }
 
-    /// Everything that can be done without time, network and disk. Returns what is to be sent.
+    /// Does all work that needs no tick, message or sync. Returns the messages to send.
     fn pump(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
         while self.failed.is_none() {
@@ -496,7 +501,7 @@ impl Machine {
                 self.failed = Some(error);
             }
             let idle = out.send.is_empty() && out.apply.is_empty() && out.transfer_tasks.is_empty();
-            sent.extend(self.carry_out(out));
+            sent.extend(self.dispatch_output(out));
             if idle {
                 break;
             }
@@ -504,7 +509,7 @@ impl Machine {
         sent
     }
 
-    fn carry_out(&mut self, out: Output) -> Vec<Message> {
+    fn dispatch_output(&mut self, out: Output) -> Vec<Message> {
         self.applies.extend(out.apply);
         self.asks.extend(out.repair_requests);
         self.states.extend(out.states);
@@ -519,11 +524,11 @@ impl Machine {
             }
         }
         for job in out.transfer_tasks {
-            self.courier.work(job);
+            self.transfer_worker.work(job);
         }
-        for picture in self.views.try_iter() {
+        for job in self.snapshot_jobs.try_iter() {
             let store = self.driver.log().snapshots();
-            if let Ok(mark) = applier::write_snapshot(&store, &picture) {
+            if let Ok(mark) = applier::write_snapshot(&store, &job) {
                 self.inbox.report(Report::SnapshotTaken(mark));
             }
             self.busy.store(false, Ordering::Release);
