@@ -24,24 +24,24 @@
 //! It does not simulate races between threads (a model checker covers those), the wire encoding
 //! (the transport has its own tests) or clock jumps (nodes do not depend on the wall clock).
 
-mod book;
 pub mod campaign;
 pub mod client;
-mod copy;
 mod faults;
 pub mod lab;
 mod machine;
+mod memberships;
 mod mirror;
 pub mod network;
+mod null_machine;
 mod operator;
 pub mod plan;
 pub mod play;
+mod register_machine;
 pub mod remains;
-mod rolls;
 mod shadow;
 pub mod stage;
-mod told;
 mod trace;
+mod trace_events;
 pub mod watch;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

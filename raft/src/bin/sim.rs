@@ -145,16 +145,16 @@ fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> Sum {
     let pause = Duration::from_secs(if live { 1 } else { 20 });
     thread::scope(|scope| {
         let running = scope.spawn(|| campaign.run());
-        let mut told = Instant::now();
+        let mut last_report = Instant::now();
         while !running.is_finished() {
             thread::sleep(Duration::from_millis(50));
             if minutes.is_some_and(|minutes| began.elapsed().as_secs() >= minutes * 60) {
                 campaign.stop();
             }
-            if told.elapsed() < pause {
+            if last_report.elapsed() < pause {
                 continue;
             }
-            told = Instant::now();
+            last_report = Instant::now();
             let (done, tally) = (campaign.done(), campaign.so_far().tally);
             let rate = done as f64 / began.elapsed().as_secs_f64();
             let line = format!(
@@ -190,17 +190,17 @@ fn report(args: &Args, outcome: &Outcome) -> ExitCode {
     );
     let dir = args.out.join(format!("seed-{}", outcome.seed));
     match write_out(&dir, outcome) {
-        Ok(said) => print!("{said}"),
+        Ok(summary) => print!("{summary}"),
         Err(error) => println!("not all of it is in {}: {error}", dir.display()),
     }
     ExitCode::FAILURE
 }
 
 fn write_out(dir: &Path, outcome: &Outcome) -> std::io::Result<String> {
-    let said = remains::write(dir, &outcome.events, &outcome.disks)?;
+    let summary = remains::write(dir, &outcome.events, &outcome.disks)?;
     let mut text = fs::File::create(dir.join("trace.txt"))?;
     for line in &outcome.lines {
         writeln!(text, "{line}")?;
     }
-    Ok(said)
+    Ok(summary)
 }

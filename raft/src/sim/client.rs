@@ -20,10 +20,9 @@ use bytes::Bytes;
 use hardlog::{Index, fs::sim::Rng};
 
 use super::{
-    Micros,
-    book::{self, Page},
-    lock,
+    Micros, lock,
     network::{between, chance},
+    register_machine::{self, Registers},
     stage::Stage,
     watch::{Breach, breach},
 };
@@ -84,7 +83,7 @@ enum Reply {
 }
 
 impl Reply {
-    fn told(self, client: u64, serial: u64) -> What {
+    fn to_trace_event(self, client: u64, serial: u64) -> What {
         let (ok, result) = match self {
             Self::Written(index) => (true, format!("done at {index}")),
             Self::Found(_, Some(value)) => (true, value.to_string()),
@@ -129,14 +128,14 @@ struct Client {
 
 /// The replies that clients have received.
 #[derive(Debug, Default)]
-struct Told {
+struct ReceivedReplies {
     replies: BTreeMap<u64, (Micros, Reply)>,
     /// The index that was first reported for each written value.
     places: BTreeMap<u64, Index>,
     breach: Option<Breach>,
 }
 
-type Answers = Arc<Mutex<Told>>;
+type Answers = Arc<Mutex<ReceivedReplies>>;
 
 /// The client workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,10 +205,14 @@ impl Clients {
     }
 
     /// Lets each client that is due poll for its reply or start an operation.
-    pub(super) fn act(&mut self, stage: &mut Stage, pages: &BTreeMap<NodeId, Arc<Mutex<Page>>>) {
+    pub(super) fn act(
+        &mut self,
+        stage: &mut Stage,
+        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
+    ) {
         let now = stage.now();
         if let Some(breach) = lock(&self.answers).breach.take() {
-            stage.judge(Err(breach));
+            stage.record_check(Err(breach));
         }
         for at in 0..self.clients.len() {
             if self.clients[at].next_at > now {
@@ -217,8 +220,8 @@ impl Clients {
             }
             self.clients[at].next_at = now + between(&mut stage.rng, self.habits.pause);
             match self.clients[at].waiting {
-                Some(waiting) => self.look(at, waiting, stage, pages),
-                None => self.begin(at, stage, pages),
+                Some(waiting) => self.poll_reply(at, waiting, stage, node_registers),
+                None => self.begin(at, stage, node_registers),
             }
         }
     }
@@ -232,7 +235,12 @@ impl Clients {
         }
     }
 
-    fn begin(&mut self, at: usize, stage: &mut Stage, pages: &BTreeMap<NodeId, Arc<Mutex<Page>>>) {
+    fn begin(
+        &mut self,
+        at: usize,
+        stage: &mut Stage,
+        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
+    ) {
         let called = stage.now();
         self.numbers += 1;
         let number = self.numbers;
@@ -266,7 +274,7 @@ impl Clients {
         let waiting = Waiting { number, called, sent: called, again, key, task, floor };
         client.waiting = Some(waiting);
         for _ in 0..=again {
-            self.send(at, waiting, stage, pages);
+            self.send(at, waiting, stage, node_registers);
         }
         self.again += u64::from(doubled);
     }
@@ -276,27 +284,27 @@ impl Clients {
         at: usize,
         waiting: Waiting,
         stage: &mut Stage,
-        pages: &BTreeMap<NodeId, Arc<Mutex<Page>>>,
+        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let (node, key) = (self.clients[at].node, waiting.key);
-        let teller = (stage.setting.tracer.clone(), self.clients[at].name);
-        let answer = answering(&self.answers, stage.clock(), teller, waiting);
+        let trace_target = (stage.setting.tracer.clone(), self.clients[at].name);
+        let answer = reply_callback(&self.answers, stage.clock(), trace_target, waiting);
         let command = self.command(at, waiting);
         let Some(machine) = stage.machine(node) else { return };
         if let Some(command) = command {
             let sessions = self.habits.sessions;
             machine.propose(&command, move |result| {
                 answer(match result {
-                    Ok(reply) if sessions => said(&reply),
+                    Ok(reply) if sessions => decode_session_reply(&reply),
                     Ok(reply) => Reply::Written(index_in(&reply)),
                     Err(error) => Reply::Refused(error),
                 });
             });
-        } else if let Some(page) = pages.get(&node) {
-            let page = Arc::clone(page);
+        } else if let Some(registers) = node_registers.get(&node) {
+            let registers = Arc::clone(registers);
             let find = move || {
-                let page = lock(&page);
-                Reply::Found(page.last, page.values.get(&key).copied())
+                let registers = lock(&registers);
+                Reply::Found(registers.last, registers.values.get(&key).copied())
             };
             if self.habits.local_reads && machine.is_leader() {
                 return answer(find());
@@ -317,7 +325,7 @@ impl Clients {
         let data = match waiting.task {
             Task::Read => return None,
             Task::Open => return Some(Request::Open.encode()),
-            Task::Write { value, padding } => book::encode(waiting.key, value, padding),
+            Task::Write { value, padding } => register_machine::encode(waiting.key, value, padding),
         };
         let Some(client) = session.filter(|_| self.habits.sessions) else { return Some(data) };
         let request = match self.habits.plain_retries {
@@ -327,18 +335,18 @@ impl Clients {
         Some(request.encode())
     }
 
-    fn look(
+    fn poll_reply(
         &mut self,
         at: usize,
         waiting: Waiting,
         stage: &mut Stage,
-        pages: &BTreeMap<NodeId, Arc<Mutex<Page>>>,
+        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let reply = lock(&self.answers).replies.remove(&waiting.number);
         let Some((returned, reply)) = reply else {
             if stage.now() - waiting.sent > self.habits.patience {
                 self.clients[at].node = other(stage);
-                self.try_again(at, waiting, stage, pages);
+                self.try_again(at, waiting, stage, node_registers);
             }
             return;
         };
@@ -363,7 +371,7 @@ impl Clients {
                         "a read at {called} sees entries up to {last}, and {} was completed before",
                         waiting.floor
                     );
-                    stage.judge(breach(12, what));
+                    stage.record_check(breach(12, what));
                 }
             }
             Reply::Forgotten => self.give_up(at, waiting),
@@ -375,7 +383,7 @@ impl Clients {
             }
             Reply::Refused(ProposeError::Unknown | ProposeError::Stopped) => {
                 self.clients[at].node = other(stage);
-                self.try_again(at, waiting, stage, pages);
+                self.try_again(at, waiting, stage, node_registers);
             }
             Reply::Refused(ProposeError::Busy | ProposeError::TooLarge) => {
                 self.refused(at, waiting);
@@ -398,7 +406,7 @@ impl Clients {
         at: usize,
         waiting: Waiting,
         stage: &mut Stage,
-        pages: &BTreeMap<NodeId, Arc<Mutex<Page>>>,
+        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let again = self.habits.sessions && matches!(waiting.task, Task::Write { .. });
         if !again || waiting.again >= AGAIN_MAX {
@@ -407,7 +415,7 @@ impl Clients {
         self.again += 1;
         let waiting = Waiting { sent: stage.now(), again: waiting.again + 1, ..waiting };
         self.clients[at].waiting = Some(waiting);
-        self.send(at, waiting, stage, pages);
+        self.send(at, waiting, stage, node_registers);
     }
 
     fn give_up(&mut self, at: usize, waiting: Waiting) {
@@ -447,7 +455,7 @@ fn other(stage: &mut Stage) -> NodeId {
 
 /// Returns a callback that records a reply and its time, and checks that all replies to a write
 /// report the same index.
-fn answering(
+fn reply_callback(
     answers: &Answers,
     clock: Arc<AtomicU64>,
     (tracer, client): (Tracer, u64),
@@ -456,25 +464,25 @@ fn answering(
     let answers = Arc::clone(answers);
     move |reply| {
         let now = clock.load(Ordering::Relaxed);
-        let mut told = lock(&answers);
+        let mut received = lock(&answers);
         if let (Reply::Written(index), Task::Write { value, .. }) = (reply, waiting.task) {
-            let first = *told.places.entry(value).or_insert(index);
+            let first = *received.places.entry(value).or_insert(index);
             if first != index {
                 let what = format!("value {value} was written at {first}, now it is {index}");
-                told.breach = breach::<()>(13, what).err();
+                received.breach = breach::<()>(13, what).err();
             }
         }
         // Keep the first reply that is not an error.
-        let known = told.replies.get(&waiting.number);
+        let known = received.replies.get(&waiting.number);
         if known.is_none_or(|(_, known)| matches!(known, Reply::Refused(_))) {
-            tracer.note(0, || reply.told(client, waiting.number));
-            told.replies.insert(waiting.number, (now, reply));
+            tracer.note(0, || reply.to_trace_event(client, waiting.number));
+            received.replies.insert(waiting.number, (now, reply));
         }
     }
 }
 
 /// Decodes a reply from the session layer.
-fn said(reply: &Bytes) -> Reply {
+fn decode_session_reply(reply: &Bytes) -> Reply {
     match Answer::decode(reply) {
         Ok(Answer::Reply(reply)) => Reply::Written(index_in(&reply)),
         Ok(Answer::Opened { client }) => Reply::Opened(client),

@@ -20,13 +20,13 @@ use crate::{driver::admin::AdminRequest, message::NodeId, trace::What};
 
 impl Stage {
     /// Injects a fault of the given kind, choosing its target at random.
-    pub(super) fn befall(&mut self, kind: Kind) {
+    pub(super) fn inject_fault(&mut self, kind: Kind) {
         let ids = self.ids();
         let id = ids[self.rng.below(ids.len())];
         let words = [20, kind as u64, id];
         self.trace.note(self.now(), &words, || format!("fault: {kind:?}, perhaps of node {id}"));
         let cuts = self.network.cuts();
-        self.settle_debts();
+        self.clear_repaired_entries();
         match kind {
             Kind::Partition => self.partition(&ids, id),
             Kind::Link => self.cut_links(&ids, id),
@@ -57,14 +57,14 @@ impl Stage {
             Kind::Snapshots => self.snapshots(&ids),
             Kind::Wipe => drop(self.wipe(id)),
             Kind::RollBack => drop(self.roll_back(id)),
-            Kind::Beside => self.start_beside(id),
+            Kind::Beside => self.start_clone(id),
             // `Operator` handles these.
             Kind::Members | Kind::Transfer => {}
         }
         if self.network.cuts() != cuts {
-            ids.iter().for_each(|id| self.meet(*id));
+            ids.iter().for_each(|id| self.connect_to_peers(*id));
         }
-        self.tell_fault(kind, id, &cuts);
+        self.trace_fault(kind, id, &cuts);
     }
 
     // ---- the network
@@ -127,14 +127,14 @@ impl Stage {
 
     fn cut_power_soon(&mut self, id: NodeId) {
         let calls = self.rng.next_u64() % 25;
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        if seat.cut_at.is_some_and(|at| at <= seat.disk.ops()) {
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        if host.cut_at.is_some_and(|at| at <= host.disk.ops()) {
             // The power is already off.
             return;
         }
-        let at = seat.disk.ops() + calls;
-        seat.disk.cut_at(at);
-        seat.cut_at = Some(at);
+        let at = host.disk.ops() + calls;
+        host.disk.cut_at(at);
+        host.cut_at = Some(at);
     }
 
     // ---- disks
@@ -143,11 +143,11 @@ impl Stage {
         let hangs = chance(&mut self.rng, 500);
         let factor = 1 + self.rng.next_u64() % 50;
         let until = self.now() + between(&mut self.rng, (200_000, 4_000_000));
-        let Some(seat) = self.seats.get_mut(&id) else { return };
+        let Some(host) = self.hosts.get_mut(&id) else { return };
         if hangs {
-            seat.hangs_until = until;
+            host.hangs_until = until;
         } else {
-            seat.slowness = factor;
+            host.slowness = factor;
         }
     }
 
@@ -155,8 +155,8 @@ impl Stage {
         let which = self.rng.below(7);
         let soon = self.rng.next_u64() % 20;
         let lasting = chance(&mut self.rng, 200);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let disk = &seat.disk;
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let disk = &host.disk;
         let when = match which {
             0 | 1 => When::Kind(Call::Sync, disk.count(Call::Sync) + soon % 4),
             2 => When::Kind(Call::Write, disk.count(Call::Write) + soon % 8),
@@ -170,30 +170,30 @@ impl Stage {
             _ => Effect::Torn(600, EIO),
         };
         disk.inject(Fault { when, effect, lasting });
-        seat.has_faults();
+        host.mark_faulted();
     }
 
     fn fill(&mut self, id: NodeId) {
         let room = self.rng.next_u64() % 60_000;
         let by_error = chance(&mut self.rng, 300);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let disk = &seat.disk;
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let disk = &host.disk;
         if by_error {
             let soon = When::Mutating(disk.ops() + room % 30);
             disk.inject(Fault::once(soon, Effect::Fail(ENOSPC)));
         } else {
             disk.set_capacity(Some(disk.used() + room));
         }
-        seat.has_faults();
+        host.mark_faulted();
     }
 
     /// Ends a disk's slowness, capacity limit and I/O errors. Corruption remains.
     pub(super) fn mend(&mut self, id: NodeId) {
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        (seat.slowness, seat.sync_delay) = (1, 0);
-        seat.disk.set_capacity(None);
-        if seat.cut_at.is_none() {
-            seat.disk.clear_faults();
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        (host.slowness, host.sync_delay) = (1, 0);
+        host.disk.set_capacity(None);
+        if host.cut_at.is_none() {
+            host.disk.clear_faults();
         }
     }
 
@@ -201,8 +201,8 @@ impl Stage {
     fn snapshots(&mut self, ids: &[NodeId]) {
         for id in ids {
             if let Some(machine) = self.machine(*id) {
-                let sent = machine.order(AdminRequest::Snapshot);
-                self.ordered(*id, sent);
+                let sent = machine.admin_request(AdminRequest::Snapshot);
+                self.after_admin_request(*id, sent);
             }
         }
     }
@@ -215,8 +215,8 @@ impl Stage {
             return;
         }
         let (how, at) = (self.rng.below(6), self.rng.next_u64());
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let disk = &seat.disk.clone();
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let disk = &host.disk.clone();
         let dir = if at.is_multiple_of(5) { Dir::Snapshots } else { Dir::Root };
         let files: Vec<String> =
             disk.names(dir).into_iter().filter(|name| name != "LOCK").collect();
@@ -228,8 +228,8 @@ impl Stage {
         if len < 1024 {
             return;
         }
-        seat.damaged = true;
-        seat.has_faults();
+        host.damaged = true;
+        host.mark_faulted();
         let offset = (at >> 8) % (len - 512);
         match how {
             0 => disk.flip_bit(dir, name, offset, 3),
@@ -247,7 +247,7 @@ impl Stage {
                 misdirect(disk, (dir, name), offset / 512, at >> 16);
             }
         }
-        self.checks.doubt(id);
+        self.checks.mark_corrupted(id);
     }
 
     /// Ends all faults. Crashed nodes restart and retired nodes stay down. Nodes whose disks
@@ -257,24 +257,24 @@ impl Stage {
         self.setting.tracer.note(0, || What::mark("note", "faults stop"));
         let cuts = self.network.cuts();
         self.network.heal();
-        self.tell_links(&cuts);
+        self.trace_links(&cuts);
         self.network.weather = calm;
-        self.ids().into_iter().for_each(|id| self.meet(id));
+        self.ids().into_iter().for_each(|id| self.connect_to_peers(id));
         for id in self.ids() {
             self.mend(id);
             let now: Micros = self.now();
             if self
-                .seats
+                .hosts
                 .get(&id)
-                .is_some_and(|seat| seat.damaged && !seat.retired && !seat.amnesiac)
+                .is_some_and(|host| host.damaged && !host.retired && !host.lost_state)
             {
                 self.retire(id, "its disk is damaged");
             }
-            let Some(seat) = self.seats.get_mut(&id) else { continue };
-            seat.hangs_until = seat.hangs_until.min(now + 1);
-            if seat.cut_at.is_some() {
+            let Some(host) = self.hosts.get_mut(&id) else { continue };
+            host.hangs_until = host.hangs_until.min(now + 1);
+            if host.cut_at.is_some() {
                 self.end(id, End::PowerCut);
-            } else if !seat.owed.is_empty() && seat.machine.is_some() {
+            } else if !host.corrupt_entries.is_empty() && host.machine.is_some() {
                 // Restart the node so that recovery finds corruption that no read has hit yet.
                 self.end(id, End::Kill);
             }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use hardlog::{Index, Term};
 
 pub use self::journal::Applied;
-use self::journal::{Journal, Shelf};
+use self::journal::{Journal, SharedApplied};
 use super::{
     lock,
     network::{Traffic, Weather, chance},
@@ -43,8 +43,8 @@ use crate::{
 pub struct Lab {
     stage: Stage,
     /// The commands that each server applied. Empty if the test supplies its own state machine.
-    shelves: Arc<Mutex<BTreeMap<NodeId, Shelf>>>,
-    everywhere: Shelf,
+    applied_by_node: Arc<Mutex<BTreeMap<NodeId, SharedApplied>>>,
+    everywhere: SharedApplied,
     /// Whether the membership has changed, so that command indexes may have gaps.
     gaps: Arc<AtomicBool>,
     unreliable: bool,
@@ -81,18 +81,18 @@ impl Lab {
     /// Creates a cluster of `size` servers on a reliable network.
     #[must_use]
     pub fn new(size: usize, config: Config, compaction: Compaction, seed: impl Into<Seed>) -> Self {
-        let shelves = Arc::<Mutex<BTreeMap<NodeId, Shelf>>>::default();
-        let (all, everywhere) = (Arc::clone(&shelves), Shelf::default());
+        let applied_by_node = Arc::<Mutex<BTreeMap<NodeId, SharedApplied>>>::default();
+        let (all, everywhere) = (Arc::clone(&applied_by_node), SharedApplied::default());
         let gaps = Arc::<AtomicBool>::default();
         let shared = (Arc::clone(&everywhere), Arc::clone(&gaps));
         let make = Box::new(move |id| {
-            let applied = Shelf::default();
+            let applied = SharedApplied::default();
             lock(&all).insert(id, Arc::clone(&applied));
             let (everywhere, gaps) = (Arc::clone(&shared.0), Arc::clone(&shared.1));
             Box::new(Journal { applied, everywhere, gaps }) as Box<dyn StateMachine>
         });
         let lab = Self::with_service(size, config, compaction, seed, make);
-        Self { shelves, everywhere, gaps, ..lab }
+        Self { applied_by_node, everywhere, gaps, ..lab }
     }
 
     /// Like [`Self::new`], with a custom state machine. The methods that report applied commands
@@ -116,8 +116,8 @@ impl Lab {
         };
         Self {
             stage: Stage::new(setting, seed, make),
-            shelves: Arc::default(),
-            everywhere: Shelf::default(),
+            applied_by_node: Arc::default(),
+            everywhere: SharedApplied::default(),
             gaps: Arc::default(),
             unreliable: false,
             reordering: false,
@@ -128,7 +128,7 @@ impl Lab {
     /// Returns the number of servers.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.stage.seats.len()
+        self.stage.hosts.len()
     }
 
     /// Returns the virtual time in milliseconds.
@@ -164,7 +164,7 @@ impl Lab {
     /// Reconnects a server to the network.
     pub fn connect(&mut self, server: usize) {
         if !self.is_connected(server) {
-            self.tell("connect", server);
+            self.trace_connection("connect", server);
         }
         let id = id(server);
         self.stage.network.unplugged.retain(|unplugged| *unplugged != id);
@@ -173,12 +173,12 @@ impl Lab {
     /// Disconnects a server in both directions.
     pub fn disconnect(&mut self, server: usize) {
         if self.is_connected(server) {
-            self.tell("disconnect", server);
+            self.trace_connection("disconnect", server);
             self.stage.network.unplugged.push(id(server));
         }
     }
 
-    fn tell(&self, what: &'static str, server: usize) {
+    fn trace_connection(&self, what: &'static str, server: usize) {
         self.tracer().note(0, || What::fault(what, [id(server)]));
     }
 
@@ -206,7 +206,7 @@ impl Lab {
         for other in self.stage.ids() {
             self.stage.network.cut(id(server), other);
         }
-        self.stage.tell_links(&cuts);
+        self.stage.trace_links(&cuts);
     }
 
     /// Partitions the network into `groups`. A server that is in no group is isolated.
@@ -221,14 +221,14 @@ impl Lab {
                 }
             }
         }
-        self.stage.tell_links(&cuts);
+        self.stage.trace_links(&cuts);
     }
 
     /// Restores all links that were cut by [`Self::mute`] or [`Self::partition`].
     pub fn unmute(&mut self) {
         let cuts = self.stage.network.cuts();
         self.stage.network.heal();
-        self.stage.tell_links(&cuts);
+        self.stage.trace_links(&cuts);
     }
 
     fn set_weather(&mut self) {
@@ -259,16 +259,16 @@ impl Lab {
     /// Stops a server with either a kill or a power cut, chosen at random.
     pub fn crash(&mut self, server: usize) {
         let end = if chance(&mut self.stage.rng, 500) { End::Kill } else { End::PowerCut };
-        if let Some(seat) = self.stage.seats.get_mut(&id(server)) {
-            seat.stays_down = true;
+        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+            host.stays_down = true;
         }
         self.stage.end(id(server), end);
     }
 
     /// Restarts a server from its disk, unless it is running.
     pub fn restart(&mut self, server: usize) {
-        if let Some(seat) = self.stage.seats.get_mut(&id(server)) {
-            seat.stays_down = false;
+        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+            host.stays_down = false;
         }
         if !self.is_up(server) {
             self.stage.start(id(server));
@@ -278,20 +278,20 @@ impl Lab {
     /// Returns whether a server is running.
     #[must_use]
     pub fn is_up(&self, server: usize) -> bool {
-        self.stage.seats.get(&id(server)).is_some_and(|seat| seat.machine.is_some())
+        self.stage.hosts.get(&id(server)).is_some_and(|host| host.machine.is_some())
     }
 
     /// Returns a running server's term, and whether it considers itself leader.
     #[must_use]
     pub fn state(&self, server: usize) -> Option<(Term, bool)> {
-        let machine = self.stage.seats.get(&id(server))?.machine.as_ref()?;
+        let machine = self.stage.hosts.get(&id(server))?.machine.as_ref()?;
         Some((machine.core().term(), machine.is_leader()))
     }
 
     /// Returns the term and vote in a running server's log.
     #[must_use]
     pub fn saved(&self, server: usize) -> Option<(Term, Option<usize>)> {
-        let machine = self.stage.seats.get(&id(server))?.machine.as_ref()?;
+        let machine = self.stage.hosts.get(&id(server))?.machine.as_ref()?;
         let hard_state = machine.log().hard_state();
         let vote = hard_state.vote.and_then(server_of);
         Some((hard_state.term, vote))
@@ -318,13 +318,13 @@ impl Lab {
         let after = machine.core().last_id();
         self.stage.round(id);
         let taken = (after != before).then_some((after.index, after.term));
-        self.tell_submitted(command, taken);
+        self.trace_submitted(command, taken);
         taken
     }
 
     /// Traces a submission. The suites do not wait for replies, so the traced result is the
     /// command's position in the log.
-    fn tell_submitted(&mut self, command: &[u8], taken: Option<(Index, Term)>) {
+    fn trace_submitted(&mut self, command: &[u8], taken: Option<(Index, Term)>) {
         self.submitted += 1;
         let serial = self.submitted;
         let op = || format!("submit {}", command.escape_ascii()).into();
@@ -340,7 +340,7 @@ impl Lab {
     pub fn join(&mut self) -> usize {
         self.gaps.store(true, Ordering::Relaxed);
         let server = self.size();
-        self.stage.recruit();
+        self.stage.add_node();
         server
     }
 
@@ -359,8 +359,8 @@ impl Lab {
         self.gaps.store(true, Ordering::Relaxed);
         if let Some(machine) = self.stage.machine(id(leader)) {
             let call = Call::new(&Arc::default(), |_| {});
-            let sent = machine.order(AdminRequest::Change(change, call));
-            self.stage.ordered(id(leader), sent);
+            let sent = machine.admin_request(AdminRequest::Change(change, call));
+            self.stage.after_admin_request(id(leader), sent);
         }
     }
 
@@ -369,16 +369,16 @@ impl Lab {
     pub fn transfer(&mut self, server: usize, to: usize) -> bool {
         let Some(machine) = self.stage.machine(id(server)) else { return false };
         let call = Call::new(&Arc::default(), |_| {});
-        let sent = machine.order(AdminRequest::Transfer(Some(id(to)), call));
-        self.stage.ordered(id(server), sent);
+        let sent = machine.admin_request(AdminRequest::Transfer(Some(id(to)), call));
+        self.stage.after_admin_request(id(server), sent);
         true
     }
 
     /// Returns the voters of the newest configuration in a server's log.
     #[must_use]
     pub fn voters(&self, server: usize) -> Vec<usize> {
-        let seat = self.stage.seats.get(&id(server));
-        let machine = seat.and_then(|seat| seat.machine.as_ref());
+        let host = self.stage.hosts.get(&id(server));
+        let machine = host.and_then(|host| host.machine.as_ref());
         let voters = machine.map(|machine| machine.core().membership().voters());
         voters.into_iter().flat_map(Voters::iter).filter_map(server_of).collect()
     }
@@ -388,16 +388,17 @@ impl Lab {
     /// Returns the command that a server applied at `index`. A crashed server keeps reporting it.
     #[must_use]
     pub fn applied(&self, server: usize, index: Index) -> Option<Bytes> {
-        let shelves = lock(&self.shelves);
-        let shelf = shelves.get(&id(server))?;
-        lock(shelf).get(&index).cloned()
+        let applied_by_node = lock(&self.applied_by_node);
+        let applied = applied_by_node.get(&id(server))?;
+        lock(applied).get(&index).cloned()
     }
 
     /// Returns the index of the last command that a server applied.
     #[must_use]
     pub fn last_applied(&self, server: usize) -> Index {
-        let shelves = lock(&self.shelves);
-        let last = shelves.get(&id(server)).and_then(|s| lock(s).keys().next_back().copied());
+        let applied_by_node = lock(&self.applied_by_node);
+        let last =
+            applied_by_node.get(&id(server)).and_then(|s| lock(s).keys().next_back().copied());
         last.unwrap_or(0)
     }
 
@@ -416,24 +417,24 @@ impl Lab {
     /// Returns the logical size of a server's log, term and vote in bytes, not the file size.
     #[must_use]
     pub fn state_size(&self, server: usize) -> u64 {
-        let seat = self.stage.seats.get(&id(server));
-        let machine = seat.and_then(|seat| seat.machine.as_ref());
+        let host = self.stage.hosts.get(&id(server));
+        let machine = host.and_then(|host| host.machine.as_ref());
         machine.map_or(0, |machine| machine.log().live_bytes() + 24)
     }
 
     /// Returns the index of a server's newest snapshot, or 0 if it has none.
     #[must_use]
     pub fn snapshot(&self, server: usize) -> Index {
-        let seat = self.stage.seats.get(&id(server));
-        let mark = seat.and_then(|seat| seat.machine.as_ref()?.log().snapshot_mark());
+        let host = self.stage.hosts.get(&id(server));
+        let mark = host.and_then(|host| host.machine.as_ref()?.log().snapshot_mark());
         mark.map_or(0, |mark| mark.id.index)
     }
 
     /// Returns the size in bytes of a server's newest snapshot, or 0 if it has none.
     #[must_use]
     pub fn snapshot_size(&self, server: usize) -> u64 {
-        let seat = self.stage.seats.get(&id(server));
-        let mark = seat.and_then(|seat| seat.machine.as_ref()?.log().snapshot_mark());
+        let host = self.stage.hosts.get(&id(server));
+        let mark = host.and_then(|host| host.machine.as_ref()?.log().snapshot_mark());
         mark.map_or(0, |mark| mark.size)
     }
 }

@@ -44,14 +44,14 @@ use crate::{
 /// The id of every simulated cluster.
 const CLUSTER: u64 = 7;
 /// The repair rate. Ten ticks count as a second, so that a run covers more repair activity.
-pub(super) const PACE: repair::RepairRate =
+pub(super) const REPAIR_RATE: repair::RepairRate =
     repair::RepairRate { ticks_per_second: 10, bytes_per_second: 1 << 20 };
 
 /// A node id and a generation, which together identify one process.
 pub(super) type Process = (NodeId, u64);
 
 /// The parameters with which a process starts.
-pub(super) struct Birth {
+pub(super) struct NodeParams {
     pub(super) id: NodeId,
     /// The initial voters. Empty for a node that will join an existing cluster.
     pub(super) voters: Vec<NodeId>,
@@ -65,33 +65,33 @@ pub(super) struct Birth {
     pub(super) seed: u64,
     pub(super) snapshot_every_bytes: u64,
     pub(super) keep_behind: u64,
-    pub(super) pace: CounterConfig,
-    pub(super) voice: Voice,
+    pub(super) counter_config: CounterConfig,
+    pub(super) node_tracer: Voice,
 }
 
 /// Outgoing repair messages and peer states.
 #[derive(Default)]
-struct Talk {
+struct PeerOutbox {
     /// Repair requests, with their receivers.
-    asks: Vec<(NodeId, RepairRequest)>,
+    repair_requests: Vec<(NodeId, RepairRequest)>,
     /// This node's state, with the peers to send it to.
     states: Vec<(NodeId, PeerState)>,
     /// Repair responses, with their receivers.
-    gives: Vec<(Process, RepairResponse)>,
+    repair_responses: Vec<(Process, RepairResponse)>,
     /// For each peer, the generation of the process that sent its latest request.
-    askers: BTreeMap<NodeId, u64>,
+    requesters: BTreeMap<NodeId, u64>,
 }
 
 /// A background thread of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Worker {
     Applier,
-    Courier,
-    Photographer,
+    SnapshotTransfer,
+    SnapshotWriter,
 }
 
 impl Worker {
-    pub(super) const ALL: [Self; 3] = [Self::Applier, Self::Courier, Self::Photographer];
+    pub(super) const ALL: [Self; 3] = [Self::Applier, Self::SnapshotTransfer, Self::SnapshotWriter];
 }
 
 /// A running node process.
@@ -100,67 +100,69 @@ pub(super) struct Machine {
     config: Config,
     driver: Driver,
     applier: Applier<Box<dyn StateMachine>>,
-    courier: SnapshotTransferWorker,
+    transfer_worker: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
     /// The last index of the newest snapshot received from a leader.
     installed: Arc<AtomicU64>,
-    views: Receiver<SnapshotJob>,
+    jobs: Receiver<SnapshotJob>,
     busy: Arc<AtomicBool>,
     applies: VecDeque<ApplyTask>,
-    carries: VecDeque<TransferTask>,
-    photos: VecDeque<SnapshotJob>,
+    transfer_tasks: VecDeque<TransferTask>,
+    snapshot_jobs: VecDeque<SnapshotJob>,
     /// The node's identity, and its record of its peers' identities.
-    pub(super) acquaintance: Handshaker,
+    pub(super) handshaker: Handshaker,
     /// New rollback counter values, with the peers to send them to.
-    numbers: Vec<(NodeId, u64)>,
+    counters: Vec<(NodeId, u64)>,
     /// The entries known to be faulty when the log was opened. Reads may discover more.
-    pub(super) lacked: BTreeSet<EntryId>,
-    talk: Talk,
+    pub(super) faulty_at_open: BTreeSet<EntryId>,
+    outbox: PeerOutbox,
     /// Whether the applier is blocked on a faulty entry. It retries at the next tick.
     applier_waits: bool,
     /// Whether a disk fault, such as a full disk or a short write, was injected. If so, the node
     /// may have discarded unwritten entries, and its commit index may have moved back with them.
-    pub(super) was_full: bool,
+    pub(super) had_io_fault: bool,
     failed: Option<Error>,
 }
 
 impl Machine {
     /// Opens the log and starts the node, as a real process does.
-    pub(super) fn start(birth: Birth) -> Result<(Self, RecoveryReport), Error> {
-        let Birth { id, config, policy, disk, .. } = birth;
+    pub(super) fn start(birth: NodeParams) -> Result<(Self, RecoveryReport), Error> {
+        let NodeParams { id, config, policy, disk, .. } = birth;
         let (mut log, report) = open(&disk, birth.options, birth.heals)?;
-        birth.voice.note(|| What::recovered(&report));
+        birth.node_tracer.note(|| What::recovered(&report));
         start::sync_recovered(&log)?;
         identity::establish(&mut log, id, CLUSTER)?;
         let mut machine = birth.machine;
         let first = Membership::of_voters(birth.voters.iter().copied().collect());
         let boot = Boot::load(&mut machine, &mut log, &first)?;
         boot.check_faulty_entries(&log, id, Path::new(""))?;
-        let lacked = log.lacks().iter().map(|lack| lack.id).collect();
+        let faulty_at_open = log.lacks().iter().map(|lack| lack.id).collect();
         let applied = boot.applied;
-        let board = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
+        let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(1 << 30));
         let installed = Arc::<AtomicU64>::default();
-        let (photographer, views) = photographer(birth.snapshot_every_bytes, &config, policy);
-        let busy = Arc::clone(&photographer.busy);
+        let (snapshot_trigger, jobs) =
+            snapshot_trigger(birth.snapshot_every_bytes, &config, policy);
+        let busy = Arc::clone(&snapshot_trigger.busy);
         let applier = Applier {
             machine,
             reader: log.reader(),
             store: log.snapshots(),
-            status_cell: Arc::clone(&board),
+            status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
-            snapshot_trigger: photographer,
+            snapshot_trigger,
             configuration: boot.configuration.clone(),
-            node_tracer: birth.voice.clone(),
+            node_tracer: birth.node_tracer.clone(),
             repair_enabled: birth.heals,
         };
         let chunk_len = config.snapshot_chunk_bytes;
-        let courier = SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk_len);
+        let transfer_worker =
+            SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk_len);
         let voters = birth.voters.into_iter().collect();
         let identity = Identity { id, voters, seed: birth.seed };
         let core = boot.core(&log, identity, config.clone());
-        let acquaintance = acquaintance(id, &log, &inbox, birth.pace)?;
+        let handshaker = handshaker(id, &log, &inbox, birth.counter_config)?;
         let driver = Driver::new(DriverParts {
             core,
             log,
@@ -169,10 +171,10 @@ impl Machine {
             retained_bytes: config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
             installed: Arc::clone(&installed),
-            node_tracer: birth.voice,
-            counters: Arc::clone(&acquaintance.counters),
-            status_cell: board,
-            repair_rate: birth.heals.then_some(PACE),
+            node_tracer: birth.node_tracer,
+            counters: Arc::clone(&handshaker.counters),
+            status_cell,
+            repair_rate: birth.heals.then_some(REPAIR_RATE),
             policy,
         });
         let machine = Self {
@@ -180,20 +182,20 @@ impl Machine {
             config,
             driver,
             applier,
-            courier,
+            transfer_worker,
             inbox,
             installed,
-            views,
+            jobs,
             busy,
             applies: VecDeque::new(),
-            carries: VecDeque::new(),
-            photos: VecDeque::new(),
-            acquaintance,
-            numbers: Vec::new(),
-            lacked,
-            talk: Talk::default(),
+            transfer_tasks: VecDeque::new(),
+            snapshot_jobs: VecDeque::new(),
+            handshaker,
+            counters: Vec::new(),
+            faulty_at_open,
+            outbox: PeerOutbox::default(),
             applier_waits: false,
-            was_full: false,
+            had_io_fault: false,
             failed: None,
         };
         Ok((machine, report))
@@ -218,7 +220,7 @@ impl Machine {
     }
 
     /// Returns the applied index, or the index of a snapshot being installed if that is higher.
-    pub(super) fn reaches(&self) -> Index {
+    pub(super) fn applied_or_installed(&self) -> Index {
         self.applied().max(self.installed())
     }
 
@@ -244,15 +246,15 @@ impl Machine {
     pub(super) fn has_work(&self, worker: Worker) -> bool {
         match worker {
             Worker::Applier => !self.applies.is_empty() && !self.applier_waits,
-            Worker::Courier => !self.carries.is_empty(),
-            Worker::Photographer => !self.photos.is_empty(),
+            Worker::SnapshotTransfer => !self.transfer_tasks.is_empty(),
+            Worker::SnapshotWriter => !self.snapshot_jobs.is_empty(),
         }
     }
 
     // ---- the Raft thread
 
     /// Returns whether so much data is unwritten that a round should precede the next message.
-    pub(super) fn is_pressed(&self) -> bool {
+    pub(super) fn has_write_backlog(&self) -> bool {
         self.driver.has_write_backlog(self.config.unsaved_bytes_max)
     }
 
@@ -264,14 +266,14 @@ impl Machine {
     pub(super) fn tick(&mut self) -> Vec<Message> {
         let mut out = Output::default();
         self.applier_waits = false;
-        if !self.lacked.is_empty() {
+        if !self.faulty_at_open.is_empty() {
             // Forget repaired entries. If one is corrupted again, the node cannot know until it
             // reads it.
             let lacks = self.log().lacks();
-            self.lacked.retain(|id| lacks.iter().any(|lack| lack.id == *id));
+            self.faulty_at_open.retain(|id| lacks.iter().any(|lack| lack.id == *id));
         }
         self.driver.tick(&mut out);
-        self.hand_out(out)
+        self.route_output(out)
     }
 
     pub(super) fn propose(
@@ -287,10 +289,10 @@ impl Machine {
     }
 
     /// Handles an admin request, and returns the messages to send.
-    pub(super) fn order(&mut self, order: AdminRequest) -> Vec<Message> {
+    pub(super) fn admin_request(&mut self, request: AdminRequest) -> Vec<Message> {
         let mut out = Output::default();
-        self.driver.admin_request(order, &mut out);
-        self.hand_out(out)
+        self.driver.admin_request(request, &mut out);
+        self.route_output(out)
     }
 
     /// Tells the driver that more time has passed than its ticks account for.
@@ -310,7 +312,7 @@ impl Machine {
         }
         let result = result.and_then(|()| self.driver.pump(&mut out));
         match result {
-            Ok(()) => self.hand_out(out),
+            Ok(()) => self.route_output(out),
             Err(error) => {
                 self.failed = Some(error);
                 Vec::new()
@@ -318,26 +320,26 @@ impl Machine {
         }
     }
 
-    fn hand_out(&mut self, out: Output) -> Vec<Message> {
+    fn route_output(&mut self, out: Output) -> Vec<Message> {
         self.applies.extend(out.apply);
-        self.carries.extend(out.transfer_tasks);
-        self.numbers.extend(out.counters);
-        self.talk.asks.extend(out.repair_requests);
-        self.talk.states.extend(out.states);
-        let process = |to| (to, self.talk.askers.get(&to).copied().unwrap_or(0));
-        self.talk
-            .gives
+        self.transfer_tasks.extend(out.transfer_tasks);
+        self.counters.extend(out.counters);
+        self.outbox.repair_requests.extend(out.repair_requests);
+        self.outbox.states.extend(out.states);
+        let process = |to| (to, self.outbox.requesters.get(&to).copied().unwrap_or(0));
+        self.outbox
+            .repair_responses
             .extend(out.repair_responses.into_iter().map(|(to, give)| (process(to), give)));
         out.send
     }
 
     /// Takes the new rollback counter values, with the peers to send them to.
-    pub(super) fn take_numbers(&mut self) -> Vec<(NodeId, u64)> {
-        std::mem::take(&mut self.numbers)
+    pub(super) fn take_counters(&mut self) -> Vec<(NodeId, u64)> {
+        std::mem::take(&mut self.counters)
     }
 
     pub(super) fn take_states(&mut self) -> Vec<(NodeId, PeerState)> {
-        std::mem::take(&mut self.talk.states)
+        std::mem::take(&mut self.outbox.states)
     }
 
     pub(super) fn peer_state(&mut self, from: NodeId, state: PeerState) {
@@ -354,26 +356,27 @@ impl Machine {
     // ---- repair from peers
 
     /// Takes the outgoing repair requests.
-    pub(super) fn take_asks(&mut self) -> Vec<(NodeId, RepairRequest)> {
-        std::mem::take(&mut self.talk.asks)
+    pub(super) fn take_repair_requests(&mut self) -> Vec<(NodeId, RepairRequest)> {
+        std::mem::take(&mut self.outbox.repair_requests)
     }
 
     /// Takes the outgoing repair responses.
-    pub(super) fn take_gives(&mut self) -> Vec<(Process, RepairResponse)> {
-        std::mem::take(&mut self.talk.gives)
+    pub(super) fn take_repair_responses(&mut self) -> Vec<(Process, RepairResponse)> {
+        std::mem::take(&mut self.outbox.repair_responses)
     }
 
     /// Serves a repair request. The driver answers last-index requests in its next round.
-    pub(super) fn answer(&mut self, by: Process, ask: &RepairRequest) {
-        let (from, life) = by;
-        self.talk.askers.insert(from, life);
+    pub(super) fn on_repair_request(&mut self, by: Process, ask: &RepairRequest) {
+        let (from, generation) = by;
+        self.outbox.requesters.insert(from, generation);
         if matches!(ask, RepairRequest::End { .. }) {
             return self.inbox.report(Report::RepairRequest { from, ask: ask.clone() });
         }
         let (log, config) = (self.driver.log(), &self.config);
         let (entries, chunk) = (config.append_bytes_max, config.snapshot_chunk_bytes);
-        let give = RepairServer::new(log.reader(), log.snapshots(), entries, chunk).answer(ask);
-        self.talk.gives.push((by, give));
+        let give =
+            RepairServer::new(log.reader(), log.snapshots(), entries, chunk).on_repair_request(ask);
+        self.outbox.repair_responses.push((by, give));
     }
 
     /// Passes a peer's repair response to the driver.
@@ -384,7 +387,7 @@ impl Machine {
     // ---- background threads
 
     /// Returns the serialized state of the state machine.
-    pub(super) fn service(&self) -> Vec<u8> {
+    pub(super) fn serialized_state(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let written = self.applier.machine.snapshot().write_to(&mut bytes);
         written.expect("a vector takes all bytes");
@@ -407,17 +410,17 @@ impl Machine {
                         return true;
                     }
                 }
-                self.photos.extend(self.views.try_iter());
+                self.snapshot_jobs.extend(self.jobs.try_iter());
                 false
             }
-            Worker::Courier => {
-                let Some(job) = self.carries.pop_front() else { return false };
-                self.courier.work(job);
+            Worker::SnapshotTransfer => {
+                let Some(job) = self.transfer_tasks.pop_front() else { return false };
+                self.transfer_worker.work(job);
                 true
             }
-            Worker::Photographer => {
-                let Some(picture) = self.photos.pop_front() else { return false };
-                let written = applier::write_snapshot(&self.log().snapshots(), &picture);
+            Worker::SnapshotWriter => {
+                let Some(job) = self.snapshot_jobs.pop_front() else { return false };
+                let written = applier::write_snapshot(&self.log().snapshots(), &job);
                 if let Ok(mark) = written {
                     self.inbox.report(Report::SnapshotTaken(mark));
                 }
@@ -441,17 +444,17 @@ fn open(disk: &SimFs, options: Options, heals: bool) -> Result<(Log, RecoveryRep
     Log::open_on(Arc::new(disk.clone()), options.on_damage(on_damage)).map_err(Error::Log)
 }
 
-fn photographer(
+fn snapshot_trigger(
     every_bytes: u64,
     config: &Config,
     policy: Policy,
 ) -> (SnapshotTrigger, Receiver<SnapshotJob>) {
-    let (views, taken) = channel();
+    let (jobs, taken) = channel();
     let (busy, every_entries) = (Arc::default(), config.snapshot_every_entries);
     let (since, entries, size_factor) = (0, 0, policy.snapshot_size_factor);
     (
         SnapshotTrigger {
-            jobs: views,
+            jobs,
             busy,
             every_bytes,
             size_factor,
@@ -465,13 +468,13 @@ fn photographer(
 
 /// Builds a node's handshake state. The peer set starts empty, and the simulator adds each peer as
 /// it connects, so any two nodes may talk.
-fn acquaintance(
+fn handshaker(
     id: NodeId,
     log: &Log,
     inbox: &Arc<Inbox>,
-    pace: CounterConfig,
+    counter_config: CounterConfig,
 ) -> Result<Handshaker, Error> {
-    let (news, alarm) = (Arc::clone(inbox), Arc::clone(inbox));
+    let (seen_inbox, rejected_inbox) = (Arc::clone(inbox), Arc::clone(inbox));
     Ok(Handshaker {
         knows_all_members: true,
         cluster: CLUSTER,
@@ -481,9 +484,9 @@ fn acquaintance(
         peers: Mutex::new(BTreeSet::new()),
         seen_peers: Mutex::new(boot::seen_peers(log)?),
         on_peer_seen: Box::new(move |peer, log_id, incarnation| {
-            news.report(Report::PeerSeen { peer, log_id, incarnation });
+            seen_inbox.report(Report::PeerSeen { peer, log_id, incarnation });
         }),
-        on_rejected: Box::new(move |by| alarm.report(Report::RejectedByPeer { by })),
-        counters: Arc::new(RollbackCounters::of(log, pace)?),
+        on_rejected: Box::new(move |by| rejected_inbox.report(Report::RejectedByPeer { by })),
+        counters: Arc::new(RollbackCounters::of(log, counter_config)?),
     })
 }

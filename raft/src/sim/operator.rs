@@ -19,11 +19,11 @@ use crate::{
 };
 
 /// The time between two attempts.
-const PATIENCE: Micros = 15_000;
+const RETRY_INTERVAL: Micros = 15_000;
 /// The time after which a pending change is abandoned.
-const WISH_LIFE: Micros = 2_000_000;
+const INTENT_TIMEOUT: Micros = 2_000_000;
 /// The maximum number of pending changes.
-const WISHES_MAX: usize = 4;
+const INTENTS_MAX: usize = 4;
 
 /// The mix of membership changes that the operator makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) enum Churn {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wish {
+enum Intent {
     /// Add a new node, or one that was removed earlier.
     Grow,
     /// Add a node that is never started.
@@ -55,7 +55,7 @@ enum Wish {
 #[derive(Debug)]
 pub(super) struct Operator {
     churn: Churn,
-    wishes: VecDeque<(Wish, Micros)>,
+    intents: VecDeque<(Intent, Micros)>,
     pub(super) next_at: Micros,
     pub(super) changes: u64,
     pub(super) transfers: u64,
@@ -63,29 +63,29 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) fn new(churn: Churn) -> Self {
-        Self { churn, wishes: VecDeque::new(), next_at: Micros::MAX, changes: 0, transfers: 0 }
+        Self { churn, intents: VecDeque::new(), next_at: Micros::MAX, changes: 0, transfers: 0 }
     }
 
     /// Queues a membership change or a leadership transfer, depending on `kind`.
-    pub(super) fn wish(&mut self, kind: Kind, stage: &mut Stage) {
-        let wish = match (kind, self.churn) {
-            (Kind::Transfer, _) => Wish::Transfer,
-            (_, Churn::AroundFour) => Wish::AroundFour,
+    pub(super) fn add_intent(&mut self, kind: Kind, stage: &mut Stage) {
+        let intent = match (kind, self.churn) {
+            (Kind::Transfer, _) => Intent::Transfer,
+            (_, Churn::AroundFour) => Intent::AroundFour,
             (_, Churn::Any) => [
-                Wish::Grow,
-                Wish::Grow,
-                Wish::Grow,
-                Wish::Ghost,
-                Wish::Promote,
-                Wish::Remove,
-                Wish::Remove,
-                Wish::RemoveLeader,
-                Wish::Joint,
-                Wish::Joint,
+                Intent::Grow,
+                Intent::Grow,
+                Intent::Grow,
+                Intent::Ghost,
+                Intent::Promote,
+                Intent::Remove,
+                Intent::Remove,
+                Intent::RemoveLeader,
+                Intent::Joint,
+                Intent::Joint,
             ][stage.rng.below(10)],
         };
-        if self.wishes.len() < WISHES_MAX {
-            self.wishes.push_back((wish, stage.now() + WISH_LIFE));
+        if self.intents.len() < INTENTS_MAX {
+            self.intents.push_back((intent, stage.now() + INTENT_TIMEOUT));
             self.next_at = stage.now();
         }
     }
@@ -95,26 +95,26 @@ impl Operator {
         if self.next_at > stage.now() {
             return;
         }
-        self.wishes.retain(|(_, until)| *until > stage.now());
-        let Some((wish, _)) = self.wishes.front().copied() else {
+        self.intents.retain(|(_, until)| *until > stage.now());
+        let Some((intent, _)) = self.intents.front().copied() else {
             self.next_at = Micros::MAX;
             return;
         };
-        self.next_at = stage.now() + PATIENCE;
+        self.next_at = stage.now() + RETRY_INTERVAL;
         let newest = stage.leader();
         for id in stage.ids() {
             let leads = stage.machine(id).is_some_and(|machine| machine.is_leader());
-            if leads && self.ask(wish, id, stage) && Some(id) == newest {
-                self.wishes.pop_front();
+            if leads && self.ask(intent, id, stage) && Some(id) == newest {
+                self.intents.pop_front();
             }
         }
     }
 
     /// Submits a change to `leader`. Returns true if it was accepted or does not apply.
-    fn ask(&mut self, wish: Wish, leader: NodeId, stage: &mut Stage) -> bool {
+    fn ask(&mut self, intent: Intent, leader: NodeId, stage: &mut Stage) -> bool {
         let Some(machine) = stage.machine(leader) else { return false };
         let membership = machine.core().membership().clone();
-        if wish == Wish::Transfer {
+        if intent == Intent::Transfer {
             let voters: Vec<NodeId> = membership.voters().iter().collect();
             let to = voters[stage.rng.below(voters.len())];
             let named = chance(&mut stage.rng, 700).then_some(to);
@@ -126,7 +126,7 @@ impl Operator {
         if machine.core().configurations().len() > 1 {
             return false;
         }
-        let Some(what) = pick(wish, &membership, leader, stage) else { return true };
+        let Some(what) = pick(intent, &membership, leader, stage) else { return true };
         let taken = change(stage, leader, &membership, what);
         self.changes += u64::from(taken);
         taken
@@ -134,22 +134,24 @@ impl Operator {
 
     /// Performs one step of the cleanup after faults have stopped: removes a permanently lost
     /// member, or adds a replacement. Returns true once no work remains.
-    pub(super) fn tidy(&mut self, stage: &mut Stage) -> bool {
+    pub(super) fn replace_lost_members(&mut self, stage: &mut Stage) -> bool {
         let Some(leader) = stage.leader() else { return false };
         let Some(machine) = stage.machine(leader) else { return false };
         let core = machine.core();
         let settled = core.term_at(core.commit()) == Slot::Present(core.term());
         let open = core.configurations().len() > 1 || !settled;
         let membership = core.membership().clone();
-        let gone = |id: &&NodeId| stage.seats.get(*id).is_none_or(|seat| seat.retired);
+        let gone = |id: &&NodeId| stage.hosts.get(*id).is_none_or(|host| host.retired);
         let gone = membership.members().keys().find(gone).copied();
         let few = membership.members().len() < usize::try_from(stage.setting.size).unwrap_or(0);
         let next = match gone {
             _ if open || membership.is_joint() => return false,
             Some(id) => Change::Remove { id },
-            None if few && stage.has_room() => {
-                Change::AddLearner { id: stage.recruit(), member: Member::default(), promote: true }
-            }
+            None if few && stage.can_add_node() => Change::AddLearner {
+                id: stage.add_node(),
+                member: Member::default(),
+                promote: true,
+            },
             None => return membership.learners().values().all(|promote| !promote),
         };
         self.changes += u64::from(change(stage, leader, &membership, next));
@@ -158,45 +160,51 @@ impl Operator {
 }
 
 /// Turns an intent into a concrete change, or returns `None` if it does not apply.
-fn pick(wish: Wish, membership: &Membership, leader: NodeId, stage: &mut Stage) -> Option<Change> {
+fn pick(
+    intent: Intent,
+    membership: &Membership,
+    leader: NodeId,
+    stage: &mut Stage,
+) -> Option<Change> {
     let members: Vec<NodeId> = membership.members().keys().copied().collect();
     let voters: Vec<NodeId> = membership.voters().iter().collect();
     let any = |ids: &[NodeId], stage: &mut Stage| {
         (!ids.is_empty()).then(|| ids[stage.rng.below(ids.len())])
     };
     let member = Member::default();
-    Some(match wish {
-        Wish::Grow => {
+    Some(match intent {
+        Intent::Grow => {
             let id = newcomer(membership, stage)?;
             Change::AddLearner { id, member, promote: chance(&mut stage.rng, 800) }
         }
-        Wish::Ghost => Change::AddLearner { id: stage.ghost(), member, promote: true },
-        Wish::Promote => {
+        Intent::Ghost => Change::AddLearner { id: stage.ghost(), member, promote: true },
+        Intent::Promote => {
             let learners: Vec<NodeId> = membership.learners().keys().copied().collect();
             Change::Promote { id: any(&learners, stage)? }
         }
-        Wish::Remove => Change::Remove { id: any(&members, stage)? },
-        Wish::RemoveLeader => Change::Remove { id: leader },
-        Wish::Joint => {
+        Intent::Remove => Change::Remove { id: any(&members, stage)? },
+        Intent::RemoveLeader => Change::Remove { id: leader },
+        Intent::Joint => {
             let mut ids: BTreeSet<NodeId> = members.into_iter().collect();
             ids.retain(|_| chance(&mut stage.rng, 650));
             Change::Voters { ids }
         }
-        Wish::AroundFour if voters.len() >= 4 => Change::Remove { id: any(&voters, stage)? },
-        Wish::AroundFour => {
+        Intent::AroundFour if voters.len() >= 4 => Change::Remove { id: any(&voters, stage)? },
+        Intent::AroundFour => {
             let id = newcomer(membership, stage)?;
             Change::AddLearner { id, member, promote: true }
         }
-        Wish::Transfer => return None,
+        Intent::Transfer => return None,
     })
 }
 
 /// Returns a node to add: a reliable non-member, or else a newly started node.
 fn newcomer(membership: &Membership, stage: &mut Stage) -> Option<NodeId> {
-    let back = stage.ids().into_iter().find(|id| !membership.contains(*id) && stage.is_sound(*id));
+    let back =
+        stage.ids().into_iter().find(|id| !membership.contains(*id) && stage.is_reliable(*id));
     match back {
         Some(id) => Some(id),
-        None if stage.has_room() => Some(stage.recruit()),
+        None if stage.can_add_node() => Some(stage.add_node()),
         None => None,
     }
 }
@@ -213,9 +221,9 @@ fn change(stage: &mut Stage, leader: NodeId, now: &Membership, change: Change) -
     let Some(machine) = stage.machine(leader) else { return false };
     let before = machine.core().last_id();
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = machine.order(AdminRequest::ForceChange(change, call));
+    let sent = machine.admin_request(AdminRequest::ForceChange(change, call));
     let taken = machine.core().last_id() != before;
-    stage.ordered(leader, sent);
+    stage.after_admin_request(leader, sent);
     taken
 }
 
@@ -224,8 +232,8 @@ fn transfer(stage: &mut Stage, leader: NodeId, to: Option<NodeId>) -> bool {
     stage.trace.note(stage.now(), &words, || format!("operator asks node {leader}: lead, {to:?}"));
     let Some(machine) = stage.machine(leader) else { return false };
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = machine.order(AdminRequest::Transfer(to, call));
+    let sent = machine.admin_request(AdminRequest::Transfer(to, call));
     let taken = machine.core().transferring().is_some();
-    stage.ordered(leader, sent);
+    stage.after_admin_request(leader, sent);
     taken
 }

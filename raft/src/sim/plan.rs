@@ -162,14 +162,14 @@ impl Bug {
 
 impl Bug {
     /// Returns whether the bug can appear only in runs with repair from peers.
-    fn is_of_healing(self) -> bool {
+    fn needs_repair(self) -> bool {
         matches!(self, Self::Core(Mutation::RefilledByIndex | Mutation::HoleAcknowledged))
-            || self.is_of_losses()
+            || self.needs_lost_tail()
             || matches!(self, Self::Patient(_))
     }
 
     /// Returns whether the bug can appear only after a lost tail.
-    fn is_of_losses(self) -> bool {
+    fn needs_lost_tail(self) -> bool {
         matches!(self, Self::Core(Mutation::VoteAfterLoss) | Self::LossForgotten)
     }
 }
@@ -204,7 +204,7 @@ impl Plan {
         }
         // Use a separate generator, so that these draws do not change the rest of a seed's plan.
         let mut own = Rng::new(rng.clone().next_u64() ^ ROT);
-        let heals = bug.is_some_and(Bug::is_of_healing) || chance(&mut own, 700);
+        let heals = bug.is_some_and(Bug::needs_repair) || chance(&mut own, 700);
         if matches!(bug, Some(Bug::Numbers(_))) {
             kinds.extend([Kind::RollBack; 8]);
         }
@@ -233,7 +233,7 @@ impl Plan {
             _ => plan,
         };
         let mut plan = plan;
-        if heals && (bug.is_some_and(Bug::is_of_losses) || chance(&mut own, 50)) {
+        if heals && (bug.is_some_and(Bug::needs_lost_tail) || chance(&mut own, 50)) {
             plan = plan.losses(&mut own);
         } else if matches!(bug, Some(Bug::Patient(_)))
             || heals && bug.is_none() && chance(&mut own, 50)
@@ -241,7 +241,7 @@ impl Plan {
             plan = plan.gaps(&mut own);
         } else if heals {
             let (rot, loss, gap) = match bug {
-                Some(bug) if bug.is_of_healing() => (8, 0, 0),
+                Some(bug) if bug.needs_repair() => (8, 0, 0),
                 Some(_) => (own.below(5), own.below(4), 0),
                 None => (own.below(5), own.below(4), own.below(4)),
             };
@@ -335,7 +335,7 @@ impl Plan {
     }
 
     /// Adds a deliberate misuse, and the conditions under which it becomes visible.
-    pub(super) fn go_wrong(&mut self, wrong: Wrong) {
+    pub(super) fn add_misuse(&mut self, wrong: Wrong) {
         match wrong {
             Wrong::LocalReads => {
                 self.habits.local_reads = true;

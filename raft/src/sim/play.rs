@@ -15,12 +15,12 @@ use hardlog::fs::{
 
 use super::{
     Micros,
-    book::{self, Book, LAST_VALUE, Library, Page},
     client::{Clients, History},
     lock,
     network::{Weather, between},
     operator::Operator,
     plan::{Bug, Kind, Plan},
+    register_machine::{self, AppliedHistory, LAST_VALUE, RegisterMachine, Registers},
     stage::Stage,
     watch::{Breach, breach},
 };
@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The time within which the cluster must converge after faults have stopped.
-const PEACE: Micros = 60_000_000;
+const CONVERGENCE_LIMIT: Micros = 60_000_000;
 
 /// The options of a run.
 #[derive(Clone, Debug, Default)]
@@ -164,15 +164,15 @@ impl Tally {
     }
 }
 
-type Pages = Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Page>>>>>;
+type RegistersByNode = Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Registers>>>>>;
 
 struct Play {
     stage: Stage,
     plan: Plan,
     clients: Clients,
     operator: Operator,
-    pages: Pages,
-    library: Arc<Mutex<Library>>,
+    node_registers: RegistersByNode,
+    applied_history: Arc<Mutex<AppliedHistory>>,
     tally: Tally,
     disks: Disks,
 }
@@ -198,21 +198,21 @@ pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) 
     }
     plan.setting.text = ask.text;
     if let Some(wrong) = ask.wrong {
-        plan.go_wrong(wrong);
+        plan.add_misuse(wrong);
     }
     let mut play = Play::new(plan, seed, rng.next_u64());
     match play.plan.situation {
         Some(situation) => {
-            let check = play.enact(situation);
-            play.stage.judge(check);
+            let check = play.run_situation(situation);
+            play.stage.record_check(check);
         }
-        None => play.chaos(),
+        None => play.run_faults(),
     }
     if ask.disks {
         play.disks = files(&play.stage);
     }
     if play.stage.breach.is_none() {
-        play.peace();
+        play.converge();
     }
     let outcome = play.outcome(seed);
     Outcome { events: recording.as_ref().map(Recording::bytes).unwrap_or_default(), ..outcome }
@@ -220,17 +220,18 @@ pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) 
 
 impl Play {
     fn new(plan: Plan, seed: u64, stage_seed: u64) -> Self {
-        let (pages, library) = (Pages::default(), Arc::<Mutex<Library>>::default());
-        let (shelf, shared) = (Arc::clone(&pages), Arc::clone(&library));
+        let (node_registers, applied_history) =
+            (RegistersByNode::default(), Arc::<Mutex<AppliedHistory>>::default());
+        let (by_node, shared) = (Arc::clone(&node_registers), Arc::clone(&applied_history));
         let sessions = plan.sessions;
         let make = Box::new(move |id| -> Box<dyn crate::StateMachine> {
-            let page = Arc::<Mutex<Page>>::default();
-            lock(&shelf).insert(id, Arc::clone(&page));
-            let library = Arc::clone(&shared);
-            let book = Book { page, library };
+            let registers = Arc::<Mutex<Registers>>::default();
+            lock(&by_node).insert(id, Arc::clone(&registers));
+            let applied_history = Arc::clone(&shared);
+            let register_machine = RegisterMachine { registers, applied_history };
             match sessions {
-                Some(limits) => Box::new(Sessions::new(book, limits)),
-                None => Box::new(book),
+                Some(limits) => Box::new(Sessions::new(register_machine, limits)),
+                None => Box::new(register_machine),
             }
         });
         let mut stage = Stage::new(plan.setting.clone(), stage_seed, make);
@@ -238,11 +239,11 @@ impl Play {
         let clients = Clients::new(plan.habits.clone());
         let operator = Operator::new(plan.churn);
         let (tally, disks) = (Tally::default(), Disks::new());
-        Self { stage, plan, clients, operator, pages, library, tally, disks }
+        Self { stage, plan, clients, operator, node_registers, applied_history, tally, disks }
     }
 
     /// Runs the clients and injects random faults for the planned duration.
-    fn chaos(&mut self) {
+    fn run_faults(&mut self) {
         let end = self.plan.length;
         let mut next_fault = self.gap();
         while self.stage.breach.is_none() {
@@ -257,17 +258,17 @@ impl Play {
                     let kind = self.plan.kinds[self.stage.rng.below(self.plan.kinds.len())];
                     match kind {
                         Kind::Members | Kind::Transfer => {
-                            self.operator.wish(kind, &mut self.stage);
+                            self.operator.add_intent(kind, &mut self.stage);
                         }
-                        other => self.stage.befall(other),
+                        other => self.stage.inject_fault(other),
                     }
                     self.tally.faults += 1;
                 }
                 next_fault = next + self.gap();
             }
             self.operator.act(&mut self.stage);
-            let pages = lock(&self.pages).clone();
-            self.clients.act(&mut self.stage, &pages);
+            let node_registers = lock(&self.node_registers).clone();
+            self.clients.act(&mut self.stage, &node_registers);
         }
     }
 
@@ -276,60 +277,61 @@ impl Play {
     }
 
     fn compare(&mut self) {
-        if let Some(breach) = lock(&self.library).breach.take() {
-            self.stage.judge(Err(breach));
+        if let Some(breach) = lock(&self.applied_history).breach.take() {
+            self.stage.record_check(Err(breach));
         }
     }
 
     /// Stops the faults. The remaining nodes must then converge, and serve a write and a read.
-    fn peace(&mut self) {
+    fn converge(&mut self) {
         if self.plan.core_only {
             self.keep_a_majority();
         }
         self.stage.end_of_faults(Weather::fine());
-        let end = self.stage.now() + PEACE;
+        let end = self.stage.now() + CONVERGENCE_LIMIT;
         let done = Arc::<std::sync::atomic::AtomicU64>::default();
         let mut asked = Micros::MAX;
         while self.stage.breach.is_none() {
             let next = self.stage.now() + 100_000;
             self.stage.run_until(next);
             self.compare();
-            self.stage.settle_debts();
+            self.stage.clear_repaired_entries();
             self.handle_absent_nodes();
-            self.stage.retire_the_noticed();
-            let tidy = self.plan.core_only || self.operator.tidy(&mut self.stage);
-            if tidy && done.load(Ordering::Relaxed) >= 2 && self.agreed() {
+            self.stage.retire_rejected();
+            let settled =
+                self.plan.core_only || self.operator.replace_lost_members(&mut self.stage);
+            if settled && done.load(Ordering::Relaxed) >= 2 && self.agreed() {
                 break;
             }
             if next > end {
                 let seen = self.describe();
-                self.stage.judge(breach(19, seen));
+                self.stage.record_check(breach(19, seen));
             }
             // Retry periodically, because the leader may have changed.
             if asked == Micros::MAX || next - asked > 3_000_000 {
                 asked = next;
-                self.ask(&done);
+                self.submit_probe(&done);
             }
         }
         self.clients.finish();
-        self.all_is_there();
-        self.all_is_whole();
+        self.check_acked_writes();
+        self.check_logs_intact();
     }
 
     /// Turns off removed nodes, and ends an unlimited grace period if a node may never report. After
     /// torn tails the cluster must recover without that, because it would void the guarantee.
     fn handle_absent_nodes(&mut self) {
         let tears = self.plan.kinds.contains(&Kind::TornTail);
-        let flagged = |seat: &super::stage::Seat| {
-            seat.machine.as_ref().map_or(!seat.retired, |node| node.core().maybe_lost().is_some())
+        let flagged = |host: &super::stage::Host| {
+            host.machine.as_ref().map_or(!host.retired, |node| node.core().maybe_lost().is_some())
         };
-        let members = self.stage.checks.rolls.members_in_force();
-        if !tears || !members.iter().filter_map(|id| self.stage.seats.get(id)).any(flagged) {
-            self.stage.turn_off_strangers();
+        let members = self.stage.checks.memberships.members_in_force();
+        if !tears || !members.iter().filter_map(|id| self.stage.hosts.get(id)).any(flagged) {
+            self.stage.retire_non_members();
         }
         let ids = self.stage.ids();
         let all_report =
-            ids.iter().all(|id| self.stage.is_sound(*id) && !self.stage.seats[id].is_legacy);
+            ids.iter().all(|id| self.stage.is_reliable(*id) && !self.stage.hosts[id].is_legacy);
         let unlimited = self.plan.setting.policy.maybe_lost_grace.is_none();
         if unlimited && !tears && !all_report {
             ids.into_iter().for_each(|id| self.end_grace(id));
@@ -341,9 +343,9 @@ impl Play {
         let mut ids = self.stage.ids();
         self.stage.rng.shuffle(&mut ids);
         for id in ids {
-            if self.stage.can_spare(Some(id), None) || !self.stage.is_sound(id) {
-                if let Some(seat) = self.stage.seats.get_mut(&id) {
-                    seat.stays_down = true;
+            if self.stage.can_spare(Some(id), None) || !self.stage.is_reliable(id) {
+                if let Some(host) = self.stage.hosts.get_mut(&id) {
+                    host.stays_down = true;
                 }
                 self.stage.end(id, super::watch::End::Kill);
             }
@@ -351,12 +353,12 @@ impl Play {
     }
 
     /// Submits a write and then a read. `done` reaches 2 once both have succeeded.
-    fn ask(&mut self, done: &Arc<std::sync::atomic::AtomicU64>) {
+    fn submit_probe(&mut self, done: &Arc<std::sync::atomic::AtomicU64>) {
         let sessions = self.plan.sessions.is_some();
         let Some(leader) = self.stage.leader() else { return };
         let Some(machine) = self.stage.machine(leader) else { return };
         let (wrote, read) = (Arc::clone(done), Arc::clone(done));
-        let last = book::encode(0, LAST_VALUE, 0);
+        let last = register_machine::encode(0, LAST_VALUE, 0);
         let last = if sessions { Request::Plain(last).encode() } else { last };
         machine.propose(&last, move |result| {
             if result.is_ok() {
@@ -375,8 +377,8 @@ impl Play {
     /// members have identical logs and state machines.
     fn agreed(&self) -> bool {
         let Some(leader) = self.stage.leader() else { return false };
-        let seats = &self.stage.seats;
-        let Some(leading) = seats.get(&leader).and_then(|seat| seat.machine.as_ref()) else {
+        let hosts = &self.stage.hosts;
+        let Some(leading) = hosts.get(&leader).and_then(|host| host.machine.as_ref()) else {
             return false;
         };
         let (core, applied) = (leading.core(), leading.applied());
@@ -387,31 +389,34 @@ impl Play {
         if state.1 != state.0.index || state.2 != state.0.index {
             return false;
         }
-        let service = leading.service();
-        for (id, seat) in seats.iter().filter(|(id, _)| core.membership().contains(**id)) {
-            match &seat.machine {
-                Some(_) if seat.amnesiac => return false, // Not rejected yet.
+        let leader_state = leading.serialized_state();
+        for (id, host) in hosts.iter().filter(|(id, _)| core.membership().contains(**id)) {
+            match &host.machine {
+                Some(_) if host.lost_state => return false, // Not rejected yet.
                 Some(machine) => {
                     let core = machine.core();
                     let same = (core.last_id(), core.commit(), machine.applied()) == state;
                     let leads = core.role() == RoleName::Leader;
                     // A leader that uses protocol version 3 cannot report its last index.
-                    let answers = !self.stage.seats[&leader].is_old;
+                    let answers = !self.stage.hosts[&leader].is_old;
                     let bug = self.plan.setting.forgets_losses;
-                    let forgetful = seat.forgetful && answers && !bug;
+                    let tail_lost = host.tail_lost && answers && !bug;
                     let status = machine.status();
-                    let flagged = status.maybe_lost.is_some() && answers && !seat.is_old;
+                    let flagged = status.maybe_lost.is_some() && answers && !host.is_old;
                     if flagged || status.catching_up {
                         return false;
                     }
-                    if forgetful || !machine.log().lacks().is_empty() {
+                    if tail_lost || !machine.log().lacks().is_empty() {
                         return false;
                     }
-                    if !same || leads != (*id == leader) || machine.service() != service {
+                    if !same
+                        || leads != (*id == leader)
+                        || machine.serialized_state() != leader_state
+                    {
                         return false;
                     }
                 }
-                None if seat.retired || seat.stays_down => {}
+                None if host.retired || host.stays_down => {}
                 None => return false,
             }
         }
@@ -419,15 +424,16 @@ impl Play {
     }
 
     fn describe(&self) -> String {
-        let mut text = format!("no agreement {} s after faults stopped:", PEACE / 1_000_000);
-        for (id, seat) in &self.stage.seats {
-            text += &match &seat.machine {
+        let mut text =
+            format!("no agreement {} s after faults stopped:", CONVERGENCE_LIMIT / 1_000_000);
+        for (id, host) in &self.stage.hosts {
+            text += &match &host.machine {
                 Some(machine) => {
                     let core = machine.core();
                     let first = machine.log().first_log_index();
                     format!(
                         "\n  node {id}{}: {:?} term {} log {first}..={:?} commit {} applied {} {:?} {:?} {:?}",
-                        if seat.amnesiac { " (which lost its disk)" } else { "" },
+                        if host.lost_state { " (which lost its disk)" } else { "" },
                         core.role(),
                         core.term(),
                         core.last_id(),
@@ -438,45 +444,45 @@ impl Play {
                         (core.maybe_lost(), core.election_wait(), machine.status().catching_up),
                     )
                 }
-                None => format!("\n  node {id}: down, retired {}", seat.retired),
+                None => format!("\n  node {id}: down, retired {}", host.retired),
             };
         }
         text
     }
 
     /// Checks that every acknowledged write was applied at its index (rule 5).
-    fn all_is_there(&mut self) {
-        let library = Arc::clone(&self.library);
-        let library = lock(&library);
+    fn check_acked_writes(&mut self) {
+        let applied_history = Arc::clone(&self.applied_history);
+        let applied_history = lock(&applied_history);
         for (index, value) in &self.clients.acked {
-            let applied = library.applied.get(index).map(|(value, _)| *value);
+            let applied = applied_history.applied.get(index).map(|(value, _)| *value);
             if applied != Some(*value) {
                 let what = format!("{value} was done at {index}, where {applied:?} stands");
-                self.stage.judge(breach(5, what));
+                self.stage.record_check(breach(5, what));
             }
         }
     }
 
     /// Checks that no member has faulty entries and that every log is unchanged on disk (rule 23).
-    fn all_is_whole(&mut self) {
+    fn check_logs_intact(&mut self) {
         if !self.plan.setting.heals || self.stage.breach.is_some() {
             return;
         }
         let leader = self.stage.leader().and_then(|id| self.stage.machine(id));
         let members = leader.map(|leader| leader.core().membership().clone()).unwrap_or_default();
         for id in self.stage.ids() {
-            let seat = self.stage.seats.get(&id).filter(|seat| !seat.amnesiac);
-            if let Some(machine) = seat.and_then(|seat| seat.machine.as_ref()) {
-                let check = self.stage.checks.is_whole(id, machine, members.contains(id));
-                self.stage.judge(check);
+            let host = self.stage.hosts.get(&id).filter(|host| !host.lost_state);
+            if let Some(machine) = host.and_then(|host| host.machine.as_ref()) {
+                let check = self.stage.checks.check_intact(id, machine, members.contains(id));
+                self.stage.record_check(check);
             }
         }
     }
 
     fn outcome(mut self, seed: u64) -> Outcome {
-        let seats = &self.stage.seats;
-        let marked = |seat: &&super::stage::Seat| {
-            seat.machine.as_ref().is_some_and(|machine| machine.log().snapshot_mark().is_some())
+        let hosts = &self.stage.hosts;
+        let marked = |host: &&super::stage::Host| {
+            host.machine.as_ref().is_some_and(|machine| machine.log().snapshot_mark().is_some())
         };
         let tally = Tally {
             committed: self.stage.checks.committed(),
@@ -488,11 +494,11 @@ impl Play {
             lost_ends: self.stage.lost_ends,
             torn: self.stage.torn,
             torn_tails: self.stage.torn_tails,
-            retired: seats.values().filter(|seat| seat.retired).count() as u64,
-            snapshots: seats.values().filter(marked).count() as u64,
+            retired: hosts.values().filter(|host| host.retired).count() as u64,
+            snapshots: hosts.values().filter(marked).count() as u64,
             changes: self.operator.changes,
             transfers: self.operator.transfers,
-            wiped: seats.values().filter(|seat| seat.amnesiac).count() as u64,
+            wiped: hosts.values().filter(|host| host.lost_state).count() as u64,
             again: self.clients.again,
             leases: u64::from(self.plan.setting.config.lease_drift_percent.is_some()),
             millis: self.stage.now() / 1000,
@@ -515,13 +521,13 @@ impl Play {
 
 /// Returns the files on all disks, including unsynced writes.
 pub(super) fn files(stage: &Stage) -> Disks {
-    let of = |seat: &super::stage::Seat| {
-        let mut files = files_of(&seat.disk, "");
+    let of = |host: &super::stage::Host| {
+        let mut files = files_of(&host.disk, "");
         // Put the staging log where a real node keeps it.
-        files.extend(seat.given().iter().flat_map(|disk| files_of(disk, "healing/")));
+        files.extend(host.staging_disk().iter().flat_map(|disk| files_of(disk, "healing/")));
         files
     };
-    stage.seats.iter().map(|(id, seat)| (*id, of(seat))).collect()
+    stage.hosts.iter().map(|(id, host)| (*id, of(host))).collect()
 }
 
 fn files_of(disk: &SimFs, within: &str) -> Vec<(String, Vec<u8>)> {

@@ -25,8 +25,8 @@ pub fn write(dir: &Path, trace: &[u8], disks: &Disks) -> io::Result<String> {
     let path = dir.join("trace.ndjson");
     fs::write(&path, trace)?;
     let page = raft_lab_timeline::beside(&path).map_err(io::Error::other)?;
-    let mut said =
-        format!("its trace: {}\nits timeline: {}\n", path.display(), openable(&page).display());
+    let mut summary =
+        format!("its trace: {}\nits timeline: {}\n", path.display(), absolute(&page).display());
     for (id, files) in disks {
         let node = dir.join(format!("node-{id}"));
         for (name, bytes) in files {
@@ -34,13 +34,13 @@ pub fn write(dir: &Path, trace: &[u8], disks: &Disks) -> io::Result<String> {
             fs::create_dir_all(path.parent().unwrap_or(&node))?;
             fs::write(path, bytes)?;
         }
-        said += &format!("node {id}: {}\n", node.display());
+        summary += &format!("node {id}: {}\n", node.display());
     }
-    Ok(said)
+    Ok(summary)
 }
 
 /// Returns the absolute path, which a browser needs, or `path` if it cannot be resolved.
-fn openable(path: &Path) -> PathBuf {
+fn absolute(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
@@ -56,12 +56,12 @@ mod tests {
         tracer.note(0, || What::mark("fail", "the reason"));
         let files = vec![("a.log".to_owned(), vec![1]), ("snap/b".to_owned(), vec![2, 3])];
         let at = dir.path().join("made/here");
-        let said =
+        let summary =
             write(&at, &recording.bytes(), &Disks::from([(2, files)])).expect("it is written");
         assert_eq!(fs::read(at.join("trace.ndjson")).expect("the trace"), recording.bytes());
         assert_eq!(fs::read(at.join("node-2/snap/b")).expect("a file"), [2, 3]);
         let page = fs::read_to_string(at.join("timeline.html")).expect("the page");
         assert!(page.contains("the reason") && page.contains("seed 9"), "{page}");
-        assert!(said.contains("/timeline.html\n") && said.contains("node 2: "), "{said}");
+        assert!(summary.contains("/timeline.html\n") && summary.contains("node 2: "), "{summary}");
     }
 }

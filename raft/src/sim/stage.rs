@@ -12,14 +12,14 @@
 
 mod copies;
 mod events;
-mod heal;
+mod handshake;
+mod host;
+mod log_repair;
 mod loss;
-mod meeting;
-mod patient;
 mod peer_states;
+mod repair;
 mod roster;
 mod rot;
-mod seat;
 #[cfg(test)]
 mod tests;
 mod torn_tail;
@@ -38,8 +38,8 @@ use hardlog::{
     fs::sim::{Model, Rng},
 };
 
-use self::events::{Event, Planned, Sent};
-pub(super) use self::seat::Seat;
+use self::events::{Event, Scheduled, Sent};
+pub(super) use self::host::Host;
 use super::{
     Micros,
     machine::Worker,
@@ -155,7 +155,7 @@ impl Setting {
         }
     }
 
-    fn pace(&self, seed: u64) -> CounterConfig {
+    fn counter_config(&self, seed: u64) -> CounterConfig {
         CounterConfig {
             ticks: self.numbers_every,
             seed,
@@ -171,7 +171,7 @@ pub type Make = Box<dyn FnMut(NodeId) -> Box<dyn StateMachine>>;
 /// The simulated cluster: its hosts, network, invariant checker and event queue.
 pub(super) struct Stage {
     pub(super) setting: Setting,
-    pub(super) seats: BTreeMap<NodeId, Seat>,
+    pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) network: Network,
     pub(super) checks: Checks,
     pub(super) rng: Rng,
@@ -194,7 +194,7 @@ pub(super) struct Stage {
     /// The first rule violation. Once it is set, no further events run.
     pub(super) breach: Option<Breach>,
     make: Make,
-    queue: BinaryHeap<Reverse<Planned>>,
+    queue: BinaryHeap<Reverse<Scheduled>>,
     planned: u64,
     now: Micros,
     clock: Arc<AtomicU64>,
@@ -204,7 +204,7 @@ pub(super) struct Stage {
 impl Stage {
     pub(super) fn new(setting: Setting, seed: u64, make: Make) -> Self {
         let mut stage = Self {
-            seats: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             network: Network::new(setting.weather.clone()),
             checks: Checks::new(Membership::of_voters((1..=setting.size).collect())),
             rng: Rng::new(seed),
@@ -227,7 +227,7 @@ impl Stage {
             setting,
         };
         for _ in 0..stage.setting.size {
-            stage.recruit();
+            stage.add_node();
         }
         stage
     }
@@ -243,7 +243,7 @@ impl Stage {
     }
 
     pub(super) fn ids(&self) -> Vec<NodeId> {
-        self.seats.keys().copied().collect()
+        self.hosts.keys().copied().collect()
     }
 
     /// Runs all events that are due by `until`, or stops at the first rule violation.
@@ -255,7 +255,7 @@ impl Stage {
             }
             let Some(Reverse(next)) = self.queue.pop() else { break };
             self.set_time(next.at);
-            self.happen(next.event);
+            self.dispatch(next.event);
         }
         self.set_time(until);
     }
@@ -268,13 +268,13 @@ impl Stage {
 
     fn plan(&mut self, at: Micros, event: Event) {
         self.planned += 1;
-        self.queue.push(Reverse(Planned { at, number: self.planned, event }));
+        self.queue.push(Reverse(Scheduled { at, number: self.planned, event }));
     }
 
     /// Records the rule violation if `check` failed.
-    pub(super) fn judge(&mut self, check: Check) {
+    pub(super) fn record_check(&mut self, check: Check) {
         if let Err(breach) = check {
-            self.tell_breach(&breach);
+            self.trace_breach(&breach);
             let text = breach.to_string();
             self.trace.note(self.now, &[99], || text);
             self.breach.get_or_insert(breach);
@@ -286,23 +286,23 @@ impl Stage {
     /// Sends messages, after checking that each sender's disk holds the state that they imply.
     pub(super) fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
-            let Some(sender) = self.seats.get(&message.from) else { continue };
-            let life = sender.life;
+            let Some(sender) = self.hosts.get(&message.from) else { continue };
+            let generation = sender.generation;
             // A wiped or rolled-back node is checked only through the messages that peers accept.
-            let amnesiac = sender.amnesiac;
-            if !amnesiac {
-                let check = self.checks.leaves(&message);
-                self.judge(check);
+            let lost_state = sender.lost_state;
+            if !lost_state {
+                let check = self.checks.check_outgoing(&message);
+                self.record_check(check);
                 let check = self.acknowledges(&message);
-                self.judge(check);
+                self.record_check(check);
             }
             self.count(&message);
             self.sent += 1;
-            let sent = Sent { number: self.sent, life };
+            let sent = Sent { number: self.sent, generation };
             self.setting.tracer.note(message.from, || trace::sent(sent.number, &message));
             // If the receiver is running, complete the handshake before sending.
-            self.are_acquainted((message.from, life), message.to);
-            if amnesiac && self.setting.identity_checks {
+            self.ensure_connected((message.from, generation), message.to);
+            if lost_state && self.setting.identity_checks {
                 self.lost(sent.number, &message, "its disk forgot promises");
                 continue;
             }
@@ -318,7 +318,7 @@ impl Stage {
 
     /// Checks an acknowledgement against rule 22.
     fn acknowledges(&self, message: &Message) -> Check {
-        let machine = self.seats.get(&message.from).and_then(|seat| seat.machine.as_ref());
+        let machine = self.hosts.get(&message.from).and_then(|host| host.machine.as_ref());
         machine.map_or(Ok(()), |machine| Checks::acknowledges(message, machine))
     }
 
@@ -343,14 +343,14 @@ impl Stage {
     }
 
     /// Checks a node after an admin request, sends the resulting messages and schedules a round.
-    pub(super) fn ordered(&mut self, id: NodeId, sent: Vec<Message>) {
-        self.notice(id);
+    pub(super) fn after_admin_request(&mut self, id: NodeId, sent: Vec<Message>) {
+        self.check_commit_durable(id);
         // Record the new configuration now. A fault injected before the node's next round must
         // leave a majority of the new members intact too.
-        let seat = self.seats.get(&id).filter(|seat| !seat.amnesiac);
-        if let Some(machine) = seat.and_then(|seat| seat.machine.as_ref()) {
-            let check = self.checks.rolls.observe(id, machine.core());
-            self.judge(check);
+        let host = self.hosts.get(&id).filter(|host| !host.lost_state);
+        if let Some(machine) = host.and_then(|host| host.machine.as_ref()) {
+            let check = self.checks.memberships.observe(id, machine.core());
+            self.record_check(check);
         }
         self.send(sent);
         self.round_soon(id);
@@ -359,17 +359,17 @@ impl Stage {
     // ---- steps that follow every event of a process
 
     fn after(&mut self, id: NodeId) {
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let Some(machine) = &seat.machine else { return };
-        if seat.cut_at.is_some_and(|at| machine.ops() >= at) {
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let Some(machine) = &host.machine else { return };
+        if host.cut_at.is_some_and(|at| machine.ops() >= at) {
             self.end(id, End::PowerCut);
             return;
         }
-        let check = match seat.amnesiac {
+        let check = match host.lost_state {
             false => self.checks.observe(id, machine),
             true => Ok(()),
         };
-        let forgetful = seat.forgetful;
+        let tail_lost = host.tail_lost;
         let core = machine.core();
         let words = [
             id,
@@ -389,13 +389,13 @@ impl Stage {
                 "node {id} {role:?} term {term} last {last}.{last_term} commit {commit} applied {applied} calls {ops}"
             )
         });
-        self.judge(check);
+        self.record_check(check);
         if let Some(why) = failed {
             self.stopped(id, &why);
             return;
         }
-        if forgetful {
-            self.look_for_loss(id);
+        if tail_lost {
+            self.note_tail_caught_up(id);
         }
         self.note_recovered_tail(id);
         self.plan_sync(id);
@@ -405,10 +405,10 @@ impl Stage {
     /// Handles a process that stopped with an error. Only a disk fault justifies that (rule 20).
     fn stopped(&mut self, id: NodeId, why: &str) {
         self.trace.note(self.now, &[id, 7], || format!("node {id} stops: {why}"));
-        let Some(seat) = self.seats.get(&id) else { return };
-        if !seat.disk_had_faults() {
+        let Some(host) = self.hosts.get(&id) else { return };
+        if !host.disk_had_faults() {
             let what = format!("node {id} stopped, and its disk did nothing wrong: {why}");
-            return self.judge(super::watch::breach(20, what));
+            return self.record_check(super::watch::breach(20, what));
         }
         let how = if chance(&mut self.rng, 500) { End::Kill } else { End::PowerCut };
         self.end(id, how);
@@ -416,50 +416,50 @@ impl Stage {
 
     fn plan_sync(&mut self, id: NodeId) {
         let time = between(&mut self.rng, self.setting.sync_time);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let wants = seat.machine.as_ref().is_some_and(super::machine::Machine::wants_sync);
-        if wants && !seat.syncing {
-            seat.syncing = true;
-            let at = (self.now + time * seat.slowness + seat.sync_delay).max(seat.hangs_until);
-            let life = seat.life;
-            self.plan(at, Event::Sync(id, life));
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let wants = host.machine.as_ref().is_some_and(super::machine::Machine::wants_sync);
+        if wants && !host.syncing {
+            host.syncing = true;
+            let at = (self.now + time * host.slowness + host.sync_delay).max(host.hangs_until);
+            let generation = host.generation;
+            self.plan(at, Event::Sync(id, generation));
         }
     }
 
     fn plan_work(&mut self, id: NodeId) {
         for worker in Worker::ALL {
             let lag = self.setting.lag;
-            let Some(seat) = self.seats.get_mut(&id) else { return };
-            let due = seat.machine.as_ref().is_some_and(|machine| machine.has_work(worker));
-            if due && !seat.working.contains(&worker) {
-                seat.working.push(worker);
-                let life = seat.life;
+            let Some(host) = self.hosts.get_mut(&id) else { return };
+            let due = host.machine.as_ref().is_some_and(|machine| machine.has_work(worker));
+            if due && !host.working.contains(&worker) {
+                host.working.push(worker);
+                let generation = host.generation;
                 let delay = if lag == 0 { 0 } else { self.rng.next_u64() % lag };
-                self.plan(self.now + delay, Event::Work(id, life, worker));
+                self.plan(self.now + delay, Event::Work(id, generation, worker));
             }
         }
     }
 
     /// Checks rule 6. Call it after each input, before the next can change the configuration.
-    fn notice(&mut self, id: NodeId) {
-        let Some(seat) = self.seats.get(&id).filter(|seat| !seat.amnesiac) else { return };
-        let Some(machine) = &seat.machine else { return };
-        let check = self.checks.notice(id, machine.core());
-        self.judge(check);
+    fn check_commit_durable(&mut self, id: NodeId) {
+        let Some(host) = self.hosts.get(&id).filter(|host| !host.lost_state) else { return };
+        let Some(machine) = &host.machine else { return };
+        let check = self.checks.check_commit_durable(id, machine.core());
+        self.record_check(check);
     }
 
     /// Returns a node's process, unless it is down, paused or excluded for having lost its state.
     pub(super) fn machine(&mut self, id: NodeId) -> Option<&mut super::machine::Machine> {
         let checks = self.setting.identity_checks;
-        let counts = |seat: &&mut Seat| !(seat.paused || seat.amnesiac && checks);
-        self.seats.get_mut(&id).filter(counts)?.machine.as_mut()
+        let counts = |host: &&mut Host| !(host.paused || host.lost_state && checks);
+        self.hosts.get_mut(&id).filter(counts)?.machine.as_mut()
     }
 
     /// Returns the leader with the highest term.
     pub(super) fn leader(&self) -> Option<NodeId> {
-        let counts = |seat: &Seat| !(seat.amnesiac && self.setting.identity_checks);
-        let seats = self.seats.iter().filter(|(_, seat)| counts(seat));
-        let machines = seats.filter_map(|(id, seat)| Some((id, seat.machine.as_ref()?)));
+        let counts = |host: &Host| !(host.lost_state && self.setting.identity_checks);
+        let hosts = self.hosts.iter().filter(|(_, host)| counts(host));
+        let machines = hosts.filter_map(|(id, host)| Some((id, host.machine.as_ref()?)));
         let leaders = machines.filter(|(_, machine)| machine.is_leader());
         leaders.max_by_key(|(_, machine)| machine.core().term()).map(|(id, _)| *id)
     }

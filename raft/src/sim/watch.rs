@@ -44,8 +44,8 @@ use hardlog::{EntryId, HardState, Index, Term, Ticket, fs::sim::SimFs};
 use super::{
     lock,
     machine::Machine,
+    memberships::MembershipTracker,
     mirror::{Mirror, Record, Unreadable},
-    rolls::Rolls,
     shadow::Shadow,
 };
 use crate::{
@@ -90,9 +90,9 @@ struct Watch {
     /// The state that the core would have written next when the process stopped.
     in_flight: Option<(HardState, EntryId)>,
     /// Whether corruption was injected, so that the log may have lost data or be unreadable.
-    doubtful: bool,
+    maybe_corrupt: bool,
     /// Whether reading the log failed, so that the mirror is out of date and cannot be used.
-    blind: bool,
+    unreadable: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +106,7 @@ struct Committed {
 #[derive(Debug)]
 pub(super) struct Checks {
     /// The configurations of all nodes.
-    pub(super) rolls: Rolls,
+    pub(super) memberships: MembershipTracker,
     nodes: BTreeMap<NodeId, Watch>,
     /// The highest commit index that was verified to be durable on a majority.
     proved: Index,
@@ -117,7 +117,7 @@ pub(super) struct Checks {
     committed: Vec<Committed>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
     /// The nodes with a lost tail, and the term in which they lost it.
-    forgetful: BTreeMap<NodeId, Term>,
+    tail_lost: BTreeMap<NodeId, Term>,
     /// The earlier contents of logs that now have a gap.
     torn: BTreeMap<NodeId, Mirror>,
 }
@@ -145,14 +145,14 @@ pub(super) enum End {
 impl Checks {
     pub(super) fn new(first: Membership) -> Self {
         Self {
-            rolls: Rolls::new(first),
+            memberships: MembershipTracker::new(first),
             nodes: BTreeMap::new(),
             proved: 0,
             leaders: BTreeMap::new(),
             entries: HashMap::new(),
             committed: Vec::new(),
             votes: BTreeMap::new(),
-            forgetful: BTreeMap::new(),
+            tail_lost: BTreeMap::new(),
             torn: BTreeMap::new(),
         }
     }
@@ -194,14 +194,14 @@ impl Checks {
         let entries = &self.entries;
         let mirror = Mirror::of(log, machine.ops(), |id| known(entries, id));
         let before = self.nodes.get(&id);
-        let doubtful = before.is_some_and(|before| before.doubtful);
+        let maybe_corrupt = before.is_some_and(|before| before.maybe_corrupt);
         let mirror = match mirror {
             Ok(mirror) => mirror,
-            Err(_) if doubtful => return Ok(Started::Lost),
+            Err(_) if maybe_corrupt => return Ok(Started::Lost),
             Err(Unreadable::Unknown(entry)) => {
                 return breach(15, format!("node {id} begins after {entry:?}, which nobody wrote"));
             }
-            Err(Unreadable::Damaged(_)) if machine.was_full => return Ok(Started::Failed),
+            Err(Unreadable::Damaged(_)) if machine.had_io_fault => return Ok(Started::Failed),
             Err(Unreadable::Damaged(error)) => {
                 return breach(15, format!("node {id} cannot read its log after a crash: {error}"));
             }
@@ -209,13 +209,13 @@ impl Checks {
         if let Some(before) = before
             && let Err(what) = recovered(before, &mirror, end)
         {
-            if !doubtful {
+            if !maybe_corrupt {
                 return breach(14, format!("node {id} after {end:?}: {what}"));
             }
             return Ok(Started::Lost);
         }
         if let Some(before) = self.torn.remove(&id) {
-            self.regained(id, &before, &mirror)?;
+            self.check_repaired_log(id, &before, &mirror)?;
         }
         let hard_state = log.hard_state();
         let applied = machine.applied();
@@ -228,8 +228,8 @@ impl Checks {
             applied,
             led: 0,
             in_flight: None,
-            doubtful,
-            blind: false,
+            maybe_corrupt,
+            unreadable: false,
         };
         self.nodes.insert(id, watch);
         self.new_entries(id)?;
@@ -263,9 +263,9 @@ impl Checks {
     }
 
     /// Records that corruption was injected into a node's disk.
-    pub(super) fn doubt(&mut self, id: NodeId) {
+    pub(super) fn mark_corrupted(&mut self, id: NodeId) {
         if let Some(watch) = self.nodes.get_mut(&id) {
-            watch.doubtful = true;
+            watch.maybe_corrupt = true;
         }
     }
 
@@ -274,8 +274,8 @@ impl Checks {
     /// Checks a node after it has handled an event.
     pub(super) fn observe(&mut self, id: NodeId, machine: &Machine) -> Check {
         self.new_entries_of(id, machine)?;
-        self.notice(id, machine.core())?;
-        self.rolls.observe(id, machine.core())?;
+        self.check_commit_durable(id, machine.core())?;
+        self.memberships.observe(id, machine.core())?;
         let Some(watch) = self.nodes.get_mut(&id) else { return Ok(()) };
         if let Some(misdeed) = lock(&watch.shadow).misdeed.take() {
             return breach(17, format!("node {id}: {misdeed}"));
@@ -283,7 +283,7 @@ impl Checks {
         let (core, log) = (machine.core(), machine.log());
         let (term, commit, applied) = (core.term(), core.commit(), machine.applied());
         // A node that discarded writes after a disk fault is treated like a restarted one.
-        let restarted = machine.was_full;
+        let restarted = machine.had_io_fault;
         if term < watch.term || (!restarted && commit < watch.commit) || applied < watch.applied {
             return breach(
                 8,
@@ -298,9 +298,9 @@ impl Checks {
         let trimmed = log.first_log_index().saturating_sub(1);
         let snapshot = log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let last = core.last_id().index;
-        let reaches = machine.reaches();
+        let reaches = machine.applied_or_installed();
         // If the newest snapshot is unreadable, the node uses an older one and replays the log.
-        let behind = snapshot > reaches && !restarted && !watch.doubtful;
+        let behind = snapshot > reaches && !restarted && !watch.maybe_corrupt;
         let ordered = trimmed <= snapshot && snapshot <= commit && commit <= last && !behind;
         // While a full disk rejects committed entries, the state machine may be ahead of the log.
         if !ordered || (applied > commit && !restarted) {
@@ -312,7 +312,7 @@ impl Checks {
         }
         if core.role() == RoleName::Leader && watch.led < term {
             watch.led = term;
-            if let Some(entry) = damage::lacks_still(machine).find(|entry| entry.index > applied) {
+            if let Some(entry) = damage::still_faulty(machine).find(|entry| entry.index > applied) {
                 return breach(22, format!("node {id} leads, and has yet to apply {entry:?}"));
             }
             self.elected(id, term)?;
@@ -320,14 +320,16 @@ impl Checks {
         // The mirror does not contain entries that the core has yet to write.
         if core.last_id() == log.last_id().unwrap_or_default() {
             self.commits(id, term, commit)?;
-            self.counts_the_newest(id, core)?;
+            self.check_active_configuration(id, core)?;
         }
         Ok(())
     }
 
     /// Checks that the core uses the newest configuration in its log, committed or not (rule 11).
-    fn counts_the_newest(&self, id: NodeId, core: &Core<View>) -> Check {
-        let Some(watch) = self.nodes.get(&id).filter(|watch| !watch.blind) else { return Ok(()) };
+    fn check_active_configuration(&self, id: NodeId, core: &Core<View>) -> Check {
+        let Some(watch) = self.nodes.get(&id).filter(|watch| !watch.unreadable) else {
+            return Ok(());
+        };
         let counted = core.configurations().last().map_or(0, |newest| newest.index);
         let fits = match watch.mirror.newest_membership() {
             Some(newest) => newest == counted,
@@ -351,7 +353,7 @@ impl Checks {
         };
         let (index, digest) = (earlier as u64, self.committed[newest].digest);
         let held = watch.mirror.digest_at(index);
-        if index < watch.mirror.base() || held == Some(digest) || watch.blind {
+        if index < watch.mirror.base() || held == Some(digest) || watch.unreadable {
             return Ok(());
         }
         breach(3, format!("leader {id} of term {term} lacks entry {index}, which is committed"))
@@ -363,7 +365,7 @@ impl Checks {
         let Some(watch) = self.nodes.get(&id) else { return Ok(()) };
         let mirror = &watch.mirror;
         let reach = commit.min(mirror.last());
-        if watch.blind {
+        if watch.unreadable {
             return Ok(());
         }
         let known = self.committed.len() as u64;
@@ -389,7 +391,7 @@ impl Checks {
 
     /// Checks that a newly committed entry is durable on a majority of the committing node's
     /// current voters (rule 6). Call it after each input, before the next can change the voters.
-    pub(super) fn notice(&mut self, by: NodeId, core: &Core<View>) -> Check {
+    pub(super) fn check_commit_durable(&mut self, by: NodeId, core: &Core<View>) -> Check {
         let index = core.commit();
         if index <= self.proved {
             return Ok(());
@@ -406,7 +408,7 @@ impl Checks {
             }
         }
         // A node that lost its tail still counts, because it votes for no log without the entry.
-        let forgot = self.forgetful.iter().filter(|(_, since)| term <= **since);
+        let forgot = self.tail_lost.iter().filter(|(_, since)| term <= **since);
         holders.extend(forgot.map(|(id, _)| *id));
         // So does a node with a gap, because it does not vote until it has repaired the gap.
         let torn = self.torn.iter().filter(|(_, held)| held.holds(EntryId::new(index, term)));
@@ -422,14 +424,14 @@ impl Checks {
     // ---- outgoing messages
 
     /// Checks that the term, vote and entries that a message implies are durable (rule 10).
-    pub(super) fn leaves(&mut self, message: &Message) -> Check {
+    pub(super) fn check_outgoing(&mut self, message: &Message) -> Check {
         let vote = self.votes_once(message)?;
         let Message { from, term, body, .. } = message;
         let Some(watch) = self.nodes.get_mut(from) else { return Ok(()) };
         let promises = vote.is_some()
             || matches!(body, Body::VoteReply { .. })
             || matches!(body, Body::AppendReply(_) | Body::HeartbeatReply { .. });
-        if !promises || watch.blind {
+        if !promises || watch.unreadable {
             return Ok(());
         }
         let ops = lock(&watch.shadow).durable_before();
@@ -477,7 +479,7 @@ impl Checks {
         let Some(watch) = self.nodes.get_mut(&id) else { return Ok(()) };
         let log = machine.log();
         let written = log.written();
-        if written == watch.ticket || watch.blind {
+        if written == watch.ticket || watch.unreadable {
             return Ok(());
         }
         watch.ticket = written;
@@ -498,8 +500,8 @@ impl Checks {
             }
         }
         match (caught_up, clash) {
-            (Err(_), _) if watch.doubtful => {
-                watch.blind = true;
+            (Err(_), _) if watch.maybe_corrupt => {
+                watch.unreadable = true;
                 Ok(())
             }
             (Err(error), _) => breach(15, format!("node {id}: {error:?}")),

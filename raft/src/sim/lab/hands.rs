@@ -132,7 +132,7 @@ impl Lab {
     /// Returns false if the server is down or paused.
     pub fn campaign(&mut self, server: usize) -> bool {
         let to = id(server);
-        let patience = self.stage.setting.config.election_ticks_max;
+        let timeout_ticks = self.stage.setting.config.election_ticks_max;
         let Some(machine) = self.stage.machine(to) else { return false };
         if machine.is_leader() {
             return true;
@@ -144,7 +144,7 @@ impl Lab {
             return true;
         }
         let before = (machine.core().role(), term);
-        for _ in 0..=patience {
+        for _ in 0..=timeout_ticks {
             let Some(machine) = self.stage.machine(to) else { return false };
             if (machine.core().role(), machine.core().term()) != before {
                 break;
@@ -169,8 +169,8 @@ impl Lab {
     }
 
     fn stays_down(&mut self, server: usize) {
-        if let Some(seat) = self.stage.seats.get_mut(&id(server)) {
-            seat.stays_down = true;
+        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+            host.stays_down = true;
         }
     }
 
@@ -179,10 +179,10 @@ impl Lab {
     /// Simulates a power cut during the last write, by zeroing the second half of that batch and
     /// everything after it. Returns `None` if there is no such batch.
     pub fn tear(&mut self, server: usize) -> Option<Torn> {
-        let seat = self.stage.seats.get(&id(server)).filter(|seat| !seat.retired)?;
-        let disk = seat.disk.kill_image();
+        let host = self.stage.hosts.get(&id(server)).filter(|host| !host.retired)?;
+        let disk = host.disk.kill_image();
         let (file, offset, len) = last_batch(&disk)?;
-        let up = seat.machine.as_ref();
+        let up = host.machine.as_ref();
         let was_durable = up.is_none_or(|machine| !machine.wants_sync());
         let size = disk.read_file(Dir::Root, &file)?.len() as u64;
         disk.settle();
@@ -192,11 +192,11 @@ impl Lab {
             // The disk has lost durable data, so the node's earlier state is no valid baseline.
             self.stage.checks.forget(id(server));
         }
-        if let Some(seat) = self.stage.seats.get_mut(&id(server)) {
-            seat.disk = disk;
+        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+            host.disk = disk;
         }
         let detail = if was_durable { "a write that was durable" } else { "its last write" };
-        self.tell_disk("tear", server, Some(detail.to_owned()));
+        self.trace_disk_fault("tear", server, Some(detail.to_owned()));
         Some(Torn { bytes: len - len / 2, was_durable })
     }
 
@@ -208,53 +208,53 @@ impl Lab {
     /// Flips one bit of an entry's payload on disk. Returns false if the server's log has no such
     /// entry or the payload is empty.
     pub fn rot(&mut self, server: usize, index: Index) -> bool {
-        let Some(seat) = self.stage.seats.get_mut(&id(server)) else { return false };
-        let Some((file, offset)) = payload_of(&seat.disk.kill_image(), index) else {
+        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return false };
+        let Some((file, offset)) = payload_of(&host.disk.kill_image(), index) else {
             return false;
         };
-        seat.disk.flip_bit(Dir::Root, &file, offset, 3);
-        seat.damaged = true;
-        seat.has_faults();
-        self.stage.checks.doubt(id(server));
-        self.tell_disk("rot", server, Some(format!("entry {index}")));
+        host.disk.flip_bit(Dir::Root, &file, offset, 3);
+        host.damaged = true;
+        host.mark_faulted();
+        self.stage.checks.mark_corrupted(id(server));
+        self.trace_disk_fault("rot", server, Some(format!("entry {index}")));
         true
     }
 
     /// Makes a server's disk full until [`Self::mend`] is called.
     pub fn fill(&mut self, server: usize) {
-        let Some(seat) = self.stage.seats.get_mut(&id(server)) else { return };
-        let next = When::Kind(Call::Write, seat.disk.count(Call::Write));
+        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return };
+        let next = When::Kind(Call::Write, host.disk.count(Call::Write));
         // Writes to preallocated space fail too, as on a thinly provisioned volume.
-        seat.disk.set_capacity(Some(0));
-        seat.disk.inject(Fault::from_then_on(next, Effect::Fail(ENOSPC)));
-        seat.has_faults();
-        seat.full = true;
-        self.tell_disk("disk-full", server, None);
+        host.disk.set_capacity(Some(0));
+        host.disk.inject(Fault::from_then_on(next, Effect::Fail(ENOSPC)));
+        host.mark_faulted();
+        host.full = true;
+        self.trace_disk_fault("disk-full", server, None);
     }
 
     /// Stalls all syncs on a server's disk until [`Self::mend`] is called.
     pub fn hang(&mut self, server: usize) {
         let until = self.stage.now().saturating_add(FOR_EVER);
-        let Some(seat) = self.stage.seats.get_mut(&id(server)) else { return };
-        seat.hangs_until = until;
-        self.tell_disk("disk-hang", server, None);
+        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return };
+        host.hangs_until = until;
+        self.trace_disk_fault("disk-hang", server, None);
     }
 
     /// Ends a full or stalled disk. It does not repair corruption.
     pub fn mend(&mut self, server: usize) {
         let now = self.stage.now();
         self.stage.mend(id(server));
-        let Some(seat) = self.stage.seats.get_mut(&id(server)) else { return };
-        seat.full = false;
-        if seat.hangs_until > now {
-            seat.hangs_until = now;
-            seat.syncing = false;
+        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return };
+        host.full = false;
+        if host.hangs_until > now {
+            host.hangs_until = now;
+            host.syncing = false;
         }
-        self.tell_disk("mend", server, None);
+        self.trace_disk_fault("mend", server, None);
         self.stage.round(id(server));
     }
 
-    fn tell_disk(&self, what: &'static str, server: usize, detail: Option<String>) {
+    fn trace_disk_fault(&self, what: &'static str, server: usize, detail: Option<String>) {
         let detail = detail.map(Into::into);
         let nodes = vec![id(server)];
         self.tracer().note(0, || What::Fault { what: what.into(), nodes, detail });
@@ -265,8 +265,8 @@ impl Lab {
     /// Returns the status of a server.
     #[must_use]
     pub fn sight(&self, server: usize) -> Option<Sight> {
-        let seat = self.stage.seats.get(&id(server))?;
-        let files = inspect::look(&seat.disk.kill_image());
+        let host = self.stage.hosts.get(&id(server))?;
+        let files = inspect::look(&host.disk.kill_image());
         let files: Vec<(u64, u64)> =
             files.map_or_else(|_| Vec::new(), |files| files.segments.into_iter().collect());
         let mut sight = Sight {
@@ -283,13 +283,13 @@ impl Lab {
             segments: files.len(),
             files,
             bytes: 0,
-            verdict: seat.verdict.clone(),
+            verdict: host.verdict.clone(),
             connected: self.is_connected(server),
-            hangs: seat.hangs_until > self.stage.now(),
-            full: seat.full,
-            retired: seat.retired,
+            hangs: host.hangs_until > self.stage.now(),
+            full: host.full,
+            retired: host.retired,
         };
-        let Some(machine) = &seat.machine else { return Some(sight) };
+        let Some(machine) = &host.machine else { return Some(sight) };
         let (core, log) = (machine.core(), machine.log());
         let votes = core.membership().is_voter(id(server));
         let (first, last) = (log.first_log_index(), core.last_id().index);
@@ -324,8 +324,8 @@ fn payload_of(disk: &SimFs, index: Index) -> Option<(String, u64)> {
     let (segment, offset, payload) = aim::payload(disk, index).ok()??;
     let file = file_of(disk, segment)?;
     let bytes = disk.read_file(Dir::Root, &file)?;
-    let behind = bytes.get(usize::try_from(offset).ok()?..)?;
-    let at = behind.windows(payload.len()).position(|window| window == payload)?;
+    let rest = bytes.get(usize::try_from(offset).ok()?..)?;
+    let at = rest.windows(payload.len()).position(|window| window == payload)?;
     Some((file, offset + at as u64))
 }
 

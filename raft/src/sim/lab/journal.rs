@@ -20,12 +20,12 @@ use crate::{
 /// Commands by index.
 pub type Applied = BTreeMap<Index, Bytes>;
 
-pub(super) type Shelf = Arc<Mutex<Applied>>;
+pub(super) type SharedApplied = Arc<Mutex<Applied>>;
 
 /// A state machine that records commands by index, and asserts that all nodes apply the same ones.
 pub(super) struct Journal {
-    pub(super) applied: Shelf,
-    pub(super) everywhere: Shelf,
+    pub(super) applied: SharedApplied,
+    pub(super) everywhere: SharedApplied,
     /// Whether the membership has changed, so that command indexes may have gaps.
     pub(super) gaps: Arc<AtomicBool>,
 }

@@ -29,7 +29,7 @@ fn expect(holds: bool, otherwise: impl Into<String>) -> Check {
 }
 
 impl Play {
-    pub(super) fn enact(&mut self, situation: Situation) -> Check {
+    pub(super) fn run_situation(&mut self, situation: Situation) -> Check {
         self.serves_within(5 * SECOND, "after the start")?;
         self.pass(SECOND / 2);
         let Some(leader) = self.stage.leader() else { return breach(24, "the first leader fell") };
@@ -70,7 +70,7 @@ impl Play {
             self.end_grace(others[0]);
         }
         self.serves_within(6 * SECOND, "after the grace period")?;
-        let mut machines = self.stage.seats.values().filter_map(|seat| seat.machine.as_ref());
+        let mut machines = self.stage.hosts.values().filter_map(|host| host.machine.as_ref());
         expect(machines.any(|node| node.status().at_risk_from.is_some()), "no risk was reported")
     }
 
@@ -109,7 +109,7 @@ impl Play {
 
     fn stalled_leader(&mut self, leader: NodeId) -> Check {
         let until = self.stage.now() + 10 * SECOND;
-        self.stage.seats.entry(leader).and_modify(|seat| seat.hangs_until = until);
+        self.stage.hosts.entry(leader).and_modify(|host| host.hangs_until = until);
         self.pass(2 * SECOND);
         let leads = self.stage.machine(leader).is_some_and(|machine| machine.is_leader());
         expect(!leads, "a leader with a stalled disk did not step down")?;
@@ -174,8 +174,8 @@ impl Play {
         while self.stage.now() < end && self.stage.breach.is_none() {
             self.stage.run_until(self.clients.next_at().min(end));
             self.compare();
-            let pages = lock(&self.pages).clone();
-            self.clients.act(&mut self.stage, &pages);
+            let node_registers = lock(&self.node_registers).clone();
+            self.clients.act(&mut self.stage, &node_registers);
         }
         self.clients.acked.len() - before
     }
@@ -192,13 +192,13 @@ impl Play {
 
     /// Kills a node for the rest of the run.
     fn stop(&mut self, id: NodeId) {
-        self.stage.seats.entry(id).and_modify(|seat| seat.stays_down = true);
+        self.stage.hosts.entry(id).and_modify(|host| host.stays_down = true);
         self.stage.end(id, End::Kill);
     }
 
     fn delay_syncs(&mut self, ids: &[NodeId], delay: Micros) {
         for id in ids {
-            self.stage.seats.entry(*id).and_modify(|seat| seat.sync_delay = delay);
+            self.stage.hosts.entry(*id).and_modify(|host| host.sync_delay = delay);
         }
     }
 
@@ -207,16 +207,17 @@ impl Play {
         let call = Call::new(&Arc::default(), move |answer| {
             let _too_late = sender.send(answer);
         });
-        let sent = self.stage.machine(leader)?.order(AdminRequest::Change(change, call));
-        self.stage.ordered(leader, sent);
+        let sent = self.stage.machine(leader)?.admin_request(AdminRequest::Change(change, call));
+        self.stage.after_admin_request(leader, sent);
         self.pass(3 * SECOND / 2);
         Some(answers.try_recv().ok()?.ok()?.map(|_index| ()))
     }
 
     pub(super) fn end_grace(&mut self, id: NodeId) {
         if let Some(machine) = self.stage.machine(id) {
-            let sent = machine.order(AdminRequest::EndGrace(Call::new(&Arc::default(), |_| {})));
-            self.stage.ordered(id, sent);
+            let sent =
+                machine.admin_request(AdminRequest::EndGrace(Call::new(&Arc::default(), |_| {})));
+            self.stage.after_admin_request(id, sent);
         }
     }
 }

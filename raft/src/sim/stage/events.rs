@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Seat, Stage};
+use super::{Host, Stage};
 use crate::{
     core::PeerState,
     message::{Message, NodeId},
@@ -29,11 +29,11 @@ pub(super) enum Event {
     Start(NodeId, u64),
     Resume(NodeId, u64),
     /// A tick of a node in recovery mode.
-    Nurse(NodeId, u64),
+    RepairTick(NodeId, u64),
     /// A repair request from a process reaches a node.
-    Ask(Process, NodeId, Box<RepairRequest>),
+    RepairRequest(Process, NodeId, Box<RepairRequest>),
     /// A repair response from a node reaches a process.
-    Give(NodeId, Process, Box<RepairResponse>),
+    RepairResponse(NodeId, Process, Box<RepairResponse>),
     /// The state of a process reaches a node.
     State(Process, NodeId, Box<PeerState>),
 }
@@ -42,66 +42,72 @@ pub(super) enum Event {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct Sent {
     pub(in crate::sim) number: u64,
-    pub(in crate::sim) life: u64,
+    pub(in crate::sim) generation: u64,
 }
 
 /// An event and its time. Simultaneous events run in the order in which they were scheduled.
 #[derive(Debug)]
-pub(super) struct Planned {
+pub(super) struct Scheduled {
     pub(super) at: Micros,
     pub(super) number: u64,
     pub(super) event: Event,
 }
 
-impl PartialEq for Planned {
+impl PartialEq for Scheduled {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Planned {}
+impl Eq for Scheduled {}
 
-impl PartialOrd for Planned {
+impl PartialOrd for Scheduled {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Planned {
+impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.at, self.number).cmp(&(other.at, other.number))
     }
 }
 
 impl Stage {
-    pub(super) fn happen(&mut self, event: Event) {
+    pub(super) fn dispatch(&mut self, event: Event) {
         match event {
             Event::Deliver(message, sent) => self.deliver(*message, sent),
-            Event::Tick(id, life) => self.tick(id, life),
-            Event::Sync(id, life) => self.sync(id, life),
-            Event::Round(id, life) => {
-                if let Some(seat) = self.seat(id, life) {
-                    seat.round_planned = false;
+            Event::Tick(id, generation) => self.tick(id, generation),
+            Event::Sync(id, generation) => self.sync(id, generation),
+            Event::Round(id, generation) => {
+                if let Some(host) = self.host(id, generation) {
+                    host.round_planned = false;
                     self.round(id);
                 }
             }
-            Event::Work(id, life, worker) => self.work(id, life, worker),
-            Event::Start(id, life) => {
-                if self.seats.get(&id).is_some_and(|s| s.life == life && s.machine.is_none()) {
+            Event::Work(id, generation, worker) => self.work(id, generation, worker),
+            Event::Start(id, generation) => {
+                if self
+                    .hosts
+                    .get(&id)
+                    .is_some_and(|s| s.generation == generation && s.machine.is_none())
+                {
                     self.start(id);
                 }
             }
-            Event::Resume(id, life) => self.resume(id, life),
-            Event::Nurse(id, life) => self.nurse(id, life),
-            Event::Ask(by, id, ask) => self.asked(by, id, &ask),
-            Event::Give(from, to, give) => self.given(from, to, *give),
+            Event::Resume(id, generation) => self.resume(id, generation),
+            Event::RepairTick(id, generation) => self.tick_repair(id, generation),
+            Event::RepairRequest(by, id, ask) => self.deliver_repair_request(by, id, &ask),
+            Event::RepairResponse(from, to, give) => self.deliver_repair_response(from, to, *give),
             Event::State(from, to, state) => self.deliver_state(from, to, *state),
         }
     }
 
     /// Returns the host, if the process of that generation is still running.
-    fn seat(&mut self, id: NodeId, life: u64) -> Option<&mut Seat> {
-        self.seats.get_mut(&id).filter(|seat| seat.life == life && seat.machine.is_some())
+    fn host(&mut self, id: NodeId, generation: u64) -> Option<&mut Host> {
+        self.hosts
+            .get_mut(&id)
+            .filter(|host| host.generation == generation && host.machine.is_some())
     }
 
     fn deliver(&mut self, message: Message, sent: Sent) {
@@ -109,9 +115,9 @@ impl Stage {
         if !self.network.lets_through(from, to) {
             return self.lost(sent.number, &message, "link cut");
         }
-        let Some(seat) = self.seats.get_mut(&to) else { return };
-        if seat.paused {
-            seat.backlog.push((sent, message));
+        let Some(host) = self.hosts.get_mut(&to) else { return };
+        if host.paused {
+            host.backlog.push((sent, message));
             return;
         }
         self.take(sent, message);
@@ -121,26 +127,26 @@ impl Stage {
     /// Passes a message to its receiver, if that is running and has accepted the sender.
     fn take(&mut self, sent: Sent, message: Message) {
         let (from, to) = (message.from, message.to);
-        if self.are_acquainted((from, sent.life), to) {
+        if self.ensure_connected((from, sent.generation), to) {
             return self.step(sent.number, message);
         }
-        let down = self.seats.get(&to).is_none_or(|seat| seat.machine.is_none());
+        let down = self.hosts.get(&to).is_none_or(|host| host.machine.is_none());
         self.lost(sent.number, &message, if down { "node down" } else { "refused" });
     }
 
     fn step(&mut self, m: u64, message: Message) {
         let (from, to, now) = (message.from, message.to, self.now);
-        let forgot = |id| self.seats.get(&id).is_some_and(|seat: &Seat| seat.amnesiac);
+        let forgot = |id| self.hosts.get(&id).is_some_and(|host: &Host| host.lost_state);
         if forgot(from) && !forgot(to) {
             let vote = self.checks.votes_once(&message);
-            self.judge(vote.map(|_| ()));
+            self.record_check(vote.map(|_| ()));
         }
-        let Some(seat) = self.seats.get_mut(&to) else { return };
-        if seat.machine.as_ref().is_some_and(Machine::is_pressed) {
+        let Some(host) = self.hosts.get_mut(&to) else { return };
+        if host.machine.as_ref().is_some_and(Machine::has_write_backlog) {
             self.round(to);
         }
-        let seat = self.seats.get_mut(&to);
-        let Some(machine) = seat.and_then(|seat| seat.machine.as_mut()) else {
+        let host = self.hosts.get_mut(&to);
+        let Some(machine) = host.and_then(|host| host.machine.as_mut()) else {
             return self.lost(m, &message, "node down");
         };
         self.setting.tracer.note(to, || trace::received(m, &message));
@@ -149,53 +155,53 @@ impl Stage {
             format!("{from} -> {to} in {}: {:?}", message.term, message.body)
         });
         machine.step(message);
-        self.notice(to);
+        self.check_commit_durable(to);
     }
 
-    fn tick(&mut self, id: NodeId, life: u64) {
+    fn tick(&mut self, id: NodeId, generation: u64) {
         let now = self.now;
-        let Some(seat) = self.seat(id, life) else { return };
-        let next = now + seat.tick;
-        if seat.paused {
-            seat.late_ticks += 1;
-        } else if let Some(machine) = &mut seat.machine {
-            seat.ticks += 1;
+        let Some(host) = self.host(id, generation) else { return };
+        let next = now + host.tick;
+        if host.paused {
+            host.late_ticks += 1;
+        } else if let Some(machine) = &mut host.machine {
+            host.ticks += 1;
             let sent = machine.tick();
-            self.notice(id);
+            self.check_commit_durable(id);
             self.send(sent);
             self.round(id);
             self.hung_leader(id);
         }
-        self.plan(next, Event::Tick(id, life));
+        self.plan(next, Event::Tick(id, generation));
     }
 
-    fn sync(&mut self, id: NodeId, life: u64) {
+    fn sync(&mut self, id: NodeId, generation: u64) {
         let now = self.now;
-        let Some(seat) = self.seat(id, life) else { return };
-        if seat.hangs_until > now {
-            let at = seat.hangs_until;
-            self.plan(at, Event::Sync(id, life));
+        let Some(host) = self.host(id, generation) else { return };
+        if host.hangs_until > now {
+            let at = host.hangs_until;
+            self.plan(at, Event::Sync(id, generation));
             return;
         }
-        seat.syncing = false;
-        if let Some(machine) = &mut seat.machine {
+        host.syncing = false;
+        if let Some(machine) = &mut host.machine {
             machine.sync();
         }
-        if seat.paused {
-            seat.round_missed = true;
+        if host.paused {
+            host.round_missed = true;
         } else {
             self.round(id);
         }
     }
 
-    fn work(&mut self, id: NodeId, life: u64, worker: Worker) {
-        let Some(seat) = self.seat(id, life) else { return };
-        seat.working.retain(|at_work| *at_work != worker);
-        if seat.paused {
-            seat.round_missed = true;
+    fn work(&mut self, id: NodeId, generation: u64, worker: Worker) {
+        let Some(host) = self.host(id, generation) else { return };
+        host.working.retain(|at_work| *at_work != worker);
+        if host.paused {
+            host.round_missed = true;
             return;
         }
-        let Some(machine) = &mut seat.machine else { return };
+        let Some(machine) = &mut host.machine else { return };
         if machine.work(worker) {
             self.round_soon(id);
         } else {
@@ -203,14 +209,14 @@ impl Stage {
         }
     }
 
-    fn resume(&mut self, id: NodeId, life: u64) {
-        let Some(seat) = self.seat(id, life) else { return };
-        seat.paused = false;
-        let backlog = std::mem::take(&mut seat.backlog);
-        let late = std::mem::take(&mut seat.late_ticks);
+    fn resume(&mut self, id: NodeId, generation: u64) {
+        let Some(host) = self.host(id, generation) else { return };
+        host.paused = false;
+        let backlog = std::mem::take(&mut host.backlog);
+        let late = std::mem::take(&mut host.late_ticks);
         self.trace.note(self.now, &[id, 8], || format!("node {id} goes on"));
         self.setting.tracer.note(0, || What::fault("resume", [id]));
-        self.meet(id);
+        self.connect_to_peers(id);
         // Like a real node, handle the queued messages, then the missed ticks, then run a round.
         for (sent, message) in backlog {
             if self.network.lets_through(message.from, id) {
@@ -220,13 +226,13 @@ impl Stage {
             }
         }
         for _ in 0..late.min(LATE_TICKS_MAX) {
-            let Some(seat) = self.seat(id, life) else { return };
-            let sent = seat.machine.as_mut().map(Machine::tick).unwrap_or_default();
-            self.notice(id);
+            let Some(host) = self.host(id, generation) else { return };
+            let sent = host.machine.as_mut().map(Machine::tick).unwrap_or_default();
+            self.check_commit_durable(id);
             self.send(sent);
         }
-        let Some(seat) = self.seat(id, life) else { return };
-        if let Some(machine) = seat.machine.as_mut().filter(|_| late > LATE_TICKS_MAX) {
+        let Some(host) = self.host(id, generation) else { return };
+        if let Some(machine) = host.machine.as_mut().filter(|_| late > LATE_TICKS_MAX) {
             machine.time_was_lost();
         }
         self.round(id);
@@ -236,18 +242,21 @@ impl Stage {
 
     /// Runs a round of a node's Raft thread now, and sends its output.
     pub(in crate::sim) fn round(&mut self, id: NodeId) {
-        let Some(machine) = self.seats.get_mut(&id).and_then(|seat| seat.machine.as_mut()) else {
+        let Some(machine) = self.hosts.get_mut(&id).and_then(|host| host.machine.as_mut()) else {
             return;
         };
         let sent = machine.round();
-        let (numbers, asks, gives) =
-            (machine.take_numbers(), machine.take_asks(), machine.take_gives());
+        let (counters, repair_requests, repair_responses) = (
+            machine.take_counters(),
+            machine.take_repair_requests(),
+            machine.take_repair_responses(),
+        );
         self.send(sent);
-        self.ask(id, asks);
+        self.send_repair_requests(id, repair_requests);
         self.send_states(id);
-        self.give(id, gives);
-        for (to, number) in numbers {
-            self.tell_number(id, to, number);
+        self.send_repair_responses(id, repair_responses);
+        for (to, number) in counters {
+            self.send_counter(id, to, number);
         }
         self.after(id);
     }
@@ -259,11 +268,11 @@ impl Stage {
             return self.round(id);
         }
         let delay = self.rng.next_u64() % lag;
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        if !seat.round_planned {
-            seat.round_planned = true;
-            let life = seat.life;
-            self.plan(self.now + delay, Event::Round(id, life));
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        if !host.round_planned {
+            host.round_planned = true;
+            let generation = host.generation;
+            self.plan(self.now + delay, Event::Round(id, generation));
         }
     }
 }

@@ -21,23 +21,23 @@ impl Stage {
         if !self.setting.heals || !self.can_spare(Some(id), None) {
             return;
         }
-        let Some(seat) = self.seats.get(&id) else { return };
-        let settled = seat.machine.as_ref().filter(|machine| !machine.wants_sync());
-        let Some(machine) = settled.filter(|_| !seat.is_old && !seat.disk_had_faults()) else {
+        let Some(host) = self.hosts.get(&id) else { return };
+        let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
+        let Some(machine) = settled.filter(|_| !host.is_old && !host.disk_had_faults()) else {
             return;
         };
         let log = machine.log();
         let marked = log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let (first, next) = (log.first_log_index().max(marked + 1), log.next_log_index());
-        if first >= next || !seat.owed.is_empty() {
+        if first >= next || !host.corrupt_entries.is_empty() {
             return;
         }
         let cut = first + self.rng.next_u64() % (next - first);
-        let disk = seat.disk.kill_image();
+        let disk = host.disk.kill_image();
         let Some(term) = cut_off(&disk, &self.setting.options, cut) else { return };
         self.end(id, End::Kill);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        (seat.disk, seat.forgetful, seat.knows_loss) = (disk, true, false);
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        (host.disk, host.tail_lost, host.knows_loss) = (disk, true, false);
         self.lost_ends += 1;
         self.checks.lost_end(id, Some(term));
         let lost = || format!("the log of node {id} loses its end from {cut} on, in term {term}");
@@ -46,12 +46,12 @@ impl Stage {
     }
 
     /// Clears a node's lost-tail state once the node has durably recorded that it caught up.
-    pub(super) fn look_for_loss(&mut self, id: NodeId) {
-        let Some(seat) = self.seats.get_mut(&id).filter(|seat| seat.forgetful) else { return };
-        let settled = seat.machine.as_ref().filter(|machine| !machine.wants_sync());
+    pub(super) fn note_tail_caught_up(&mut self, id: NodeId) {
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| host.tail_lost) else { return };
+        let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
         let settled = settled.filter(|_| !self.setting.forgets_losses);
         if settled.is_some_and(|machine| boot::tail_lost_term(machine.log()).is_none()) {
-            seat.forgetful = false;
+            host.tail_lost = false;
             self.checks.lost_end(id, None);
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hardlog::fs::sim::Rng;
 
-use super::{Seat, Stage, events::Event};
+use super::{Host, Stage, events::Event};
 use crate::{
     config::Policy,
     core::PeerState,
@@ -21,7 +21,7 @@ use crate::{
 /// Starts at which a node of an earlier release is upgraded, in thousandths.
 const UPGRADES: u64 = 300;
 
-impl Seat {
+impl Host {
     pub(super) fn maybe_upgrade(&mut self, rng: &mut Rng) {
         if self.is_legacy && chance(rng, UPGRADES) {
             (self.is_old, self.is_legacy) = (false, false);
@@ -41,25 +41,27 @@ impl Seat {
 
 impl Stage {
     pub(super) fn send_states(&mut self, from: NodeId) {
-        let Some(seat) = self.seats.get_mut(&from) else { return };
-        let Some(machine) = &mut seat.machine else { return };
-        let (states, life) = (machine.take_states(), seat.life);
-        if seat.is_legacy || seat.amnesiac && self.setting.identity_checks {
+        let Some(host) = self.hosts.get_mut(&from) else { return };
+        let Some(machine) = &mut host.machine else { return };
+        let (states, generation) = (machine.take_states(), host.generation);
+        if host.is_legacy || host.lost_state && self.setting.identity_checks {
             return;
         }
         for (to, state) in states {
             let route = Route { from, to, reply: !state.wants_reply };
             let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
             for at in arrivals.into_iter().flatten() {
-                self.plan(at, Event::State((from, life), to, Box::new(state.clone())));
+                self.plan(at, Event::State((from, generation), to, Box::new(state.clone())));
             }
         }
     }
 
     pub(super) fn deliver_state(&mut self, sender: Process, to: NodeId, state: PeerState) {
         let (from, _) = sender;
-        let understands = self.seats.get(&to).is_some_and(|seat| !seat.is_legacy);
-        if !understands || !self.network.lets_through(from, to) || !self.are_acquainted(sender, to)
+        let understands = self.hosts.get(&to).is_some_and(|host| !host.is_legacy);
+        if !understands
+            || !self.network.lets_through(from, to)
+            || !self.ensure_connected(sender, to)
         {
             return;
         }

@@ -2,7 +2,7 @@
 
 use hardlog::fs::sim::SimFs;
 
-use super::{Seat, Stage};
+use super::{Host, Stage};
 use crate::{
     core::Membership,
     message::NodeId,
@@ -16,8 +16,8 @@ const GHOSTS: NodeId = 1000;
 
 impl Stage {
     /// Starts a new node with an empty disk and an unused id.
-    pub(in crate::sim) fn recruit(&mut self) -> NodeId {
-        let id = self.seats.keys().next_back().map_or(1, |last| last + 1);
+    pub(in crate::sim) fn add_node(&mut self) -> NodeId {
+        let id = self.hosts.keys().next_back().map_or(1, |last| last + 1);
         let disk = SimFs::new(self.rng.next_u64());
         let tick = u64::try_from(self.setting.config.tick.as_micros()).unwrap_or(u64::MAX);
         let (slow, fast) = self.setting.rates;
@@ -28,17 +28,17 @@ impl Stage {
         };
         let joining = id > self.setting.size;
         let is_old = chance(&mut self.rng, self.setting.old_nodes);
-        let mut seat = Seat::new(disk, tick * rate / 1000, joining);
-        seat.is_old = is_old;
-        seat.is_legacy = is_old || chance(&mut self.rng, self.setting.old_nodes);
-        self.seats.insert(id, seat);
+        let mut host = Host::new(disk, tick * rate / 1000, joining);
+        host.is_old = is_old;
+        host.is_legacy = is_old || chance(&mut self.rng, self.setting.old_nodes);
+        self.hosts.insert(id, host);
         self.start(id);
         id
     }
 
     /// Returns whether another node may be added in this run.
-    pub(in crate::sim) fn has_room(&self) -> bool {
-        self.seats.len() < usize::try_from(self.setting.size).unwrap_or(0) + JOINERS_MAX
+    pub(in crate::sim) fn can_add_node(&self) -> bool {
+        self.hosts.len() < usize::try_from(self.setting.size).unwrap_or(0) + JOINERS_MAX
     }
 
     /// Allocates the id of a node that is never started.
@@ -49,12 +49,12 @@ impl Stage {
 
     /// Returns whether a node is running or will restart, and has kept its votes and its log.
     /// Corrupt payloads are tracked separately.
-    pub(in crate::sim) fn is_sound(&self, id: NodeId) -> bool {
-        let sound = |seat: &Seat| {
-            let out = seat.damaged || seat.retired || seat.stays_down;
-            !out && !seat.forgetful && seat.torn.is_none()
+    pub(in crate::sim) fn is_reliable(&self, id: NodeId) -> bool {
+        let reliable = |host: &Host| {
+            let out = host.damaged || host.retired || host.stays_down;
+            !out && !host.tail_lost && host.staging.is_none()
         };
-        self.seats.get(&id).is_some_and(sound)
+        self.hosts.get(&id).is_some_and(reliable)
     }
 
     /// Returns whether the reliable nodes other than `lost` form a quorum of every configuration in
@@ -64,19 +64,19 @@ impl Stage {
         lost: Option<NodeId>,
         next: Option<&Membership>,
     ) -> bool {
-        let there = |id| Some(id) != lost && self.is_sound(id);
-        let may_catch_up = |id| self.seats.get(&id).is_some_and(|seat| !seat.retired);
-        self.checks.rolls.can_decide(next, &there, &may_catch_up)
-            && self.can_all_be_healed(lost, next)
+        let there = |id| Some(id) != lost && self.is_reliable(id);
+        let may_catch_up = |id| self.hosts.get(&id).is_some_and(|host| !host.retired);
+        self.checks.memberships.can_decide(next, &there, &may_catch_up)
+            && self.all_repairable(lost, next)
     }
 
     /// Retires each wiped or rolled-back node that a peer has rejected, or that no remaining peer
     /// can detect.
-    pub(in crate::sim) fn retire_the_noticed(&mut self) {
+    pub(in crate::sim) fn retire_rejected(&mut self) {
         for id in self.ids() {
-            let Some(seat) = self.seats.get(&id).filter(|seat| seat.amnesiac) else { continue };
-            let nobody_left = !self.can_be_noticed(id);
-            if !seat.retired && (seat.noticed || nobody_left) {
+            let Some(host) = self.hosts.get(&id).filter(|host| host.lost_state) else { continue };
+            let nobody_left = !self.is_detectable(id);
+            if !host.retired && (host.noticed || nobody_left) {
                 self.retire(id, "its disk was wiped or put back");
             }
         }
@@ -84,10 +84,10 @@ impl Stage {
 
     /// Retires the nodes that are in no configuration in force: removed ones, and those never
     /// added.
-    pub(in crate::sim) fn turn_off_strangers(&mut self) {
-        let members = self.checks.rolls.members_in_force();
+    pub(in crate::sim) fn retire_non_members(&mut self) {
+        let members = self.checks.memberships.members_in_force();
         for id in self.ids() {
-            let off = self.seats.get(&id).is_some_and(|seat| seat.retired);
+            let off = self.hosts.get(&id).is_some_and(|host| host.retired);
             if !off && !members.contains(&id) {
                 self.retire(id, "it is no member any more");
             }

@@ -12,7 +12,7 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
 };
 
-use super::{Seat, Stage};
+use super::{Host, Stage};
 use crate::{
     core::Membership,
     message::NodeId,
@@ -39,9 +39,9 @@ impl Stage {
     }
 
     fn rot_entries(&mut self, id: NodeId) -> bool {
-        let Some(seat) = self.seats.get(&id).filter(|seat| can_rot(seat)) else { return false };
-        let Some(machine) = &seat.machine else { return false };
-        let (log, disk) = (machine.log(), seat.disk.clone());
+        let Some(host) = self.hosts.get(&id).filter(|host| can_rot(host)) else { return false };
+        let Some(machine) = &host.machine else { return false };
+        let (log, disk) = (machine.log(), host.disk.clone());
         let (first, last) = (log.first_log_index(), log.last_id());
         let count = usize::try_from(log.next_log_index() - first).unwrap_or(0);
         // Often target the last entries, which may be uncommitted.
@@ -52,7 +52,7 @@ impl Stage {
         let may_rot = |entry: &Entry| {
             let long = entry.payload.len() >= BYTES_MIN;
             let is_command = matches!(Payload::of(entry), Ok(Payload::Command(_)));
-            long && is_command && self.stands_beside(id, entry.id, (None, None))
+            long && is_command && self.has_intact_copy(id, entry.id, (None, None))
         };
         let chosen: Vec<Entry> = entries.filter(may_rot).collect();
         let payloads: Vec<Bytes> = chosen.iter().map(|entry| entry.payload.clone()).collect();
@@ -66,15 +66,16 @@ impl Stage {
         // Undo the fault unless only these entries become faulty. Corrupting a batch that is not
         // proven durable would lose the tail, and a retried command has the same payload in two
         // entries.
-        let mut may_lack = seat.owed.clone();
-        may_lack.extend(chosen.iter().map(|entry| entry.id));
-        if chosen.is_empty() || !lacks_only(&disk, &self.setting.options, last, &may_lack) {
+        let mut may_be_faulty = host.corrupt_entries.clone();
+        may_be_faulty.extend(chosen.iter().map(|entry| entry.id));
+        if chosen.is_empty() || !has_only_faulty(&disk, &self.setting.options, last, &may_be_faulty)
+        {
             flip();
             return false;
         }
-        let Some(seat) = self.seats.get_mut(&id) else { return false };
-        seat.owed.extend(chosen.iter().map(|entry| entry.id));
-        seat.owed_in = seat.life;
+        let Some(host) = self.hosts.get_mut(&id) else { return false };
+        host.corrupt_entries.extend(chosen.iter().map(|entry| entry.id));
+        host.corrupted_in = host.generation;
         self.rotten += chosen.len() as u64;
         let indexes: Vec<Index> = chosen.iter().map(Entry::index).collect();
         self.trace.note(self.now, &[24, id], || format!("entries {indexes:?} of node {id} rot"));
@@ -86,57 +87,56 @@ impl Stage {
 
     /// Returns whether a reliable node other than `id` and `lost` can serve an intact copy of the
     /// entry, and is a member of every configuration in force and of `next`.
-    fn stands_beside(
+    fn has_intact_copy(
         &self,
         id: NodeId,
         entry: EntryId,
         (lost, next): (Option<NodeId>, Option<&Membership>),
     ) -> bool {
         // A joint configuration ends automatically, so consider its successor.
-        let in_force = self.checks.rolls.in_force();
+        let in_force = self.checks.memberships.in_force();
         let memberships: Vec<_> =
             in_force.into_iter().chain(next).map(Membership::leave_joint).collect();
-        self.seats.iter().any(|(other, seat)| {
-            let stays = *other != id && Some(*other) != lost && self.is_sound(*other);
-            let gives = !seat.is_old && !seat.owed.contains(&entry);
+        self.hosts.iter().any(|(other, host)| {
+            let stays = *other != id && Some(*other) != lost && self.is_reliable(*other);
+            let can_serve = !host.is_old && !host.corrupt_entries.contains(&entry);
             stays
-                && gives
+                && can_serve
                 && self.checks.holds(*other, entry)
                 && memberships.iter().all(|membership| membership.contains(*other))
         })
     }
 
     /// Returns whether all corrupted entries remain repairable without `lost` and under `next`.
-    pub(super) fn can_all_be_healed(
-        &self,
-        lost: Option<NodeId>,
-        next: Option<&Membership>,
-    ) -> bool {
-        self.seats.iter().all(|(id, seat)| {
-            seat.owed.is_empty()
+    pub(super) fn all_repairable(&self, lost: Option<NodeId>, next: Option<&Membership>) -> bool {
+        self.hosts.iter().all(|(id, host)| {
+            host.corrupt_entries.is_empty()
                 || Some(*id) == lost
-                || !self.is_sound(*id)
-                || seat.owed.iter().all(|entry| self.stands_beside(*id, *entry, (lost, next)))
+                || !self.is_reliable(*id)
+                || host
+                    .corrupt_entries
+                    .iter()
+                    .all(|entry| self.has_intact_copy(*id, *entry, (lost, next)))
         })
     }
 
     /// Stops tracking the corrupted entries that a restarted process no longer reports as faulty.
-    pub(in crate::sim) fn settle_debts(&mut self) {
-        for seat in self.seats.values_mut().filter(|seat| !seat.owed.is_empty()) {
-            let (began, life) = (seat.owed_in, seat.life);
-            let settled = seat.machine.as_ref().filter(|machine| !machine.wants_sync());
-            if let Some(machine) = settled.filter(|_| began != life) {
+    pub(in crate::sim) fn clear_repaired_entries(&mut self) {
+        for host in self.hosts.values_mut().filter(|host| !host.corrupt_entries.is_empty()) {
+            let (corrupted_in, generation) = (host.corrupted_in, host.generation);
+            let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
+            if let Some(machine) = settled.filter(|_| corrupted_in != generation) {
                 let lacks = machine.log().lacks();
-                seat.owed.retain(|id| lacks.iter().any(|lack| lack.id == *id));
+                host.corrupt_entries.retain(|id| lacks.iter().any(|lack| lack.id == *id));
             }
         }
     }
 }
 
 /// Returns whether a node supports repair and has a fully synced disk without other faults.
-fn can_rot(seat: &Seat) -> bool {
-    let settled = seat.machine.as_ref().is_some_and(|machine| !machine.wants_sync());
-    settled && !seat.is_old && !seat.disk_had_faults() && !seat.retired && !seat.full
+fn can_rot(host: &Host) -> bool {
+    let settled = host.machine.as_ref().is_some_and(|machine| !machine.wants_sync());
+    settled && !host.is_old && !host.disk_had_faults() && !host.retired && !host.full
 }
 
 /// Returns the file, offset and length of every copy of the payloads. A batch may have been written
@@ -158,7 +158,7 @@ fn find(disk: &SimFs, payloads: &[Bytes]) -> Vec<(String, u64, u64)> {
 
 /// Returns whether recovery would find a log that ends at `last` and has no faulty entries other
 /// than `entries`.
-fn lacks_only(
+fn has_only_faulty(
     disk: &SimFs,
     options: &Options,
     last: Option<EntryId>,

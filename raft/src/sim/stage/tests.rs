@@ -3,14 +3,14 @@
 use hardlog::fs::sim::{Call, EIO, Effect, Fault, When};
 
 use super::*;
-use crate::sim::copy::Nobody;
+use crate::sim::null_machine::NullStateMachine;
 
 const DAY: Micros = 86_400_000_000;
 
 /// Returns a three-node cluster with a leader and without automatic restarts.
 fn stage() -> Stage {
     let setting = Setting { restart_after: (DAY, DAY), ..Setting::calm(3) };
-    let mut stage = Stage::new(setting, 7, Box::new(|_| Box::new(Nobody)));
+    let mut stage = Stage::new(setting, 7, Box::new(|_| Box::new(NullStateMachine)));
     stage.run_until(3_000_000);
     assert!(stage.leader().is_some() && stage.breach.is_none(), "{:?}", stage.breach);
     stage
@@ -34,14 +34,14 @@ fn a_disk_that_was_put_back_is_refused_at_each_start_though_it_can_write_nothing
     stage.network.heal();
     for start in 1..=20 {
         stage.start(id);
-        let seat = stage.seats.get_mut(&id).unwrap();
-        let disk = seat.disk.clone();
+        let host = stage.hosts.get_mut(&id).unwrap();
+        let disk = host.disk.clone();
         let next = When::Kind(Call::Write, disk.count(Call::Write));
         disk.inject(Fault::from_then_on(next, Effect::Fail(EIO)));
-        assert!(std::mem::take(&mut seat.noticed), "start {start}");
+        assert!(std::mem::take(&mut host.noticed), "start {start}");
         pass(&mut stage, 500);
-        assert!(stage.seats[&id].machine.is_none(), "start {start}: it goes on");
-        assert!(!stage.seats[&id].retired, "start {start}: it wrote that down");
+        assert!(stage.hosts[&id].machine.is_none(), "start {start}: it goes on");
+        assert!(!stage.hosts[&id].retired, "start {start}: it wrote that down");
     }
 }
 
@@ -50,12 +50,12 @@ fn a_copy_that_is_started_elsewhere_again_and_again_stops_nobody() {
     let mut stage = stage();
     for id in 1..=3 {
         for _ in 0..5 {
-            stage.start_beside(id);
+            stage.start_clone(id);
             pass(&mut stage, 300);
         }
         stage.end(id, End::Kill);
         stage.start(id);
         pass(&mut stage, 1000);
-        assert!(stage.seats[&id].machine.is_some(), "node {id} stopped");
+        assert!(stage.hosts[&id].machine.is_some(), "node {id} stopped");
     }
 }

@@ -55,15 +55,15 @@ impl Stage {
     /// A power cut that loses nothing durable, but always leaves `maybe_lost`.
     pub(in crate::sim) fn cut_power_and_flag(&mut self, id: NodeId) {
         self.end(id, End::PowerCut);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        if let Some(disk) = flagged(&seat.disk, &self.setting.options) {
-            seat.disk = disk;
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        if let Some(disk) = flagged(&host.disk, &self.setting.options) {
+            host.disk = disk;
         }
     }
 
     fn tear_tail(&mut self, id: NodeId) -> Option<()> {
-        let seat = self.seats.get(&id).filter(|seat| seat.cut_at.is_none())?;
-        let machine = seat.machine.as_ref()?;
+        let host = self.hosts.get(&id).filter(|host| host.cut_at.is_none())?;
+        let machine = host.machine.as_ref()?;
         let (log, newest) = (machine.log(), machine.core().configurations().last()?);
         let last = log.last_id().filter(|last| *last == machine.core().last_id())?;
         let kept = log.snapshot_mark().map_or(0, |mark| mark.id.index).max(newest.index).max(1);
@@ -73,14 +73,14 @@ impl Stage {
         if from > last.index || !self.leaves_a_copy(id, &tail, committed) {
             return None;
         }
-        let (disk, term) = (seat.disk.kill_image(), log.hard_state().term);
+        let (disk, term) = (host.disk.kill_image(), log.hard_state().term);
         let torn = loss::truncate(&disk, &self.setting.options, from)?;
         let only_entries = torn.metas() == log.metas() && torn.maybe_lost().is_some();
         torn.close().ok().filter(|()| only_entries)?;
         self.end(id, End::Kill);
-        let seat = self.seats.get_mut(&id)?;
-        seat.disk = disk.kill_image();
-        seat.torn_tails.push(tail);
+        let host = self.hosts.get_mut(&id)?;
+        host.disk = disk.kill_image();
+        host.torn_tails.push(tail);
         self.torn_tails += 1;
         self.checks.lost_end(id, Some(term));
         self.trace.note(self.now, &[32, id, from], || format!("node {id} loses entries {from}.."));
@@ -91,10 +91,10 @@ impl Stage {
     /// Whether this loss and all unrecovered ones have an intact copy on a voter other than `id`.
     fn leaves_a_copy(&self, id: NodeId, new: &TornTail, committed: EntryId) -> bool {
         let has_copy = |tail: &TornTail, entry| {
-            let mut voters = self.seats.keys().filter(|other| tail.membership.is_voter(**other));
+            let mut voters = self.hosts.keys().filter(|other| tail.membership.is_voter(**other));
             voters.any(|other| *other != id && self.checks.holds(*other, entry))
         };
-        let earlier: Vec<_> = self.seats.values().flat_map(|seat| &seat.torn_tails).collect();
+        let earlier: Vec<_> = self.hosts.values().flat_map(|host| &host.torn_tails).collect();
         // After a single loss, any quorum that commits the remaining entries has an intact voter.
         has_copy(new, if earlier.is_empty() { committed } else { new.last })
             && earlier.iter().all(|tail| has_copy(tail, tail.last))
@@ -102,12 +102,12 @@ impl Stage {
 
     /// Forgets the losses of a node that has durably cleared `maybe_lost`.
     pub(super) fn note_recovered_tail(&mut self, id: NodeId) {
-        let Some(seat) = self.seats.get_mut(&id).filter(|seat| !seat.torn_tails.is_empty()) else {
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| !host.torn_tails.is_empty()) else {
             return;
         };
-        let synced = seat.machine.as_ref().filter(|machine| !machine.wants_sync());
+        let synced = host.machine.as_ref().filter(|machine| !machine.wants_sync());
         if synced.is_some_and(|machine| boot::maybe_lost(machine.log()).is_none()) {
-            seat.torn_tails.clear();
+            host.torn_tails.clear();
             self.checks.lost_end(id, None);
         }
     }

@@ -14,9 +14,9 @@ impl Checks {
         match term {
             Some(term) => {
                 self.forget(id);
-                self.forgetful.insert(id, term);
+                self.tail_lost.insert(id, term);
             }
-            None => drop(self.forgetful.remove(&id)),
+            None => drop(self.tail_lost.remove(&id)),
         }
     }
 
@@ -29,14 +29,14 @@ impl Checks {
 
     /// Checks rule 23 for a repaired log: its entries are unchanged, unless the cluster has
     /// committed different ones or the node has lost its tail.
-    pub(super) fn regained(&self, id: NodeId, before: &Mirror, found: &Mirror) -> Check {
+    pub(super) fn check_repaired_log(&self, id: NodeId, before: &Mirror, found: &Mirror) -> Check {
         let last = before.last();
         let common = last.min(self.committed());
         let replaced = common > before.base()
             && before.digest_at(common) != Some(self.committed[index_of(common)].digest);
         let covered = last <= found.base();
         let same = covered || found.digest_at(last) == before.digest_at(last);
-        if same || replaced || self.forgetful.contains_key(&id) {
+        if same || replaced || self.tail_lost.contains_key(&id) {
             return Ok(());
         }
         breach(23, format!("the mended log of node {id} is not what it was up to {last}"))
@@ -48,8 +48,8 @@ impl Checks {
             return Ok(());
         };
         let hidden = machine.core().commit() + 1..=matched;
-        match lacks_still(machine).find(|entry| hidden.contains(&entry.index)) {
-            Some(_) if machine.was_full => Ok(()),
+        match still_faulty(machine).find(|entry| hidden.contains(&entry.index)) {
+            Some(_) if machine.had_io_fault => Ok(()),
             Some(entry) => breach(22, format!("{message:?} leaves, and {entry:?} is lacking")),
             None => Ok(()),
         }
@@ -57,13 +57,20 @@ impl Checks {
 
     /// Returns whether an entry is durable in a node's log or covered by its snapshot.
     pub(in crate::sim) fn holds(&self, id: NodeId, entry: EntryId) -> bool {
-        self.nodes.get(&id).is_some_and(|watch| !watch.blind && watch.mirror.holds(entry))
+        self.nodes.get(&id).is_some_and(|watch| !watch.unreadable && watch.mirror.holds(entry))
     }
 
     /// Checks rule 23 by rereading a log from disk. Only members must be free of faulty entries,
     /// because peers do not serve repairs to other nodes.
-    pub(in crate::sim) fn is_whole(&self, id: NodeId, machine: &Machine, member: bool) -> Check {
-        let Some(watch) = self.nodes.get(&id).filter(|watch| !watch.blind) else { return Ok(()) };
+    pub(in crate::sim) fn check_intact(
+        &self,
+        id: NodeId,
+        machine: &Machine,
+        member: bool,
+    ) -> Check {
+        let Some(watch) = self.nodes.get(&id).filter(|watch| !watch.unreadable) else {
+            return Ok(());
+        };
         let log = machine.log();
         if let Some(lack) = log.lacks().first().filter(|_| member) {
             return breach(23, format!("node {id} lacks {:?} for good", lack.id));
@@ -78,7 +85,7 @@ impl Checks {
 }
 
 /// Returns the entries that have been faulty since the log was opened.
-pub(super) fn lacks_still(machine: &Machine) -> impl Iterator<Item = &EntryId> {
-    let lacks = if machine.lacked.is_empty() { Vec::new() } else { machine.log().lacks() };
-    machine.lacked.iter().filter(move |id| lacks.iter().any(|lack| lack.id == **id))
+pub(super) fn still_faulty(machine: &Machine) -> impl Iterator<Item = &EntryId> {
+    let lacks = if machine.faulty_at_open.is_empty() { Vec::new() } else { machine.log().lacks() };
+    machine.faulty_at_open.iter().filter(move |id| lacks.iter().any(|lack| lack.id == **id))
 }

@@ -16,39 +16,39 @@ use crate::{
 type Link = (NodeId, NodeId);
 
 impl Stage {
-    pub(super) fn tell_breach(&self, breach: &Breach) {
+    pub(super) fn trace_breach(&self, breach: &Breach) {
         let (rule, text) = (breach.rule.to_string().into(), breach.what.clone().into());
         self.setting.tracer.note(0, || What::Violation { rule, text });
     }
 
     /// Traces a crash or power cut. Call it before the process is removed.
-    pub(super) fn tell_end(&self, id: NodeId, end: End) {
+    pub(super) fn trace_end(&self, id: NodeId, end: End) {
         let what = match end {
             End::Kill => "crash",
             End::PowerCut => "power",
         };
         self.setting.tracer.note(0, || What::fault(what, [id]));
-        self.tell_down(id, what);
+        self.trace_down(id, what);
     }
 
     /// Traces the permanent shutdown of a node.
-    pub(super) fn tell_retired(&self, id: NodeId, why: &str) {
+    pub(super) fn trace_retired(&self, id: NodeId, why: &str) {
         let detail = Some(why.to_owned().into());
         let what = || What::Fault { what: "retired".into(), nodes: vec![id], detail };
         self.setting.tracer.note(0, what);
-        self.tell_down(id, "retired");
+        self.trace_down(id, "retired");
     }
 
     /// Traces a failure to open the log or start the node.
-    pub(super) fn tell_refused(&self, id: NodeId, why: &str) {
+    pub(super) fn trace_refused(&self, id: NodeId, why: &str) {
         let detail = Some(why.to_owned().into());
         let what = || What::Recover { verdict: "refused".into(), first: 0, last: 0, detail };
         self.setting.tracer.note(id, what);
     }
 
-    fn tell_down(&self, id: NodeId, why: &'static str) {
-        let Some(seat) = self.seats.get(&id) else { return };
-        for (sent, message) in &seat.backlog {
+    fn trace_down(&self, id: NodeId, why: &'static str) {
+        let Some(host) = self.hosts.get(&id) else { return };
+        for (sent, message) in &host.backlog {
             let (m, to) = (sent.number, message.to);
             self.setting.tracer.note(message.from, || What::Lost {
                 m,
@@ -56,7 +56,7 @@ impl Stage {
                 why: "node down".into(),
             });
         }
-        let Some(machine) = &seat.machine else { return };
+        let Some(machine) = &host.machine else { return };
         let (term, why) = (machine.core().term(), Some(why.into()));
         let role = Part::Down;
         self.setting.tracer.note(id, || What::Role { term, role, leader: None, why });
@@ -64,13 +64,13 @@ impl Stage {
 
     /// Traces a fault of node `id` or of the network. `before` lists the links that were already
     /// cut. Crashes and pauses are traced by the functions that cause them.
-    pub(super) fn tell_fault(&self, kind: Kind, id: NodeId, before: &[Link]) {
+    pub(super) fn trace_fault(&self, kind: Kind, id: NodeId, before: &[Link]) {
         let tracer = &self.setting.tracer;
         if !tracer.is_on() {
             return;
         }
-        self.tell_links(before);
-        let hangs = self.seats.get(&id).is_some_and(|seat| seat.hangs_until > self.now());
+        self.trace_links(before);
+        let hangs = self.hosts.get(&id).is_some_and(|host| host.hangs_until > self.now());
         let what = match kind {
             Kind::Clog => "clog",
             Kind::Cut => "power-soon",
@@ -86,7 +86,7 @@ impl Stage {
     }
 
     /// Traces the set of cut links, if it differs from `before`.
-    pub(super) fn tell_links(&self, before: &[Link]) {
+    pub(super) fn trace_links(&self, before: &[Link]) {
         let now = self.network.cuts();
         if now == before {
             return;

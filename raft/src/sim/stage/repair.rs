@@ -18,18 +18,22 @@ use crate::{
 
 impl Stage {
     /// Sends a node's repair requests.
-    pub(super) fn ask(&mut self, id: NodeId, asks: Vec<(NodeId, RepairRequest)>) {
-        let Some(life) = self.seats.get(&id).map(|seat| seat.life) else { return };
-        for (to, ask) in asks {
+    pub(super) fn send_repair_requests(
+        &mut self,
+        id: NodeId,
+        repair_requests: Vec<(NodeId, RepairRequest)>,
+    ) {
+        let Some(generation) = self.hosts.get(&id).map(|host| host.generation) else { return };
+        for (to, ask) in repair_requests {
             self.trace.note(self.now, &[id, to, 25], || format!("{id} asks {to}: {ask:?}"));
-            if let Some(at) = self.heals_at(id, to) {
-                self.plan(at, Event::Ask((id, life), to, Box::new(ask)));
+            if let Some(at) = self.repair_arrival(id, to) {
+                self.plan(at, Event::RepairRequest((id, generation), to, Box::new(ask)));
             }
         }
     }
 
     /// Returns the arrival time of a repair message, or `None` if it is lost.
-    fn heals_at(&mut self, from: NodeId, to: NodeId) -> Option<u64> {
+    fn repair_arrival(&mut self, from: NodeId, to: NodeId) -> Option<u64> {
         let weather = &self.network.weather;
         let (delay, late, loss) = (weather.delay, weather.late, weather.loss);
         let delay = between(&mut self.rng, delay);
@@ -39,9 +43,9 @@ impl Stage {
     }
 
     /// Delivers a repair request, altering it first if a planted bug calls for that.
-    pub(super) fn asked(&mut self, by: Process, id: NodeId, ask: &RepairRequest) {
-        let is_let_in = self.is_patient(by.0) || self.are_acquainted(by, id);
-        if !is_let_in || !self.are_linked(by.0, id) {
+    pub(super) fn deliver_repair_request(&mut self, by: Process, id: NodeId, ask: &RepairRequest) {
+        let is_admitted = self.is_recovering(by.0) || self.ensure_connected(by, id);
+        if !is_admitted || !self.are_linked(by.0, id) {
             return;
         }
         let any_stretch = self.setting.patient_bug == Some(PatientBug::AnyStretch);
@@ -62,25 +66,35 @@ impl Stage {
             }),
             _ => {}
         }
-        machine.answer(by, &ask);
+        machine.on_repair_request(by, &ask);
         self.round_soon(id);
     }
 
     /// Sends a node's repair responses.
-    pub(super) fn give(&mut self, id: NodeId, gives: Vec<(Process, RepairResponse)>) {
-        for (to, give) in gives {
-            if let Some(at) = self.heals_at(id, to.0) {
-                self.plan(at, Event::Give(id, to, Box::new(give)));
+    pub(super) fn send_repair_responses(
+        &mut self,
+        id: NodeId,
+        repair_responses: Vec<(Process, RepairResponse)>,
+    ) {
+        for (to, give) in repair_responses {
+            if let Some(at) = self.repair_arrival(id, to.0) {
+                self.plan(at, Event::RepairResponse(id, to, Box::new(give)));
             }
         }
     }
 
     /// Delivers a repair response.
-    pub(super) fn given(&mut self, from: NodeId, (id, life): Process, give: RepairResponse) {
+    pub(super) fn deliver_repair_response(
+        &mut self,
+        from: NodeId,
+        (id, generation): Process,
+        give: RepairResponse,
+    ) {
         self.trace.note(self.now, &[from, id, 30], || format!("{from} gives {id}: {give:?}"));
-        let there = self.seats.get(&id).is_some_and(|seat| seat.life == life && !seat.paused);
-        if there && self.is_patient(id) {
-            self.treated(id, from, give);
+        let there =
+            self.hosts.get(&id).is_some_and(|host| host.generation == generation && !host.paused);
+        if there && self.is_recovering(id) {
+            self.on_log_repair_response(id, from, give);
         } else if let Some(machine) = self.machine(id).filter(|_| there) {
             machine.take(from, give);
             self.round_soon(id);

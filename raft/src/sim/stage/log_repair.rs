@@ -19,7 +19,7 @@ use crate::{
     message::NodeId,
     repair::{LogRepair, RepairClient, RepairGoal, RepairResponse},
     sim::{
-        machine::PACE,
+        machine::REPAIR_RATE,
         watch::{End, breach},
     },
     trace::What,
@@ -36,22 +36,24 @@ const TRIES_MAX: usize = 4;
 const END_BYTES: u64 = 4096;
 
 /// A log that cannot be opened, and the progress of its repair.
-pub(in crate::sim) struct Bed {
+pub(in crate::sim) struct PendingRepair {
     patient: Box<Patient>,
     progress: LogRepair,
-    asker: RepairClient,
+    client: RepairClient,
 }
 
 impl Stage {
     /// Creates a gap in a node's log, and restarts the node.
     pub(in crate::sim) fn tear(&mut self, id: NodeId) {
-        let old = self.seats.values().any(|seat| seat.is_old);
+        let old = self.hosts.values().any(|host| host.is_old);
         if !self.setting.heals || old || !self.can_spare(Some(id), None) {
             return;
         }
-        let Some(seat) = self.seats.get(&id).filter(|seat| seat.owed.is_empty()) else { return };
-        let settled = seat.machine.as_ref().filter(|machine| !machine.wants_sync());
-        let Some(machine) = settled.filter(|_| !seat.disk_had_faults() && !seat.full) else {
+        let Some(host) = self.hosts.get(&id).filter(|host| host.corrupt_entries.is_empty()) else {
+            return;
+        };
+        let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
+        let Some(machine) = settled.filter(|_| !host.disk_had_faults() && !host.full) else {
             return;
         };
         let last = machine.log().last_id().map_or(0, |id| id.index);
@@ -60,16 +62,16 @@ impl Stage {
         }
         let mut tries = (0..TRIES_MAX).map(|_| self.rng.next_u64());
         let torn = tries.find_map(|choice| {
-            let disk = seat.disk.kill_image();
+            let disk = host.disk.kill_image();
             // Other kinds of fault cover damage that leaves no repairable gap.
             let leaves_gap = damage(&disk, choice) && has_gap(&disk, &self.setting.options);
             leaves_gap.then_some((disk, choice))
         });
         let Some((disk, choice)) = torn else { return };
         self.end(id, End::Kill);
-        let aside = SimFs::new(choice);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        (seat.disk, seat.torn) = (disk, Some(aside));
+        let staging = SimFs::new(choice);
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        (host.disk, host.staging) = (disk, Some(staging));
         self.torn += 1;
         self.checks.torn(id);
         self.trace.note(self.now, &[27, id], || format!("the log of node {id} has a gap"));
@@ -79,16 +81,16 @@ impl Stage {
     /// Examines the log of a starting node that had a gap. Returns false if the node cannot start
     /// yet, normally because it has entered recovery mode.
     pub(super) fn is_ready(&mut self, id: NodeId) -> bool {
-        let Some(seat) = self.seats.get_mut(&id) else { return true };
-        let Some(aside) = seat.torn.as_ref().map(SimFs::kill_image) else { return true };
-        seat.torn = Some(aside.clone());
-        match examine(&seat.disk, &aside, &self.setting.options) {
+        let Some(host) = self.hosts.get_mut(&id) else { return true };
+        let Some(staging) = host.staging.as_ref().map(SimFs::kill_image) else { return true };
+        host.staging = Some(staging.clone());
+        match examine(&host.disk, &staging, &self.setting.options) {
             Ok(Examined::Patient(patient)) => {
-                let (progress, asker) = (LogRepair::default(), RepairClient::new(PACE));
-                seat.life += 1;
-                seat.bed = Some(Bed { patient, progress, asker });
-                let life = seat.life;
-                self.plan(self.now, Event::Nurse(id, life));
+                let (progress, client) = (LogRepair::default(), RepairClient::new(REPAIR_RATE));
+                host.generation += 1;
+                host.pending_repair = Some(PendingRepair { patient, progress, client });
+                let generation = host.generation;
+                self.plan(self.now, Event::RepairTick(id, generation));
                 false
             }
             // The repair completed before the process stopped.
@@ -97,75 +99,97 @@ impl Stage {
                     Examined::Open(log, _) => boot::tail_lost_term(log),
                     _ => None,
                 };
-                (seat.torn, seat.forgetful) = (None, lost.is_some());
+                (host.staging, host.tail_lost) = (None, lost.is_some());
                 self.checks.lost_end(id, lost);
                 true
             }
-            Err(error) if seat.disk_had_faults() || seat.cut_at.is_some() => {
+            Err(error) if host.disk_had_faults() || host.cut_at.is_some() => {
                 self.trace.note(self.now, &[id, 28], || format!("node {id} stays ill: {error}"));
                 self.end(id, End::PowerCut);
                 false
             }
             Err(error) => {
-                self.judge(breach(15, format!("the log of node {id} is not mended: {error}")));
+                self.record_check(breach(
+                    15,
+                    format!("the log of node {id} is not mended: {error}"),
+                ));
                 false
             }
         }
     }
 
     /// Handles a tick of a node in recovery mode.
-    pub(super) fn nurse(&mut self, id: NodeId, life: u64) {
-        let Some(seat) = self.seats.get_mut(&id).filter(|seat| seat.life == life) else { return };
-        let (Some(bed), tick) = (&mut seat.bed, seat.tick) else { return };
-        bed.asker.tick();
-        self.plan(self.now + tick, Event::Nurse(id, life));
-        self.treat(id);
+    pub(super) fn tick_repair(&mut self, id: NodeId, generation: u64) {
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| host.generation == generation)
+        else {
+            return;
+        };
+        let (Some(pending_repair), tick) = (&mut host.pending_repair, host.tick) else { return };
+        pending_repair.client.tick();
+        self.plan(self.now + tick, Event::RepairTick(id, generation));
+        self.advance_repair(id);
     }
 
     /// Requests the missing data, or finishes the repair if none is missing.
-    fn treat(&mut self, id: NodeId) {
-        let gives = |other: &NodeId| {
-            let seat = &self.seats[other];
-            *other != id && seat.machine.is_some() && !seat.amnesiac && self.are_linked(id, *other)
+    fn advance_repair(&mut self, id: NodeId) {
+        let can_serve = |other: &NodeId| {
+            let host = &self.hosts[other];
+            *other != id
+                && host.machine.is_some()
+                && !host.lost_state
+                && self.are_linked(id, *other)
         };
-        let peers: BTreeSet<NodeId> = self.ids().into_iter().filter(gives).collect();
-        let Some(bed) = self.seats.get_mut(&id).and_then(|seat| seat.bed.as_mut()) else { return };
-        let Some(want) = bed.patient.wants() else { return self.mended(id) };
-        match bed.progress.next_request(&want) {
+        let peers: BTreeSet<NodeId> = self.ids().into_iter().filter(can_serve).collect();
+        let Some(pending_repair) =
+            self.hosts.get_mut(&id).and_then(|host| host.pending_repair.as_mut())
+        else {
+            return;
+        };
+        let Some(want) = pending_repair.patient.wants() else { return self.finish_repair(id) };
+        match pending_repair.progress.next_request(&want) {
             Ok(ask) => {
-                let questions = bed.asker.next_requests(
+                let requests = pending_repair.client.next_requests(
                     &peers,
                     &[],
                     &[RepairGoal { request: ask, only_peer: None }],
                 );
-                self.ask(id, questions);
+                self.send_repair_requests(id, requests);
             }
-            Err(error) => self.judge(breach(23, format!("node {id}: {error}"))),
+            Err(error) => self.record_check(breach(23, format!("node {id}: {error}"))),
         }
     }
 
     /// Handles a repair response for a node in recovery mode.
-    pub(super) fn treated(&mut self, id: NodeId, from: NodeId, give: RepairResponse) {
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let Some(bed) = &mut seat.bed else { return };
-        let Some((ask, mut give)) = bed.asker.on_response(from, give) else { return };
+    pub(super) fn on_log_repair_response(
+        &mut self,
+        id: NodeId,
+        from: NodeId,
+        give: RepairResponse,
+    ) {
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let Some(pending_repair) = &mut host.pending_repair else { return };
+        let Some((ask, mut give)) = pending_repair.client.on_response(from, give) else { return };
         if self.setting.patient_bug == Some(PatientBug::UncommittedCut) {
             give.commit = Index::MAX;
         }
-        if let Err(error) = bed.progress.on_response(&mut bed.patient, (from, &ask, give)) {
-            if !seat.disk_had_faults() && seat.cut_at.is_none() {
+        if let Err(error) =
+            pending_repair.progress.on_response(&mut pending_repair.patient, (from, &ask, give))
+        {
+            if !host.disk_had_faults() && host.cut_at.is_none() {
                 let text = format!("node {id} cannot take an answer to {ask:?}: {error}");
-                return self.judge(breach(23, text));
+                return self.record_check(breach(23, text));
             }
             return self.end(id, End::PowerCut);
         }
-        self.treat(id);
+        self.advance_repair(id);
     }
 
     /// Repairs the log with the fetched data, and starts the node.
-    fn mended(&mut self, id: NodeId) {
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let Some(Bed { patient, progress, .. }) = seat.bed.take() else { return };
+    fn finish_repair(&mut self, id: NodeId) {
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let Some(PendingRepair { patient, progress, .. }) = host.pending_repair.take() else {
+            return;
+        };
         let lost = patient.lost_end().then(|| patient.hard_state().term);
         let mut slots = boot::slots_after_repair(lost);
         if self.setting.patient_bug == Some(PatientBug::SlotsBelieved) {
@@ -173,29 +197,35 @@ impl Stage {
         }
         match patient.mend(&slots) {
             Ok((log, _)) if !progress.is_applied_to(&log) => {
-                self.judge(breach(23, format!("the log of node {id} is not what the others gave")));
+                self.record_check(breach(
+                    23,
+                    format!("the log of node {id} is not what the others gave"),
+                ));
             }
             Ok((log, _)) => {
                 // The log may also have lost its tail before this repair.
                 let lost = boot::tail_lost_term(&log);
                 drop(log);
-                (seat.torn, seat.forgetful, seat.knows_loss) = (None, lost.is_some(), false);
+                (host.staging, host.tail_lost, host.knows_loss) = (None, lost.is_some(), false);
                 self.trace.note(self.now, &[29, id], || format!("the log of node {id} is mended"));
                 self.checks.lost_end(id, lost);
                 self.start(id);
             }
-            Err(_) if seat.disk_had_faults() || seat.cut_at.is_some() => {
+            Err(_) if host.disk_had_faults() || host.cut_at.is_some() => {
                 self.end(id, End::PowerCut);
             }
             Err(error) => {
-                self.judge(breach(23, format!("the log of node {id} is not mended: {error}")));
+                self.record_check(breach(
+                    23,
+                    format!("the log of node {id} is not mended: {error}"),
+                ));
             }
         }
     }
 
     /// Returns whether a node is in recovery mode. Its requests then skip the simulated handshake.
-    pub(super) fn is_patient(&self, id: NodeId) -> bool {
-        self.seats.get(&id).is_some_and(|seat| seat.bed.is_some())
+    pub(super) fn is_recovering(&self, id: NodeId) -> bool {
+        self.hosts.get(&id).is_some_and(|host| host.pending_repair.is_some())
     }
 }
 
@@ -229,7 +259,7 @@ fn has_gap(disk: &SimFs, options: &Options) -> bool {
     matches!(found, Ok(Examined::Patient(patient)) if !patient.vote_in_doubt())
 }
 
-fn examine(disk: &SimFs, aside: &SimFs, options: &Options) -> hardlog::Result<Examined> {
+fn examine(disk: &SimFs, staging: &SimFs, options: &Options) -> hardlog::Result<Examined> {
     let options = options.clone().create_if_missing(false);
-    Log::examine_on(Arc::new(disk.clone()), Arc::new(aside.clone()), options)
+    Log::examine_on(Arc::new(disk.clone()), Arc::new(staging.clone()), options)
 }

@@ -13,8 +13,8 @@ use hardlog::{
 use super::{
     Stage,
     events::{Event, Sent},
+    log_repair::PendingRepair,
     loss,
-    patient::Bed,
     torn_tail::TornTail,
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     rollback::Connected,
     sim::{
         Micros,
-        machine::{Birth, Machine, Worker},
+        machine::{Machine, NodeParams, Worker},
         network::{between, chance},
         watch::{Checks, End, Started, breach},
     },
@@ -36,11 +36,11 @@ const IMAGES_MAX: usize = 6;
 const NOTICE_TICKS: u64 = 3;
 
 /// A node's disk, its process if one is running, and its fault state.
-pub(in crate::sim) struct Seat {
+pub(in crate::sim) struct Host {
     pub(in crate::sim) machine: Option<Machine>,
     pub(in crate::sim) disk: SimFs,
     /// Incremented at each start and stop, so that events for an earlier process are ignored.
-    pub(in crate::sim) life: u64,
+    pub(in crate::sim) generation: u64,
     /// The length of this node's tick. Clocks run at different rates.
     pub(in crate::sim) tick: Micros,
     pub(in crate::sim) ticks: u64,
@@ -69,26 +69,26 @@ pub(in crate::sim) struct Seat {
     /// The number of the disk call at which the power fails.
     pub(in crate::sim) cut_at: Option<u64>,
     /// Whether a log was created on this disk, so that the next start must find it.
-    pub(super) born: bool,
+    pub(super) initialized: bool,
     how_it_ended: End,
     /// Whether an I/O fault has been injected since the last crash.
     pub(in crate::sim) faulted: bool,
     /// Whether the disk was corrupted arbitrarily. If its log fails to open, the node is retired.
     pub(in crate::sim) damaged: bool,
     /// The entries whose payloads were corrupted, until a later process finds them repaired.
-    pub(in crate::sim) owed: BTreeSet<EntryId>,
+    pub(in crate::sim) corrupt_entries: BTreeSet<EntryId>,
     /// The generation of the process that was running when they were corrupted.
-    pub(super) owed_in: u64,
+    pub(super) corrupted_in: u64,
     /// Whether the node lost its tail and has not caught up. Until then it is not reliable.
-    pub(in crate::sim) forgetful: bool,
+    pub(in crate::sim) tail_lost: bool,
     /// Whether a process has started since the tail was lost.
     pub(super) knows_loss: bool,
     /// The disk of the staging log, present while the node's log has a gap.
-    pub(super) torn: Option<SimFs>,
+    pub(super) staging: Option<SimFs>,
     /// The repair in progress while the node is in recovery mode and has no `machine`.
-    pub(super) bed: Option<Bed>,
+    pub(super) pending_repair: Option<PendingRepair>,
     /// Whether the disk was wiped or rolled back, so that votes and acknowledgements may be lost.
-    pub(in crate::sim) amnesiac: bool,
+    pub(in crate::sim) lost_state: bool,
     /// The peers that knew a newer state of the disk at that time, and so must reject it.
     pub(super) known_by: BTreeSet<NodeId>,
     /// Whether a peer has rejected the wiped or rolled-back disk.
@@ -111,12 +111,12 @@ pub(in crate::sim) struct Seat {
     pub(in crate::sim) verdict: (String, Option<String>),
 }
 
-impl Seat {
+impl Host {
     pub(super) fn new(disk: SimFs, tick: Micros, joining: bool) -> Self {
         Self {
             machine: None,
             disk,
-            life: 0,
+            generation: 0,
             tick,
             ticks: 0,
             paused: false,
@@ -134,17 +134,17 @@ impl Seat {
             sync_delay: 0,
             torn_tails: Vec::new(),
             cut_at: None,
-            born: false,
+            initialized: false,
             how_it_ended: End::Kill,
             faulted: false,
             damaged: false,
-            owed: BTreeSet::new(),
-            owed_in: 0,
-            forgetful: false,
-            torn: None,
-            bed: None,
+            corrupt_entries: BTreeSet::new(),
+            corrupted_in: 0,
+            tail_lost: false,
+            staging: None,
+            pending_repair: None,
             knows_loss: false,
-            amnesiac: false,
+            lost_state: false,
             known_by: BTreeSet::new(),
             noticed: false,
             backup: None,
@@ -159,8 +159,8 @@ impl Seat {
     }
 
     /// Returns the disk of the staging log, if the node's log has a gap.
-    pub(in crate::sim) fn given(&self) -> Option<&SimFs> {
-        self.torn.as_ref()
+    pub(in crate::sim) fn staging_disk(&self) -> Option<&SimFs> {
+        self.staging.as_ref()
     }
 
     pub(super) fn disk_had_faults(&self) -> bool {
@@ -168,17 +168,17 @@ impl Seat {
     }
 
     /// Records that an I/O fault was injected into the disk.
-    pub(in crate::sim) fn has_faults(&mut self) {
+    pub(in crate::sim) fn mark_faulted(&mut self) {
         self.faulted = true;
         if let Some(machine) = &mut self.machine {
-            machine.was_full = true;
+            machine.had_io_fault = true;
         }
     }
 
     /// Resets all per-process state, and returns the process if one was running.
-    fn vacate(&mut self) -> Option<Machine> {
-        self.life += 1;
-        self.bed = None;
+    fn clear_process(&mut self) -> Option<Machine> {
+        self.generation += 1;
+        self.pending_repair = None;
         self.paused = false;
         self.late_ticks = 0;
         self.backlog.clear();
@@ -203,38 +203,38 @@ impl Stage {
 
     /// Stops a process, and schedules its restart after `wait` unless the node must stay down.
     pub(in crate::sim) fn end_for(&mut self, id: NodeId, end: End, wait: Micros) {
-        self.tell_end(id, end);
-        self.is_left(id);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        if let Some(machine) = seat.vacate() {
+        self.trace_end(id, end);
+        self.drop_connections(id);
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        if let Some(machine) = host.clear_process() {
             self.checks.ended(id, &machine);
-            seat.how_it_ended = end;
+            host.how_it_ended = end;
             // Dropping the process tells pending callers that their outcome is unknown.
             drop(machine);
         } else if end == End::PowerCut {
-            seat.how_it_ended = end;
+            host.how_it_ended = end;
         }
-        seat.full = false;
-        let (damaged, setting) = (seat.damaged, &self.setting);
+        host.full = false;
+        let (damaged, setting) = (host.damaged, &self.setting);
         let mut left = |disk: &SimFs| match end {
             End::Kill => disk.kill_image(),
-            End::PowerCut => survivor(disk, damaged, setting, &mut self.rng),
+            End::PowerCut => crash_image(disk, damaged, setting, &mut self.rng),
         };
-        seat.torn = seat.torn.as_ref().map(&mut left);
-        seat.disk = left(&seat.disk);
-        seat.disk.set_capacity(None);
-        seat.faulted = false;
-        let (life, now) = (seat.life, self.now);
-        let down = seat.stays_down || seat.retired;
+        host.staging = host.staging.as_ref().map(&mut left);
+        host.disk = left(&host.disk);
+        host.disk.set_capacity(None);
+        host.faulted = false;
+        let (generation, now) = (host.generation, self.now);
+        let down = host.stays_down || host.retired;
         self.trace.note(now, &[id, 9, end as u64], || format!("node {id} ends: {end:?}"));
         if !down {
-            self.plan(now + wait, Event::Start(id, life));
+            self.plan(now + wait, Event::Start(id, generation));
         }
     }
 
     /// Closes the peers' connections to a stopping process.
-    fn is_left(&mut self, id: NodeId) {
-        self.seats.values_mut().for_each(|seat| drop(seat.connected.remove(&id)));
+    fn drop_connections(&mut self, id: NodeId) {
+        self.hosts.values_mut().for_each(|host| drop(host.connected.remove(&id)));
     }
 
     /// Starts a node's process, or its recovery mode if its log has a gap.
@@ -245,64 +245,64 @@ impl Stage {
         let machine = self.make(id);
         let seed = self.rng.next_u64();
         let forgets = self.setting.forgets_losses;
-        if self.seats.get(&id).is_some_and(|seat| seat.born && !seat.damaged) {
-            self.rehearse(id);
+        if self.hosts.get(&id).is_some_and(|host| host.initialized && !host.damaged) {
+            self.check_interrupted_recovery(id);
         }
-        let Some(seat) = self.seats.get_mut(&id).filter(|seat| !seat.retired) else { return };
-        if seat.born {
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| !host.retired) else { return };
+        if host.initialized {
             self.setting.tracer.note(0, || What::fault("restart", [id]));
         }
-        if seat.forgetful && std::mem::replace(&mut seat.knows_loss, true) && forgets {
-            loss::forget(&seat.disk, &self.setting.options);
+        if host.tail_lost && std::mem::replace(&mut host.knows_loss, true) && forgets {
+            loss::forget(&host.disk, &self.setting.options);
         }
-        let voters = if seat.joining { Vec::new() } else { (1..=self.setting.size).collect() };
-        seat.life += 1;
-        seat.maybe_upgrade(&mut self.rng);
+        let voters = if host.joining { Vec::new() } else { (1..=self.setting.size).collect() };
+        host.generation += 1;
+        host.maybe_upgrade(&mut self.rng);
         self.starts += 1;
-        let shadow = Checks::watch_disk(&seat.disk);
-        let started = Machine::start(Birth {
+        let shadow = Checks::watch_disk(&host.disk);
+        let started = Machine::start(NodeParams {
             id,
             voters,
             config: self.setting.config.clone(),
-            policy: seat.policy(self.setting.policy),
-            options: self.setting.options.clone().create_if_missing(!seat.born),
-            heals: self.setting.heals && !seat.is_old,
-            disk: seat.disk.clone(),
+            policy: host.policy(self.setting.policy),
+            options: self.setting.options.clone().create_if_missing(!host.initialized),
+            heals: self.setting.heals && !host.is_old,
+            disk: host.disk.clone(),
             machine,
             seed,
             snapshot_every_bytes: self.setting.snapshot_every_bytes,
             keep_behind: self.setting.keep_behind,
-            pace: self.setting.pace(seed),
-            voice: self.setting.tracer.of(id),
+            counter_config: self.setting.counter_config(seed),
+            node_tracer: self.setting.tracer.of(id),
         });
         match started {
-            Ok((machine, _)) if seat.cut_at.is_some_and(|at| machine.ops() >= at) => {
+            Ok((machine, _)) if host.cut_at.is_some_and(|at| machine.ops() >= at) => {
                 drop(machine);
-                seat.born = true;
+                host.initialized = true;
                 self.end(id, End::PowerCut);
             }
             Ok((mut machine, report)) => {
-                machine.was_full = seat.faulted;
+                machine.had_io_fault = host.faulted;
                 self.trace.note(self.now, &[id, 10], || format!("node {id} starts: {report}"));
-                seat.born = true;
+                host.initialized = true;
                 if let What::Recover { verdict, detail, .. } = What::recovered(&report) {
-                    seat.verdict = (verdict.into_owned(), detail.map(Into::into));
+                    host.verdict = (verdict.into_owned(), detail.map(Into::into));
                 }
-                let end = seat.how_it_ended;
-                let check = match seat.amnesiac {
+                let end = host.how_it_ended;
+                let check = match host.lost_state {
                     false => self.checks.started(id, &machine, shadow, end),
                     true => Ok(Started::Fine),
                 };
-                seat.machine = Some(machine);
-                let (life, tick) = (seat.life, seat.tick);
+                host.machine = Some(machine);
+                let (generation, tick) = (host.generation, host.tick);
                 let first = 1 + self.rng.next_u64() % tick;
-                self.plan(self.now + first, Event::Tick(id, life));
-                self.meet(id);
+                self.plan(self.now + first, Event::Tick(id, generation));
+                self.connect_to_peers(id);
                 match check {
                     Ok(Started::Fine) => self.after(id),
                     Ok(Started::Lost) => self.retire(id, "it lost what it had promised"),
                     Ok(Started::Failed) => self.end(id, End::Kill),
-                    Err(breach) => self.judge(Err(breach)),
+                    Err(breach) => self.record_check(Err(breach)),
                 }
             }
             Err(error) => self.did_not_start(id, &error),
@@ -312,101 +312,103 @@ impl Stage {
     fn did_not_start(&mut self, id: NodeId, error: &Error) {
         let text = format!("node {id} does not start: {error}");
         self.trace.note(self.now, &[id, 11], || text.clone());
-        self.tell_refused(id, &text);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        seat.verdict = ("refused".to_owned(), Some(text.clone()));
-        let power = seat.cut_at.is_some_and(|at| seat.disk.ops() >= at);
+        self.trace_refused(id, &text);
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        host.verdict = ("refused".to_owned(), Some(text.clone()));
+        let power = host.cut_at.is_some_and(|at| host.disk.ops() >= at);
         if power {
             return self.end(id, End::PowerCut);
         }
-        if seat.damaged {
+        if host.damaged {
             return self.retire(id, &text);
         }
-        if seat.faulted || matches!(error, Error::Log(LogError::Full { .. })) {
+        if host.faulted || matches!(error, Error::Log(LogError::Full { .. })) {
             return self.end(id, End::Kill);
         }
-        self.judge(breach(15, text));
+        self.record_check(breach(15, text));
     }
 
     /// Shuts a node down permanently. An operator would replace it.
     pub(in crate::sim) fn retire(&mut self, id: NodeId, why: &str) {
         self.trace.note(self.now, &[id, 12], || format!("node {id} is retired: {why}"));
-        self.tell_retired(id, why);
-        self.is_left(id);
-        if let Some(seat) = self.seats.get_mut(&id) {
-            seat.retired = true;
-            drop(seat.vacate());
+        self.trace_retired(id, why);
+        self.drop_connections(id);
+        if let Some(host) = self.hosts.get_mut(&id) {
+            host.retired = true;
+            drop(host.clear_process());
         }
     }
 
     /// Sometimes checks, on a copy of the disk, that an interrupted and repeated recovery has the
     /// same result as an uninterrupted one (rule 16).
-    fn rehearse(&mut self, id: NodeId) {
+    fn check_interrupted_recovery(&mut self, id: NodeId) {
         if !chance(&mut self.rng, 300) {
             return;
         }
-        let Some(seat) = self.seats.get(&id) else { return };
+        let Some(host) = self.hosts.get(&id) else { return };
         let options = self.setting.options.clone();
-        let Some((expected, calls)) = look(&seat.disk.kill_image(), &options) else { return };
-        let again = seat.disk.kill_image();
+        let Some((expected, calls)) = read_log_state(&host.disk.kill_image(), &options) else {
+            return;
+        };
+        let again = host.disk.kill_image();
         again.cut_at(self.rng.next_u64() % calls.max(1));
-        drop(look(&again, &options));
+        drop(read_log_state(&again, &options));
         // After a kill, the expected state includes unsynced data that a power cut could lose.
-        let left = if seat.how_it_ended == End::Kill || chance(&mut self.rng, 500) {
+        let left = if host.how_it_ended == End::Kill || chance(&mut self.rng, 500) {
             again.kill_image()
         } else {
-            survivor(&again, false, &self.setting, &mut self.rng)
+            crash_image(&again, false, &self.setting, &mut self.rng)
         };
-        let found = look(&left, &options).map(|(found, _)| found);
+        let found = read_log_state(&left, &options).map(|(found, _)| found);
         if found.as_ref() != Some(&expected) {
             let what =
                 format!("node {id}: {found:?} after a recovery was cut off, else {expected:?}");
-            self.judge(breach(16, what));
+            self.record_check(breach(16, what));
         }
     }
 
     /// Checks that a leader with a stalled disk steps down in time (rule 18).
     pub(super) fn hung_leader(&mut self, id: NodeId) {
         let (now, max) = (self.now, self.setting.config.disk_ticks_max);
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let hangs = seat.syncing && seat.hangs_until > now;
-        let leads = seat.machine.as_ref().filter(|machine| machine.is_leader());
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let hangs = host.syncing && host.hangs_until > now;
+        let leads = host.machine.as_ref().filter(|machine| machine.is_leader());
         let waits = leads.filter(|_| self.checks.waits_for_disk(id));
         let Some(durable) = waits.filter(|_| hangs && max > 0).map(|m| m.log().durable()) else {
-            seat.hangs_since = None;
+            host.hangs_since = None;
             return;
         };
         // A rotation syncs the old segment even during a stall, which restarts the count.
-        let (since, _) = match seat.hangs_since {
+        let (since, _) = match host.hangs_since {
             Some((since, before)) if before == durable => (since, before),
-            _ => (seat.ticks, durable),
+            _ => (host.ticks, durable),
         };
-        seat.hangs_since = Some((since, durable));
-        let max = seat.machine.as_ref().map_or(max, |machine| machine.core().stall_ticks_max());
-        if seat.ticks - since > u64::from(max) + NOTICE_TICKS {
-            self.judge(breach(18, format!("node {id} leads on while its disk hangs")));
+        host.hangs_since = Some((since, durable));
+        let max = host.machine.as_ref().map_or(max, |machine| machine.core().stall_ticks_max());
+        if host.ticks - since > u64::from(max) + NOTICE_TICKS {
+            self.record_check(breach(18, format!("node {id} leads on while its disk hangs")));
         }
     }
 
     /// Pauses a process for `length`. It then resumes with its state intact.
     pub(in crate::sim) fn pause(&mut self, id: NodeId, length: Micros) {
         let now = self.now;
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        if seat.machine.is_some() && !seat.paused {
-            seat.paused = true;
-            let life = seat.life;
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        if host.machine.is_some() && !host.paused {
+            host.paused = true;
+            let generation = host.generation;
             self.trace.note(now, &[id, 13, length], || format!("node {id} is paused"));
             self.setting.tracer.note(0, || What::fault("pause", [id]));
-            self.plan(now + length, Event::Resume(id, life));
+            self.plan(now + length, Event::Resume(id, generation));
         }
     }
 }
 
 /// The hard state, last id, first index and entry fingerprints of a log.
-type Found = (hardlog::HardState, Option<hardlog::EntryId>, u64, Vec<u64>);
+type LogState = (hardlog::HardState, Option<hardlog::EntryId>, u64, Vec<u64>);
 
 /// Opens a log, and returns its contents and the number of disk calls made.
-fn look(disk: &SimFs, options: &Options) -> Option<(Found, u64)> {
+fn read_log_state(disk: &SimFs, options: &Options) -> Option<(LogState, u64)> {
     let (log, _) = Log::open_on(Arc::new(disk.clone()), options.clone()).ok()?;
     let range = log.first_log_index()..log.next_log_index();
     let mut entries = Vec::new();
@@ -420,7 +422,7 @@ fn look(disk: &SimFs, options: &Options) -> Option<(Found, u64)> {
 
 /// Chooses one of the states that a power cut can leave. States with a sector corrupted by a failed
 /// writeback are eligible only if `damage` is set, because such a log may fail to open.
-fn survivor(disk: &SimFs, damage: bool, setting: &super::Setting, rng: &mut Rng) -> SimFs {
+fn crash_image(disk: &SimFs, damage: bool, setting: &super::Setting, rng: &mut Rng) -> SimFs {
     let at = rng.below(IMAGES_MAX);
     let mut images = disk
         .crash_images(setting.model, IMAGES_MAX, rng)

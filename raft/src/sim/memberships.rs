@@ -20,7 +20,7 @@ const LEARNERS_MAX: usize = 8;
 
 /// The configurations of all nodes.
 #[derive(Debug)]
-pub(super) struct Rolls {
+pub(super) struct MembershipTracker {
     /// For each node, its newest committed configuration and all later ones, as last observed.
     stacks: BTreeMap<NodeId, Vec<Configuration>>,
     /// For each node, the indexes of its first and last configuration and its last entry, as last
@@ -32,7 +32,7 @@ pub(super) struct Rolls {
     commit: Index,
 }
 
-impl Rolls {
+impl MembershipTracker {
     pub(super) fn new(first: Membership) -> Self {
         let committed = BTreeMap::from([(0, first)]);
         Self { stacks: BTreeMap::new(), seen: BTreeMap::new(), committed, commit: 0 }
@@ -159,22 +159,22 @@ mod tests {
 
     #[test]
     fn who_can_decide_is_asked_of_each_configuration_in_force() {
-        let mut rolls = Rolls::new(of(&[1, 2, 3]));
+        let mut memberships = MembershipTracker::new(of(&[1, 2, 3]));
         let configuration = |index, ids: &[NodeId]| Configuration { index, membership: of(ids) };
-        rolls.stacks.insert(1, vec![configuration(0, &[1, 2, 3]), configuration(7, &[1, 2])]);
-        assert!(rolls.can_decide(None, &|id| id < 3, &|_| true));
+        memberships.stacks.insert(1, vec![configuration(0, &[1, 2, 3]), configuration(7, &[1, 2])]);
+        assert!(memberships.can_decide(None, &|id| id < 3, &|_| true));
         assert!(
-            !rolls.can_decide(None, &|id| id > 1, &|_| true),
+            !memberships.can_decide(None, &|id| id > 1, &|_| true),
             "two of three, but not two of two"
         );
-        assert!(!rolls.can_decide(Some(&of(&[4])), &|id| id < 3, &|_| true));
-        rolls.commit = 7;
+        assert!(!memberships.can_decide(Some(&of(&[4])), &|id| id < 3, &|_| true));
+        memberships.commit = 7;
         assert!(
-            rolls.can_decide(None, &|id| id > 1, &|_| true),
+            memberships.can_decide(None, &|id| id > 1, &|_| true),
             "another entry was committed there"
         );
-        rolls.commit = 0;
-        rolls.committed.insert(9, of(&[2, 3]));
-        assert!(rolls.can_decide(None, &|id| id > 1, &|_| true), "older ones count no more");
+        memberships.commit = 0;
+        memberships.committed.insert(9, of(&[2, 3]));
+        assert!(memberships.can_decide(None, &|id| id > 1, &|_| true), "older ones count no more");
     }
 }

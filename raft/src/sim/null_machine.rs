@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
 
-pub(super) struct Nobody;
+pub(super) struct NullStateMachine;
 
-impl StateMachine for Nobody {
+impl StateMachine for NullStateMachine {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
         vec![Bytes::new(); commands.len()]
     }
@@ -22,7 +22,7 @@ impl StateMachine for Nobody {
     }
 }
 
-impl FrozenSnapshot for Nobody {
+impl FrozenSnapshot for NullStateMachine {
     fn write_to(&self, _to: &mut dyn Write) -> io::Result<()> {
         Ok(())
     }

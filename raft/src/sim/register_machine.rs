@@ -40,7 +40,7 @@ fn decode(data: &[u8]) -> Option<(u8, u64)> {
 
 /// The state of one node's registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Page {
+pub(super) struct Registers {
     /// The index of the last applied command.
     pub(super) last: Index,
     pub(super) digest: u64,
@@ -49,14 +49,14 @@ pub(super) struct Page {
 
 /// The value and the resulting digest at each index that any node has applied.
 #[derive(Debug, Default)]
-pub(super) struct Library {
+pub(super) struct AppliedHistory {
     pub(super) applied: BTreeMap<Index, (u64, u64)>,
     /// The index at which each value was written. Clients use each value only once.
     places: BTreeMap<u64, Index>,
     pub(super) breach: Option<Breach>,
 }
 
-impl Library {
+impl AppliedHistory {
     /// Checks rule 13: a command is applied at only one index, however often it is sent.
     fn once(&mut self, index: Index, value: u64) {
         let place = *self.places.entry(value).or_insert(index);
@@ -80,44 +80,45 @@ impl Library {
 }
 
 /// One node's state machine.
-pub(super) struct Book {
-    pub(super) page: Arc<Mutex<Page>>,
-    pub(super) library: Arc<Mutex<Library>>,
+pub(super) struct RegisterMachine {
+    pub(super) registers: Arc<Mutex<Registers>>,
+    pub(super) applied_history: Arc<Mutex<AppliedHistory>>,
 }
 
-impl StateMachine for Book {
+impl StateMachine for RegisterMachine {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
-        let mut page = lock(&self.page);
-        let mut library = lock(&self.library);
+        let mut registers = lock(&self.registers);
+        let mut applied_history = lock(&self.applied_history);
         let mut replies = Vec::with_capacity(commands.len());
         for command in commands {
             let (key, value) = decode(&command.data).unwrap_or_default();
-            if command.index <= page.last {
-                let what = format!("{} is applied after {}", command.index, page.last);
-                library.breach = breach::<()>(4, what).err();
+            if command.index <= registers.last {
+                let what = format!("{} is applied after {}", command.index, registers.last);
+                applied_history.breach = breach::<()>(4, what).err();
             }
-            page.last = command.index;
-            page.digest = mix(mix(mix(page.digest, command.index), command.term), value);
-            page.values.insert(key, value);
-            library.compare(command.index, Some(value), page.digest);
-            library.once(command.index, value);
+            registers.last = command.index;
+            registers.digest = mix(mix(mix(registers.digest, command.index), command.term), value);
+            registers.values.insert(key, value);
+            applied_history.compare(command.index, Some(value), registers.digest);
+            applied_history.once(command.index, value);
             replies.push(Bytes::copy_from_slice(&command.index.to_le_bytes()));
         }
         replies
     }
 
     fn snapshot(&self) -> Box<dyn FrozenSnapshot> {
-        Box::new(lock(&self.page).clone())
+        Box::new(lock(&self.registers).clone())
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let mut page = Page { last: number(from)?, digest: number(from)?, values: BTreeMap::new() };
+        let mut registers =
+            Registers { last: number(from)?, digest: number(from)?, values: BTreeMap::new() };
         for _ in 0..number(from)? {
             let key = number(from)?.to_le_bytes()[0];
-            page.values.insert(key, number(from)?);
+            registers.values.insert(key, number(from)?);
         }
-        lock(&self.library).compare(page.last, None, page.digest);
-        *lock(&self.page) = page;
+        lock(&self.applied_history).compare(registers.last, None, registers.digest);
+        *lock(&self.registers) = registers;
         Ok(())
     }
 }
@@ -128,7 +129,7 @@ fn number(from: &mut dyn Read) -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-impl FrozenSnapshot for Page {
+impl FrozenSnapshot for Registers {
     fn write_to(&self, to: &mut dyn Write) -> io::Result<()> {
         let mut words = vec![self.last, self.digest, self.values.len() as u64];
         words.extend(self.values.iter().flat_map(|(key, value)| [u64::from(*key), *value]));

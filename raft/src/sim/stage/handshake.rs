@@ -1,0 +1,153 @@
+//! Simulates connection handshakes, using the transport's own identity checks.
+//!
+//! Each pair of processes performs one handshake. A stopped process cannot start one, but messages
+//! that it sent over an established connection may still arrive.
+//!
+//! A node whose disk was wiped or rolled back may have lost votes and acknowledgements. Every peer
+//! that knew a newer state of that disk must reject it, and no other node may be rejected (rule
+//! 21).
+
+use super::{Host, Stage};
+use crate::{
+    message::NodeId,
+    sim::{lock, watch::breach},
+    transport::{Handshaker, Lane, VERSION, VERSION_3, Verdict},
+};
+
+/// A failed handshake: the rejected node, the peer that rejected it, and the reason.
+pub(super) struct Rejection {
+    who: NodeId,
+    by: NodeId,
+    verdict: Verdict,
+}
+
+/// Connects `one` to `other`, exchanging hellos and rollback counters as a real connection does.
+pub(super) fn shake_hands(one: &Handshaker, other: &Handshaker, version: u16) -> Option<Rejection> {
+    for (known, peer) in [(one, other.id), (other, one.id)] {
+        lock(&known.peers).insert(peer);
+    }
+    // The initiator sends its hello first, and receives none if it is rejected.
+    for (receiver, sender) in [(other, one), (one, other)] {
+        let hello = sender.hello(version, receiver.id, Lane::Control, Verdict::Welcome);
+        let verdict = receiver.check_hello(&hello);
+        if verdict != Verdict::Welcome {
+            return Some(Rejection { who: sender.id, by: receiver.id, verdict });
+        }
+    }
+    if version < VERSION {
+        one.counters.mark_answered(other.id);
+        other.counters.mark_answered(one.id);
+        return None;
+    }
+    let (sent, answer) = (one.counters.exchange_for(other.id), other.counters.exchange_for(one.id));
+    let forgot = |who: NodeId, by: NodeId| Rejection { who, by, verdict: Verdict::Incarnation };
+    let is_current = (one.counters.compare(other.id, answer), other.counters.compare(one.id, sent));
+    match is_current {
+        (true, true) => None,
+        (false, _) => Some(forgot(one.id, other.id)),
+        (true, false) => Some(forgot(other.id, one.id)),
+    }
+}
+
+impl Stage {
+    /// Returns whether messages are delivered in both directions.
+    pub(super) fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
+        self.network.lets_through(one, other) && self.network.lets_through(other, one)
+    }
+
+    /// Connects a node to all reachable peers, after it has started or the links have changed.
+    pub(in crate::sim) fn connect_to_peers(&mut self, id: NodeId) {
+        let Some(generation) = self.hosts.get(&id).map(|host| host.generation) else { return };
+        for other in self.ids() {
+            let there = self.hosts.get(&other).is_some_and(|host| !host.paused);
+            if self.are_linked(id, other) && there && other != id {
+                self.ensure_connected((id, generation), other);
+            }
+        }
+    }
+
+    /// Returns whether `to` accepts messages from this process of `from`, and performs the
+    /// handshake if they have not connected yet.
+    pub(super) fn ensure_connected(
+        &mut self,
+        (from, generation): (NodeId, u64),
+        to: NodeId,
+    ) -> bool {
+        let (Some(a), Some(b)) = (self.hosts.get(&from), self.hosts.get(&to)) else { return false };
+        if let Some(known) = b.met.get(&(from, generation)) {
+            return *known;
+        }
+        let (Some(one), Some(other)) = (&a.machine, &b.machine) else { return false };
+        // A stopped or paused process cannot complete a handshake.
+        if a.generation != generation || a.paused || b.paused {
+            return false;
+        }
+        let version = if a.is_old || b.is_old { VERSION_3 } else { VERSION };
+        let (one, other) = (&one.handshaker, &other.handshaker);
+        let refused = shake_hands(one, other, version);
+        let welcome = refused.is_none() || !self.setting.identity_checks;
+        let connected = (one.counters.connected(to), other.counters.connected(from));
+        let other_generation = b.generation;
+        let both =
+            [(to, (from, generation), connected.1), (from, (to, other_generation), connected.0)];
+        for (id, key, connected) in both {
+            if let Some(host) = self.hosts.get_mut(&id) {
+                host.met.insert(key, welcome);
+                if welcome && version >= VERSION {
+                    host.connected.insert(key.0, connected);
+                }
+            }
+        }
+        if let Some(Rejection { who, by, verdict }) = refused.filter(|_| !welcome) {
+            // A real node learns of the rejection at the latest when it initiates a connection.
+            let machine = self.hosts.get(&who).and_then(|host| host.machine.as_ref());
+            machine.into_iter().for_each(|machine| (machine.handshaker.on_rejected)(by));
+            self.on_peer_rejected(who, verdict);
+        }
+        if self.setting.identity_checks && welcome {
+            self.check_admitted(from, to);
+            self.check_admitted(to, from);
+        }
+        welcome
+    }
+
+    /// Delivers a new rollback counter to a peer, if the peer is reachable.
+    pub(super) fn send_counter(&mut self, from: NodeId, to: NodeId, number: u64) {
+        let Some(generation) = self.hosts.get(&from).map(|host| host.generation) else { return };
+        if self.are_linked(from, to) && self.ensure_connected((from, generation), to) {
+            let receiver = self.hosts.get(&to).filter(|host| !host.paused);
+            if let Some(machine) = receiver.and_then(|host| host.machine.as_ref()) {
+                machine.handshaker.counters.on_peer_counter(from, number);
+            }
+        }
+    }
+
+    /// Returns whether a running, undamaged peer can still detect that this node lost its state.
+    pub(super) fn is_detectable(&self, id: NodeId) -> bool {
+        let Some(host) = self.hosts.get(&id) else { return false };
+        let counts = |other: &Host| other.machine.is_some() && !other.damaged;
+        host.known_by.iter().any(|other| self.hosts.get(other).is_some_and(counts))
+    }
+
+    fn check_admitted(&mut self, id: NodeId, by: NodeId) {
+        let forgot = self.hosts.get(&id).is_some_and(|host| host.known_by.contains(&by));
+        if forgot && self.hosts.get(&by).is_some_and(|host| !host.damaged) {
+            let what = format!("node {id} lost its disk, and node {by}, who knew it, lets it in");
+            self.record_check(breach(21, what));
+        }
+    }
+
+    fn on_peer_rejected(&mut self, who: NodeId, verdict: Verdict) {
+        let words = [who, 13, verdict as u64];
+        self.trace.note(self.now, &words, || format!("node {who} is refused: {verdict:?}"));
+        let Some(host) = self.hosts.get_mut(&who) else { return };
+        if host.lost_state {
+            host.noticed = true;
+        } else if !host.damaged {
+            self.record_check(breach(
+                21,
+                format!("node {who} is refused, and lost nothing: {verdict:?}"),
+            ));
+        }
+    }
+}
