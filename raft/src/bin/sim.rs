@@ -27,15 +27,15 @@ const USAGE: &str =
     "usage: sim --seeds A..B [--minutes M] [--threads T] [--out DIR] [--bug NAME | --wrong NAME]
        sim --seed N [--text] [--trace FILE] [--out DIR] [--bug NAME | --wrong NAME]
 
---seeds    run these seeds, B not included
---minutes  begin no seed after so many minutes
---threads  2 by default
+--seeds    run the seeds from A up to but excluding B
+--minutes  start no new seed after this many minutes
+--threads  number of worker threads (default 2)
 --seed     run one seed
---text     print its trace
---trace    write its trace for tools to a file (see raft/TRACE.md)
---out      where trace, timeline and directories of a failed run go; sim-failure by default
---bug      put a bug into the core or the log; --bug list names them
---wrong    do something wrong around it; --wrong list names that";
+--text     print the text trace of that seed
+--trace    write the structured trace of that seed to a file (see docs/trace.md)
+--out      directory for a failed run's trace, timeline and logs (default sim-failure)
+--bug      plant a bug in the Raft core or the log; --bug list prints the names
+--wrong    misuse the Raft core on purpose; --wrong list prints the names";
 
 /// The command-line arguments.
 struct Args {
@@ -68,7 +68,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
         match word.as_str() {
             "--seeds" => {
                 let text = value()?;
-                let (from, to) = text.split_once("..").ok_or(format!("{text} is no range"))?;
+                let (from, to) = text
+                    .split_once("..")
+                    .ok_or(format!("{text} is not a range of the form A..B"))?;
                 args.seeds = number(from)?..number(to)?;
             }
             "--seed" => {
@@ -82,14 +84,14 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
             "--out" => args.out = PathBuf::from(value()?),
             "--bug" => args.bug = Some(named(&Bug::ALL, &value()?)?),
             "--wrong" => args.wrong = Some(named(&Wrong::ALL, &value()?)?),
-            other => return Err(format!("no option {other}")),
+            other => return Err(format!("unknown option {other}")),
         }
     }
     if args.seeds.is_empty() {
-        return Err("no seeds".to_owned());
+        return Err("no seeds to run: pass --seed N or a non-empty --seeds A..B".to_owned());
     }
     if args.trace.is_some() && !args.one {
-        return Err("--trace is of one seed: it needs --seed".to_owned());
+        return Err("--trace records a single run and requires --seed".to_owned());
     }
     Ok(args)
 }
@@ -97,10 +99,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
 fn named<T: Copy>(all: &[(&'static str, T)], name: &str) -> Result<(&'static str, T), String> {
     let found = all.iter().find(|(known, _)| *known == name);
     let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
-    found.copied().ok_or(format!("there are: {}", names.join(", ")))
+    found.copied().ok_or(format!("available names: {}", names.join(", ")))
 }
 
-#[expect(clippy::print_stdout, reason = "a program that reports")]
+#[expect(clippy::print_stdout, reason = "this program reports on stdout")]
 fn main() -> ExitCode {
     let args = match parse(std::env::args().skip(1)) {
         Ok(args) => args,
@@ -158,7 +160,8 @@ fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> Sum {
             let (done, tally) = (campaign.done(), campaign.so_far().tally);
             let rate = done as f64 / began.elapsed().as_secs_f64();
             let line = format!(
-                "{done} of {all} seeds, {rate:.0}/s; {} committed, {} starts, {} faults, {} changes, {:.0} h",
+                "{done} of {all} seeds, {rate:.0}/s; {} committed, {} starts, {} faults, \
+                 {} changes, {:.0} h",
                 tally.committed,
                 tally.starts,
                 tally.faults,
@@ -175,7 +178,7 @@ fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> Sum {
 }
 
 /// Prints the result of a run, and saves its artifacts if it failed.
-#[expect(clippy::print_stdout, reason = "a program that reports")]
+#[expect(clippy::print_stdout, reason = "this program reports on stdout")]
 fn report(args: &Args, outcome: &Outcome) -> ExitCode {
     let Some(breach) = &outcome.breach else {
         println!("seed {}: trace {:016x}, {:?}", outcome.seed, outcome.trace, outcome.tally);
@@ -191,7 +194,7 @@ fn report(args: &Args, outcome: &Outcome) -> ExitCode {
     let dir = args.out.join(format!("seed-{}", outcome.seed));
     match write_out(&dir, outcome) {
         Ok(summary) => print!("{summary}"),
-        Err(error) => println!("not all of it is in {}: {error}", dir.display()),
+        Err(error) => println!("failed to save the run to {}: {error}", dir.display()),
     }
     ExitCode::FAILURE
 }

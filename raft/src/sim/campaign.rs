@@ -113,7 +113,7 @@ pub fn run_caught(seed: u64, ask: &Ask) -> Outcome {
     caught.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let what = text.unwrap_or_else(|| "a panic without words".to_owned());
+        let what = text.unwrap_or_else(|| "panic with a non-string payload".to_owned());
         Outcome {
             seed,
             breach: Some(Breach { rule: PANICKED, what }),

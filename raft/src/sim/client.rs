@@ -89,7 +89,7 @@ impl Reply {
             Self::Found(_, Some(value)) => (true, value.to_string()),
             Self::Found(_, None) => (true, "nothing".to_owned()),
             Self::Opened(session) => (true, format!("session {session}")),
-            Self::Forgotten => (false, "the session or its answer is forgotten".to_owned()),
+            Self::Forgotten => (false, "the session or its reply has expired".to_owned()),
             Self::Refused(error) => (false, error.to_string()),
         };
         What::Return { client, serial, ok, result: Some(result.into()) }
@@ -368,7 +368,7 @@ impl Clients {
                 self.record(at, called, Some(returned), Op::Read { key, found });
                 if last < waiting.floor && !self.habits.local_reads {
                     let what = format!(
-                        "a read at {called} sees entries up to {last}, and {} was completed before",
+                        "stale read at time {called}: it saw index {last}, but {} had completed",
                         waiting.floor
                     );
                     stage.record_check(breach(12, what));
@@ -468,7 +468,7 @@ fn reply_callback(
         if let (Reply::Written(index), Task::Write { value, .. }) = (reply, waiting.task) {
             let first = *received.places.entry(value).or_insert(index);
             if first != index {
-                let what = format!("value {value} was written at {first}, now it is {index}");
+                let what = format!("write {value} was acknowledged at {first} and {index}");
                 received.breach = breach::<()>(13, what).err();
             }
         }

@@ -24,7 +24,7 @@ impl Stage {
         let ids = self.ids();
         let id = ids[self.rng.below(ids.len())];
         let words = [20, kind as u64, id];
-        self.trace.note(self.now(), &words, || format!("fault: {kind:?}, perhaps of node {id}"));
+        self.trace.note(self.now(), &words, || format!("fault: {kind:?} (candidate node {id})"));
         let cuts = self.network.cuts();
         self.clear_repaired_entries();
         match kind {

@@ -240,9 +240,9 @@ impl Lab {
         weather.reply_late = if self.reordering { 667 } else { 0 };
         let text = match (self.unreliable, self.reordering) {
             (false, false) => "the network is reliable",
-            (true, false) => "the network delays, and loses a tenth",
-            (false, true) => "the network delays answers",
-            (true, true) => "the network delays, loses a tenth, and delays answers longer",
+            (true, false) => "the network delays messages and drops 10%",
+            (false, true) => "the network delays replies",
+            (true, true) => "the network delays messages, drops 10% and delays replies further",
         };
         self.tracer().note(0, || What::mark("note", text));
         self.stage.network.weather = weather;

@@ -126,14 +126,14 @@ pub(super) struct Machine {
 
 impl Machine {
     /// Opens the log and starts the node, as a real process does.
-    pub(super) fn start(birth: NodeParams) -> Result<(Self, RecoveryReport), Error> {
-        let NodeParams { id, config, policy, disk, .. } = birth;
-        let (mut log, report) = open(&disk, birth.options, birth.heals)?;
-        birth.node_tracer.note(|| What::recovered(&report));
+    pub(super) fn start(params: NodeParams) -> Result<(Self, RecoveryReport), Error> {
+        let NodeParams { id, config, policy, disk, .. } = params;
+        let (mut log, report) = open(&disk, params.options, params.heals)?;
+        params.node_tracer.note(|| What::recovered(&report));
         start::sync_recovered(&log)?;
         identity::establish(&mut log, id, CLUSTER)?;
-        let mut machine = birth.machine;
-        let first = Membership::of_voters(birth.voters.iter().copied().collect());
+        let mut machine = params.machine;
+        let first = Membership::of_voters(params.voters.iter().copied().collect());
         let boot = Boot::load(&mut machine, &mut log, &first)?;
         boot.check_faulty_entries(&log, id, Path::new(""))?;
         let faulty_at_open = log.lacks().iter().map(|lack| lack.id).collect();
@@ -141,9 +141,8 @@ impl Machine {
         let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(1 << 30));
         let installed = Arc::<AtomicU64>::default();
-        let (snapshot_trigger, jobs) =
-            snapshot_trigger(birth.snapshot_every_bytes, &config, policy);
-        let busy = Arc::clone(&snapshot_trigger.busy);
+        let (trigger, jobs) = snapshot_trigger(params.snapshot_every_bytes, &config, policy);
+        let busy = Arc::clone(&trigger.busy);
         let applier = Applier {
             machine,
             reader: log.reader(),
@@ -151,30 +150,29 @@ impl Machine {
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
-            snapshot_trigger,
+            snapshot_trigger: trigger,
             configuration: boot.configuration.clone(),
-            node_tracer: birth.node_tracer.clone(),
-            repair_enabled: birth.heals,
+            node_tracer: params.node_tracer.clone(),
+            repair_enabled: params.heals,
         };
         let chunk_len = config.snapshot_chunk_bytes;
-        let transfer_worker =
-            SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk_len);
-        let voters = birth.voters.into_iter().collect();
-        let identity = Identity { id, voters, seed: birth.seed };
+        let worker = SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk_len);
+        let voters = params.voters.into_iter().collect();
+        let identity = Identity { id, voters, seed: params.seed };
         let core = boot.core(&log, identity, config.clone());
-        let handshaker = handshaker(id, &log, &inbox, birth.counter_config)?;
+        let handshaker = handshaker(id, &log, &inbox, params.counter_config)?;
         let driver = Driver::new(DriverParts {
             core,
             log,
             applied,
-            retained_entries: birth.keep_behind,
+            retained_entries: params.keep_behind,
             retained_bytes: config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
             installed: Arc::clone(&installed),
-            node_tracer: birth.node_tracer,
+            node_tracer: params.node_tracer,
             counters: Arc::clone(&handshaker.counters),
             status_cell,
-            repair_rate: birth.heals.then_some(REPAIR_RATE),
+            repair_rate: params.heals.then_some(REPAIR_RATE),
             policy,
         });
         let machine = Self {
@@ -182,7 +180,7 @@ impl Machine {
             config,
             driver,
             applier,
-            transfer_worker,
+            transfer_worker: worker,
             inbox,
             installed,
             jobs,
@@ -374,8 +372,7 @@ impl Machine {
         }
         let (log, config) = (self.driver.log(), &self.config);
         let (entries, chunk) = (config.append_bytes_max, config.snapshot_chunk_bytes);
-        let give =
-            RepairServer::new(log.reader(), log.snapshots(), entries, chunk).on_repair_request(ask);
+        let give = RepairServer::new(log.reader(), log.snapshots(), entries, chunk).answer(ask);
         self.outbox.repair_responses.push((by, give));
     }
 
@@ -390,7 +387,7 @@ impl Machine {
     pub(super) fn serialized_state(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let written = self.applier.machine.snapshot().write_to(&mut bytes);
-        written.expect("a vector takes all bytes");
+        written.expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -434,7 +431,7 @@ impl Machine {
     pub(super) fn sync(&mut self) {
         if self.failed.is_none() {
             // The log's callback delivers the result, including any error, to the driver.
-            let _told_by_the_callback = self.log().sync();
+            let _reported_by_callback = self.log().sync();
         }
     }
 }

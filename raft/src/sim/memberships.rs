@@ -44,16 +44,16 @@ impl MembershipTracker {
         let all = core.configurations();
         if core.role() == RoleName::Leader {
             if all.len() > 2 {
-                return breach(11, format!("leader {id} has begun two changes: {all:?}"));
+                return breach(11, format!("leader {id} has two uncommitted changes: {all:?}"));
             }
             if all.len() == 1 && !core.membership().contains(id) {
-                return breach(11, format!("node {id} leads and is removed: {all:?}"));
+                return breach(11, format!("node {id} leads after its removal: {all:?}"));
             }
             // A learner may have to lead because others still count it as a voter, but only until
             // it has committed an entry in its term.
             let done = core.term_at(core.commit()) == Slot::Present(core.term());
             if all.len() == 1 && core.membership().is_learner(id) && done {
-                return breach(11, format!("node {id} goes on leading and has no vote: {all:?}"));
+                return breach(11, format!("node {id} still leads as a learner: {all:?}"));
             }
         }
         self.commit = self.commit.max(core.commit());
@@ -65,14 +65,17 @@ impl MembershipTracker {
         self.stacks.insert(id, all.to_vec());
         let apart = all.windows(2).find(|pair| !overlap(&pair[0].membership, &pair[1].membership));
         if let Some(pair) = apart {
-            return breach(11, format!("majorities at node {id} need not overlap: {pair:?}"));
+            return breach(
+                11,
+                format!("node {id} has configurations with disjoint quorums: {pair:?}"),
+            );
         }
         let Some(base) = all.first().filter(|base| !base.membership.is_empty()) else {
             return Ok(()); // The node has not been added yet.
         };
         let known = self.committed.entry(base.index).or_insert_with(|| base.membership.clone());
         if *known != base.membership {
-            return breach(11, format!("node {id} commits {base:?}, others {known:?} there"));
+            return breach(11, format!("node {id} committed {base:?}, but others {known:?}"));
         }
         Ok(())
     }
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn majorities_of_neighbours_overlap_and_of_two_steps_need_not() {
+    fn quorums_overlap_after_one_change_but_not_always_after_two() {
         assert!(overlap(&of(&[1, 2, 3]), &of(&[1, 2, 3, 4])));
         assert!(overlap(&of(&[1, 2, 3, 4]), &of(&[1, 3, 4])));
         assert!(!overlap(&of(&[1, 3, 4]), &of(&[2, 3, 4, 1, 5])));
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn who_can_decide_is_asked_of_each_configuration_in_force() {
+    fn can_decide_requires_a_quorum_of_every_configuration_in_force() {
         let mut memberships = MembershipTracker::new(of(&[1, 2, 3]));
         let configuration = |index, ids: &[NodeId]| Configuration { index, membership: of(ids) };
         memberships.stacks.insert(1, vec![configuration(0, &[1, 2, 3]), configuration(7, &[1, 2])]);
@@ -175,6 +178,9 @@ mod tests {
         );
         memberships.commit = 0;
         memberships.committed.insert(9, of(&[2, 3]));
-        assert!(memberships.can_decide(None, &|id| id > 1, &|_| true), "older ones count no more");
+        assert!(
+            memberships.can_decide(None, &|id| id > 1, &|_| true),
+            "older configurations are superseded"
+        );
     }
 }

@@ -212,7 +212,7 @@ impl Mirror {
 
     /// The newest state known to be durable.
     pub(super) fn durable_record(&self) -> Record {
-        *self.records.front().expect("a copy begins with a record and keeps one")
+        *self.records.front().expect("a mirror always has at least one record")
     }
 
     /// Returns whether the log durably contains this entry and all earlier ones.

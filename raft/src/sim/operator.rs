@@ -229,7 +229,9 @@ fn change(stage: &mut Stage, leader: NodeId, now: &Membership, change: Change) -
 
 fn transfer(stage: &mut Stage, leader: NodeId, to: Option<NodeId>) -> bool {
     let words = [23, leader];
-    stage.trace.note(stage.now(), &words, || format!("operator asks node {leader}: lead, {to:?}"));
+    stage
+        .trace
+        .note(stage.now(), &words, || format!("operator asks node {leader}: transfer to {to:?}"));
     let Some(machine) = stage.machine(leader) else { return false };
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
     let sent = machine.admin_request(AdminRequest::Transfer(to, call));

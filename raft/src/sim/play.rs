@@ -318,8 +318,8 @@ impl Play {
         self.check_logs_intact();
     }
 
-    /// Turns off removed nodes, and ends an unlimited grace period if a node may never report. After
-    /// torn tails the cluster must recover without that, because it would void the guarantee.
+    /// Turns off removed nodes, and ends an unlimited grace period if a node may never report.
+    /// After torn tails the cluster must recover without that, because it would void the guarantee.
     fn handle_absent_nodes(&mut self) {
         let tears = self.plan.kinds.contains(&Kind::TornTail);
         let flagged = |host: &super::stage::Host| {
@@ -425,15 +425,16 @@ impl Play {
 
     fn describe(&self) -> String {
         let mut text =
-            format!("no agreement {} s after faults stopped:", CONVERGENCE_LIMIT / 1_000_000);
+            format!("the cluster did not converge within {} s:", CONVERGENCE_LIMIT / 1_000_000);
         for (id, host) in &self.stage.hosts {
             text += &match &host.machine {
                 Some(machine) => {
                     let core = machine.core();
                     let first = machine.log().first_log_index();
                     format!(
-                        "\n  node {id}{}: {:?} term {} log {first}..={:?} commit {} applied {} {:?} {:?} {:?}",
-                        if host.lost_state { " (which lost its disk)" } else { "" },
+                        "\n  node {id}{}: {:?} term {} log {first}..={:?} commit {} applied {} \
+                         {:?} {:?} {:?}",
+                        if host.lost_state { " (wiped or rolled back)" } else { "" },
                         core.role(),
                         core.term(),
                         core.last_id(),
@@ -457,7 +458,8 @@ impl Play {
         for (index, value) in &self.clients.acked {
             let applied = applied_history.applied.get(index).map(|(value, _)| *value);
             if applied != Some(*value) {
-                let what = format!("{value} was done at {index}, where {applied:?} stands");
+                let what =
+                    format!("write {value} was acknowledged at {index}, which has {applied:?}");
                 self.stage.record_check(breach(5, what));
             }
         }

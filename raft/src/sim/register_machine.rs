@@ -73,7 +73,8 @@ impl AppliedHistory {
         };
         let same = known.is_some_and(|(of, sum)| sum == digest && value.is_none_or(|v| v == of));
         if !same && index > 0 {
-            let what = format!("at {index} {value:?} gives {digest:x}, elsewhere {known:x?}");
+            let what =
+                format!("index {index}: {value:?} has digest {digest:x}, expected {known:x?}");
             self.breach = self.breach.take().or(breach::<()>(4, what).err());
         }
     }

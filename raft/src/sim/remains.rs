@@ -26,7 +26,7 @@ pub fn write(dir: &Path, trace: &[u8], disks: &Disks) -> io::Result<String> {
     fs::write(&path, trace)?;
     let page = raft_lab_timeline::beside(&path).map_err(io::Error::other)?;
     let mut summary =
-        format!("its trace: {}\nits timeline: {}\n", path.display(), absolute(&page).display());
+        format!("trace: {}\ntimeline: {}\n", path.display(), absolute(&page).display());
     for (id, files) in disks {
         let node = dir.join(format!("node-{id}"));
         for (name, bytes) in files {
@@ -50,14 +50,14 @@ mod tests {
     use crate::trace::{Header, Tracer, What};
 
     #[test]
-    fn a_run_leaves_its_trace_its_timeline_and_its_directories() {
+    fn writes_trace_timeline_and_node_directories() {
         let dir = tempfile::tempdir().expect("a directory");
         let (tracer, recording) = Tracer::to_memory(&Header::of_run("sim", 9, vec![1, 2]));
         tracer.note(0, || What::mark("fail", "the reason"));
         let files = vec![("a.log".to_owned(), vec![1]), ("snap/b".to_owned(), vec![2, 3])];
         let at = dir.path().join("made/here");
-        let summary =
-            write(&at, &recording.bytes(), &Disks::from([(2, files)])).expect("it is written");
+        let summary = write(&at, &recording.bytes(), &Disks::from([(2, files)]))
+            .expect("write the artifacts");
         assert_eq!(fs::read(at.join("trace.ndjson")).expect("the trace"), recording.bytes());
         assert_eq!(fs::read(at.join("node-2/snap/b")).expect("a file"), [2, 3]);
         let page = fs::read_to_string(at.join("timeline.html")).expect("the page");

@@ -125,7 +125,7 @@ mod tests {
     fn a_write_is_durable_after_a_sync_of_its_file_and_of_its_name() {
         let mut shadow = Shadow::default();
         shadow.saw(&step(3, Call::Write, Dir::Tmp, false));
-        assert_eq!(shadow.durable_before(), u64::MAX, "nothing rests on a file in tmp/");
+        assert_eq!(shadow.durable_before(), u64::MAX, "recovery does not depend on files in tmp/");
         shadow.saw(&step(4, Call::Sync, Dir::Tmp, false));
         shadow.saw(&step(5, Call::Rename, Dir::Root, false));
         assert_eq!(shadow.durable_before(), 5);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trimmed_file_that_waits_puts_nothing_in_doubt() {
+    fn recycling_a_segment_does_not_affect_durability() {
         let mut shadow = Shadow::default();
         let mut rename = step(3, Call::Rename, Dir::Tmp, false);
         rename.name = "spare-of-1.wal".to_owned();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_after_a_failed_sync_is_a_misdeed() {
+    fn a_write_after_a_failed_sync_is_reported() {
         let mut shadow = Shadow::default();
         shadow.saw(&step(3, Call::Sync, Dir::Root, true));
         shadow.saw(&step(4, Call::Write, Dir::Root, false));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_counts_no_more_once_its_successor_is_named() {
+    fn a_failed_segment_is_superseded_once_its_successors_name_is_durable() {
         let mut shadow = Shadow::default();
         shadow.saw(&step(3, Call::Write, Dir::Root, false));
         shadow.saw(&step(4, Call::Sync, Dir::Root, true));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_the_successor_that_fits_takes_over_what_was_not_synced() {
+    fn on_a_full_disk_the_next_successor_supersedes_unsynced_writes() {
         let next = |number, call, dir, failed| {
             let mut step = step(number, call, dir, failed);
             step.name = "2.wal".to_owned();

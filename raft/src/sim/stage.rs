@@ -386,7 +386,8 @@ impl Stage {
             let [_, term, commit, last, last_term, applied, ops, _] = words;
             let role = core.role();
             format!(
-                "node {id} {role:?} term {term} last {last}.{last_term} commit {commit} applied {applied} calls {ops}"
+                "node {id} {role:?} term {term} last {last}.{last_term} commit {commit} \
+                 applied {applied} calls {ops}"
             )
         });
         self.record_check(check);
@@ -407,7 +408,7 @@ impl Stage {
         self.trace.note(self.now, &[id, 7], || format!("node {id} stops: {why}"));
         let Some(host) = self.hosts.get(&id) else { return };
         if !host.disk_had_faults() {
-            let what = format!("node {id} stopped, and its disk did nothing wrong: {why}");
+            let what = format!("node {id} stopped without a disk fault: {why}");
             return self.record_check(super::watch::breach(20, what));
         }
         let how = if chance(&mut self.rng, 500) { End::Kill } else { End::PowerCut };

@@ -13,7 +13,7 @@
 //! | 8 | the term never decreases, nor do the commit and applied indexes within one process |
 //! | 9 | a node votes at most once per term, even across crashes |
 //! | 10 | votes and acknowledgements are durable before they are sent |
-//! | 11 | at most one configuration is uncommitted, consecutive ones overlap, no removed node leads |
+//! | 11 | configurations change one at a time and overlap, and a removed node never leads |
 //! | 12 | a linearizable read sees each write completed before it began (see `client`) |
 //! | 13 | a retried command is applied only once (see `register_machine` and `client`) |
 //! | 14 | a crash leaves a state between the last durable and the last written one |
@@ -199,7 +199,7 @@ impl Checks {
             Ok(mirror) => mirror,
             Err(_) if maybe_corrupt => return Ok(Started::Lost),
             Err(Unreadable::Unknown(entry)) => {
-                return breach(15, format!("node {id} begins after {entry:?}, which nobody wrote"));
+                return breach(15, format!("node {id}'s log starts after unknown {entry:?}"));
             }
             Err(Unreadable::Damaged(_)) if machine.had_io_fault => return Ok(Started::Failed),
             Err(Unreadable::Damaged(error)) => {
@@ -313,7 +313,7 @@ impl Checks {
         if core.role() == RoleName::Leader && watch.led < term {
             watch.led = term;
             if let Some(entry) = damage::still_faulty(machine).find(|entry| entry.index > applied) {
-                return breach(22, format!("node {id} leads, and has yet to apply {entry:?}"));
+                return breach(22, format!("node {id} leads with unapplied faulty {entry:?}"));
             }
             self.elected(id, term)?;
         }
@@ -339,7 +339,7 @@ impl Checks {
             return Ok(());
         }
         let held = watch.mirror.newest_membership();
-        breach(11, format!("node {id} counts by configuration {counted}, its log has {held:?}"))
+        breach(11, format!("node {id} uses configuration {counted}, but its log has {held:?}"))
     }
 
     fn elected(&mut self, id: NodeId, term: Term) -> Check {
@@ -356,7 +356,7 @@ impl Checks {
         if index < watch.mirror.base() || held == Some(digest) || watch.unreadable {
             return Ok(());
         }
-        breach(3, format!("leader {id} of term {term} lacks entry {index}, which is committed"))
+        breach(3, format!("leader {id} of term {term} is missing committed entry {index}"))
     }
 
     /// Checks a node's committed entries against those of all others (rule 5), and records new
@@ -373,14 +373,17 @@ impl Checks {
         if both > 0 && both >= mirror.base() {
             let committed = self.committed[index_of(both)].digest;
             if mirror.digest_at(both) != Some(committed) {
-                return breach(5, format!("node {id} commits another entry at or below {both}"));
+                return breach(
+                    5,
+                    format!("node {id} commits a conflicting entry at or before {both}"),
+                );
             }
         }
         if reach <= known {
             return Ok(());
         }
         if known < mirror.base() {
-            return breach(5, format!("node {id} trimmed entries that nobody committed"));
+            return breach(5, format!("node {id} trimmed uncommitted entries"));
         }
         for index in known + 1..=reach {
             let Some(digest) = mirror.digest_at(index) else { break };
@@ -455,7 +458,7 @@ impl Checks {
             return Ok(());
         }
         let shadow = format!("{:?}", lock(&watch.shadow));
-        breach(10, format!("{message:?} leaves while {durable:?} is durable; {shadow}"))
+        breach(10, format!("{message:?} was sent while only {durable:?} is durable; {shadow}"))
     }
 
     /// Checks that a node casts one vote per term (rule 9), and returns the message's vote, if any.
@@ -506,7 +509,7 @@ impl Checks {
             }
             (Err(error), _) => breach(15, format!("node {id}: {error:?}")),
             (_, Some(entry)) => {
-                breach(2, format!("node {id} holds another log up to {entry:?} than others did"))
+                breach(2, format!("node {id}'s log differs from another log up to {entry:?}"))
             }
             (Ok(()), None) => Ok(()),
         }
@@ -517,7 +520,7 @@ impl Checks {
         let Some(watch) = self.nodes.get(&id) else { return Ok(()) };
         for (entry, digest) in watch.mirror.entries() {
             if *self.entries.entry(entry).or_insert(digest) != digest {
-                return breach(2, format!("node {id} recovered another log up to {entry:?}"));
+                return breach(2, format!("node {id} recovered a conflicting log up to {entry:?}"));
             }
         }
         Ok(())
@@ -550,5 +553,5 @@ fn recovered(before: &Watch, found: &Mirror, end: End) -> Result<(), String> {
     if left.iter().enumerate().any(|(at, state)| fits(at, *state)) {
         return Ok(());
     }
-    Err(format!("{now:?} was found, none of {left:?}"))
+    Err(format!("recovered {now:?}, expected one of {left:?}"))
 }

@@ -32,7 +32,9 @@ impl Play {
     pub(super) fn run_situation(&mut self, situation: Situation) -> Check {
         self.serves_within(5 * SECOND, "after the start")?;
         self.pass(SECOND / 2);
-        let Some(leader) = self.stage.leader() else { return breach(24, "the first leader fell") };
+        let Some(leader) = self.stage.leader() else {
+            return breach(24, "the first leader stepped down");
+        };
         self.tally.situations += 1;
         match situation {
             Situation::Blackout => self.blackout(),

@@ -214,7 +214,7 @@ impl Stage {
         host.paused = false;
         let backlog = std::mem::take(&mut host.backlog);
         let late = std::mem::take(&mut host.late_ticks);
-        self.trace.note(self.now, &[id, 8], || format!("node {id} goes on"));
+        self.trace.note(self.now, &[id, 8], || format!("node {id} resumes"));
         self.setting.tracer.note(0, || What::fault("resume", [id]));
         self.connect_to_peers(id);
         // Like a real node, handle the queued messages, then the missed ticks, then run a round.

@@ -132,22 +132,19 @@ impl Stage {
     fn check_admitted(&mut self, id: NodeId, by: NodeId) {
         let forgot = self.hosts.get(&id).is_some_and(|host| host.known_by.contains(&by));
         if forgot && self.hosts.get(&by).is_some_and(|host| !host.damaged) {
-            let what = format!("node {id} lost its disk, and node {by}, who knew it, lets it in");
+            let what = format!("node {by} accepted node {id} despite knowing a newer state of it");
             self.record_check(breach(21, what));
         }
     }
 
     fn on_peer_rejected(&mut self, who: NodeId, verdict: Verdict) {
         let words = [who, 13, verdict as u64];
-        self.trace.note(self.now, &words, || format!("node {who} is refused: {verdict:?}"));
+        self.trace.note(self.now, &words, || format!("node {who} is rejected: {verdict:?}"));
         let Some(host) = self.hosts.get_mut(&who) else { return };
         if host.lost_state {
             host.noticed = true;
         } else if !host.damaged {
-            self.record_check(breach(
-                21,
-                format!("node {who} is refused, and lost nothing: {verdict:?}"),
-            ));
+            self.record_check(breach(21, format!("healthy node {who} was rejected: {verdict:?}")));
         }
     }
 }

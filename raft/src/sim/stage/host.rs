@@ -300,7 +300,7 @@ impl Stage {
                 self.connect_to_peers(id);
                 match check {
                     Ok(Started::Fine) => self.after(id),
-                    Ok(Started::Lost) => self.retire(id, "it lost what it had promised"),
+                    Ok(Started::Lost) => self.retire(id, "it lost durable state"),
                     Ok(Started::Failed) => self.end(id, End::Kill),
                     Err(breach) => self.record_check(Err(breach)),
                 }
@@ -362,7 +362,7 @@ impl Stage {
         let found = read_log_state(&left, &options).map(|(found, _)| found);
         if found.as_ref() != Some(&expected) {
             let what =
-                format!("node {id}: {found:?} after a recovery was cut off, else {expected:?}");
+                format!("node {id}: interrupted recovery gave {found:?}, expected {expected:?}");
             self.record_check(breach(16, what));
         }
     }
@@ -386,7 +386,7 @@ impl Stage {
         host.hangs_since = Some((since, durable));
         let max = host.machine.as_ref().map_or(max, |machine| machine.core().stall_ticks_max());
         if host.ticks - since > u64::from(max) + NOTICE_TICKS {
-            self.record_check(breach(18, format!("node {id} leads on while its disk hangs")));
+            self.record_check(breach(18, format!("node {id} still leads with a stalled disk")));
         }
     }
 

@@ -104,14 +104,16 @@ impl Stage {
                 true
             }
             Err(error) if host.disk_had_faults() || host.cut_at.is_some() => {
-                self.trace.note(self.now, &[id, 28], || format!("node {id} stays ill: {error}"));
+                self.trace.note(self.now, &[id, 28], || {
+                    format!("node {id} cannot examine its log: {error}")
+                });
                 self.end(id, End::PowerCut);
                 false
             }
             Err(error) => {
                 self.record_check(breach(
                     15,
-                    format!("the log of node {id} is not mended: {error}"),
+                    format!("node {id} failed to repair its log: {error}"),
                 ));
                 false
             }
@@ -176,7 +178,7 @@ impl Stage {
             pending_repair.progress.on_response(&mut pending_repair.patient, (from, &ask, give))
         {
             if !host.disk_had_faults() && host.cut_at.is_none() {
-                let text = format!("node {id} cannot take an answer to {ask:?}: {error}");
+                let text = format!("node {id} cannot store the response to {ask:?}: {error}");
                 return self.record_check(breach(23, text));
             }
             return self.end(id, End::PowerCut);
@@ -199,7 +201,7 @@ impl Stage {
             Ok((log, _)) if !progress.is_applied_to(&log) => {
                 self.record_check(breach(
                     23,
-                    format!("the log of node {id} is not what the others gave"),
+                    format!("node {id}'s log differs from the fetched data"),
                 ));
             }
             Ok((log, _)) => {
@@ -207,7 +209,7 @@ impl Stage {
                 let lost = boot::tail_lost_term(&log);
                 drop(log);
                 (host.staging, host.tail_lost, host.knows_loss) = (None, lost.is_some(), false);
-                self.trace.note(self.now, &[29, id], || format!("the log of node {id} is mended"));
+                self.trace.note(self.now, &[29, id], || format!("node {id} repaired its log"));
                 self.checks.lost_end(id, lost);
                 self.start(id);
             }
@@ -217,7 +219,7 @@ impl Stage {
             Err(error) => {
                 self.record_check(breach(
                     23,
-                    format!("the log of node {id} is not mended: {error}"),
+                    format!("node {id} failed to repair its log: {error}"),
                 ));
             }
         }

@@ -40,7 +40,7 @@ impl Stage {
         (host.disk, host.tail_lost, host.knows_loss) = (disk, true, false);
         self.lost_ends += 1;
         self.checks.lost_end(id, Some(term));
-        let lost = || format!("the log of node {id} loses its end from {cut} on, in term {term}");
+        let lost = || format!("node {id} loses its tail from index {cut} in term {term}");
         self.trace.note(self.now, &[26, id, cut], lost);
         self.setting.tracer.note(0, || What::fault("lost-end", [id]));
     }

@@ -25,7 +25,8 @@ impl Stage {
     ) {
         let Some(generation) = self.hosts.get(&id).map(|host| host.generation) else { return };
         for (to, ask) in repair_requests {
-            self.trace.note(self.now, &[id, to, 25], || format!("{id} asks {to}: {ask:?}"));
+            self.trace
+                .note(self.now, &[id, to, 25], || format!("{id} -> {to} repair request: {ask:?}"));
             if let Some(at) = self.repair_arrival(id, to) {
                 self.plan(at, Event::RepairRequest((id, generation), to, Box::new(ask)));
             }
@@ -90,7 +91,9 @@ impl Stage {
         (id, generation): Process,
         give: RepairResponse,
     ) {
-        self.trace.note(self.now, &[from, id, 30], || format!("{from} gives {id}: {give:?}"));
+        self.trace.note(self.now, &[from, id, 30], || {
+            format!("{from} -> {id} repair response: {give:?}")
+        });
         let there =
             self.hosts.get(&id).is_some_and(|host| host.generation == generation && !host.paused);
         if there && self.is_recovering(id) {

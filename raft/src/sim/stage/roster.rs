@@ -77,7 +77,7 @@ impl Stage {
             let Some(host) = self.hosts.get(&id).filter(|host| host.lost_state) else { continue };
             let nobody_left = !self.is_detectable(id);
             if !host.retired && (host.noticed || nobody_left) {
-                self.retire(id, "its disk was wiped or put back");
+                self.retire(id, "its disk was wiped or rolled back");
             }
         }
     }
@@ -89,7 +89,7 @@ impl Stage {
         for id in self.ids() {
             let off = self.hosts.get(&id).is_some_and(|host| host.retired);
             if !off && !members.contains(&id) {
-                self.retire(id, "it is no member any more");
+                self.retire(id, "it is no longer a member");
             }
         }
     }

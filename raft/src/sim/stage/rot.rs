@@ -78,7 +78,8 @@ impl Stage {
         host.corrupted_in = host.generation;
         self.rotten += chosen.len() as u64;
         let indexes: Vec<Index> = chosen.iter().map(Entry::index).collect();
-        self.trace.note(self.now, &[24, id], || format!("entries {indexes:?} of node {id} rot"));
+        self.trace
+            .note(self.now, &[24, id], || format!("node {id}: corrupted entries {indexes:?}"));
         let detail = Some(format!("entries {indexes:?}").into());
         let what = || What::Fault { what: "rot".into(), nodes: vec![id], detail };
         self.setting.tracer.note(0, what);

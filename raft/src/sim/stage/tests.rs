@@ -22,15 +22,15 @@ fn pass(stage: &mut Stage, millis: u64) {
 }
 
 #[test]
-fn a_disk_that_was_put_back_is_refused_at_each_start_though_it_can_write_nothing_down() {
+fn a_rolled_back_disk_is_rejected_at_every_start_even_if_it_cannot_record_the_rejection() {
     let mut stage = stage();
     let id = (1..=3).find(|id| stage.leader() != Some(*id)).unwrap();
-    assert!(!stage.roll_back(id), "it is copied first");
+    assert!(!stage.roll_back(id), "the first call only copies the disk");
     stage.network.heal();
     stage.end(id, End::Kill);
     stage.start(id);
     pass(&mut stage, 2000);
-    assert!(stage.roll_back(id), "somebody knows a newer number");
+    assert!(stage.roll_back(id), "a peer has seen a higher counter");
     stage.network.heal();
     for start in 1..=20 {
         stage.start(id);
@@ -40,13 +40,13 @@ fn a_disk_that_was_put_back_is_refused_at_each_start_though_it_can_write_nothing
         disk.inject(Fault::from_then_on(next, Effect::Fail(EIO)));
         assert!(std::mem::take(&mut host.noticed), "start {start}");
         pass(&mut stage, 500);
-        assert!(stage.hosts[&id].machine.is_none(), "start {start}: it goes on");
-        assert!(!stage.hosts[&id].retired, "start {start}: it wrote that down");
+        assert!(stage.hosts[&id].machine.is_none(), "start {start}: the node is still running");
+        assert!(!stage.hosts[&id].retired, "start {start}: the node persisted the rejection");
     }
 }
 
 #[test]
-fn a_copy_that_is_started_elsewhere_again_and_again_stops_nobody() {
+fn repeatedly_starting_a_clone_stops_no_node() {
     let mut stage = stage();
     for id in 1..=3 {
         for _ in 0..5 {

@@ -39,7 +39,7 @@ impl Checks {
         if same || replaced || self.tail_lost.contains_key(&id) {
             return Ok(());
         }
-        breach(23, format!("the mended log of node {id} is not what it was up to {last}"))
+        breach(23, format!("the repaired log of node {id} differs from the original up to {last}"))
     }
 
     /// Checks rule 22: a node acknowledges nothing at or after its first uncommitted faulty entry.
@@ -50,7 +50,7 @@ impl Checks {
         let hidden = machine.core().commit() + 1..=matched;
         match still_faulty(machine).find(|entry| hidden.contains(&entry.index)) {
             Some(_) if machine.had_io_fault => Ok(()),
-            Some(entry) => breach(22, format!("{message:?} leaves, and {entry:?} is lacking")),
+            Some(entry) => breach(22, format!("{message:?} acknowledges faulty {entry:?}")),
             None => Ok(()),
         }
     }
@@ -73,14 +73,14 @@ impl Checks {
         };
         let log = machine.log();
         if let Some(lack) = log.lacks().first().filter(|_| member) {
-            return breach(23, format!("node {id} lacks {:?} for good", lack.id));
+            return breach(23, format!("node {id} never repaired {:?}", lack.id));
         }
         let again = Mirror::of(log, machine.ops(), |id| known(&self.entries, id));
         let digest = again.ok().and_then(|again| again.digest_at(again.last()));
         if digest == watch.mirror.digest_at(watch.mirror.last()) {
             return Ok(());
         }
-        breach(23, format!("the log of node {id} is not what it was"))
+        breach(23, format!("the log of node {id} on disk differs from what was written"))
     }
 }
 
