@@ -211,9 +211,9 @@ impl<S: StateMachine> Applier<S> {
                 Payload::NoOp => {}
             }
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let replies = self.machine.apply(&commands);
-        metrics::applied(begun.elapsed());
+        metrics::applied(started.elapsed());
         assert!(
             replies.len() == commands.len(),
             "{} replies to {} commands",
@@ -254,13 +254,13 @@ impl<S: StateMachine> Applier<S> {
 
     /// Starts a snapshot at `last`, the last applied entry, unless one is already being written.
     fn start_snapshot(&mut self, last: EntryId) {
-        let photographer = &mut self.snapshot_trigger;
-        if photographer.busy.swap(true, Ordering::AcqRel) {
+        let trigger = &mut self.snapshot_trigger;
+        if trigger.busy.swap(true, Ordering::AcqRel) {
             return;
         }
-        (photographer.bytes_since_snapshot, photographer.entries_since_snapshot) = (0, 0);
+        (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
         let (configuration, view) = (self.configuration.clone(), self.machine.snapshot());
-        if photographer.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
+        if trigger.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
             tracing::warn!("nobody writes snapshots any more");
         }
     }
@@ -268,23 +268,23 @@ impl<S: StateMachine> Applier<S> {
 
 /// The body of the snapshot writer thread.
 pub(crate) fn write_snapshots(
-    views: &Receiver<SnapshotJob>,
+    jobs: &Receiver<SnapshotJob>,
     store: &SnapshotStore,
     busy: &AtomicBool,
     inbox: &Inbox,
 ) {
-    while let Ok(picture) = views.recv() {
-        let begun = Instant::now();
-        let written = write_snapshot(store, &picture);
-        metrics::snapshot_saved(begun.elapsed());
+    while let Ok(job) = jobs.recv() {
+        let started = Instant::now();
+        let written = write_snapshot(store, &job);
+        metrics::snapshot_saved(started.elapsed());
         match written {
             Ok(mark) => inbox.report(Report::SnapshotTaken(mark)),
             // Not fatal: the log stays untrimmed until a later snapshot succeeds.
             Err(error) => {
-                tracing::error!(index = picture.id.index, %error, "no snapshot was taken")
+                tracing::error!(index = job.id.index, %error, "no snapshot was taken")
             }
         }
-        drop(picture);
+        drop(job);
         busy.store(false, Ordering::Release);
     }
 }
@@ -292,11 +292,11 @@ pub(crate) fn write_snapshots(
 /// Writes one snapshot file and returns the mark to record in the log.
 pub(crate) fn write_snapshot(
     store: &SnapshotStore,
-    picture: &SnapshotJob,
+    job: &SnapshotJob,
 ) -> std::io::Result<hardlog::SnapshotMark> {
-    let meta = picture.configuration.encode();
-    let mut writer = store.begin(picture.id, &meta).map_err(std::io::Error::other)?;
-    picture.view.write_to(&mut writer)?;
+    let meta = job.configuration.encode();
+    let mut writer = store.begin(job.id, &meta).map_err(std::io::Error::other)?;
+    job.view.write_to(&mut writer)?;
     // DURABILITY: the file is synced and renamed before the log records its mark.
     writer.commit().map_err(std::io::Error::other)
 }

@@ -72,7 +72,7 @@ impl Boot {
         let applied = id.index;
         let configuration = configuration.unwrap_or_else(|| first.clone());
         if applied >= log.next_log_index() {
-            begin_after(log, id, &configuration).map_err(Error::Log)?;
+            reset_after(log, id, &configuration).map_err(Error::Log)?;
             configurations = vec![configuration.clone()];
         }
         if is_repaired(log) {
@@ -97,10 +97,10 @@ impl Boot {
         dir: &Path,
     ) -> Result<(), Error> {
         let alone = |c: &Configuration| c.membership.members().keys().eq([&id]);
-        let lacks = log.lacks().into_iter().find(|lack| lack.id.index > self.applied);
-        match lacks.filter(|_| self.configurations.iter().all(alone)) {
-            Some(lack) => {
-                let lost = format!("lacks entry {}", lack.id.index);
+        let faulty = log.lacks().into_iter().find(|entry| entry.id.index > self.applied);
+        match faulty.filter(|_| self.configurations.iter().all(alone)) {
+            Some(entry) => {
+                let lost = format!("lacks entry {}", entry.id.index);
                 Err(Error::OnlyVoter { lost, dir: dir.to_owned() })
             }
             None => Ok(()),
@@ -120,8 +120,8 @@ impl Boot {
 /// The slots to write with a repair, whose other slots may date from before the corruption.
 /// `lost_end` is the term in which the log lost its tail, if it did.
 pub(crate) fn slots_after_repair(lost_end: Option<Term>) -> Vec<(u64, Bytes)> {
-    let mended = (MENDED_SLOT, Bytes::from_static(&[1]));
-    lost_end.map(tail_lost_slot).into_iter().chain([mended]).collect()
+    let repaired = (MENDED_SLOT, Bytes::from_static(&[1]));
+    lost_end.map(tail_lost_slot).into_iter().chain([repaired]).collect()
 }
 
 /// Whether the log was repaired and its configuration slots have not yet been rebuilt.
@@ -176,13 +176,13 @@ pub(crate) fn members(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Membership,
 
 /// Fails if a sole voter's damaged log cannot be repaired. Its learners can supply entries and
 /// snapshots, but a lost vote or tail is unrecoverable because no other node can become leader.
-pub(crate) fn check_lone_voter(patient: &Patient, id: NodeId, dir: &Path) -> Result<(), Error> {
-    let lost = match (patient.vote_in_doubt(), patient.lost_end()) {
+pub(crate) fn check_lone_voter(damaged: &Patient, id: NodeId, dir: &Path) -> Result<(), Error> {
+    let lost = match (damaged.vote_in_doubt(), damaged.lost_end()) {
         (true, _) => "may have lost a vote",
         (false, true) => "has lost its end",
         (false, false) => return Ok(()),
     };
-    let slot = |slot| patient.meta(slot);
+    let slot = |slot| damaged.meta(slot);
     let known = stack(slot)?.into_iter().map(|known| known.membership);
     let alone = |membership: Membership| membership.voters().iter().eq([id]);
     match known.chain([members(slot)?]).all(alone) {
@@ -204,7 +204,7 @@ fn first_membership(log: &mut Log, first: &Membership) -> Result<Membership, Err
 
 /// Resets the log to continue after snapshot `id`. A log that lost its tail may end before its
 /// snapshot, and the reset is safe because a snapshot holds only committed entries.
-fn begin_after(log: &mut Log, id: EntryId, configuration: &Configuration) -> Result<(), LogError> {
+fn reset_after(log: &mut Log, id: EntryId, configuration: &Configuration) -> Result<(), LogError> {
     let mut batch = Batch::new();
     batch.reset(id.index + 1, Some(id));
     keep_maybe_lost(&mut batch, log);

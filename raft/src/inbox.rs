@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Buffered proposals are released when they reach this many bytes.
-const GATHERED_MAX: usize = 256 << 10;
+const BUFFERED_BYTES_MAX: usize = 256 << 10;
 
 /// The input queued since the last call to [`Inbox::take`].
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub(crate) struct Input {
     message_bytes: u64,
     proposal_bytes: usize,
     /// Whether proposals are being buffered.
-    gathering: bool,
+    buffering: bool,
     woken: bool,
 }
 
@@ -52,8 +52,8 @@ impl Input {
         let refused = Ok(Err(Refused::NotLeader { leader }));
         self.proposals.drain(..).for_each(|(_, call)| call.answer(Err(error)));
         self.reads.drain(..).for_each(|call| call.answer(Err(error)));
-        for order in self.admin_requests.drain(..) {
-            match order {
+        for request in self.admin_requests.drain(..) {
+            match request {
                 AdminRequest::Change(_, call) | AdminRequest::ForceChange(_, call) => {
                     call.answer(refused)
                 }
@@ -66,21 +66,21 @@ impl Input {
 
     fn is_empty(&self) -> bool {
         let nothing_new = self.messages.is_empty() && !self.are_due();
-        let nobody_asks = self.reads.is_empty() && self.admin_requests.is_empty();
-        nothing_new && nobody_asks && self.reports.is_empty() && !self.woken
+        let no_requests = self.reads.is_empty() && self.admin_requests.is_empty();
+        nothing_new && no_requests && self.reports.is_empty() && !self.woken
     }
 
     /// Whether there are proposals that should no longer be buffered.
     fn are_due(&self) -> bool {
-        let enough = !self.gathering || self.proposal_bytes >= GATHERED_MAX;
+        let enough = !self.buffering || self.proposal_bytes >= BUFFERED_BYTES_MAX;
         enough && !self.proposals.is_empty()
     }
 }
 
 pub(crate) struct Inbox {
     input: Mutex<Input>,
-    came: Condvar,
-    room: Condvar,
+    input_ready: Condvar,
+    space_available: Condvar,
     message_bytes_max: u64,
 }
 
@@ -88,8 +88,8 @@ impl Inbox {
     pub(crate) fn new(message_bytes_max: u64) -> Self {
         Self {
             input: Mutex::default(),
-            came: Condvar::new(),
-            room: Condvar::new(),
+            input_ready: Condvar::new(),
+            space_available: Condvar::new(),
             message_bytes_max,
         }
     }
@@ -103,7 +103,7 @@ impl Inbox {
     pub(crate) fn message(&self, message: Message) -> bool {
         let full =
             |input: &mut Input| input.message_bytes > self.message_bytes_max && !input.closed;
-        let waited = self.room.wait_while(self.lock(), full);
+        let waited = self.space_available.wait_while(self.lock(), full);
         let mut input = waited.unwrap_or_else(PoisonError::into_inner);
         if input.closed {
             return false;
@@ -145,12 +145,12 @@ impl Inbox {
         self.announce(input);
     }
 
-    pub(crate) fn admin_request(&self, order: AdminRequest) {
+    pub(crate) fn admin_request(&self, request: AdminRequest) {
         let mut input = self.lock();
         if input.closed {
-            return drop((input, order));
+            return drop((input, request));
         }
-        input.admin_requests.push(order);
+        input.admin_requests.push(request);
         self.announce(input);
     }
 
@@ -196,7 +196,7 @@ impl Inbox {
         let newest = heartbeats.max_by_key(|message| message.term);
         input.messages.extend(newest.clone());
         input.message_bytes = newest.as_ref().map_or(0, Message::weight);
-        self.room.notify_all();
+        self.space_available.notify_all();
         newest
     }
 
@@ -205,14 +205,14 @@ impl Inbox {
         let mut input = self.lock();
         let rest = std::mem::replace(&mut *input, Input { closed: true, ..Input::default() });
         self.announce(input);
-        self.room.notify_all();
+        self.space_available.notify_all();
         // Dropping a call runs its callback, which must not happen under the lock.
         drop(rest);
     }
 
     fn announce(&self, input: MutexGuard<'_, Input>) {
         drop(input);
-        self.came.notify_one();
+        self.input_ready.notify_one();
     }
 
     fn announce_proposals(&self, input: MutexGuard<'_, Input>) {
@@ -221,10 +221,10 @@ impl Inbox {
         }
     }
 
-    /// Takes the queued proposals. With `gather`, takes none until they reach the size threshold.
-    pub(crate) fn proposals(&self, gather: bool) -> Vec<(Bytes, Call<Bytes>)> {
+    /// Takes the queued proposals. With `buffer`, takes none until they reach the size threshold.
+    pub(crate) fn proposals(&self, buffer: bool) -> Vec<(Bytes, Call<Bytes>)> {
         let mut input = self.lock();
-        input.gathering = gather;
+        input.buffering = buffer;
         if !input.are_due() {
             return Vec::new();
         }
@@ -233,21 +233,21 @@ impl Inbox {
     }
 
     /// Waits for input until `deadline`, and takes everything except the proposals. Queued
-    /// proposals end the wait too, unless `gather` is set and they are below the size threshold.
-    pub(crate) fn take(&self, deadline: Instant, gather: bool) -> Input {
+    /// proposals end the wait too, unless `buffer` is set and they are below the size threshold.
+    pub(crate) fn take(&self, deadline: Instant, buffer: bool) -> Input {
         let mut input = self.lock();
-        input.gathering = gather;
+        input.buffering = buffer;
         while input.is_empty() && !input.closed {
             let Some(left) = deadline.checked_duration_since(Instant::now()) else { break };
             if left.is_zero() {
                 break;
             }
-            let waited = self.came.wait_timeout(input, left);
+            let waited = self.input_ready.wait_timeout(input, left);
             input = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         let rest = Input {
             closed: input.closed,
-            gathering: input.gathering,
+            buffering: input.buffering,
             proposals: std::mem::take(&mut input.proposals),
             proposal_bytes: input.proposal_bytes,
             ..Input::default()
@@ -255,7 +255,7 @@ impl Inbox {
         let taken = std::mem::replace(&mut *input, rest);
         drop(input);
         if taken.message_bytes > 0 {
-            self.room.notify_all();
+            self.space_available.notify_all();
         }
         taken
     }
@@ -283,16 +283,16 @@ mod tests {
     fn proposals_gather_until_they_are_wanted_or_many() {
         let inbox = Inbox::new(1000);
         (0..3).for_each(|_| propose(&inbox, 1));
-        let begun = Instant::now();
+        let started = Instant::now();
         drop(inbox.take(soon(), true));
-        assert!(begun.elapsed() >= Duration::from_millis(30), "it was woken for them");
+        assert!(started.elapsed() >= Duration::from_millis(30), "it was woken for them");
         assert!(inbox.proposals(true).is_empty());
         propose(&inbox, 1);
-        drop(inbox.take(begun + Duration::from_secs(60), false));
+        drop(inbox.take(started + Duration::from_secs(60), false));
         assert_eq!(inbox.proposals(false).len(), 4);
         assert!(inbox.proposals(false).is_empty());
-        (0..4).for_each(|_| propose(&inbox, GATHERED_MAX / 4));
-        drop(inbox.take(begun + Duration::from_secs(60), true));
+        (0..4).for_each(|_| propose(&inbox, BUFFERED_BYTES_MAX / 4));
+        drop(inbox.take(started + Duration::from_secs(60), true));
         assert_eq!(inbox.proposals(true).len(), 4);
         // Taking the proposals resets the byte count.
         propose(&inbox, 1);
@@ -305,15 +305,15 @@ mod tests {
         for many in [false, true] {
             let other = Arc::clone(&inbox);
             let waiting = std::thread::spawn(move || {
-                let begun = Instant::now();
-                drop(other.take(begun + Duration::from_secs(60), true));
-                begun.elapsed()
+                let started = Instant::now();
+                drop(other.take(started + Duration::from_secs(60), true));
+                started.elapsed()
             });
             std::thread::sleep(Duration::from_millis(20));
             propose(&inbox, 1);
             assert!(!waiting.is_finished());
             if many {
-                propose(&inbox, GATHERED_MAX);
+                propose(&inbox, BUFFERED_BYTES_MAX);
             } else {
                 inbox.wake();
             }
@@ -326,14 +326,14 @@ mod tests {
     fn whoever_has_a_proposal_gathered_is_told_at_the_end() {
         let inbox = Inbox::new(1000);
         drop(inbox.take(Instant::now(), true));
-        let (sender, told) = std::sync::mpsc::channel();
+        let (sender, answers) = std::sync::mpsc::channel();
         let call = Call::new(&Arc::new(AtomicUsize::new(0)), move |answer| {
             sender.send(answer).expect("it is awaited");
         });
         inbox.propose(vec![0].into(), call);
-        assert!(told.try_recv().is_err());
+        assert!(answers.try_recv().is_err());
         inbox.close();
-        assert!(told.try_recv().is_ok_and(|answer| answer.is_err()));
+        assert!(answers.try_recv().is_ok_and(|answer| answer.is_err()));
         assert!(inbox.take(soon(), true).closed);
     }
 }

@@ -62,7 +62,7 @@ use crate::{
 };
 
 /// The delay before retrying a save that the log could not accept.
-const AGAIN: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// The maximum missed ticks to replay after the thread was delayed. With more, a paused node would
 /// start an election before reading the messages that arrived in the meantime.
 const LATE_TICKS_MAX: u32 = 3;
@@ -133,9 +133,9 @@ impl Node {
         let Some(raft) = self.raft.take() else { return Ok(None) };
         let log = raft.join();
         let mut panicked = log.is_err().then_some("raft");
-        let others =
+        let workers =
             std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
-        for thread in others {
+        for thread in workers {
             if thread.join().is_err() {
                 panicked = Some("a worker");
             }
@@ -212,10 +212,10 @@ impl Runner {
         self.transport.shutdown();
         self.context.handle.leaders.publish(self.driver.core().term(), None);
         // This drops the task senders, which ends the workers and frees the state machine.
-        let (mut seed, log) = self.into_parts();
-        let given = seed.serve_repairs_only(&log, error);
-        seed.handle.inbox.close();
-        given.inspect_err(|error| seed.handle.status_cell.failed(error)).ok().map(|()| log)
+        let (mut context, log) = self.into_parts();
+        let served = context.serve_repairs_only(&log, error);
+        context.handle.inbox.close();
+        served.inspect_err(|error| context.handle.status_cell.failed(error)).ok().map(|()| log)
     }
 
     fn into_parts(self) -> (NodeContext, Log) {
@@ -227,13 +227,13 @@ impl Runner {
         let mut out = Output::default();
         loop {
             let again = std::mem::take(&mut out.retry_soon);
-            let soon = Instant::now() + AGAIN;
+            let soon = Instant::now() + RETRY_DELAY;
             let deadline = if again { next_tick.min(soon) } else { next_tick };
             let input = self.inbox.take(deadline, self.driver.is_writing());
             if input.closed {
                 return Ok(());
             }
-            let told = !input.notices.is_empty();
+            let has_notices = !input.notices.is_empty();
             if next_tick.elapsed() >= self.config.tick * LATE_TICKS_MAX {
                 // A lease that expired while this thread was blocked must not serve queued reads.
                 self.driver.time_was_lost();
@@ -261,7 +261,7 @@ impl Runner {
             self.dispatch_output(&mut out)?;
             // Publish the addresses before the leader, because clients are redirected to it
             // immediately.
-            if late > 0 || told {
+            if late > 0 || has_notices {
                 self.publish_cluster();
             }
             // After a stall the core's role is stale until it has read the inbox again.
@@ -301,8 +301,8 @@ impl Runner {
         for call in input.reads {
             self.driver.read(call);
         }
-        for order in input.admin_requests {
-            self.driver.admin_request(order, out);
+        for request in input.admin_requests {
+            self.driver.admin_request(request, out);
             self.announce_membership();
         }
         Ok(())
@@ -310,9 +310,14 @@ impl Runner {
 
     fn publish_cluster(&self) {
         let core = self.driver.core();
-        let mut lacking = self.repair_service.peers_under_repair();
-        lacking.extend((self.driver.repair_status().faulty_count > 0).then_some(core.id()));
-        self.status_cell.set_cluster(core, self.peers.silent(), self.address_overrides(), lacking);
+        let mut under_repair = self.repair_service.peers_under_repair();
+        under_repair.extend((self.driver.repair_status().faulty_count > 0).then_some(core.id()));
+        self.status_cell.set_cluster(
+            core,
+            self.peers.silent(),
+            self.address_overrides(),
+            under_repair,
+        );
     }
 
     fn dispatch_output(&mut self, out: &mut Output) -> Result<(), Error> {
@@ -333,21 +338,21 @@ impl Runner {
         for job in out.transfer_tasks.drain(..) {
             let _gone = self.transfer_worker.send(job);
         }
-        for (peer, ask) in out.repair_requests.drain(..) {
-            self.transport.send_repair_request(peer, ask).map_err(Error::Thread)?;
+        for (peer, request) in out.repair_requests.drain(..) {
+            self.transport.send_repair_request(peer, request).map_err(Error::Thread)?;
         }
-        for (peer, give) in out.repair_responses.drain(..) {
-            self.repair_service.complete(peer, give);
+        for (peer, response) in out.repair_responses.drain(..) {
+            self.repair_service.complete(peer, response);
         }
         Ok(())
     }
 
     fn measure(&mut self) {
-        let lacks = self.driver.repair_status().faulty_count;
-        let since = self.faulty_since.take().filter(|_| lacks > 0);
-        self.faulty_since = since.or_else(|| (lacks > 0).then(Instant::now));
+        let faulty = self.driver.repair_status().faulty_count;
+        let since = self.faulty_since.take().filter(|_| faulty > 0);
+        self.faulty_since = since.or_else(|| (faulty > 0).then(Instant::now));
         metrics::set_faulty_entries(
-            lacks,
+            faulty,
             self.faulty_since.map_or(Duration::ZERO, |since| since.elapsed()),
         );
         let core = self.driver.core();
@@ -366,7 +371,7 @@ impl Runner {
     fn publish(&self) {
         let (core, log) = (self.driver.core(), self.driver.log());
         let (first, snapshot) = (log.first_log_index(), log.snapshot_mark());
-        let condition = self.driver.repair_status();
+        let repair = self.driver.repair_status();
         self.status_cell.record_iteration(core.disk_hangs());
         self.status_cell.update(|status| {
             status.role = core.role();
@@ -378,14 +383,14 @@ impl Runner {
             status.last = core.last_id().index;
             status.removed = core.is_removed();
             status.snapshot = snapshot.map_or(0, |mark| mark.id.index);
-            status.standing = match (condition.tail_lost, condition.faulty_count) {
+            status.standing = match (repair.tail_lost, repair.faulty_count) {
                 (true, _) => Standing::Forgetful,
                 (false, 0) => Standing::Whole,
                 (false, _) => Standing::Lacks,
             };
             self.driver.publish(status);
-            status.lacks = condition.faulty_count;
-            status.waits_for = condition.waits_for.map(|id| id.index);
+            status.lacks = repair.faulty_count;
+            status.waits_for = repair.waits_for.map(|id| id.index);
         });
     }
 }

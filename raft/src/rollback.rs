@@ -62,7 +62,7 @@ pub(crate) struct CounterConfig {
 pub(crate) struct RollbackCounters {
     pub(crate) config: CounterConfig,
     /// Whether the node may still vote or acknowledge entries, so that a rollback matters.
-    promises: bool,
+    checks_rollback: bool,
     state: Mutex<State>,
 }
 
@@ -103,26 +103,26 @@ impl Default for RollbackCounters {
 
 impl RollbackCounters {
     /// Loads the counters from the log.
-    pub(crate) fn of(log: &Log, pace: CounterConfig) -> Result<Self, Error> {
-        Self::from_slot(&log.meta(SLOT).unwrap_or_default(), pace, log.durable() < log.written())
+    pub(crate) fn of(log: &Log, config: CounterConfig) -> Result<Self, Error> {
+        Self::from_slot(&log.meta(SLOT).unwrap_or_default(), config, log.durable() < log.written())
     }
 
     /// Decodes the slot's value. `in_doubt` means that the value is not known to be durable.
     pub(crate) fn from_slot(
         bytes: &[u8],
-        pace: CounterConfig,
+        config: CounterConfig,
         in_doubt: bool,
     ) -> Result<Self, Error> {
         let (floor, rows) = decode(bytes).ok_or(Error::Configuration)?;
-        Ok(Self::new(pace, rows, floor, in_doubt))
+        Ok(Self::new(config, rows, floor, in_doubt))
     }
 
     /// Disables the check for a node that will never participate again, and only serves repairs.
     pub(crate) fn without_rollback_check(self) -> Self {
-        Self { promises: false, ..self }
+        Self { checks_rollback: false, ..self }
     }
 
-    fn new(pace: CounterConfig, rows: BTreeMap<NodeId, Row>, floor: u64, in_doubt: bool) -> Self {
+    fn new(config: CounterConfig, rows: BTreeMap<NodeId, Row>, floor: u64, in_doubt: bool) -> Self {
         let state = State {
             rows,
             floor,
@@ -134,9 +134,9 @@ impl RollbackCounters {
             connected: BTreeMap::new(),
             current: BTreeSet::new(),
             answered: BTreeSet::new(),
-            steps: Rng::new(pace.seed),
+            steps: Rng::new(config.seed),
         };
-        Self { config: pace, promises: true, state: Mutex::new(state) }
+        Self { config, checks_rollback: true, state: Mutex::new(state) }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -162,16 +162,16 @@ impl RollbackCounters {
 
     /// Checks and records the peer's counters. Returns false if the peer has received a higher
     /// counter than this node holds, which means that this node was rolled back.
-    pub(crate) fn compare(&self, peer: NodeId, said: CounterExchange) -> bool {
+    pub(crate) fn compare(&self, peer: NodeId, received: CounterExchange) -> bool {
         let state = self.lock();
         // A copy of this directory may already hold, and have sent, a value that is still in flight
         // here.
         let newest = state.raised.get(&peer).copied().unwrap_or_else(|| state.own(peer));
         drop(state);
-        if said.heard > newest && self.promises {
+        if received.heard > newest && self.checks_rollback {
             return false;
         }
-        self.on_peer_counter(peer, said.own);
+        self.on_peer_counter(peer, received.own);
         self.mark_answered(peer);
         true
     }
@@ -196,7 +196,7 @@ impl RollbackCounters {
     /// Counts the peer as connected until the returned guard is dropped.
     pub(crate) fn connected(self: &Arc<Self>, peer: NodeId) -> Connected {
         *self.lock().connected.entry(peer).or_default() += 1;
-        Connected { numbers: Arc::clone(self), peer }
+        Connected { counters: Arc::clone(self), peer }
     }
 
     /// The connected peers that support protocol version 4.
@@ -250,7 +250,7 @@ impl RollbackCounters {
             return None;
         }
         state.offered = state.changes;
-        state.make_room(membership);
+        state.evict_excess(membership);
         Some(state.encode())
     }
 
@@ -263,16 +263,16 @@ impl RollbackCounters {
     /// Records that the written value is durable. Returns the counters to send to peers.
     pub(crate) fn durable(&self) -> Vec<(NodeId, u64)> {
         let mut state = self.lock();
-        let mut news = std::mem::take(&mut state.raised);
-        for (peer, number) in &news {
+        let mut updates = std::mem::take(&mut state.raised);
+        for (peer, number) in &updates {
             let heard = state.rows.get(peer).map_or(0, |row| row.heard);
             state.rows.insert(*peer, Row { own: *number, heard });
         }
         if std::mem::take(&mut state.in_doubt) {
             let all = state.connected.keys().map(|peer| (*peer, state.own(*peer)));
-            news.extend(all);
+            updates.extend(all);
         }
-        news.into_iter().collect()
+        updates.into_iter().collect()
     }
 }
 
@@ -281,7 +281,7 @@ impl State {
         self.rows.get(&peer).map_or(self.floor, |row| row.own)
     }
 
-    fn make_room(&mut self, membership: &Membership) {
+    fn evict_excess(&mut self, membership: &Membership) {
         if self.rows.len() <= PEERS_MAX {
             return;
         }
@@ -310,27 +310,27 @@ fn decode(bytes: &[u8]) -> Option<(u64, BTreeMap<NodeId, Row>)> {
     if bytes.is_empty() {
         return Some((0, BTreeMap::new()));
     }
-    let (numbers, rest) = bytes.as_chunks::<8>();
-    let (floor, rows) = numbers.split_first()?;
+    let (counters, rest) = bytes.as_chunks::<8>();
+    let (floor, rows) = counters.split_first()?;
     let number = |bytes: &[u8; 8]| u64::from_le_bytes(*bytes);
     let (rows, left) = rows.as_chunks::<3>();
-    let whole = rest.is_empty() && left.is_empty() && rows.len() <= PEERS_MAX;
+    let valid = rest.is_empty() && left.is_empty() && rows.len() <= PEERS_MAX;
     let row = |[peer, own, heard]: &[[u8; 8]; 3]| {
         (number(peer), Row { own: number(own), heard: number(heard) })
     };
-    whole.then(|| (number(floor), rows.iter().map(row).collect()))
+    valid.then(|| (number(floor), rows.iter().map(row).collect()))
 }
 
 /// Marks a peer as connected until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Connected {
-    numbers: Arc<RollbackCounters>,
+    counters: Arc<RollbackCounters>,
     peer: NodeId,
 }
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        let mut state = self.numbers.lock();
+        let mut state = self.counters.lock();
         let left = state.connected.get_mut(&self.peer).map_or(0, |count| {
             *count -= 1;
             *count
@@ -351,33 +351,33 @@ mod tests {
         Arc::new(RollbackCounters::new(CounterConfig::default(), rows, floor, false))
     }
 
-    fn save(numbers: &RollbackCounters) -> Bytes {
-        let value = numbers.unsaved(&Membership::default()).expect("something new");
-        numbers.saved();
-        assert_eq!(numbers.unsaved(&Membership::default()), None);
+    fn save(counters: &RollbackCounters) -> Bytes {
+        let value = counters.unsaved(&Membership::default()).expect("something new");
+        counters.saved();
+        assert_eq!(counters.unsaved(&Membership::default()), None);
         value
     }
 
     #[test]
     fn a_number_counts_once_it_is_durable_and_only_for_peers_that_are_there() {
-        let numbers = Arc::new(RollbackCounters::default());
-        assert!(!numbers.raise(), "nobody is there");
+        let counters = Arc::new(RollbackCounters::default());
+        assert!(!counters.raise(), "nobody is there");
         for peer in [2, 3] {
-            assert!(numbers.compare(peer, CounterExchange::default()));
+            assert!(counters.compare(peer, CounterExchange::default()));
         }
-        let old = save(&numbers);
-        let second = numbers.connected(2);
-        assert!(numbers.raise());
-        let new = save(&numbers);
-        assert_eq!(numbers.exchange_for(2).own, 0, "it is not durable");
-        assert!(!numbers.raise(), "one at a time");
-        let told = numbers.durable();
-        let [(2, number)] = told[..] else { panic!("{told:?}") };
-        assert_eq!(numbers.exchange_for(2).own, number);
-        assert!(!numbers.raise(), "nothing was promised since");
-        numbers.mark_raise_due();
+        let old = save(&counters);
+        let second = counters.connected(2);
+        assert!(counters.raise());
+        let new = save(&counters);
+        assert_eq!(counters.exchange_for(2).own, 0, "it is not durable");
+        assert!(!counters.raise(), "one at a time");
+        let sent = counters.durable();
+        let [(2, number)] = sent[..] else { panic!("{sent:?}") };
+        assert_eq!(counters.exchange_for(2).own, number);
+        assert!(!counters.raise(), "nothing was promised since");
+        counters.mark_raise_due();
         drop(second);
-        assert!(!numbers.raise(), "nobody is there any more");
+        assert!(!counters.raise(), "nobody is there any more");
         let (before, after) = (restarted(&old), restarted(&new));
         let heard = |heard| CounterExchange { heard, own: 0 };
         assert!(after.compare(2, heard(number)) && !after.compare(2, heard(number + 1)));
@@ -387,22 +387,22 @@ mod tests {
 
     #[test]
     fn peers_that_do_not_fit_are_known_by_the_highest_number_of_them_all() {
-        let numbers = Arc::new(RollbackCounters::default());
+        let counters = Arc::new(RollbackCounters::default());
         let all: Vec<_> = (1..=300).collect();
         let connected: Vec<_> = all
             .iter()
             .map(|peer| {
-                numbers.on_peer_counter(*peer, 7);
-                numbers.connected(*peer)
+                counters.on_peer_counter(*peer, 7);
+                counters.connected(*peer)
             })
             .collect();
-        assert!(numbers.raise());
+        assert!(counters.raise());
         // Make the raise durable before the save evicts any peer.
-        let told = numbers.durable();
-        let value = save(&numbers);
+        let sent = counters.durable();
+        let value = save(&counters);
         assert!(value.len() <= 4096, "{} bytes", value.len());
         let restarted = restarted(&value);
-        for (peer, heard) in told {
+        for (peer, heard) in sent {
             assert!(restarted.compare(peer, CounterExchange { heard, own: 0 }), "node {peer}");
         }
         drop(connected);

@@ -110,7 +110,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         let table = Arc::make_mut(&mut self.table);
         let mut fresh = Vec::with_capacity(commands.len());
         // Commands of this batch that have no reply yet.
-        let mut under_way = BTreeMap::new();
+        let mut in_batch = BTreeMap::new();
         let mut plans = Vec::with_capacity(commands.len());
         for command in commands {
             let plan = match Request::decode(&command.data) {
@@ -132,10 +132,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
                     match table.begin(client, serial, answered_below, seen) {
                         store::Begin::Fresh => {
                             fresh.push(Command { data, ..command.clone() });
-                            under_way.insert((client, serial), fresh.len() - 1);
+                            in_batch.insert((client, serial), fresh.len() - 1);
                             Plan::Applied { reply: fresh.len() - 1, client, serial }
                         }
-                        store::Begin::Known(answer) => match under_way.get(&(client, serial)) {
+                        store::Begin::Known(answer) => match in_batch.get(&(client, serial)) {
                             Some(reply) => Plan::Again(*reply),
                             None => Plan::Known(answer),
                         },

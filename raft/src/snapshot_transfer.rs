@@ -59,7 +59,7 @@ impl SnapshotTransferWorker {
     pub(crate) fn work(&mut self, job: TransferTask) {
         match job {
             TransferTask::Offer { to, id } => self.offer(to, id),
-            TransferTask::SendChunk { to, id, offset } => self.piece(to, id, offset),
+            TransferTask::SendChunk { to, id, offset } => self.read_chunk(to, id, offset),
             TransferTask::Close { to } => drop(self.sending.remove(&to)),
             TransferTask::Received { from, chunk } => self.received(from, &chunk),
         }
@@ -80,7 +80,7 @@ impl SnapshotTransferWorker {
         self.inbox.report(Report::ChunkRead { to, chunk });
     }
 
-    fn piece(&mut self, to: NodeId, id: EntryId, offset: u64) {
+    fn read_chunk(&mut self, to: NodeId, id: EntryId, offset: u64) {
         let Some(snapshot) = self.sending.get_mut(&to).filter(|s| s.id() == id) else { return };
         if offset >= snapshot.len() {
             return; // The follower has every chunk, and acknowledges after installing.

@@ -175,7 +175,7 @@ pub(crate) struct StatusCell {
     cluster: Mutex<Cluster>,
     refusals: Mutex<Refusals>,
     /// When the Raft thread last completed an iteration, and whether the disk was stalled then.
-    round: Mutex<(Instant, bool)>,
+    last_iteration: Mutex<(Instant, bool)>,
 }
 
 /// The cluster as a node sees it.
@@ -226,7 +226,7 @@ impl StatusCell {
             status: Mutex::new(status),
             cluster: Mutex::default(),
             refusals: Mutex::default(),
-            round: Mutex::new((Instant::now(), false)),
+            last_iteration: Mutex::new((Instant::now(), false)),
         }
     }
 
@@ -316,11 +316,13 @@ impl StatusCell {
     }
 
     pub(crate) fn record_iteration(&self, disk_hangs: bool) {
-        *self.round.lock().unwrap_or_else(PoisonError::into_inner) = (Instant::now(), disk_hangs);
+        *self.last_iteration.lock().unwrap_or_else(PoisonError::into_inner) =
+            (Instant::now(), disk_hangs);
     }
 
     pub(crate) fn health(&self) -> Health {
-        let (last, disk_hangs) = *self.round.lock().unwrap_or_else(PoisonError::into_inner);
+        let (last, disk_hangs) =
+            *self.last_iteration.lock().unwrap_or_else(PoisonError::into_inner);
         Health { disk_hangs, silent: last.elapsed() }
     }
 

@@ -66,7 +66,7 @@ impl Handle {
         data: Bytes,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
-        let call = self.call(|| told(&data), done);
+        let call = self.call(|| describe_command(&data), done);
         if self.is_full() {
             return call.answer(Err(ProposeError::Busy));
         }
@@ -82,7 +82,7 @@ impl Handle {
         placed: impl FnOnce(EntryId) + Send + 'static,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
-        let call = self.call(|| told(&data), done).with_append_callback(placed);
+        let call = self.call(|| describe_command(&data), done).with_append_callback(placed);
         if self.is_full() {
             return call.answer(Err(ProposeError::Busy));
         }
@@ -102,7 +102,7 @@ impl Handle {
         let mut full = false;
         let mut taken = Vec::new();
         for (data, done) in commands {
-            let call = self.call(|| told(&data), done);
+            let call = self.call(|| describe_command(&data), done);
             full = full || self.is_full();
             if full {
                 call.answer(Err(ProposeError::Busy));
@@ -152,16 +152,16 @@ impl Handle {
         done: impl FnOnce(Result<Index, OrderError>) + Send + 'static,
     ) {
         let change = request.change.clone();
-        let order = if request.force { AdminRequest::ForceChange } else { AdminRequest::Change };
+        let kind = if request.force { AdminRequest::ForceChange } else { AdminRequest::Change };
         tracing::info!("membership change requested: {request}");
         let done = move |result| {
-            let result = flat(result);
+            let result = flatten(result);
             request.log_outcome(result);
             done(result);
         };
         let call = self.call(|| format!("{change:?}"), done);
         self.watchdog.track_writes([&call]);
-        self.inbox.admin_request(order(change, call));
+        self.inbox.admin_request(kind(change, call));
     }
 
     /// Transfers leadership to voter `to`, or to the most up-to-date voter if `to` is `None`.
@@ -174,7 +174,7 @@ impl Handle {
         to: Option<NodeId>,
         done: impl FnOnce(Result<NodeId, OrderError>) + Send + 'static,
     ) {
-        let call = self.call(|| format!("transfer to {to:?}"), |result| done(flat(result)));
+        let call = self.call(|| format!("transfer to {to:?}"), |result| done(flatten(result)));
         self.watchdog.track_writes([&call]);
         self.inbox.admin_request(AdminRequest::Transfer(to, call));
     }
@@ -183,7 +183,7 @@ impl Handle {
     /// leader. Committed entries that survive only on the absent voters are lost. One call on any
     /// reachable voter is enough. `done` receives whether an election was being delayed.
     pub fn end_grace_period(&self, done: impl FnOnce(Result<bool, OrderError>) + Send + 'static) {
-        let call = self.call(|| "end the grace period".to_owned(), |result| done(flat(result)));
+        let call = self.call(|| "end the grace period".to_owned(), |result| done(flatten(result)));
         self.watchdog.track_writes([&call]);
         self.inbox.admin_request(AdminRequest::EndGrace(call));
     }
@@ -263,10 +263,10 @@ impl std::fmt::Debug for Handle {
 }
 
 /// Describes a command for the trace, which never contains payloads.
-fn told(command: &Bytes) -> String {
+fn describe_command(command: &Bytes) -> String {
     format!("command of {} bytes", command.len())
 }
 
-fn flat<T>(result: Result<Result<T, Refused>, ProposeError>) -> Result<T, OrderError> {
+fn flatten<T>(result: Result<Result<T, Refused>, ProposeError>) -> Result<T, OrderError> {
     result?.map_err(OrderError::Refused)
 }

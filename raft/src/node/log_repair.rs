@@ -34,48 +34,48 @@ impl RecoveryMode {
     /// Fetches all missing data and repairs the log. Records `refused_by` in the repaired log.
     pub(super) fn repair_log(
         &mut self,
-        mut patient: Box<Patient>,
+        mut damaged: Box<Patient>,
         refused_by: Option<NodeId>,
     ) -> Result<RepairOutcome, Error> {
-        let (id, begun) = (self.id(), Instant::now());
-        let mut mending = LogRepair::default();
-        let mut told = false;
-        while let Some(want) = patient.wants() {
-            let ask = mending.next_request(&want)?;
+        let (id, started) = (self.id(), Instant::now());
+        let mut repair = LogRepair::default();
+        let mut logged = false;
+        while let Some(want) = damaged.wants() {
+            let request = repair.next_request(&want)?;
             if let Some((count, range)) = extent(&want) {
                 self.publish_missing(count, range.0);
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut logged, true) {
                     tracing::info!("{}", logging::faulty_entries(id, count, range, &self.peers()));
                 }
             }
-            let answer = match self.request(ask) {
-                Err(Error::Disowned { by }) => return Ok(RepairOutcome::Refused(patient, by)),
+            let answer = match self.request(request) {
+                Err(Error::Disowned { by }) => return Ok(RepairOutcome::Refused(damaged, by)),
                 answer => answer?,
             };
-            let Some((from, ask, give)) = answer else { return Ok(RepairOutcome::Stopped) };
-            mending.on_response(&mut patient, (from, &ask, give)).map_err(Error::Log)?;
+            let Some((from, request, response)) = answer else { return Ok(RepairOutcome::Stopped) };
+            repair.on_response(&mut damaged, (from, &request, response)).map_err(Error::Log)?;
         }
         // The lost tail must be recorded atomically with the segment that drops it.
-        let lost = patient.lost_end().then(|| patient.hard_state().term);
-        let mut promises = boot::slots_after_repair(lost);
-        promises.extend(refused_by.map(identity::rejected_slot));
-        match patient.mend(&promises) {
+        let lost = damaged.lost_end().then(|| damaged.hard_state().term);
+        let mut slots = boot::slots_after_repair(lost);
+        slots.extend(refused_by.map(identity::rejected_slot));
+        match damaged.mend(&slots) {
             // Participating could resurrect entries that the cluster has overwritten.
-            Ok((mut log, _)) if !mending.is_applied_to(&log) => {
+            Ok((mut log, _)) if !repair.is_applied_to(&log) => {
                 boot::mark_vote_in_doubt(&mut log)?;
                 tracing::error!("the log was mended, and does not hold what the others gave");
                 Err(Error::VoteInDoubt)
             }
             Ok((log, _)) => {
-                metrics::entries_repaired(usize::try_from(mending.entries).unwrap_or(usize::MAX));
+                metrics::entries_repaired(usize::try_from(repair.entries).unwrap_or(usize::MAX));
                 match lost {
                     Some(_) => tracing::info!(
                         "node {id} lost the end of its log: it follows, and does not lead before a \
                          leader has sent that again"
                     ),
                     None => {
-                        let took = begun.elapsed();
-                        let text = logging::repaired(id, took, mending.entries, &mending.sources);
+                        let took = started.elapsed();
+                        let text = logging::repaired(id, took, repair.entries, &repair.sources);
                         tracing::info!("{text}");
                     }
                 }

@@ -46,22 +46,22 @@ impl Contacts {
     }
 
     pub(super) fn endpoints(&self, config: &NodeConfig) -> BTreeMap<NodeId, Vec<Endpoint>> {
-        let place = |(id, address): (&NodeId, &SocketAddr)| {
-            let place = match self.hosts.get(id) {
+        let endpoint = |(id, address): (&NodeId, &SocketAddr)| {
+            let endpoint = match self.hosts.get(id) {
                 Some(host) => vec![Endpoint::Named(Host::new(host, address.port()))],
                 None if address.ip().is_unspecified() => Vec::new(),
                 None => vec![Endpoint::At(*address)],
             };
-            (*id, place)
+            (*id, endpoint)
         };
-        config.peers.iter().map(place).collect()
+        config.peers.iter().map(endpoint).collect()
     }
 }
 
 /// The in-memory information about peers.
 pub(super) struct Peers {
     /// The endpoints from the start-up configuration.
-    given: BTreeMap<NodeId, Vec<Endpoint>>,
+    startup_endpoints: BTreeMap<NodeId, Vec<Endpoint>>,
     /// Whether the addresses in the log are ignored.
     relocated: bool,
     /// The configuration with which the relocation ended, until its slot is cleared.
@@ -78,19 +78,19 @@ pub(super) struct Peers {
     known: BTreeMap<NodeId, Vec<Endpoint>>,
     /// The record that each node, including this one, has announced. The flag below is set until
     /// the transport has been updated.
-    said: BTreeMap<NodeId, Member>,
-    said_is_news: bool,
+    announced: BTreeMap<NodeId, Member>,
+    endpoints_stale: bool,
     /// The nodes whose announcement is newer than their record in the log, with the log's last
     /// index at the time of the announcement.
-    unheeded: BTreeMap<NodeId, Index>,
+    unrecorded: BTreeMap<NodeId, Index>,
     /// The address at which each peer reaches this node.
     reached_at: BTreeMap<NodeId, SocketAddr>,
     /// The most recent leader other than this node.
-    led_before: Option<NodeId>,
+    previous_leader: Option<NodeId>,
     /// The members that are not responding to the leader, and when that was last updated.
     silent: Option<(BTreeSet<NodeId>, Instant)>,
     /// Ticks since the leader last broadcast that set.
-    silent_told: u32,
+    ticks_since_broadcast: u32,
 }
 
 impl Peers {
@@ -103,7 +103,7 @@ impl Peers {
         relocated: bool,
     ) -> Self {
         Self {
-            given: contacts.endpoints(config),
+            startup_endpoints: contacts.endpoints(config),
             relocated,
             confirmed_at: None,
             began_at: last,
@@ -111,13 +111,13 @@ impl Peers {
             leaving: BTreeSet::new(),
             were_members: first.members().keys().copied().collect(),
             known: BTreeMap::new(),
-            said: BTreeMap::from([(config.id, contacts.member(config, config.id))]),
-            said_is_news: false,
-            unheeded: BTreeMap::from([(config.id, last)]),
+            announced: BTreeMap::from([(config.id, contacts.member(config, config.id))]),
+            endpoints_stale: false,
+            unrecorded: BTreeMap::from([(config.id, last)]),
             reached_at: BTreeMap::new(),
-            led_before: None,
+            previous_leader: None,
             silent: None,
-            silent_told: 0,
+            ticks_since_broadcast: 0,
         }
     }
 
@@ -133,10 +133,10 @@ impl Peers {
 }
 
 /// Moves or inserts `address` at the front of the list.
-fn prefer(places: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
+fn prefer(endpoints: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
     let Some(address) = address else { return };
-    places.retain(|place| *place != Endpoint::At(address));
-    places.insert(0, Endpoint::At(address));
+    endpoints.retain(|endpoint| *endpoint != Endpoint::At(address));
+    endpoints.insert(0, Endpoint::At(address));
 }
 
 impl Runner {
@@ -151,42 +151,42 @@ impl Runner {
         let leaving = core.followers().into_iter().flatten().filter(|(_, p)| p.leaving.is_some());
         let leaving: BTreeSet<_> = leaving.map(|(id, _)| *id).collect();
         let configurations = core.configurations();
-        let news = std::mem::take(&mut known.said_is_news);
-        if configurations == known.configured && leaving == known.leaving && !news {
+        let changed = std::mem::take(&mut known.endpoints_stale);
+        if configurations == known.configured && leaving == known.leaving && !changed {
             return Ok(());
         }
         // Discard an announcement once a later configuration has changed that member's record,
         // whether in response to it or at an operator's request.
         if let (Some(before), Some(now)) = (known.configured.first(), configurations.first()) {
             let of = |of: &Configuration, id: &NodeId| of.membership.members().get(id).cloned();
-            known.unheeded.retain(|id, at| of(before, id) == of(now, id) || now.index <= *at);
+            known.unrecorded.retain(|id, at| of(before, id) == of(now, id) || now.index <= *at);
         }
         known.configured = configurations.to_vec();
         let named = |id: &NodeId| configurations.iter().any(|c| c.membership.contains(*id));
-        let mut peers = known.given.clone();
+        let mut peers = known.startup_endpoints.clone();
         for configuration in configurations {
             known.were_members.extend(configuration.membership.members().keys());
             let trusted = known.trusts_log(core.id());
             for (id, member) in configuration.membership.members() {
-                let places = peers.entry(*id).or_default();
+                let endpoints = peers.entry(*id).or_default();
                 match member.address.filter(|_| trusted).map(Endpoint::At) {
                     // The start-up configuration is newer than entries that were already in the
                     // log.
                     Some(old) if configuration.index <= known.began_at => {
-                        places.extend((!places.contains(&old)).then_some(old));
+                        endpoints.extend((!endpoints.contains(&old)).then_some(old));
                     }
-                    Some(_) => prefer(places, member.address),
+                    Some(_) => prefer(endpoints, member.address),
                     None => {}
                 }
             }
         }
-        for (id, member) in &known.said {
+        for (id, member) in &known.announced {
             prefer(peers.entry(*id).or_default(), member.address);
         }
         known.known.append(&mut peers.clone());
         peers.retain(|id, _| named(id) || !known.were_members.contains(id));
-        let told = leaving.iter().filter_map(|id| Some((*id, known.known.get(id)?.clone())));
-        peers.extend(told);
+        let informed = leaving.iter().filter_map(|id| Some((*id, known.known.get(id)?.clone())));
+        peers.extend(informed);
         known.leaving = leaving;
         if core.is_removed() {
             tracing::warn!(id = core.id(), "this node is no member of the cluster any more");
@@ -198,8 +198,9 @@ impl Runner {
         let peers = &mut self.peers;
         match notice {
             Notice::Place(member) if member.about.len() <= ABOUT_MAX => {
-                peers.unheeded.insert(from, self.driver.core().last_id().index);
-                peers.said_is_news |= peers.said.insert(from, member.clone()) != Some(member);
+                peers.unrecorded.insert(from, self.driver.core().last_id().index);
+                peers.endpoints_stale |=
+                    peers.announced.insert(from, member.clone()) != Some(member);
             }
             Notice::Place(_) => {}
             Notice::Reached(address) => drop(peers.reached_at.insert(from, address)),
@@ -218,17 +219,18 @@ impl Runner {
     pub(super) fn tick_peers_as_leader(&mut self) {
         let core = self.driver.core();
         if core.role() != RoleName::Leader {
-            self.peers.led_before = core.leader().or(self.peers.led_before);
+            self.peers.previous_leader = core.leader().or(self.peers.previous_leader);
             return;
         }
-        self.tell_who_is_silent();
+        self.broadcast_silent();
         // One change at a time: the next is accepted only after this one has committed.
         if let Some((id, member)) = self.moved().pop_first() {
             self.driver.try_change(&Change::Update { id, member });
             self.announce_membership();
         } else if self.peers.relocated {
             let mut stale = self.unconfirmed(self.driver.core().membership()).into_iter();
-            if let Some((id, member)) = stale.find(|(id, _)| !self.peers.said.contains_key(id)) {
+            if let Some((id, member)) = stale.find(|(id, _)| !self.peers.announced.contains_key(id))
+            {
                 self.driver.try_change(&Change::Update { id, member });
                 self.announce_membership();
             }
@@ -245,7 +247,7 @@ impl Runner {
             }
             self.peers.confirmed_at = configurations.first().map(|committed| committed.index);
             self.peers.relocated = false;
-            self.peers.said_is_news = true;
+            self.peers.endpoints_stale = true;
         }
         // Until the stored commit index gets there, a restart brings back an older configuration.
         let log = self.driver.log_mut();
@@ -257,7 +259,7 @@ impl Runner {
     fn unconfirmed(&self, membership: &Membership) -> BTreeMap<NodeId, Member> {
         let unconfirmed = membership.members().iter().filter_map(|(id, stored)| {
             let configured = || self.context.contacts.member(&self.context.config, *id);
-            let current = self.peers.said.get(id).cloned().unwrap_or_else(configured);
+            let current = self.peers.announced.get(id).cloned().unwrap_or_else(configured);
             // A node with a wildcard address learns its own only from the peers that reach it.
             let address = stored.address?;
             let is_reached = *id == self.context.config.id
@@ -277,14 +279,14 @@ impl Runner {
         overrides
     }
 
-    fn tell_who_is_silent(&mut self) {
+    fn broadcast_silent(&mut self) {
         let core = self.driver.core();
-        let silent = core.silent(self.peers.led_before);
+        let silent = core.silent(self.peers.previous_leader);
         let before = self.peers.silent.replace((silent.clone(), Instant::now()));
-        self.peers.silent_told += 1;
-        let is_news = before.is_none_or(|(before, _)| before != silent);
-        if is_news || self.peers.silent_told >= self.config.election_ticks_min {
-            self.peers.silent_told = 0;
+        self.peers.ticks_since_broadcast += 1;
+        let changed = before.is_none_or(|(before, _)| before != silent);
+        if changed || self.peers.ticks_since_broadcast >= self.config.election_ticks_min {
+            self.peers.ticks_since_broadcast = 0;
             for id in core.membership().members().keys() {
                 self.transport.send_notice(*id, Notice::Silent(silent.iter().copied().collect()));
             }
@@ -304,12 +306,12 @@ impl Runner {
                 None => core.role() != RoleName::Leader,
             },
         };
-        let said = peers.said.iter().filter(|(id, _)| peers.unheeded.contains_key(id));
-        let moved = said.filter_map(|(id, said)| {
+        let announced = peers.announced.iter().filter(|(id, _)| peers.unrecorded.contains_key(id));
+        let moved = announced.filter_map(|(id, announced)| {
             let stored = members.get(id)?;
-            let about = if said.about.is_empty() { &stored.about } else { &said.about };
-            let member = Member { address: said.address, about: about.clone() };
-            (member != *stored && is_there(*id, said.address?)).then_some((*id, member))
+            let about = if announced.about.is_empty() { &stored.about } else { &announced.about };
+            let member = Member { address: announced.address, about: about.clone() };
+            (member != *stored && is_there(*id, announced.address?)).then_some((*id, member))
         });
         moved.collect()
     }

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// How often to retry a repair that failed because the disk is full.
-const ROOM_EVERY: Duration = Duration::from_secs(2);
+const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
 
 /// The result of opening the log.
 pub(super) enum OpenedLog {
@@ -80,26 +80,27 @@ impl LogInfo {
         })
     }
 
-    fn of_damaged_log(patient: &Patient, config: &NodeConfig) -> Result<Self, Error> {
+    fn of_damaged_log(damaged: &Patient, config: &NodeConfig) -> Result<Self, Error> {
         Ok(Self {
-            log_id: patient.log_id(),
-            incarnation: patient.incarnation(),
-            seen_peers: patient.meta(boot::SEEN_SLOT).unwrap_or_default(),
-            counters: patient.meta(rollback::SLOT).unwrap_or_default(),
+            log_id: damaged.log_id(),
+            incarnation: damaged.incarnation(),
+            seen_peers: damaged.meta(boot::SEEN_SLOT).unwrap_or_default(),
+            counters: damaged.meta(rollback::SLOT).unwrap_or_default(),
             in_doubt: false,
             skip_connect: false,
-            members: boot::members(|slot| patient.meta(slot))?,
-            relocated: is_relocated(config, |slot| patient.meta(slot))?,
-            reader: patient.reader().map_err(Error::Log)?,
-            snapshots: patient.snapshots(),
+            members: boot::members(|slot| damaged.meta(slot))?,
+            relocated: is_relocated(config, |slot| damaged.meta(slot))?,
+            reader: damaged.reader().map_err(Error::Log)?,
+            snapshots: damaged.snapshots(),
         })
     }
 
     /// Adds the addresses stored in the log to the configured endpoints.
-    fn add_places(&self, places: &mut BTreeMap<NodeId, Vec<Endpoint>>) {
+    fn add_endpoints(&self, endpoints: &mut BTreeMap<NodeId, Vec<Endpoint>>) {
         for (id, member) in self.members.members() {
-            let (known, place) = (places.entry(*id).or_default(), member.address.map(Endpoint::At));
-            known.extend(place.filter(|place| !self.relocated && !known.contains(place)));
+            let (known, endpoint) =
+                (endpoints.entry(*id).or_default(), member.address.map(Endpoint::At));
+            known.extend(endpoint.filter(|endpoint| !self.relocated && !known.contains(endpoint)));
         }
     }
 
@@ -122,13 +123,13 @@ impl NodeContext {
     }
 
     /// Repairs the node's data and then runs the node.
-    pub(super) fn recover<S: StateMachine>(self, found: OpenedLog, machine: S) -> Option<Log> {
-        let Handle { inbox, status_cell: board, .. } = self.handle.clone();
-        match self.repair_and_boot(found, machine) {
+    pub(super) fn recover<S: StateMachine>(self, opened: OpenedLog, machine: S) -> Option<Log> {
+        let Handle { inbox, status_cell, .. } = self.handle.clone();
+        match self.repair_and_boot(opened, machine) {
             Ok(runner) => runner?.run(),
             Err(error) => {
                 inbox.close();
-                board.failed(&error);
+                status_cell.failed(&error);
                 None
             }
         }
@@ -137,12 +138,12 @@ impl NodeContext {
     /// Returns `None` if the node shuts down before it can participate.
     fn repair_and_boot<S: StateMachine>(
         mut self,
-        found: OpenedLog,
+        opened: OpenedLog,
         machine: S,
     ) -> Result<Option<Runner>, Error> {
-        let log = match found {
+        let log = match opened {
             OpenedLog::Log(log) => log,
-            OpenedLog::Damaged(patient) => match self.repair_log(patient)? {
+            OpenedLog::Damaged(damaged) => match self.repair_log(damaged)? {
                 Some(log) => log,
                 None => return Ok(None),
             },
@@ -152,10 +153,10 @@ impl NodeContext {
             && self.standing_after_error(error) == Some(Standing::Patient)
         {
             self.publish_standing(Standing::Patient);
-            let mut ward =
+            let mut mode =
                 self.recovery_mode(&LogInfo::of(&log, &self.config)?, Standing::Patient)?;
-            let fetched = ward.fetch_snapshot(&mut log);
-            drop(ward);
+            let fetched = mode.fetch_snapshot(&mut log);
+            drop(mode);
             match fetched {
                 Ok(true) => Booted { log, machine, boot } = self.boot(log, machine)?,
                 Ok(false) => return Ok(None),
@@ -172,57 +173,57 @@ impl NodeContext {
     }
 
     /// Returns `None` if the node shuts down while in recovery mode.
-    fn repair_log(&mut self, mut patient: Box<Patient>) -> Result<Option<Log>, Error> {
-        let owner = identity::check(|slot| patient.meta(slot), self.config.id, self.config.cluster);
+    fn repair_log(&mut self, mut damaged: Box<Patient>) -> Result<Option<Log>, Error> {
+        let owner = identity::check(|slot| damaged.meta(slot), self.config.id, self.config.cluster);
         let mut refused_by = match owner {
             Err(Error::Disowned { by }) => Some(by),
             owner => owner.map(|_| None)?,
         };
         loop {
-            let source = LogInfo::of_damaged_log(&patient, &self.config)?;
-            let never_again = patient.vote_in_doubt() || refused_by.is_some();
-            let standing = if never_again { Standing::Replace } else { Standing::Patient };
+            let info = LogInfo::of_damaged_log(&damaged, &self.config)?;
+            let must_replace = damaged.vote_in_doubt() || refused_by.is_some();
+            let standing = if must_replace { Standing::Replace } else { Standing::Patient };
             match refused_by {
-                _ if patient.vote_in_doubt() => self.is_replaced(refused_by, patient.why()),
-                Some(by) => self.is_replaced(refused_by, &Error::Disowned { by }),
+                _ if damaged.vote_in_doubt() => self.report_must_replace(refused_by, damaged.why()),
+                Some(by) => self.report_must_replace(refused_by, &Error::Disowned { by }),
                 None => self.publish_standing(standing),
             }
-            let mut ward = self.recovery_mode(&source, standing)?;
-            if patient.vote_in_doubt() {
-                ward.serve();
+            let mut mode = self.recovery_mode(&info, standing)?;
+            if damaged.vote_in_doubt() {
+                mode.serve();
                 return Ok(None);
             }
-            match ward.repair_log(patient, refused_by) {
+            match mode.repair_log(damaged, refused_by) {
                 Ok(RepairOutcome::Log(mut log)) => {
-                    drop(ward);
+                    drop(mode);
                     prepare_unless_rejected(&self.config, &mut log)?;
                     return Ok(Some(log));
                 }
                 Ok(RepairOutcome::Stopped) => return Ok(None),
                 // Finish the repair anyway: peers may need this node's data, and the repaired log
                 // records the rejection.
-                Ok(RepairOutcome::Refused(again, by)) => (patient, refused_by) = (again, Some(by)),
+                Ok(RepairOutcome::Refused(again, by)) => (damaged, refused_by) = (again, Some(by)),
                 Err(Error::Log(error @ LogError::Full { .. })) => {
                     tracing::warn!(%error, "the disk is full: the node waits for room to mend its log");
-                    if !ward.serve_for(ROOM_EVERY) {
+                    if !mode.serve_for(DISK_FULL_RETRY) {
                         return Ok(None);
                     }
-                    drop(ward);
+                    drop(mode);
                     // Reopen as after a restart. The data fetched so far is still on disk.
                     match open(&self.config, self.repair_enabled)?.0 {
                         OpenedLog::Log(log) => return Ok(Some(log)),
-                        OpenedLog::Damaged(again) => patient = again,
+                        OpenedLog::Damaged(again) => damaged = again,
                     }
                 }
                 // Keep serving repairs to peers until an operator intervenes.
                 Err(error @ (Error::NotMended(_) | Error::VoteInDoubt)) => {
                     match error {
-                        Error::VoteInDoubt => self.is_replaced(None, &error),
+                        Error::VoteInDoubt => self.report_must_replace(None, &error),
                         _ => {
                             tracing::error!(%error, "the node takes no part, and gives what it has")
                         }
                     }
-                    ward.serve();
+                    mode.serve();
                     return Ok(None);
                 }
                 Err(error) => return Err(error),
@@ -236,14 +237,14 @@ impl NodeContext {
             Error::Disowned { by } => Some(*by),
             _ => None,
         };
-        self.is_replaced(refused_by, error);
-        let silent = log.next_log_index() == 1;
-        let source = LogInfo { skip_connect: silent, ..LogInfo::of(log, &self.config)? };
-        self.recovery_mode(&source, Standing::Replace)?.serve();
+        self.report_must_replace(refused_by, error);
+        let skip_connect = log.next_log_index() == 1;
+        let info = LogInfo { skip_connect, ..LogInfo::of(log, &self.config)? };
+        self.recovery_mode(&info, Standing::Replace)?.serve();
         Ok(())
     }
 
-    fn is_replaced(&self, refused_by: Option<NodeId>, why: &dyn std::error::Error) {
+    fn report_must_replace(&self, refused_by: Option<NodeId>, why: &dyn std::error::Error) {
         // The alternate format omits the repair advice, which does not apply here.
         let error = format!("{why:#}");
         tracing::error!(%error, "the node never takes part again, and gives what it has");
@@ -255,43 +256,40 @@ impl NodeContext {
     }
 
     /// Connects to the peers for repairs only, without participating in Raft.
-    fn recovery_mode(
-        &mut self,
-        source: &LogInfo,
-        standing: Standing,
-    ) -> Result<RecoveryMode, Error> {
+    fn recovery_mode(&mut self, info: &LogInfo, standing: Standing) -> Result<RecoveryMode, Error> {
         let listener = self.listener()?;
-        let numbers = RollbackCounters::from_slot(
-            &source.counters,
-            self.counter_config(source.incarnation),
-            source.in_doubt,
+        let counters = RollbackCounters::from_slot(
+            &info.counters,
+            self.counter_config(info.incarnation),
+            info.in_doubt,
         )?;
-        let promises = standing != Standing::Replace;
-        let numbers = Arc::new(if promises { numbers } else { numbers.without_rollback_check() });
-        let giver = source.repair_server(&self.config.raft);
-        let desk = Arc::new(RepairService::new(giver, &self.handle));
-        let mut transport = self.transport(source, listener, (&numbers, &desk), None)?;
-        let mut places = self.contacts.endpoints(&self.config);
-        source.add_places(&mut places);
-        if !source.skip_connect {
-            transport.set_endpoints(&places).map_err(Error::Network)?;
+        let may_participate = standing != Standing::Replace;
+        let counters =
+            Arc::new(if may_participate { counters } else { counters.without_rollback_check() });
+        let server = info.repair_server(&self.config.raft);
+        let repair_service = Arc::new(RepairService::new(server, &self.handle));
+        let mut transport = self.transport(info, listener, (&counters, &repair_service), None)?;
+        let mut endpoints = self.contacts.endpoints(&self.config);
+        info.add_endpoints(&mut endpoints);
+        if !info.skip_connect {
+            transport.set_endpoints(&endpoints).map_err(Error::Network)?;
         }
-        let pace = self.repair.rate(&self.config.raft).unwrap_or_default();
-        let (handle, asker, tick) =
-            (self.handle.clone(), RepairClient::new(pace), self.config.raft.tick);
-        let (begun, retired) = (Instant::now(), standing == Standing::Replace);
-        let (first, given) = (0, begun);
+        let rate = self.repair.rate(&self.config.raft).unwrap_or_default();
+        let (handle, client, tick) =
+            (self.handle.clone(), RepairClient::new(rate), self.config.raft.tick);
+        let (started, retired) = (Instant::now(), standing == Standing::Replace);
+        let (first_missing, last_progress) = (0, started);
         Ok(RecoveryMode {
             handle,
             transport,
-            counters: numbers,
-            repair_service: desk,
-            client: asker,
+            counters,
+            repair_service,
+            client,
             tick,
-            started: begun,
+            started,
             retired,
-            first_missing: first,
-            last_progress: given,
+            first_missing,
+            last_progress,
         })
     }
 }

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// After this long without progress, assume that only an unreachable node has the data.
-const IN_VAIN: Duration = Duration::from_secs(5);
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a node in recovery mode.
 pub(super) struct RecoveryMode {
@@ -67,13 +67,13 @@ impl RecoveryMode {
         self.handle.status_cell.update(|status| status.lacks = count);
     }
 
-    fn came_round(&self) {
-        let board = &self.handle.status_cell;
-        board.record_iteration(false);
+    fn record_iteration(&self) {
+        let status_cell = &self.handle.status_cell;
+        status_cell.record_iteration(false);
         let waits = if self.retired { Duration::ZERO } else { self.started.elapsed() };
-        metrics::set_faulty_entries(board.read().lacks, waits);
-        let in_vain = self.first_missing > 0 && self.last_progress.elapsed() > IN_VAIN;
-        board.update(|status| status.waits_for = in_vain.then_some(self.first_missing));
+        metrics::set_faulty_entries(status_cell.read().lacks, waits);
+        let stuck = self.first_missing > 0 && self.last_progress.elapsed() > NO_PROGRESS_TIMEOUT;
+        status_cell.update(|status| status.waits_for = stuck.then_some(self.first_missing));
     }
 
     /// Serves repairs until the node shuts down.
@@ -83,25 +83,25 @@ impl RecoveryMode {
 
     /// Serves repairs for `time`. Returns false if the node is shutting down.
     pub(super) fn serve_for(&mut self, time: Duration) -> bool {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            if begun.elapsed() >= time {
+            if started.elapsed() >= time {
                 return true;
             }
             let input = self.handle.inbox.take(Instant::now() + self.tick, false);
             if input.closed {
                 return false;
             }
-            self.came_round();
+            self.record_iteration();
             // Serving is safe even if peers reject this node, because they verify the data.
-            let _refused = self.hear(input);
+            let _refused = self.handle_input(input);
         }
     }
 
     /// Fetches a snapshot from which the log can continue, and marks it in the log. Returns false
     /// if the node shuts down first.
     pub(super) fn fetch_snapshot(&mut self, log: &mut Log) -> Result<bool, Error> {
-        let (id, begun) = (self.id(), Instant::now());
+        let (id, started) = (self.id(), Instant::now());
         let reaches = log.first_log_index().saturating_sub(1);
         tracing::info!("{}", logging::faulty_snapshot(id));
         self.publish_missing(0, reaches.max(1));
@@ -109,44 +109,45 @@ impl RecoveryMode {
         loop {
             let (known, offset) =
                 open.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
-            let ask = RepairRequest::Snapshot { reaches, id: known, offset: offset.unwrap_or(0) };
-            let answer = self.request(ask).inspect_err(|error| {
+            let request =
+                RepairRequest::Snapshot { reaches, id: known, offset: offset.unwrap_or(0) };
+            let answer = self.request(request).inspect_err(|error| {
                 if let Error::Disowned { by } = error {
                     identity::mark_rejected(log, *by);
                 }
             });
-            let Some((from, _, give)) = answer? else { return Ok(false) };
-            let RepairData::Snapshot(chunk) = give.given else {
+            let Some((from, _, response)) = answer? else { return Ok(false) };
+            let RepairData::Snapshot(chunk) = response.given else {
                 open = None; // Peers may have a newer snapshot by now.
                 continue;
             };
             // Check this before storing anything: a snapshot without a configuration is unusable.
             let configuration = configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
             let begin = |offer| log.snapshots().receive(offer);
-            let whole = store_chunk(&mut open, &chunk, begin).map_err(Error::Log)?;
-            let Some(whole) = whole else { continue };
+            let complete = store_chunk(&mut open, &chunk, begin).map_err(Error::Log)?;
+            let Some(complete) = complete else { continue };
             // DURABILITY: the file is synced and renamed before the log records its mark.
-            let mark = whole.commit().map_err(Error::Log)?;
+            let mark = complete.commit().map_err(Error::Log)?;
             adopt(log, mark, configuration).map_err(Error::Log)?;
-            let givers = BTreeSet::from([from]);
-            tracing::info!("{}", logging::repaired(id, begun.elapsed(), 0, &givers));
+            let sources = BTreeSet::from([from]);
+            tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
             return Ok(true);
         }
     }
 
-    /// Sends `ask` to one peer after another. Returns the first response, which may belong to an
+    /// Sends `request` to one peer after another. Returns the first response, which may belong to an
     /// earlier request, or `None` if the node shuts down first.
     pub(super) fn request(
         &mut self,
-        ask: RepairRequest,
+        request: RepairRequest,
     ) -> Result<Option<(NodeId, RepairRequest, RepairResponse)>, Error> {
-        let errands = [RepairGoal { request: ask, only_peer: None }];
+        let goals = [RepairGoal { request, only_peer: None }];
         let mut next_tick = Instant::now() + self.tick;
         loop {
-            for (peer, ask) in
-                self.client.next_requests(&self.counters.connected_peers(), &[], &errands)
+            for (peer, request) in
+                self.client.next_requests(&self.counters.connected_peers(), &[], &goals)
             {
-                self.transport.send_repair_request(peer, ask).map_err(Error::Thread)?;
+                self.transport.send_repair_request(peer, request).map_err(Error::Thread)?;
             }
             let input = self.handle.inbox.take(next_tick, false);
             if input.closed {
@@ -155,22 +156,22 @@ impl RecoveryMode {
             while Instant::now() >= next_tick {
                 next_tick += self.tick;
                 self.client.tick();
-                self.came_round();
+                self.record_iteration();
             }
-            if let Some((from, ask, give)) = self.hear(input)? {
-                let is_empty = match &give.given {
+            if let Some((from, request, response)) = self.handle_input(input)? {
+                let is_empty = match &response.given {
                     RepairData::Entries { entries, .. } => entries.is_empty(),
                     given => *given == RepairData::Nothing,
                 };
                 if !is_empty {
                     self.last_progress = Instant::now();
                 }
-                return Ok(Some((from, ask, give)));
+                return Ok(Some((from, request, response)));
             }
         }
     }
 
-    fn hear(
+    fn handle_input(
         &mut self,
         mut input: Input,
     ) -> Result<Option<(NodeId, RepairRequest, RepairResponse)>, Error> {
@@ -179,9 +180,9 @@ impl RecoveryMode {
         let mut answer = None;
         for report in input.reports {
             match report {
-                Report::RepairResponse { from, give } => {
-                    let found = self.client.on_response(from, give);
-                    answer = found.map(|(ask, give)| (from, ask, give)).or(answer);
+                Report::RepairResponse { from, give: response } => {
+                    let found = self.client.on_response(from, response);
+                    answer = found.map(|(request, response)| (from, request, response)).or(answer);
                 }
                 Report::RepairRequest { from, .. } => {
                     self.repair_service

@@ -25,9 +25,9 @@ use crate::{
 };
 
 /// How long to wait for the Raft thread's response.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer counts as under repair for this long after its last request. It retries more often.
-const ASKS_EVERY: Duration = Duration::from_secs(5);
+const UNDER_REPAIR_FOR: Duration = Duration::from_secs(5);
 
 /// The settings for repairing corrupt data from peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,11 +57,9 @@ impl Healing {
 
     pub(super) fn rate(self, raft: &Config) -> Option<RepairRate> {
         let ticks = Duration::from_secs(1).as_nanos().div_ceil(raft.tick.as_nanos().max(1));
-        let second = u64::try_from(ticks).unwrap_or(u64::MAX);
-        self.is_on().then_some(RepairRate {
-            ticks_per_second: second,
-            bytes_per_second: self.bytes_per_second,
-        })
+        let ticks_per_second = u64::try_from(ticks).unwrap_or(u64::MAX);
+        self.is_on()
+            .then_some(RepairRate { ticks_per_second, bytes_per_second: self.bytes_per_second })
     }
 }
 
@@ -77,51 +75,52 @@ pub(super) struct RepairService {
 }
 
 impl RepairService {
-    pub(super) fn new(giver: RepairServer, handle: &Handle) -> Self {
-        let (inbox, board) = (Arc::clone(&handle.inbox), Arc::clone(&handle.status_cell));
+    pub(super) fn new(server: RepairServer, handle: &Handle) -> Self {
+        let (inbox, status_cell) = (Arc::clone(&handle.inbox), Arc::clone(&handle.status_cell));
         let (waiting, asked) = Default::default();
-        Self { server: Mutex::new(giver), inbox, status_cell: board, waiting, asked }
+        Self { server: Mutex::new(server), inbox, status_cell, waiting, asked }
     }
 
     /// The peers that have recently requested entries or a snapshot.
     pub(super) fn peers_under_repair(&self) -> BTreeSet<NodeId> {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        asked.retain(|_, at| at.elapsed() < ASKS_EVERY);
+        asked.retain(|_, at| at.elapsed() < UNDER_REPAIR_FOR);
         asked.keys().copied().collect()
     }
 
-    pub(super) fn answer(&self, from: NodeId, ask: RepairRequest) -> RepairResponse {
-        if !matches!(ask, RepairRequest::End { .. }) {
+    pub(super) fn answer(&self, from: NodeId, request: RepairRequest) -> RepairResponse {
+        if !matches!(request, RepairRequest::End { .. }) {
             let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
             asked.insert(from, Instant::now());
             drop(asked);
             // Poisoning is harmless: a panic can only lose the cached snapshot reader.
-            let give = self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&ask);
+            let response =
+                self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&request);
             // The snapshot is corrupt or too old, so take a new one from the state machine.
             if let (RepairRequest::Snapshot { reaches, id: None, .. }, RepairData::Nothing) =
-                (&ask, &give.given)
+                (&request, &response.given)
                 && self.status_cell.applied() >= *reaches
             {
                 self.inbox.admin_request(AdminRequest::Snapshot);
             }
-            if let RepairData::Entries { entries, .. } = &give.given {
+            if let RepairData::Entries { entries, .. } = &response.given {
                 metrics::entries_served(entries.len());
             }
-            return give;
+            return response;
         }
         let (sender, answer) = sync_channel(1);
         self.waiting().insert(from, sender);
-        self.inbox.report(Report::RepairRequest { from, ask });
+        self.inbox.report(Report::RepairRequest { from, ask: request });
         answer
-            .recv_timeout(PATIENCE)
+            .recv_timeout(RESPONSE_TIMEOUT)
             .unwrap_or(RepairResponse { commit: 0, given: RepairData::Nothing })
     }
 
     /// Delivers the Raft thread's response to the waiting connection.
-    pub(super) fn complete(&self, to: NodeId, give: RepairResponse) {
+    pub(super) fn complete(&self, to: NodeId, response: RepairResponse) {
         if let Some(sender) = self.waiting().remove(&to) {
             // The connection may have timed out already.
-            let _late = sender.try_send(give);
+            let _late = sender.try_send(response);
         }
     }
 

@@ -46,57 +46,57 @@ use crate::{
 
 /// How often a busy node raises its rollback counters. A rollback that loses only the writes since
 /// the last raise goes undetected.
-const NUMBERS_EVERY: Duration = Duration::from_secs(10);
+const COUNTER_RAISE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The allowance for a message's headers and metadata, beyond its entries or snapshot chunk.
 const MESSAGE_EXTRA_BYTES: u64 = 1 << 20;
 
 pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
-    let NodeBuilder { config, contacts, repair: healing, policy } = builder;
+    let NodeBuilder { config, contacts, repair, policy } = builder;
     config.raft.check()?;
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
     }
     // A node without configured peers may still have other members in its log.
-    let heals = healing.is_on() && (config.peers.len() > 1 || names_others(&config));
-    let (found, report) = open(&config, heals)?;
+    let repair_enabled = repair.is_on() && (config.peers.len() > 1 || names_others(&config));
+    let (opened, report) = open(&config, repair_enabled)?;
     let handle = Handle::new(&config);
     let mut node = Node { handle: handle.clone(), report, raft: None, threads: Arc::default() };
-    let others = Arc::clone(&node.threads);
+    let threads = Arc::clone(&node.threads);
     let exit = Exit(handle.clone());
     let (apply_thread, tasks) = channel::<Task>();
-    let mut seed = NodeContext {
+    let mut context = NodeContext {
         config,
         contacts,
-        repair: healing,
+        repair,
         policy,
-        repair_enabled: heals,
+        repair_enabled,
         handle,
-        threads: others,
+        threads,
         apply_thread,
     };
-    seed.spawn("apply", move || tasks.into_iter().for_each(|task| task()))?;
-    let (found, machine) = match found {
-        OpenedLog::Log(log) => match seed.boot(log, machine)? {
+    context.spawn("apply", move || tasks.into_iter().for_each(|task| task()))?;
+    let (opened, machine) = match opened {
+        OpenedLog::Log(log) => match context.boot(log, machine)? {
             Booted { log, machine, boot: Err(error) }
-                if seed.standing_after_error(&error).is_some() =>
+                if context.standing_after_error(&error).is_some() =>
             {
                 (OpenedLog::Log(log), machine)
             }
             Booted { log, machine, boot } => {
-                let runner = seed.start_workers(log, &boot?, machine)?;
+                let runner = context.start_workers(log, &boot?, machine)?;
                 node.raft = Some(exit.spawn(move || runner.run())?);
                 return Ok(node);
             }
         },
-        OpenedLog::Damaged(patient) => {
-            boot::check_lone_voter(&patient, seed.config.id, &seed.config.dir)?;
-            (OpenedLog::Damaged(patient), machine)
+        OpenedLog::Damaged(damaged) => {
+            boot::check_lone_voter(&damaged, context.config.id, &context.config.dir)?;
+            (OpenedLog::Damaged(damaged), machine)
         }
     };
-    seed.listener()?; // Fail now if the address is in use.
-    seed.publish_standing(Standing::Patient);
-    node.raft = Some(exit.spawn(move || seed.recover(found, machine))?);
+    context.listener()?; // Fail now if the address is in use.
+    context.publish_standing(Standing::Patient);
+    node.raft = Some(exit.spawn(move || context.recover(opened, machine))?);
     Ok(node)
 }
 
@@ -166,7 +166,7 @@ impl NodeContext {
 
     /// The settings for raising the rollback counters.
     pub(super) fn counter_config(&self, incarnation: u64) -> CounterConfig {
-        let ticks = NUMBERS_EVERY.as_nanos() / self.config.raft.tick.as_nanos();
+        let ticks = COUNTER_RAISE_INTERVAL.as_nanos() / self.config.raft.tick.as_nanos();
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         CounterConfig { ticks, seed: seed(&self.config, incarnation), ..CounterConfig::default() }
     }
@@ -188,28 +188,28 @@ impl NodeContext {
         boot: &Boot,
         machine: S,
     ) -> Result<Runner, Error> {
-        let Handle { inbox, status_cell: board, .. } = self.handle.clone();
-        first_status(&board, &log, boot.applied);
+        let Handle { inbox, status_cell, .. } = self.handle.clone();
+        first_status(&status_cell, &log, boot.applied);
         // This is the only place that sets it.
         let _first = self.handle.log.set(log.reader());
         let listener = self.listener()?;
         let relocated = relocation::detect(&self.config, &mut log)?;
-        let source = LogInfo::of(&log, &self.config)?;
-        let numbers =
-            Arc::new(RollbackCounters::of(&log, self.counter_config(source.incarnation))?);
-        let desk =
-            Arc::new(RepairService::new(source.repair_server(&self.config.raft), &self.handle));
+        let info = LogInfo::of(&log, &self.config)?;
+        let counters = Arc::new(RollbackCounters::of(&log, self.counter_config(info.incarnation))?);
+        let repair_service =
+            Arc::new(RepairService::new(info.repair_server(&self.config.raft), &self.handle));
         let messages = Arc::clone(&inbox);
         let deliver = Arc::new(move |message| messages.message(message));
-        let transport = self.transport(&source, listener, (&numbers, &desk), Some(deliver))?;
+        let transport =
+            self.transport(&info, listener, (&counters, &repair_service), Some(deliver))?;
         let installed = Arc::new(AtomicU64::new(0));
-        let courier = self.spawn_transfer_worker(&log)?;
+        let transfer_worker = self.spawn_transfer_worker(&log)?;
         let (applier, apply_jobs) = channel();
         let work = Applier {
             machine,
             reader: log.reader(),
             store: log.snapshots(),
-            status_cell: Arc::clone(&board),
+            status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
             installed: Arc::clone(&installed),
             snapshot_trigger: self.spawn_snapshot_writer(&log)?,
@@ -229,15 +229,15 @@ impl NodeContext {
                 last,
                 relocated,
             ),
-            driver: self.driver(log, boot, (numbers, installed)),
+            driver: self.driver(log, boot, (counters, installed)),
             node_tracer: self.config.tracer.of(self.config.id),
             config: self.config.raft.clone(),
             inbox,
-            status_cell: board,
+            status_cell,
             transport,
             applier,
-            transfer_worker: courier,
-            repair_service: desk,
+            transfer_worker,
+            repair_service,
             faulty_since: None,
             context: self,
         })
@@ -247,18 +247,18 @@ impl NodeContext {
     fn spawn_transfer_worker(&self, log: &Log) -> Result<Sender<TransferTask>, Error> {
         let (sender, jobs) = channel();
         let chunk_bytes = self.config.raft.snapshot_chunk_bytes;
-        let courier = SnapshotTransferWorker::new(
+        let transfer_worker = SnapshotTransferWorker::new(
             log.snapshots(),
             Arc::clone(&self.handle.inbox),
             chunk_bytes,
         );
-        self.spawn("courier", move || courier.run(&jobs))?;
+        self.spawn("courier", move || transfer_worker.run(&jobs))?;
         Ok(sender)
     }
 
     /// Starts the thread that writes snapshots of this node's own state.
     fn spawn_snapshot_writer(&self, log: &Log) -> Result<SnapshotTrigger, Error> {
-        let (views, to_write) = channel();
+        let (jobs, to_write) = channel();
         let busy = Arc::new(AtomicBool::new(false));
         let (store, done, inbox) =
             (log.snapshots(), Arc::clone(&busy), Arc::clone(&self.handle.inbox));
@@ -268,7 +268,7 @@ impl NodeContext {
             (self.config.snapshot_every_bytes, self.config.raft.snapshot_every_entries);
         let size_factor = self.policy.snapshot_size_factor;
         Ok(SnapshotTrigger {
-            jobs: views,
+            jobs,
             busy,
             every_bytes,
             size_factor,
@@ -281,40 +281,40 @@ impl NodeContext {
     /// Starts the transport. Without `deliver`, it drops Raft messages, as recovery mode requires.
     pub(super) fn transport(
         &self,
-        source: &LogInfo,
+        info: &LogInfo,
         listener: TcpListener,
-        (numbers, desk): (&Arc<RollbackCounters>, &Arc<RepairService>),
+        (counters, repair_service): (&Arc<RollbackCounters>, &Arc<RepairService>),
         deliver: Option<Deliver>,
     ) -> Result<Transport, Error> {
-        let settings = settings(&self.config, source);
+        let settings = settings(&self.config, info);
         let inbox = || Arc::clone(&self.handle.inbox);
         let (news, alarm, notices, answers) = (inbox(), inbox(), inbox(), inbox());
-        let desk = Arc::clone(desk);
-        let place = self.contacts.member(&self.config, self.config.id);
-        let past = PeerContext {
-            seen_peers: boot::decode_seen_peers(&source.seen_peers)?,
+        let repair_service = Arc::clone(repair_service);
+        let own_member = self.contacts.member(&self.config, self.config.id);
+        let context = PeerContext {
+            seen_peers: boot::decode_seen_peers(&info.seen_peers)?,
             on_peer_seen: Box::new(move |peer, log_id, incarnation| {
                 news.report(Report::PeerSeen { peer, log_id, incarnation });
             }),
             on_rejected: Box::new(move |by| alarm.report(Report::RejectedByPeer { by })),
             on_notice: Box::new(move |from, notice| notices.notice(from, notice)),
-            on_repair_request: Box::new(move |from, ask| desk.answer(from, ask)),
-            on_repair_response: Arc::new(move |from, give| {
-                answers.report(Report::RepairResponse { from, give })
+            on_repair_request: Box::new(move |from, request| repair_service.answer(from, request)),
+            on_repair_response: Arc::new(move |from, response| {
+                answers.report(Report::RepairResponse { from, give: response })
             }),
             knows_all_members: deliver.is_some(),
-            own_member: Some(place).filter(|own| own.address.is_some()),
-            counters: Arc::clone(numbers),
+            own_member: Some(own_member).filter(|own| own.address.is_some()),
+            counters: Arc::clone(counters),
         };
         let deliver = deliver.unwrap_or_else(|| Arc::new(|_| true));
-        Transport::start_with_context(&settings, listener, deliver, past).map_err(Error::Network)
+        Transport::start_with_context(&settings, listener, deliver, context).map_err(Error::Network)
     }
 
     fn driver(
         &self,
         log: Log,
         boot: &Boot,
-        (numbers, installed): (Arc<RollbackCounters>, Arc<AtomicU64>),
+        (counters, installed): (Arc<RollbackCounters>, Arc<AtomicU64>),
     ) -> Driver {
         let config = &self.config;
         // Nodes that start together must not time out together.
@@ -332,7 +332,7 @@ impl NodeContext {
             wake: Arc::new(move || inbox.wake()),
             installed,
             node_tracer: config.tracer.of(config.id),
-            counters: numbers,
+            counters,
             status_cell: Arc::clone(&self.handle.status_cell),
             repair_rate: self.repair.rate(&config.raft).filter(|_| self.repair_enabled),
             policy: self.policy,
@@ -366,9 +366,12 @@ fn names_others(config: &NodeConfig) -> bool {
     members.members().keys().any(|member| *member != config.id)
 }
 
-pub(super) fn open(config: &NodeConfig, heals: bool) -> Result<(OpenedLog, RecoveryReport), Error> {
+pub(super) fn open(
+    config: &NodeConfig,
+    repair_enabled: bool,
+) -> Result<(OpenedLog, RecoveryReport), Error> {
     let options = config.log.clone();
-    let examined = match heals {
+    let examined = match repair_enabled {
         true => Log::examine(&config.dir, options),
         false => Log::open(&config.dir, options)
             .map(|(log, report)| Examined::Open(log, Box::new(report))),
@@ -376,14 +379,14 @@ pub(super) fn open(config: &NodeConfig, heals: bool) -> Result<(OpenedLog, Recov
     match examined.map_err(Error::Log)? {
         Examined::Open(mut log, report) => {
             config.tracer.note(config.id, || What::recovered(&report));
-            if heals {
+            if repair_enabled {
                 prepare_unless_rejected(config, &mut log)?
             } else {
                 prepare(config, &mut log)?
             }
             Ok((OpenedLog::Log(log), *report))
         }
-        Examined::Patient(patient) => Ok((OpenedLog::Damaged(patient), RecoveryReport::default())),
+        Examined::Patient(damaged) => Ok((OpenedLog::Damaged(damaged), RecoveryReport::default())),
         _ => Err(Error::NotMended("it is damaged in a way that is not known here".to_owned())),
     }
 }
@@ -439,10 +442,10 @@ pub(crate) fn sync_recovered(log: &Log) -> Result<(), Error> {
     Ok(())
 }
 
-fn first_status(board: &StatusCell, log: &Log, applied: Index) {
+fn first_status(status_cell: &StatusCell, log: &Log, applied: Index) {
     let hard_state = log.hard_state();
-    board.set_applied(applied);
-    board.update(|status| {
+    status_cell.set_applied(applied);
+    status_cell.update(|status| {
         status.term = hard_state.term;
         status.commit = hard_state.commit.max(applied);
         status.first = log.first_log_index();
@@ -452,17 +455,17 @@ fn first_status(board: &StatusCell, log: &Log, applied: Index) {
     });
 }
 
-fn settings(config: &NodeConfig, source: &LogInfo) -> Settings {
+fn settings(config: &NodeConfig, info: &LogInfo) -> Settings {
     let raft = &config.raft;
     let largest = raft.append_bytes_max.max(raft.command_bytes_max).max(raft.snapshot_chunk_bytes);
     // Peers with only a host name are resolved once the node is running.
-    let peers = config.peers.iter().filter(|_| !source.skip_connect);
+    let peers = config.peers.iter().filter(|_| !info.skip_connect);
     let peers = peers.filter(|(_, address)| !address.ip().is_unspecified());
     Settings {
         id: config.id,
         cluster: config.cluster,
-        log_id: source.log_id,
-        incarnation: source.incarnation,
+        log_id: info.log_id,
+        incarnation: info.incarnation,
         peers: peers.map(|(id, address)| (*id, *address)).collect(),
         message_bytes_max: u32::try_from(largest + MESSAGE_EXTRA_BYTES).unwrap_or(u32::MAX),
         outbox_bytes_max: raft.inflight_bytes_max + largest,

@@ -40,7 +40,7 @@ pub(crate) struct RepairGoal {
 
 #[derive(Debug)]
 pub(crate) struct RepairClient {
-    pace: RepairRate,
+    rate: RepairRate,
     now: u64,
     /// The rate limiter's remaining bytes. Negative after a response that exceeded them.
     allowance: i64,
@@ -63,21 +63,21 @@ struct Peer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Entry(EntryId),
-    Stretch,
+    Range,
     Snapshot,
     End,
 }
 
 impl RepairClient {
-    pub(crate) fn new(pace: RepairRate) -> Self {
+    pub(crate) fn new(rate: RepairRate) -> Self {
         let (peers, waits_for, sender) = Default::default();
-        Self { pace, now: 0, allowance: 0, peers, last: 0, waits_for, sender }
+        Self { rate, now: 0, allowance: 0, peers, last: 0, waits_for, sender }
     }
 
     pub(crate) fn tick(&mut self) {
         self.now += 1;
-        let bytes = i64::try_from(self.pace.bytes_per_second).unwrap_or(i64::MAX / 2);
-        let more = bytes / i64::try_from(self.pace.ticks_per_second).unwrap_or(1).max(1);
+        let bytes = i64::try_from(self.rate.bytes_per_second).unwrap_or(i64::MAX / 2);
+        let more = bytes / i64::try_from(self.rate.ticks_per_second).unwrap_or(1).max(1);
         self.allowance = self.allowance.saturating_add(more.max(1)).min(bytes);
     }
 
@@ -86,8 +86,8 @@ impl RepairClient {
     pub(crate) fn next_requests(
         &mut self,
         peers: &BTreeSet<NodeId>,
-        lacks: &[Lack],
-        errands: &[RepairGoal],
+        faulty: &[Lack],
+        goals: &[RepairGoal],
     ) -> Vec<(NodeId, RepairRequest)> {
         let now = self.now;
         self.peers.retain(|id, _| peers.contains(id));
@@ -95,10 +95,10 @@ impl RepairClient {
             let peer = self.peers.entry(*id).or_default();
             peer.refused.retain(|_, until| *until > now);
             peer.open
-                .take_if(|(_, since)| now - *since >= self.pace.ticks_per_second * SILENT_SECONDS);
+                .take_if(|(_, since)| now - *since >= self.rate.ticks_per_second * SILENT_SECONDS);
         }
-        let fresh = |(ask, since): &(RepairRequest, u64)| {
-            (now - since < self.pace.ticks_per_second).then(|| things(ask))
+        let fresh = |(request, since): &(RepairRequest, u64)| {
+            (now - since < self.rate.ticks_per_second).then(|| subjects(request))
         };
         let open = self.peers.values().filter_map(|peer| peer.open.as_ref());
         let mut asked: BTreeSet<Subject> = open.filter_map(fresh).flatten().collect();
@@ -108,7 +108,7 @@ impl RepairClient {
             !late && !peer.refused.contains_key(&Subject::Snapshot)
         };
         self.sender = sender.filter(sends).map(|(id, _)| id);
-        let mut questions = Vec::new();
+        let mut requests = Vec::new();
         let next = peers.range(self.last.saturating_add(1)..).chain(peers.range(..=self.last));
         for id in next.copied().collect::<Vec<_>>() {
             let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.open.is_none()) else {
@@ -118,38 +118,38 @@ impl RepairClient {
                 break;
             }
             let is_due =
-                |thing: &Subject| !asked.contains(thing) && !peer.refused.contains_key(thing);
-            let errand = errands.iter().find(|errand| {
-                let only = match errand.request {
-                    RepairRequest::Snapshot { id: Some(_), .. } => errand.only_peer.or(self.sender),
-                    _ => errand.only_peer,
+                |subject: &Subject| !asked.contains(subject) && !peer.refused.contains_key(subject);
+            let goal = goals.iter().find(|goal| {
+                let only = match goal.request {
+                    RepairRequest::Snapshot { id: Some(_), .. } => goal.only_peer.or(self.sender),
+                    _ => goal.only_peer,
                 };
-                only.is_none_or(|only| only == id) && things(&errand.request).iter().all(is_due)
+                only.is_none_or(|only| only == id) && subjects(&goal.request).iter().all(is_due)
             });
-            let ask = match errand {
-                Some(errand) => errand.request.clone(),
+            let request = match goal {
+                Some(goal) => goal.request.clone(),
                 None => {
-                    let due = lacks.iter().filter(|wanted| is_due(&Subject::Entry(wanted.id)));
+                    let due = faulty.iter().filter(|wanted| is_due(&Subject::Entry(wanted.id)));
                     RepairRequest::Entries(due.take(ENTRIES_MAX).copied().collect())
                 }
             };
-            if ask == RepairRequest::Entries(Vec::new()) {
+            if request == RepairRequest::Entries(Vec::new()) {
                 continue;
             }
-            asked.extend(things(&ask));
-            peer.open = Some((ask.clone(), now));
+            asked.extend(subjects(&request));
+            peer.open = Some((request.clone(), now));
             self.last = id;
-            questions.push((id, ask));
+            requests.push((id, request));
         }
         let refused = |wanted: &&Lack| {
-            let thing = Subject::Entry(wanted.id);
-            self.peers.values().all(|peer| peer.refused.contains_key(&thing))
+            let subject = Subject::Entry(wanted.id);
+            self.peers.values().all(|peer| peer.refused.contains_key(&subject))
         };
         // Skip the scan of possibly thousands of entries if some peer has refused nothing.
-        let hopeful = self.peers.values().any(|peer| peer.refused.is_empty());
-        let waits_for = lacks.iter().filter(|_| !hopeful).find(refused);
+        let untried = self.peers.values().any(|peer| peer.refused.is_empty());
+        let waits_for = faulty.iter().filter(|_| !untried).find(refused);
         self.waits_for = waits_for.map(|wanted| wanted.id);
-        questions
+        requests
     }
 
     /// Records a response and returns it with its request, or returns `None` if the peer has no
@@ -157,34 +157,34 @@ impl RepairClient {
     pub(crate) fn on_response(
         &mut self,
         from: NodeId,
-        give: RepairResponse,
+        response: RepairResponse,
     ) -> Option<(RepairRequest, RepairResponse)> {
         let peer = self.peers.get_mut(&from)?;
-        let (ask, _) = peer.open.take()?;
-        let weight = i64::try_from(give.weight()).unwrap_or(i64::MAX);
+        let (request, _) = peer.open.take()?;
+        let weight = i64::try_from(response.weight()).unwrap_or(i64::MAX);
         self.allowance = self.allowance.saturating_sub(weight);
-        let refused: Vec<Subject> = match &give.given {
+        let refused: Vec<Subject> = match &response.given {
             RepairData::Entries { entries, without }
-                if matches!(ask, RepairRequest::Entries(_)) =>
+                if matches!(request, RepairRequest::Entries(_)) =>
             {
                 let nothing = entries.is_empty() && without.is_empty();
                 let without: BTreeSet<_> = without.iter().map(|(index, _)| *index).collect();
-                let is_without = |thing: &Subject| match thing {
+                let is_without = |subject: &Subject| match subject {
                     Subject::Entry(id) => nothing || without.contains(&id.index),
                     _ => false,
                 };
-                things(&ask).into_iter().filter(is_without).collect()
+                subjects(&request).into_iter().filter(is_without).collect()
             }
             RepairData::Entries { entries, .. } if !entries.is_empty() => Vec::new(),
-            RepairData::Entries { .. } | RepairData::Nothing => things(&ask),
+            RepairData::Entries { .. } | RepairData::Nothing => subjects(&request),
             RepairData::Snapshot(_) | RepairData::End { .. } => Vec::new(),
         };
-        if matches!(give.given, RepairData::Snapshot(_)) {
+        if matches!(response.given, RepairData::Snapshot(_)) {
             self.sender = Some(from);
         }
-        let until = self.now + self.pace.ticks_per_second;
-        peer.refused.extend(refused.into_iter().map(|thing| (thing, until)));
-        Some((ask, give))
+        let until = self.now + self.rate.ticks_per_second;
+        peer.refused.extend(refused.into_iter().map(|subject| (subject, until)));
+        Some((request, response))
     }
 
     /// The first entry that no reachable peer can supply.
@@ -193,12 +193,12 @@ impl RepairClient {
     }
 }
 
-fn things(ask: &RepairRequest) -> Vec<Subject> {
-    match ask {
+fn subjects(request: &RepairRequest) -> Vec<Subject> {
+    match request {
         RepairRequest::Entries(wanted) => {
             wanted.iter().map(|wanted| Subject::Entry(wanted.id)).collect()
         }
-        RepairRequest::Between { .. } => vec![Subject::Stretch],
+        RepairRequest::Between { .. } => vec![Subject::Range],
         RepairRequest::Snapshot { .. } => vec![Subject::Snapshot],
         RepairRequest::End { .. } => vec![Subject::End],
     }
@@ -214,14 +214,14 @@ mod tests {
 
     const SECOND: u64 = 10;
 
-    fn asker() -> RepairClient {
-        let mut asker =
+    fn client() -> RepairClient {
+        let mut client =
             RepairClient::new(RepairRate { ticks_per_second: SECOND, bytes_per_second: 1000 });
-        asker.tick();
-        asker
+        client.tick();
+        client
     }
 
-    fn lacks(indexes: impl IntoIterator<Item = Index>) -> Vec<Lack> {
+    fn faulty(indexes: impl IntoIterator<Item = Index>) -> Vec<Lack> {
         let wanted = |index| Lack::new(EntryId::new(index, 1), None);
         indexes.into_iter().map(wanted).collect()
     }
@@ -230,34 +230,34 @@ mod tests {
         RepairResponse { commit: 0, given: RepairData::Entries { entries, without } }
     }
 
-    fn wait(asker: &mut RepairClient, ticks: u64) {
-        (0..ticks).for_each(|_| asker.tick());
+    fn wait(client: &mut RepairClient, ticks: u64) {
+        (0..ticks).for_each(|_| client.tick());
     }
 
     #[test]
     fn the_next_peer_is_asked_after_a_second_or_a_refusal() {
-        let (peers, lacks) = (BTreeSet::from([2, 3]), lacks([5, 7]));
-        let all = RepairRequest::Entries(lacks.clone());
-        let mut asker = asker();
-        assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(2, all.clone())]);
-        wait(&mut asker, SECOND - 1);
-        assert_eq!(asker.next_requests(&peers, &lacks, &[]), []);
-        wait(&mut asker, 1);
-        assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(3, all.clone())]);
+        let (peers, faulty) = (BTreeSet::from([2, 3]), faulty([5, 7]));
+        let all = RepairRequest::Entries(faulty.clone());
+        let mut client = client();
+        assert_eq!(client.next_requests(&peers, &faulty, &[]), [(2, all.clone())]);
+        wait(&mut client, SECOND - 1);
+        assert_eq!(client.next_requests(&peers, &faulty, &[]), []);
+        wait(&mut client, 1);
+        assert_eq!(client.next_requests(&peers, &faulty, &[]), [(3, all.clone())]);
         // Node 3 has only the second entry, and node 2's request is still outstanding.
         let given = entries(vec![Entry::new(7, 1, "b")], vec![(5, Unavailable::Damaged)]);
-        assert_eq!(asker.on_response(3, given.clone()), Some((all, given.clone())));
-        assert_eq!(asker.on_response(3, given), None, "nothing is open");
+        assert_eq!(client.on_response(3, given.clone()), Some((all, given.clone())));
+        assert_eq!(client.on_response(3, given), None, "nothing is open");
         assert_eq!(
-            (asker.next_requests(&peers, &lacks[..1], &[]), asker.waits_for()),
+            (client.next_requests(&peers, &faulty[..1], &[]), client.waits_for()),
             (vec![], None)
         );
-        assert!(asker.on_response(2, entries(vec![], vec![(5, Unavailable::Never)])).is_some());
-        assert_eq!(asker.next_requests(&peers, &lacks[..1], &[]), []);
-        assert_eq!(asker.waits_for(), Some(EntryId::new(5, 1)), "nobody has it");
-        wait(&mut asker, SECOND);
+        assert!(client.on_response(2, entries(vec![], vec![(5, Unavailable::Never)])).is_some());
+        assert_eq!(client.next_requests(&peers, &faulty[..1], &[]), []);
+        assert_eq!(client.waits_for(), Some(EntryId::new(5, 1)), "nobody has it");
+        wait(&mut client, SECOND);
         assert_eq!(
-            asker.next_requests(&peers, &lacks[..1], &[]).len(),
+            client.next_requests(&peers, &faulty[..1], &[]).len(),
             1,
             "somebody may have it now"
         );
@@ -265,35 +265,35 @@ mod tests {
 
     #[test]
     fn many_entries_are_asked_of_all_at_once_and_silence_is_not_for_ever() {
-        let (peers, lacks) = (BTreeSet::from([2, 3]), lacks(1..=300));
-        let mut asker = asker();
-        let half = |range: std::ops::Range<usize>| RepairRequest::Entries(lacks[range].to_vec());
+        let (peers, faulty) = (BTreeSet::from([2, 3]), faulty(1..=300));
+        let mut client = client();
+        let half = |range: std::ops::Range<usize>| RepairRequest::Entries(faulty[range].to_vec());
         assert_eq!(
-            asker.next_requests(&peers, &lacks, &[]),
+            client.next_requests(&peers, &faulty, &[]),
             [(2, half(0..256)), (3, half(256..300))]
         );
         // Node 2 disconnects and reconnects.
-        assert_eq!(asker.next_requests(&BTreeSet::from([3]), &lacks, &[]), []);
-        assert_eq!(asker.next_requests(&peers, &lacks, &[]), [(2, half(0..256))]);
-        wait(&mut asker, SECOND * SILENT_SECONDS);
-        assert_eq!(asker.next_requests(&peers, &lacks, &[]).len(), 2);
+        assert_eq!(client.next_requests(&BTreeSet::from([3]), &faulty, &[]), []);
+        assert_eq!(client.next_requests(&peers, &faulty, &[]), [(2, half(0..256))]);
+        wait(&mut client, SECOND * SILENT_SECONDS);
+        assert_eq!(client.next_requests(&peers, &faulty, &[]).len(), 2);
     }
 
     #[test]
     fn no_more_is_asked_for_than_the_rate_allows() {
-        let (peers, lacks) = (BTreeSet::from([2]), lacks(1..=9));
-        let (mut asker, mut bytes, ticks) = (asker(), 0, 50 * SECOND);
+        let (peers, faulty) = (BTreeSet::from([2]), faulty(1..=9));
+        let (mut client, mut bytes, ticks) = (client(), 0, 50 * SECOND);
         for _ in 0..ticks {
             if let [(2, RepairRequest::Entries(wanted))] =
-                &asker.next_requests(&peers, &lacks, &[])[..]
+                &client.next_requests(&peers, &faulty, &[])[..]
             {
                 bytes += 300;
-                asker.on_response(
+                client.on_response(
                     2,
                     entries(vec![Entry::new(wanted[0].id.index, 1, vec![0; 300])], vec![]),
                 );
             }
-            asker.tick();
+            client.tick();
         }
         assert!((48_000..=52_000).contains(&bytes), "{bytes} bytes in 50 seconds");
     }
@@ -303,52 +303,52 @@ mod tests {
         let peers = BTreeSet::from([2, 3]);
         let id = EntryId::new(9, 1);
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: None };
-        let piece = |offset| {
+        let chunk_response = |offset| {
             let chunk = SnapshotChunk { offer: offer.clone(), offset, data: vec![0].into() };
             RepairResponse { commit: 9, given: RepairData::Snapshot(chunk) }
         };
-        let errand = |id, offset| RepairGoal {
+        let goal = |id, offset| RepairGoal {
             request: RepairRequest::Snapshot { reaches: 1, id, offset },
             only_peer: None,
         };
-        let mut asker = asker();
-        let first = asker.next_requests(&peers, &[], &[errand(None, 0)]);
-        assert_eq!(first, [(2, errand(None, 0).request)]);
+        let mut client = client();
+        let first = client.next_requests(&peers, &[], &[goal(None, 0)]);
+        assert_eq!(first, [(2, goal(None, 0).request)]);
         for offset in 0..5 {
-            assert!(asker.on_response(2, piece(offset)).is_some());
-            let next = errand(Some(id), offset + 1);
+            assert!(client.on_response(2, chunk_response(offset)).is_some());
+            let next = goal(Some(id), offset + 1);
             assert_eq!(
-                asker.next_requests(&peers, &[], std::slice::from_ref(&next)),
+                client.next_requests(&peers, &[], std::slice::from_ref(&next)),
                 [(2, next.request.clone())]
             );
         }
-        wait(&mut asker, SECOND);
-        let next = errand(Some(id), 5);
+        wait(&mut client, SECOND);
+        let next = goal(Some(id), 5);
         assert_eq!(
-            asker.next_requests(&peers, &[], std::slice::from_ref(&next)),
+            client.next_requests(&peers, &[], std::slice::from_ref(&next)),
             [(3, next.request.clone())]
         );
     }
 
     #[test]
     fn an_errand_goes_first_and_only_to_who_knows() {
-        let (peers, lacks) = (BTreeSet::from([2, 3]), lacks([5]));
+        let (peers, faulty) = (BTreeSet::from([2, 3]), faulty([5]));
         let end =
             RepairGoal { request: RepairRequest::End { term: 4, last: 9 }, only_peer: Some(3) };
-        let mut asker = asker();
-        let errands = [end.clone()];
-        let both = [(2, RepairRequest::Entries(lacks.clone())), (3, end.request)];
-        assert_eq!(asker.next_requests(&peers, &lacks, &errands), both);
-        asker.on_response(3, RepairResponse { commit: 0, given: RepairData::Nothing });
-        assert_eq!(asker.next_requests(&peers, &lacks, &errands), [], "it does not lead");
-        let stretch = RepairGoal {
+        let mut client = client();
+        let goals = [end.clone()];
+        let both = [(2, RepairRequest::Entries(faulty.clone())), (3, end.request)];
+        assert_eq!(client.next_requests(&peers, &faulty, &goals), both);
+        client.on_response(3, RepairResponse { commit: 0, given: RepairData::Nothing });
+        assert_eq!(client.next_requests(&peers, &faulty, &goals), [], "it does not lead");
+        let range = RepairGoal {
             request: RepairRequest::Between { from: 1, anchor: EntryId::new(9, 1) },
             only_peer: None,
         };
-        asker.on_response(2, entries(vec![], vec![(5, Unavailable::Never)]));
+        client.on_response(2, entries(vec![], vec![(5, Unavailable::Never)]));
         assert_eq!(
-            asker.next_requests(&peers, &[], std::slice::from_ref(&stretch)),
-            [(2, stretch.request.clone())]
+            client.next_requests(&peers, &[], std::slice::from_ref(&range)),
+            [(2, range.request.clone())]
         );
     }
 }

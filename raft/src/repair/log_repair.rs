@@ -30,20 +30,20 @@ pub(crate) struct LogRepair {
     trimmed: Option<(Index, Index)>,
     /// Set if an offered snapshot ends inside a gap: its last index, and the gap's anchor. A peer
     /// must first confirm that the anchor follows the snapshot.
-    joint: Option<(Index, EntryId)>,
+    unconfirmed: Option<(Index, EntryId)>,
     /// For each anchor, the highest commit index of a peer that holds it. The anchor is consistent
     /// with any snapshot that ends at or before that index.
-    vouched: BTreeMap<EntryId, Index>,
+    anchor_commits: BTreeMap<EntryId, Index>,
     snapshot: Option<SnapshotReceiver>,
 }
 
 impl LogRepair {
     /// Returns the next request for `want`.
     pub(crate) fn next_request(&self, want: &Want) -> Result<RepairRequest, Error> {
-        if let Some((from, anchor)) = self.joint {
+        if let Some((from, anchor)) = self.unconfirmed {
             return Ok(RepairRequest::Between { from, anchor });
         }
-        let piece = |reaches| {
+        let chunk_of = |reaches| {
             let (id, offset) =
                 self.snapshot.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
             RepairRequest::Snapshot { reaches, id, offset: offset.unwrap_or(0) }
@@ -51,12 +51,12 @@ impl LogRepair {
         let covers = |index| self.trimmed.filter(|(from, _)| *from == index).map(|(_, to)| to);
         Ok(match *want {
             Want::Between { from, anchor } => match covers(from) {
-                Some(reaches) => piece(reaches),
+                Some(reaches) => chunk_of(reaches),
                 None => RepairRequest::Between { from, anchor },
             },
-            Want::Entry(lack) if covers(lack.id.index).is_some() => piece(lack.id.index),
+            Want::Entry(lack) if covers(lack.id.index).is_some() => chunk_of(lack.id.index),
             Want::Entry(lack) => RepairRequest::Entries(vec![lack]),
-            Want::Snapshot { reaches } => piece(reaches),
+            Want::Snapshot { reaches } => chunk_of(reaches),
             _ => return Err(Error::NotMended(format!("{want:?} is not known here"))),
         })
     }
@@ -64,30 +64,31 @@ impl LogRepair {
     /// Handles the response to a request.
     pub(crate) fn on_response(
         &mut self,
-        patient: &mut Patient,
-        (from, ask, give): (NodeId, &RepairRequest, RepairResponse),
+        damaged: &mut Patient,
+        (from, request, response): (NodeId, &RepairRequest, RepairResponse),
     ) -> hardlog::Result<()> {
-        self.note_voucher(ask, &give);
+        self.record_anchor_commit(request, &response);
         // Ignore a response to an outdated request. Another peer was faster, and the request's
         // anchor may have been replaced since.
-        let is_late = |want| self.next_request(&want).ok().as_ref() != Some(ask);
-        if patient.wants().is_none_or(is_late) {
+        let is_late = |want| self.next_request(&want).ok().as_ref() != Some(request);
+        if damaged.wants().is_none_or(is_late) {
             return Ok(());
         }
-        let joint = self.joint.take();
-        match give.given {
-            RepairData::Entries { without, .. } if joint.is_some() => {
-                let is_joined = joint.is_some_and(|(end, anchor)| self.is_vouched(end, anchor));
+        let unconfirmed = self.unconfirmed.take();
+        match response.given {
+            RepairData::Entries { without, .. } if unconfirmed.is_some() => {
+                let is_joined =
+                    unconfirmed.is_some_and(|(end, anchor)| self.follows_snapshot(end, anchor));
                 if !is_joined {
                     self.trimmed = None; // Another peer may still have the entries.
-                    self.heed(patient, ask, &without, give.commit)?;
+                    self.on_unavailable(damaged, request, &without, response.commit)?;
                 }
             }
             RepairData::Entries { entries, .. } if !entries.is_empty() => {
-                match patient.take(&entries) {
+                match damaged.take(&entries) {
                     Ok(()) => {
                         self.entries += entries.len() as u64;
-                        entries.iter().for_each(|entry| self.note(entry.id));
+                        entries.iter().for_each(|entry| self.record_fetched(entry.id));
                         self.sources.insert(from);
                     }
                     // Another peer may supply valid entries.
@@ -96,21 +97,22 @@ impl LogRepair {
                 }
             }
             RepairData::Entries { without, .. } => {
-                self.heed(patient, ask, &without, give.commit)?
+                self.on_unavailable(damaged, request, &without, response.commit)?
             }
             RepairData::Snapshot(chunk) => {
                 let end = chunk.offer.id.index;
-                let goes_on =
+                let resumes =
                     self.snapshot.as_ref().map(SnapshotReceiver::offer) == Some(&chunk.offer);
-                let behind = patient.behind_gap(end).filter(|_| !goes_on);
-                self.joint =
-                    behind.map(|id| (end, id)).filter(|(end, id)| !self.is_vouched(*end, *id));
-                if self.joint.is_some() {
+                let anchor = damaged.behind_gap(end).filter(|_| !resumes);
+                self.unconfirmed = anchor
+                    .map(|id| (end, id))
+                    .filter(|(end, id)| !self.follows_snapshot(*end, *id));
+                if self.unconfirmed.is_some() {
                     return Ok(());
                 }
-                let begin = |offer| patient.receive(offer);
-                if let Some(whole) = store_chunk(&mut self.snapshot, &chunk, begin)? {
-                    patient.install(whole)?;
+                let begin = |offer| damaged.receive(offer);
+                if let Some(complete) = store_chunk(&mut self.snapshot, &chunk, begin)? {
+                    damaged.install(complete)?;
                     self.trimmed = None;
                     self.sources.insert(from);
                 }
@@ -133,7 +135,7 @@ impl LogRepair {
         self.runs.iter().all(holds)
     }
 
-    fn note(&mut self, id: EntryId) {
+    fn record_fetched(&mut self, id: EntryId) {
         match self.runs.last_mut() {
             Some((first, last)) if first.term == id.term && *last + 1 == id.index => *last += 1,
             _ => self.runs.push((id, id.index)),
@@ -142,33 +144,33 @@ impl LogRepair {
 
     /// Records that the peer holds the anchor, which it shows by returning entries before the
     /// anchor or a reason why one of those is unavailable.
-    fn note_voucher(&mut self, ask: &RepairRequest, give: &RepairResponse) {
+    fn record_anchor_commit(&mut self, request: &RepairRequest, response: &RepairResponse) {
         let (RepairRequest::Between { anchor, .. }, RepairData::Entries { entries, without }) =
-            (ask, &give.given)
+            (request, &response.given)
         else {
             return;
         };
         if !entries.is_empty() || without.iter().any(|(index, _)| *index < anchor.index) {
-            let commit = self.vouched.entry(*anchor).or_default();
-            *commit = give.commit.max(*commit);
+            let commit = self.anchor_commits.entry(*anchor).or_default();
+            *commit = response.commit.max(*commit);
         }
     }
 
     /// Whether `anchor` is known to follow a snapshot that ends at `end`. That holds if a peer with
     /// the anchor has committed `end`, because its log and the snapshot then share that prefix.
-    fn is_vouched(&self, end: Index, anchor: EntryId) -> bool {
-        self.vouched.get(&anchor).is_some_and(|commit| end <= *commit)
+    fn follows_snapshot(&self, end: Index, anchor: EntryId) -> bool {
+        self.anchor_commits.get(&anchor).is_some_and(|commit| end <= *commit)
     }
 
     /// Acts on a peer's reasons for not supplying entries.
-    fn heed(
+    fn on_unavailable(
         &mut self,
-        patient: &mut Patient,
-        ask: &RepairRequest,
+        damaged: &mut Patient,
+        request: &RepairRequest,
         without: &[(Index, Unavailable)],
         commit: Index,
     ) -> hardlog::Result<()> {
-        let (from, known) = match ask {
+        let (from, known) = match request {
             RepairRequest::Between { from, anchor } => (*from, *anchor),
             RepairRequest::Entries(wanted) if let [lack] = wanted[..] => (lack.id.index, lack.id),
             _ => return Ok(()),
@@ -179,7 +181,7 @@ impl LogRepair {
                 Unavailable::Other(id)
                     if *index == known.index && id != known && commit >= *index =>
                 {
-                    patient.replace(id)?;
+                    damaged.replace(id)?;
                     self.runs.clear();
                     (self.snapshot, self.trimmed) = (None, None);
                 }
@@ -230,7 +232,7 @@ mod tests {
     const COMMIT: Index = 20;
 
     /// A log of 12 entries in which the batch headers of 4, 5, 9 and 10 are corrupt.
-    fn patient(dir: &tempfile::TempDir) -> Patient {
+    fn damaged(dir: &tempfile::TempDir) -> Patient {
         let path = dir.path().join("log");
         let mut log = Log::create(&path, Options::new()).unwrap();
         for index in 1..=12 {
@@ -239,20 +241,20 @@ mod tests {
             log.sync().unwrap();
         }
         log.close().unwrap();
-        let mut heads = Vec::new();
+        let mut headers = Vec::new();
         inspect::dump(&DiskFs::new(&path), &DumpOptions::default(), &mut |row| {
             if let Row::Entry(entry) = row {
-                heads.extend([4, 5, 9, 10].contains(&entry.id.index).then_some(entry.offset));
+                headers.extend([4, 5, 9, 10].contains(&entry.id.index).then_some(entry.offset));
             }
             ControlFlow::Continue(())
         })
         .unwrap();
         let file = path.join("00000000000000000001.wal");
         let mut bytes = fs::read(&file).unwrap();
-        heads.iter().for_each(|head| bytes[usize::try_from(head + 17).unwrap()] ^= 1);
+        headers.iter().for_each(|header| bytes[usize::try_from(header + 17).unwrap()] ^= 1);
         fs::write(file, bytes).unwrap();
         match Log::examine(&path, Options::new()).unwrap() {
-            Examined::Patient(patient) => *patient,
+            Examined::Patient(damaged) => *damaged,
             opened => panic!("{opened:?}"),
         }
     }
@@ -265,43 +267,43 @@ mod tests {
         RepairData::Entries { entries: Vec::new(), without: vec![(index, why)] }
     }
 
-    fn piece(index: Index) -> RepairData {
+    fn chunk_of(index: Index) -> RepairData {
         let (id, data) = (EntryId::new(index, 2), Bytes::from_static(b"half"));
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 8, crc: None };
         RepairData::Snapshot(SnapshotChunk { offer, offset: 0, data })
     }
 
-    struct Course {
-        patient: Patient,
-        mending: LogRepair,
+    struct Fixture {
+        damaged: Patient,
+        repair: LogRepair,
     }
 
-    impl Course {
+    impl Fixture {
         /// The peers have trimmed the first gap's entries, and offer a snapshot that ends at
         /// `index`.
         fn offered(dir: &tempfile::TempDir, index: Index) -> Self {
-            let mut course = Self { patient: patient(dir), mending: LogRepair::default() };
+            let mut fixture = Self { damaged: damaged(dir), repair: LogRepair::default() };
             let trimmed = Unavailable::Trimmed(Some(EntryId::new(index, 2)));
-            assert_eq!(course.answer(4, without(4, trimmed)), between(4, 6));
-            let ask = course.answer(COMMIT, piece(index));
-            assert_eq!(ask, RepairRequest::Snapshot { reaches: 4, id: None, offset: 0 });
-            course
+            assert_eq!(fixture.answer(4, without(4, trimmed)), between(4, 6));
+            let request = fixture.answer(COMMIT, chunk_of(index));
+            assert_eq!(request, RepairRequest::Snapshot { reaches: 4, id: None, offset: 0 });
+            fixture
         }
 
-        fn ask(&self) -> RepairRequest {
-            self.mending.next_request(&self.patient.wants().unwrap()).unwrap()
+        fn request(&self) -> RepairRequest {
+            self.repair.next_request(&self.damaged.wants().unwrap()).unwrap()
         }
 
         /// Answers the current request and returns that request.
         fn answer(&mut self, commit: Index, given: RepairData) -> RepairRequest {
-            let ask = self.ask();
-            self.late(&ask, commit, given);
-            ask
+            let request = self.request();
+            self.late(&request, commit, given);
+            request
         }
 
-        fn late(&mut self, ask: &RepairRequest, commit: Index, given: RepairData) {
-            self.mending
-                .on_response(&mut self.patient, (2, ask, RepairResponse { commit, given }))
+        fn late(&mut self, request: &RepairRequest, commit: Index, given: RepairData) {
+            self.repair
+                .on_response(&mut self.damaged, (2, request, RepairResponse { commit, given }))
                 .unwrap();
         }
     }
@@ -309,55 +311,55 @@ mod tests {
     #[test]
     fn a_snapshot_that_ends_in_a_later_gap_needs_a_voucher_for_what_stands_behind() {
         let dir = tempfile::tempdir().unwrap();
-        let mut course = Course::offered(&dir, 9);
-        assert_eq!(course.ask(), between(9, 11), "does 11 follow the snapshot?");
+        let mut fixture = Fixture::offered(&dir, 9);
+        assert_eq!(fixture.request(), between(9, 11), "does 11 follow the snapshot?");
         // A member that holds 11, and knows that 9 is committed.
-        course.answer(9, without(9, Unavailable::Trimmed(Some(EntryId::new(9, 2)))));
+        fixture.answer(9, without(9, Unavailable::Trimmed(Some(EntryId::new(9, 2)))));
         assert_eq!(
-            course.answer(COMMIT, piece(9)),
+            fixture.answer(COMMIT, chunk_of(9)),
             RepairRequest::Snapshot { reaches: 4, id: None, offset: 0 }
         );
         let id = Some(EntryId::new(9, 2));
-        assert_eq!(course.ask(), RepairRequest::Snapshot { reaches: 4, id, offset: 4 });
+        assert_eq!(fixture.request(), RepairRequest::Snapshot { reaches: 4, id, offset: 4 });
     }
 
     #[test]
     fn what_stands_behind_a_snapshot_is_replaced_only_by_what_is_committed() {
         let dir = tempfile::tempdir().unwrap();
         let other = EntryId::new(11, 2);
-        let mut course = Course::offered(&dir, 9);
-        course.answer(10, without(11, Unavailable::Other(other)));
-        assert_eq!(course.ask(), between(4, 6), "from the beginning");
-        let mut course = Course::offered(&tempfile::tempdir().unwrap(), 10);
-        assert_eq!(course.answer(11, without(11, Unavailable::Other(other))), between(10, 11));
-        assert_eq!(course.ask(), RepairRequest::Between { from: 2, anchor: other });
+        let mut fixture = Fixture::offered(&dir, 9);
+        fixture.answer(10, without(11, Unavailable::Other(other)));
+        assert_eq!(fixture.request(), between(4, 6), "from the beginning");
+        let mut fixture = Fixture::offered(&tempfile::tempdir().unwrap(), 10);
+        assert_eq!(fixture.answer(11, without(11, Unavailable::Other(other))), between(10, 11));
+        assert_eq!(fixture.request(), RepairRequest::Between { from: 2, anchor: other });
     }
 
     #[test]
     fn a_snapshot_that_ends_in_the_gap_is_followed_by_what_its_giver_held_behind_it() {
         let dir = tempfile::tempdir().unwrap();
-        let mut course = Course::offered(&dir, 5);
-        assert_eq!(course.ask(), between(5, 6), "it knew only 4 to be committed");
-        course.answer(5, without(5, Unavailable::Trimmed(None)));
-        course.answer(COMMIT, piece(5));
-        assert!(matches!(course.ask(), RepairRequest::Snapshot { offset: 4, .. }));
+        let mut fixture = Fixture::offered(&dir, 5);
+        assert_eq!(fixture.request(), between(5, 6), "it knew only 4 to be committed");
+        fixture.answer(5, without(5, Unavailable::Trimmed(None)));
+        fixture.answer(COMMIT, chunk_of(5));
+        assert!(matches!(fixture.request(), RepairRequest::Snapshot { offset: 4, .. }));
     }
 
     #[test]
     fn an_answer_that_comes_late_vouches_only_for_its_own_anchor() {
         let dir = tempfile::tempdir().unwrap();
-        let mut course = Course { patient: patient(&dir), mending: LogRepair::default() };
+        let mut fixture = Fixture { damaged: damaged(&dir), repair: LogRepair::default() };
         let entries = [4, 5].map(|index| Entry::new(index, 1, vec![7; 5000])).to_vec();
         let given = RepairData::Entries { entries, without: Vec::new() };
-        let first = course.answer(COMMIT, given.clone());
-        assert_eq!((first, course.ask()), (between(4, 6), between(9, 11)));
-        course.late(&between(4, 6), COMMIT, given);
-        course.late(
+        let first = fixture.answer(COMMIT, given.clone());
+        assert_eq!((first, fixture.request()), (between(4, 6), between(9, 11)));
+        fixture.late(&between(4, 6), COMMIT, given);
+        fixture.late(
             &between(4, 6),
             COMMIT,
             without(4, Unavailable::Trimmed(Some(EntryId::new(9, 2)))),
         );
-        assert_eq!((course.mending.entries, course.ask()), (2, between(9, 11)));
-        assert!(!course.mending.is_vouched(9, EntryId::new(11, 1)));
+        assert_eq!((fixture.repair.entries, fixture.request()), (2, between(9, 11)));
+        assert!(!fixture.repair.follows_snapshot(9, EntryId::new(11, 1)));
     }
 }

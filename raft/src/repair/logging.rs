@@ -11,9 +11,9 @@ pub(crate) fn faulty_entries(
     id: NodeId,
     count: u64,
     (first, last): (Index, Index),
-    others: &BTreeSet<NodeId>,
+    peers: &BTreeSet<NodeId>,
 ) -> String {
-    let asking = if others.is_empty() { "the others".to_owned() } else { nodes(others) };
+    let asking = if peers.is_empty() { "the others".to_owned() } else { nodes(peers) };
     match count {
         1 => format!("node {id} lacks entry {first}; asking {asking}"),
         _ => format!("node {id} lacks {count} entries ({first}..{last}); asking {asking}"),
@@ -30,7 +30,7 @@ pub(crate) fn repaired(
     id: NodeId,
     took: Duration,
     entries: u64,
-    givers: &BTreeSet<NodeId>,
+    sources: &BTreeSet<NodeId>,
 ) -> String {
     let seconds = took.as_secs_f64();
     let entries = match entries {
@@ -38,7 +38,7 @@ pub(crate) fn repaired(
         1 => "1 entry".to_owned(),
         _ => format!("{entries} entries"),
     };
-    format!("node {id} is whole after {seconds:.1} s: {entries} from {}", nodes(givers))
+    format!("node {id} is whole after {seconds:.1} s: {entries} from {}", nodes(sources))
 }
 
 /// "node 3", "nodes 1 and 3", "nodes 1, 2 and 3".
@@ -57,9 +57,9 @@ mod tests {
 
     #[test]
     fn one_line_says_what_is_lacking_and_one_that_nothing_is() {
-        let others = BTreeSet::from([1, 3]);
+        let peers = BTreeSet::from([1, 3]);
         let text = "node 2 lacks 3 entries (200..202); asking nodes 1 and 3";
-        assert_eq!(faulty_entries(2, 3, (200, 202), &others), text);
+        assert_eq!(faulty_entries(2, 3, (200, 202), &peers), text);
         assert_eq!(
             faulty_entries(2, 1, (5, 5), &BTreeSet::new()),
             "node 2 lacks entry 5; asking the others"
@@ -67,7 +67,7 @@ mod tests {
         let took = Duration::from_millis(810);
         let text = "node 2 is whole after 0.8 s: 3 entries from node 3";
         assert_eq!(repaired(2, took, 3, &BTreeSet::from([3])), text);
-        assert_eq!(repaired(2, took, 0, &others), "node 2 is whole after 0.8 s");
+        assert_eq!(repaired(2, took, 0, &peers), "node 2 is whole after 0.8 s");
         let three = BTreeSet::from([1, 2, 3]);
         assert!(repaired(4, took, 9, &three).ends_with("9 entries from nodes 1, 2 and 3"));
     }

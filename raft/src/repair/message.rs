@@ -90,8 +90,8 @@ impl RepairRequest {
     }
 
     /// Whether this is a valid response to the request. A correct peer sends no others.
-    pub(crate) fn is_answered_by(&self, give: &RepairResponse) -> bool {
-        let answers = match (self, &give.given) {
+    pub(crate) fn is_answered_by(&self, response: &RepairResponse) -> bool {
+        let answers = match (self, &response.given) {
             (Self::Entries(wanted), RepairData::Entries { entries, without }) => {
                 let mut left = wanted.iter();
                 let given = entries.iter().all(|entry| left.any(|wanted| wanted.fits(entry)));
@@ -120,7 +120,7 @@ impl RepairRequest {
             (_, RepairData::Nothing) => true,
             _ => false,
         };
-        answers && give.commit <= TERM_MAX
+        answers && response.commit <= TERM_MAX
     }
 }
 
@@ -172,24 +172,24 @@ mod tests {
         Lack::new(EntryId::new(index, 2), checksum)
     }
 
-    fn give(entries: Vec<Entry>, without: Vec<(Index, Unavailable)>) -> RepairResponse {
+    fn response(entries: Vec<Entry>, without: Vec<(Index, Unavailable)>) -> RepairResponse {
         RepairResponse { commit: 9, given: RepairData::Entries { entries, without } }
     }
 
     #[test]
     fn questions_and_answers_come_back_and_keep_their_bytes() {
         let id = EntryId::new(7, 2);
-        let asks = [
+        let requests = [
             RepairRequest::Entries(vec![wanted(5, "a"), Lack::new(id, None)]),
             RepairRequest::Between { from: 3, anchor: id },
             RepairRequest::Snapshot { reaches: 4, id: Some(id), offset: 5 },
             RepairRequest::End { term: 3, last: 9 },
         ];
-        for (kind, ask) in (0..).zip(asks) {
-            let bytes = ask.encode().unwrap();
+        for (kind, request) in (0..).zip(requests) {
+            let bytes = request.encode().unwrap();
             assert_eq!(
                 (bytes[0], RepairRequest::decode(&bytes)),
-                (kind, Some(ask)),
+                (kind, Some(request)),
                 "kinds keep numbers"
             );
         }
@@ -201,20 +201,20 @@ mod tests {
             Unavailable::Damaged,
             Unavailable::Trimmed(Some(id)),
         ];
-        let gives = [
-            give(vec![Entry::new(5, 2, "a")], (6..).zip(reasons).collect()).given,
+        let responses = [
+            response(vec![Entry::new(5, 2, "a")], (6..).zip(reasons).collect()).given,
             RepairData::Snapshot(chunk),
             RepairData::End { term: 3, last: 9 },
             RepairData::Nothing,
         ];
-        for (kind, given) in (0..).zip(gives) {
-            let give = RepairResponse { commit: 9, given };
-            let bytes = give.encode(1 << 10).unwrap();
+        for (kind, given) in (0..).zip(responses) {
+            let response = RepairResponse { commit: 9, given };
+            let bytes = response.encode(1 << 10).unwrap();
             assert_eq!(
                 (bytes[8], RepairResponse::decode(&bytes, 1 << 10)),
-                (kind, Some(give.clone()))
+                (kind, Some(response.clone()))
             );
-            assert_eq!(give.encode(bytes.len() as u64 - 1), None, "beyond the limit");
+            assert_eq!(response.encode(bytes.len() as u64 - 1), None, "beyond the limit");
             assert_eq!(
                 RepairResponse::decode(&bytes, bytes.len() as u64 - 1),
                 None,
@@ -225,18 +225,19 @@ mod tests {
 
     #[test]
     fn an_entry_that_is_lacking_keeps_its_bytes() {
-        let ask = RepairRequest::Entries(vec![Lack::new(EntryId::new(7, 2), Some(0x0403_0201))]);
+        let request =
+            RepairRequest::Entries(vec![Lack::new(EntryId::new(7, 2), Some(0x0403_0201))]);
         let kind = [0; 4];
         let numbers = [1, 7, 2, 0].map(u64::to_le_bytes); // Count, index, term and tag.
         let bytes = [&kind, numbers.as_flattened(), &[1, 1, 2, 3, 4]].concat();
-        assert_eq!(ask.encode().unwrap(), bytes);
+        assert_eq!(request.encode().unwrap(), bytes);
     }
 
     #[test]
     fn what_no_correct_node_asks_is_no_question() {
         let many = (1..=257).map(|index| Lack::new(EntryId::new(index, 1), None));
         let far = EntryId::new(u64::MAX, 1);
-        for ask in [
+        for request in [
             RepairRequest::Entries(many.collect()),
             RepairRequest::Entries(vec![wanted(5, "a"), wanted(5, "a")]),
             RepairRequest::Entries(vec![Lack::new(far, None)]),
@@ -246,9 +247,9 @@ mod tests {
             RepairRequest::End { term: u64::MAX, last: 0 },
         ] {
             assert_eq!(
-                ask.encode().and_then(|bytes| RepairRequest::decode(&bytes)),
+                request.encode().and_then(|bytes| RepairRequest::decode(&bytes)),
                 None,
-                "{ask:?}"
+                "{request:?}"
             );
         }
     }
@@ -256,7 +257,7 @@ mod tests {
     #[test]
     fn only_what_was_asked_for_is_an_answer() {
         let entry = |index, term, payload: &str| Entry::new(index, term, payload.to_owned());
-        let ask = RepairRequest::Entries(vec![wanted(5, "a"), wanted(7, "b")]);
+        let request = RepairRequest::Entries(vec![wanted(5, "a"), wanted(7, "b")]);
         for (answers, entries, without) in [
             (true, vec![], vec![]),
             (true, vec![entry(5, 2, "a"), entry(7, 2, "b")], vec![]),
@@ -269,10 +270,10 @@ mod tests {
             (false, vec![], vec![(6, Unavailable::Never)]),
             (false, vec![], vec![(7, Unavailable::Never), (5, Unavailable::Never)]),
         ] {
-            let give = give(entries, without);
-            assert_eq!(ask.is_answered_by(&give), answers, "{give:?}");
+            let response = response(entries, without);
+            assert_eq!(request.is_answered_by(&response), answers, "{response:?}");
         }
-        let ask = RepairRequest::Between { from: 5, anchor: EntryId::new(7, 2) };
+        let request = RepairRequest::Between { from: 5, anchor: EntryId::new(7, 2) };
         for (answers, entries, without) in [
             (true, vec![entry(5, 1, ""), entry(6, 2, "")], vec![]),
             (true, vec![entry(5, 1, "")], vec![(6, Unavailable::Damaged)]),
@@ -283,9 +284,9 @@ mod tests {
             (false, vec![entry(5, 1, ""), entry(6, 1, ""), entry(7, 2, "")], vec![]),
             (false, vec![], vec![(8, Unavailable::Never)]),
         ] {
-            let give = give(entries, without);
-            assert_eq!(ask.is_answered_by(&give), answers, "{give:?}");
+            let response = response(entries, without);
+            assert_eq!(request.is_answered_by(&response), answers, "{response:?}");
         }
-        assert!(!RepairRequest::End { term: 1, last: 1 }.is_answered_by(&give(vec![], vec![])));
+        assert!(!RepairRequest::End { term: 1, last: 1 }.is_answered_by(&response(vec![], vec![])));
     }
 }

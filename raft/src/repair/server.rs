@@ -32,15 +32,15 @@ impl RepairServer {
 
     /// Answers a request. [`RepairRequest::End`] gets [`RepairData::Nothing`], because only a
     /// leader's driver can answer it.
-    pub(crate) fn answer(&mut self, ask: &RepairRequest) -> RepairResponse {
+    pub(crate) fn answer(&mut self, request: &RepairRequest) -> RepairResponse {
         // Read the commit index first, so that it still holds for the entries that are read
         // afterwards.
         let commit = self.log.hard_state().commit;
-        let given = match ask {
+        let given = match request {
             RepairRequest::Entries(wanted) => self.entries(wanted),
             RepairRequest::Between { from, anchor } => self.between(*from, *anchor),
             RepairRequest::Snapshot { reaches, id, offset } => self
-                .piece(*reaches, *id, *offset)
+                .read_chunk(*reaches, *id, *offset)
                 .inspect_err(|error| tracing::warn!(%error, "a snapshot cannot be given"))
                 .ok()
                 .flatten()
@@ -51,15 +51,15 @@ impl RepairServer {
     }
 
     fn entries(&self, wanted: &[Lack]) -> RepairData {
-        let (mut entries, mut without, mut room) = (Vec::new(), Vec::new(), self.entries_bytes);
+        let (mut entries, mut without, mut budget) = (Vec::new(), Vec::new(), self.entries_bytes);
         for wanted in wanted {
             match self.entry(wanted) {
                 Ok(entry) => {
                     let len = entry.payload.len() as u64;
-                    if len > room && !entries.is_empty() {
+                    if len > budget && !entries.is_empty() {
                         break;
                     }
-                    room = room.saturating_sub(len);
+                    budget = budget.saturating_sub(len);
                     entries.push(entry);
                 }
                 Err(why) => without.push((wanted.id.index, why)),
@@ -116,7 +116,7 @@ impl RepairServer {
         }
     }
 
-    fn piece(
+    fn read_chunk(
         &mut self,
         reaches: Index,
         id: Option<EntryId>,
@@ -166,7 +166,7 @@ mod tests {
         log
     }
 
-    fn giver(log: &Log) -> RepairServer {
+    fn server(log: &Log) -> RepairServer {
         RepairServer::new(log.reader(), log.snapshots(), 20, 4)
     }
 
@@ -179,8 +179,10 @@ mod tests {
         mark
     }
 
-    fn indexes(give: &RepairResponse) -> (Vec<Index>, Vec<(Index, Unavailable)>) {
-        let RepairData::Entries { entries, without } = &give.given else { panic!("{give:?}") };
+    fn indexes(response: &RepairResponse) -> (Vec<Index>, Vec<(Index, Unavailable)>) {
+        let RepairData::Entries { entries, without } = &response.given else {
+            panic!("{response:?}")
+        };
         (entries.iter().map(|entry| entry.id.index).collect(), without.clone())
     }
 
@@ -190,7 +192,7 @@ mod tests {
         let mut log = log(&dir);
         let mark = snapshot(&mut log, 2);
         let wanted = |index, term, checksum| Lack::new(EntryId::new(index, term), checksum);
-        let ask = RepairRequest::Entries(vec![
+        let request = RepairRequest::Entries(vec![
             wanted(1, 1, None),
             wanted(3, 1, Some(crc32fast::hash(b"entry 3"))),
             wanted(4, 1, Some(7)),
@@ -199,17 +201,17 @@ mod tests {
             wanted(7, 1, None),
             wanted(12, 1, None),
         ]);
-        let give = giver(&log).answer(&ask);
-        assert!(ask.is_answered_by(&give));
+        let response = server(&log).answer(&request);
+        assert!(request.is_answered_by(&response));
         let without = [
             (1, Unavailable::Trimmed(Some(mark.id))),
             (4, Unavailable::Damaged),
             (5, Unavailable::Other(EntryId::new(5, 1))),
         ];
         // Entries 7 and 12 are omitted, because 7 did not fit in the response.
-        assert_eq!(indexes(&give), (vec![3, 6], without.to_vec()));
+        assert_eq!(indexes(&response), (vec![3, 6], without.to_vec()));
         let rest = RepairRequest::Entries(vec![wanted(7, 1, None), wanted(12, 1, None)]);
-        assert_eq!(indexes(&giver(&log).answer(&rest)), (vec![7], vec![(12, Unavailable::Never)]));
+        assert_eq!(indexes(&server(&log).answer(&rest)), (vec![7], vec![(12, Unavailable::Never)]));
     }
 
     #[test]
@@ -217,10 +219,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = log(&dir);
         let between = |from, anchor| {
-            let ask = RepairRequest::Between { from, anchor };
-            let give = giver(&log).answer(&ask);
-            assert!(ask.is_answered_by(&give), "{give:?}");
-            indexes(&give)
+            let request = RepairRequest::Between { from, anchor };
+            let response = server(&log).answer(&request);
+            assert!(request.is_answered_by(&response), "{response:?}");
+            indexes(&response)
         };
         assert_eq!(between(6, EntryId::new(9, 1)), (vec![6, 7], vec![]), "the rest has no room");
         assert_eq!(between(8, EntryId::new(9, 1)), (vec![8], vec![]));
@@ -234,25 +236,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut log = log(&dir);
         let mark = snapshot(&mut log, 5);
-        let mut giver = giver(&log);
+        let mut server = server(&log);
         let (mut id, mut bytes) = (None, Vec::new());
         while bytes.len() < 10 {
-            let ask = RepairRequest::Snapshot { reaches: 4, id, offset: bytes.len() as u64 };
-            let give = giver.answer(&ask);
-            assert!(ask.is_answered_by(&give), "{give:?}");
-            let RepairData::Snapshot(chunk) = give.given else { panic!("{give:?}") };
+            let request = RepairRequest::Snapshot { reaches: 4, id, offset: bytes.len() as u64 };
+            let response = server.answer(&request);
+            assert!(request.is_answered_by(&response), "{response:?}");
+            let RepairData::Snapshot(chunk) = response.given else { panic!("{response:?}") };
             assert_eq!(chunk.offer.id, mark.id);
             assert!((1..=4).contains(&chunk.data.len()));
             id = Some(mark.id);
             bytes.extend(chunk.data);
         }
         assert_eq!(bytes, b"0123456789");
-        for ask in [
+        for request in [
             RepairRequest::Snapshot { reaches: 6, id: None, offset: 0 },
             RepairRequest::Snapshot { reaches: 4, id, offset: 11 },
             RepairRequest::Snapshot { reaches: 4, id: Some(EntryId::new(4, 1)), offset: 0 },
         ] {
-            assert_eq!(giver.answer(&ask).given, RepairData::Nothing, "{ask:?}");
+            assert_eq!(server.answer(&request).given, RepairData::Nothing, "{request:?}");
         }
     }
 }
