@@ -226,7 +226,7 @@ def without_room(trial, damage):
     resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, most))
     trial.begin(2, restore_signals=False)
     resource.setrlimit(resource.RLIMIT_FSIZE, (most, most))
-    trial.until(lambda now: 'waits for room' in (trial.dir / '2.out').read_text())
+    trial.until(lambda now: 'waiting for space' in (trial.dir / '2.out').read_text())
     resource.prlimit(trial.running[2].pid, resource.RLIMIT_FSIZE, (most, most))
     trial.healed(2)
 

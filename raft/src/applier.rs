@@ -261,7 +261,7 @@ impl<S: StateMachine> Applier<S> {
         (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
         let (configuration, view) = (self.configuration.clone(), self.machine.snapshot());
         if trigger.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
-            tracing::warn!("nobody writes snapshots any more");
+            tracing::warn!("cannot take a snapshot: the snapshot writer thread has exited");
         }
     }
 }
@@ -281,7 +281,7 @@ pub(crate) fn write_snapshots(
             Ok(mark) => inbox.report(Report::SnapshotTaken(mark)),
             // Not fatal: the log stays untrimmed until a later snapshot succeeds.
             Err(error) => {
-                tracing::error!(index = job.id.index, %error, "no snapshot was taken")
+                tracing::error!(index = job.id.index, %error, "failed to write a snapshot")
             }
         }
         drop(job);

@@ -100,7 +100,7 @@ impl Boot {
         let faulty = log.lacks().into_iter().find(|entry| entry.id.index > self.applied);
         match faulty.filter(|_| self.configurations.iter().all(alone)) {
             Some(entry) => {
-                let lost = format!("lacks entry {}", entry.id.index);
+                let lost = format!("has faulty entry {}", entry.id.index);
                 Err(Error::OnlyVoter { lost, dir: dir.to_owned() })
             }
             None => Ok(()),
@@ -179,7 +179,7 @@ pub(crate) fn members(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Membership,
 pub(crate) fn check_lone_voter(damaged: &Patient, id: NodeId, dir: &Path) -> Result<(), Error> {
     let lost = match (damaged.vote_in_doubt(), damaged.lost_end()) {
         (true, _) => "may have lost a vote",
-        (false, true) => "has lost its end",
+        (false, true) => "has lost its tail",
         (false, false) => return Ok(()),
     };
     let slot = |slot| damaged.meta(slot);

@@ -18,13 +18,13 @@ use crate::{core::Refused, message::NodeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the leader, and the request had no effect. Retry on the leader.
-    #[error("this node does not lead (leader: {leader:?})")]
+    #[error("this node is not the leader (leader: {leader:?})")]
     NotLeader {
         /// The current leader, if known.
         leader: Option<NodeId>,
     },
     /// The command may or may not take effect.
-    #[error("whether the command takes effect is not known")]
+    #[error("outcome unknown: the command may or may not take effect")]
     Unknown,
     /// The command exceeds the size limit and was not proposed.
     #[error("the command is too large")]
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_asks_is_told_the_place_once_and_the_command_may_happen_from_then_on() {
+    fn the_append_callback_runs_once_and_makes_the_outcome_unknown() {
         let waiting = Arc::new(AtomicUsize::new(0));
         let (sender, receiver) = channel();
         let (results, result) = channel();

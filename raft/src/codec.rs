@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_comes_back() {
+    fn every_message_round_trips() {
         for message in messages() {
             let bytes = encoded(&message);
             assert_eq!(Bincode::new(4096).decode(&bytes).expect("a message"), message);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_long_and_oversized_bytes_are_errors() {
+    fn truncated_padded_and_oversized_messages_are_errors() {
         for message in messages() {
             let mut bytes = encoded(&message);
             for len in 0..bytes.len() {

@@ -12,15 +12,15 @@ use crate::{config::ConfigError, core::Violation, message::NodeId, payload::Unkn
 #[non_exhaustive]
 pub enum Error {
     /// A log operation failed.
-    #[error("the log: {0}")]
+    #[error("log error: {0}")]
     Log(#[source] hardlog::Error),
     /// The settings are invalid.
-    #[error("the configuration: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
     /// The log's batch size limit is less than the node may have to write at once.
     #[error(
-        "{needed} bytes may have to be written at once, and the log takes {batch_max}: \
-         unsaved_bytes_max, append_bytes_max and command_bytes_max are too large together"
+        "the node may write {needed} bytes at once, but the log's batch limit is {batch_max}; \
+         reduce unsaved_bytes_max, append_bytes_max or command_bytes_max"
     )]
     BatchTooSmall {
         /// The batch size that [`Config`](crate::Config) requires, including overhead.
@@ -47,14 +47,14 @@ pub enum Error {
         found_cluster: u64,
     },
     /// The log does not record a valid node id, and cannot be claimed as a new log.
-    #[error("the log was used before, and does not name its node")]
+    #[error("the log does not record which node it belongs to; check the directory")]
     Nameless,
     /// A peer rejected this node because its directory was wiped or rolled back to an older copy,
     /// so it may have lost votes and acknowledgements. It must join as a new node, with an empty
     /// directory and a new id.
     #[error(
-        "node {by} knew this node with another log or a longer one: the directory was wiped or put \
-         back to an older copy; join under a new id, with an empty directory"
+        "node {by} has seen this node with a different or newer log: the directory was wiped or \
+         rolled back to an older copy; join under a new id, with an empty directory"
     )]
     Disowned {
         /// The peer that rejected this node.
@@ -63,15 +63,15 @@ pub enum Error {
     /// A repair could not recover data that may have held this node's vote. The node could vote
     /// twice in one term, so it must be replaced.
     #[error(
-        "the log may have lost a vote of this node when it was repaired; join under a new id, with an \
+        "the log may have lost a vote when it was repaired; join under a new id, with an \
          empty directory"
     )]
     VoteInDoubt,
     /// The log lost data that only another leader could restore, but this node is the only voter.
     #[error(
-        "the log {lost}, and names no other node that votes and could make up for it; \
-         `wal-tool repair {}` shows what is gone, and how to go on without it; \
-         if another node votes by now, join under a new id instead, with an empty directory",
+        "the log {lost}, and names no other node that votes and could restore it; \
+         `wal-tool repair {}` shows what was lost and how to continue without it; \
+         if another voter has since been added, join under a new id with an empty directory",
         dir.display()
     )]
     OnlyVoter {
@@ -81,7 +81,7 @@ pub enum Error {
         dir: PathBuf,
     },
     /// The log could not be repaired from peers.
-    #[error("the log cannot be mended: {0}")]
+    #[error("cannot repair the log from peers: {0}")]
     NotMended(String),
     /// The log starts at index 0, but Raft indexes start at 1.
     #[error("the log begins at index 0; Raft counts from 1")]
@@ -110,10 +110,10 @@ pub enum Error {
     #[error(transparent)]
     Violation(#[from] Violation),
     /// A network operation failed.
-    #[error("the network: {0}")]
+    #[error("network error: {0}")]
     Network(#[source] io::Error),
     /// A thread could not be spawned.
-    #[error("no thread: {0}")]
+    #[error("cannot spawn a thread: {0}")]
     Thread(#[source] io::Error),
     /// One of the node's threads panicked, most likely in the state machine.
     #[error("the thread {0:?} panicked")]

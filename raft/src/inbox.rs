@@ -187,8 +187,9 @@ impl Inbox {
         }
     }
 
-    /// Drops all queued messages except the newest heartbeat, and returns a copy of that. This keeps
-    /// the connections flowing while the Raft thread is blocked; Raft resends what was dropped.
+    /// Drops all queued messages except the newest heartbeat, and returns a copy of that. This
+    /// keeps the connections flowing while the Raft thread is blocked; Raft resends what was
+    /// dropped.
     pub(crate) fn keep_newest_heartbeat(&self) -> Option<Message> {
         let mut input = self.lock();
         let is_heartbeat = |message: &Message| matches!(message.body, Body::Heartbeat { .. });
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_gather_until_they_are_wanted_or_many() {
+    fn proposals_are_buffered_until_requested_or_large_enough() {
         let inbox = Inbox::new(1000);
         (0..3).for_each(|_| propose(&inbox, 1));
         let started = Instant::now();
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_while_proposals_gather_is_woken_for_everything_else_and_for_many() {
+    fn a_buffering_inbox_wakes_for_other_input_and_at_the_size_threshold() {
         let inbox = Arc::new(Inbox::new(1000));
         for many in [false, true] {
             let other = Arc::clone(&inbox);
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_a_proposal_gathered_is_told_at_the_end() {
+    fn closing_the_inbox_fails_buffered_proposals() {
         let inbox = Inbox::new(1000);
         drop(inbox.take(Instant::now(), true));
         let (sender, answers) = std::sync::mpsc::channel();

@@ -150,7 +150,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Err(error) = self.stop() {
-            tracing::error!(%error, "a node ended badly");
+            tracing::error!(%error, "the node did not stop cleanly");
         }
     }
 }

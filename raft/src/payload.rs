@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_comes_back_and_an_unknown_kind_is_an_error() {
+    fn a_command_round_trips_and_an_unknown_kind_is_an_error() {
         let entry = |payload: Bytes| Entry::new(7, 1, payload);
         assert_eq!(
             Payload::of(&entry(Payload::command(b"set x"))),

@@ -359,9 +359,9 @@ mod tests {
     }
 
     #[test]
-    fn a_number_counts_once_it_is_durable_and_only_for_peers_that_are_there() {
+    fn counters_are_raised_only_for_connected_peers_and_sent_once_durable() {
         let counters = Arc::new(RollbackCounters::default());
-        assert!(!counters.raise(), "nobody is there");
+        assert!(!counters.raise(), "no peer is connected");
         for peer in [2, 3] {
             assert!(counters.compare(peer, CounterExchange::default()));
         }
@@ -374,19 +374,19 @@ mod tests {
         let sent = counters.durable();
         let [(2, number)] = sent[..] else { panic!("{sent:?}") };
         assert_eq!(counters.exchange_for(2).own, number);
-        assert!(!counters.raise(), "nothing was promised since");
+        assert!(!counters.raise(), "no raise is due");
         counters.mark_raise_due();
         drop(second);
-        assert!(!counters.raise(), "nobody is there any more");
+        assert!(!counters.raise(), "the peer has disconnected");
         let (before, after) = (restarted(&old), restarted(&new));
         let heard = |heard| CounterExchange { heard, own: 0 };
         assert!(after.compare(2, heard(number)) && !after.compare(2, heard(number + 1)));
-        assert!(!before.compare(2, heard(number)), "this disk was put back");
-        assert!(before.compare(3, heard(0)), "who knows nothing newer accuses nobody");
+        assert!(!before.compare(2, heard(number)), "this disk was rolled back");
+        assert!(before.compare(3, heard(0)), "this peer has seen no newer counter");
     }
 
     #[test]
-    fn peers_that_do_not_fit_are_known_by_the_highest_number_of_them_all() {
+    fn evicted_peers_share_the_highest_evicted_counter() {
         let counters = Arc::new(RollbackCounters::default());
         let all: Vec<_> = (1..=300).collect();
         let connected: Vec<_> = all

@@ -98,7 +98,7 @@ impl SnapshotTransferWorker {
     }
 
     fn unreadable(&mut self, to: NodeId, error: &LogError) {
-        tracing::error!(to, %error, "a snapshot cannot be sent");
+        tracing::error!(to, %error, "cannot read the snapshot to send to a follower");
         self.sending.remove(&to);
         self.inbox.report(Report::SnapshotUnreadable { to });
     }
@@ -109,7 +109,7 @@ impl SnapshotTransferWorker {
         // Check this before storing anything: a snapshot without a configuration is unusable.
         let configuration = match configuration_of(&chunk.offer.meta, chunk.offer.id.index) {
             Ok(configuration) => configuration,
-            Err(error) => return tracing::error!(from, %error, "a snapshot cannot be taken"),
+            Err(error) => return tracing::error!(from, %error, "rejected a received snapshot"),
         };
         if let Some((offer, mark)) = &self.complete
             && *offer == chunk.offer
@@ -128,7 +128,7 @@ impl SnapshotTransferWorker {
             }
             Err(error) => {
                 // The leader will offer the snapshot again, which restarts the transfer.
-                tracing::error!(from, %error, "a snapshot cannot be stored");
+                tracing::error!(from, %error, "cannot store a received snapshot");
                 self.receiving = None;
             }
         }

@@ -244,7 +244,7 @@ impl StatusCell {
 
     /// Records a fatal error.
     pub(crate) fn failed(&self, error: &Error) {
-        tracing::error!(%error, "the node stops");
+        tracing::error!(%error, "stopping the node after a fatal error");
         self.update(|status| {
             status.role = RoleName::Follower;
             status.leader = None;

@@ -63,15 +63,15 @@ impl RecoveryMode {
             // Participating could resurrect entries that the cluster has overwritten.
             Ok((mut log, _)) if !repair.is_applied_to(&log) => {
                 boot::mark_vote_in_doubt(&mut log)?;
-                tracing::error!("the log was mended, and does not hold what the others gave");
+                tracing::error!("the repaired log does not hold the entries fetched from peers");
                 Err(Error::VoteInDoubt)
             }
             Ok((log, _)) => {
                 metrics::entries_repaired(usize::try_from(repair.entries).unwrap_or(usize::MAX));
                 match lost {
                     Some(_) => tracing::info!(
-                        "node {id} lost the end of its log: it follows, and does not lead before a \
-                         leader has sent that again"
+                        "node {id} lost the tail of its log; it will not campaign until it has \
+                         caught up with a leader"
                     ),
                     None => {
                         let took = started.elapsed();

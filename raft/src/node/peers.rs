@@ -189,7 +189,7 @@ impl Runner {
         peers.extend(informed);
         known.leaving = leaving;
         if core.is_removed() {
-            tracing::warn!(id = core.id(), "this node is no member of the cluster any more");
+            tracing::warn!(id = core.id(), "this node was removed from the cluster");
         }
         self.transport.set_endpoints(&peers).map_err(Error::Network)
     }

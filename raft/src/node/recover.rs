@@ -204,7 +204,7 @@ impl NodeContext {
                 // records the rejection.
                 Ok(RepairOutcome::Refused(again, by)) => (damaged, refused_by) = (again, Some(by)),
                 Err(Error::Log(error @ LogError::Full { .. })) => {
-                    tracing::warn!(%error, "the disk is full: the node waits for room to mend its log");
+                    tracing::warn!(%error, "the disk is full: waiting for space to repair the log");
                     if !mode.serve_for(DISK_FULL_RETRY) {
                         return Ok(None);
                     }
@@ -220,7 +220,7 @@ impl NodeContext {
                     match error {
                         Error::VoteInDoubt => self.report_must_replace(None, &error),
                         _ => {
-                            tracing::error!(%error, "the node takes no part, and gives what it has")
+                            tracing::error!(%error, "repair failed; only serving data to peers")
                         }
                     }
                     mode.serve();
@@ -247,7 +247,7 @@ impl NodeContext {
     fn report_must_replace(&self, refused_by: Option<NodeId>, why: &dyn std::error::Error) {
         // The alternate format omits the repair advice, which does not apply here.
         let error = format!("{why:#}");
-        tracing::error!(%error, "the node never takes part again, and gives what it has");
+        tracing::error!(%error, "this node must be replaced; only serving data to peers");
         self.handle.status_cell.mark_must_replace(refused_by);
     }
 

@@ -135,8 +135,8 @@ impl RecoveryMode {
         }
     }
 
-    /// Sends `request` to one peer after another. Returns the first response, which may belong to an
-    /// earlier request, or `None` if the node shuts down first.
+    /// Sends `request` to one peer after another. Returns the first response, which may belong to
+    /// an earlier request, or `None` if the node shuts down first.
     pub(super) fn request(
         &mut self,
         request: RepairRequest,

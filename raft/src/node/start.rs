@@ -252,7 +252,7 @@ impl NodeContext {
             Arc::clone(&self.handle.inbox),
             chunk_bytes,
         );
-        self.spawn("courier", move || transfer_worker.run(&jobs))?;
+        self.spawn("snap-transfer", move || transfer_worker.run(&jobs))?;
         Ok(sender)
     }
 
@@ -387,7 +387,7 @@ pub(super) fn open(
             Ok((OpenedLog::Log(log), *report))
         }
         Examined::Patient(damaged) => Ok((OpenedLog::Damaged(damaged), RecoveryReport::default())),
-        _ => Err(Error::NotMended("it is damaged in a way that is not known here".to_owned())),
+        _ => Err(Error::NotMended("unsupported kind of corruption".to_owned())),
     }
 }
 
@@ -405,7 +405,7 @@ fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
     fits(&config.raft, log.batch_max())?;
     match sync_recovered(log) {
         Err(Error::Log(error @ LogError::Full { .. })) => {
-            tracing::warn!(%error, "the disk is full: the node waits for room before it takes part");
+            tracing::warn!(%error, "the disk is full: waiting for space to participate in Raft");
         }
         other => other?,
     }

@@ -52,7 +52,7 @@ fn many_callers_share_batches_and_each_gets_its_own_reply() {
 }
 
 #[test]
-fn a_follower_names_the_leader_and_takes_nothing() {
+fn a_follower_redirects_requests_to_the_leader() {
     let cluster = Cluster::start(3);
     cluster.write("x");
     let leader = cluster.leader();

@@ -247,24 +247,24 @@ mod tests {
         // Node 3 has only the second entry, and node 2's request is still outstanding.
         let given = entries(vec![Entry::new(7, 1, "b")], vec![(5, Unavailable::Damaged)]);
         assert_eq!(client.on_response(3, given.clone()), Some((all, given.clone())));
-        assert_eq!(client.on_response(3, given), None, "nothing is open");
+        assert_eq!(client.on_response(3, given), None, "no request is outstanding");
         assert_eq!(
             (client.next_requests(&peers, &faulty[..1], &[]), client.waits_for()),
             (vec![], None)
         );
         assert!(client.on_response(2, entries(vec![], vec![(5, Unavailable::Never)])).is_some());
         assert_eq!(client.next_requests(&peers, &faulty[..1], &[]), []);
-        assert_eq!(client.waits_for(), Some(EntryId::new(5, 1)), "nobody has it");
+        assert_eq!(client.waits_for(), Some(EntryId::new(5, 1)), "no peer has it");
         wait(&mut client, SECOND);
         assert_eq!(
             client.next_requests(&peers, &faulty[..1], &[]).len(),
             1,
-            "somebody may have it now"
+            "a peer may have it now"
         );
     }
 
     #[test]
-    fn many_entries_are_asked_of_all_at_once_and_silence_is_not_for_ever() {
+    fn large_requests_are_split_across_peers_and_time_out() {
         let (peers, faulty) = (BTreeSet::from([2, 3]), faulty(1..=300));
         let mut client = client();
         let half = |range: std::ops::Range<usize>| RepairRequest::Entries(faulty[range].to_vec());
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_asked_for_than_the_rate_allows() {
+    fn requests_respect_the_rate_limit() {
         let (peers, faulty) = (BTreeSet::from([2]), faulty(1..=9));
         let (mut client, mut bytes, ticks) = (client(), 0, 50 * SECOND);
         for _ in 0..ticks {
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_comes_from_one_peer_until_that_falls_silent() {
+    fn a_snapshot_comes_from_one_peer_until_it_stops_responding() {
         let peers = BTreeSet::from([2, 3]);
         let id = EntryId::new(9, 1);
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: None };
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn an_errand_goes_first_and_only_to_who_knows() {
+    fn a_goal_has_priority_and_goes_only_to_its_peer() {
         let (peers, faulty) = (BTreeSet::from([2, 3]), faulty([5]));
         let end =
             RepairGoal { request: RepairRequest::End { term: 4, last: 9 }, only_peer: Some(3) };
@@ -340,7 +340,7 @@ mod tests {
         let both = [(2, RepairRequest::Entries(faulty.clone())), (3, end.request)];
         assert_eq!(client.next_requests(&peers, &faulty, &goals), both);
         client.on_response(3, RepairResponse { commit: 0, given: RepairData::Nothing });
-        assert_eq!(client.next_requests(&peers, &faulty, &goals), [], "it does not lead");
+        assert_eq!(client.next_requests(&peers, &faulty, &goals), [], "it is not the leader");
         let range = RepairGoal {
             request: RepairRequest::Between { from: 1, anchor: EntryId::new(9, 1) },
             only_peer: None,

@@ -57,7 +57,7 @@ impl LogRepair {
             Want::Entry(lack) if covers(lack.id.index).is_some() => chunk_of(lack.id.index),
             Want::Entry(lack) => RepairRequest::Entries(vec![lack]),
             Want::Snapshot { reaches } => chunk_of(reaches),
-            _ => return Err(Error::NotMended(format!("{want:?} is not known here"))),
+            _ => return Err(Error::NotMended(format!("unsupported repair step {want:?}"))),
         })
     }
 
@@ -92,7 +92,9 @@ impl LogRepair {
                         self.sources.insert(from);
                     }
                     // Another peer may supply valid entries.
-                    Err(error @ LogError::Invalid(_)) => tracing::warn!(from, %error, "not taken"),
+                    Err(error @ LogError::Invalid(_)) => {
+                        tracing::warn!(from, %error, "rejected invalid repair entries from a peer");
+                    }
                     Err(error) => return Err(error),
                 }
             }
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_ends_in_a_later_gap_needs_a_voucher_for_what_stands_behind() {
+    fn a_snapshot_that_ends_in_a_later_gap_needs_its_anchor_confirmed() {
         let dir = tempfile::tempdir().unwrap();
         let mut fixture = Fixture::offered(&dir, 9);
         assert_eq!(fixture.request(), between(9, 11), "does 11 follow the snapshot?");
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_behind_a_snapshot_is_replaced_only_by_what_is_committed() {
+    fn an_anchor_after_a_snapshot_is_replaced_only_by_a_committed_entry() {
         let dir = tempfile::tempdir().unwrap();
         let other = EntryId::new(11, 2);
         let mut fixture = Fixture::offered(&dir, 9);
@@ -336,17 +338,17 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_ends_in_the_gap_is_followed_by_what_its_giver_held_behind_it() {
+    fn a_snapshot_that_ends_in_the_gap_is_accepted_once_a_peer_confirms_the_anchor() {
         let dir = tempfile::tempdir().unwrap();
         let mut fixture = Fixture::offered(&dir, 5);
-        assert_eq!(fixture.request(), between(5, 6), "it knew only 4 to be committed");
+        assert_eq!(fixture.request(), between(5, 6), "the peer had committed only 4");
         fixture.answer(5, without(5, Unavailable::Trimmed(None)));
         fixture.answer(COMMIT, chunk_of(5));
         assert!(matches!(fixture.request(), RepairRequest::Snapshot { offset: 4, .. }));
     }
 
     #[test]
-    fn an_answer_that_comes_late_vouches_only_for_its_own_anchor() {
+    fn a_late_response_confirms_only_its_own_anchor() {
         let dir = tempfile::tempdir().unwrap();
         let mut fixture = Fixture { damaged: damaged(&dir), repair: LogRepair::default() };
         let entries = [4, 5].map(|index| Entry::new(index, 1, vec![7; 5000])).to_vec();

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_and_answers_come_back_and_keep_their_bytes() {
+    fn requests_and_responses_round_trip_with_stable_tags() {
         let id = EntryId::new(7, 2);
         let requests = [
             RepairRequest::Entries(vec![wanted(5, "a"), Lack::new(id, None)]),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_is_lacking_keeps_its_bytes() {
+    fn the_encoding_of_an_entry_request_is_stable() {
         let request =
             RepairRequest::Entries(vec![Lack::new(EntryId::new(7, 2), Some(0x0403_0201))]);
         let kind = [0; 4];
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_correct_node_asks_is_no_question() {
+    fn invalid_requests_are_rejected() {
         let many = (1..=257).map(|index| Lack::new(EntryId::new(index, 1), None));
         let far = EntryId::new(u64::MAX, 1);
         for request in [
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_asked_for_is_an_answer() {
+    fn a_response_must_match_its_request() {
         let entry = |index, term, payload: &str| Entry::new(index, term, payload.to_owned());
         let request = RepairRequest::Entries(vec![wanted(5, "a"), wanted(7, "b")]);
         for (answers, entries, without) in [

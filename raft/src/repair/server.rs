@@ -41,7 +41,7 @@ impl RepairServer {
             RepairRequest::Between { from, anchor } => self.between(*from, *anchor),
             RepairRequest::Snapshot { reaches, id, offset } => self
                 .read_chunk(*reaches, *id, *offset)
-                .inspect_err(|error| tracing::warn!(%error, "a snapshot cannot be given"))
+                .inspect_err(|error| tracing::warn!(%error, "cannot read a snapshot for a peer"))
                 .ok()
                 .flatten()
                 .map_or(RepairData::Nothing, RepairData::Snapshot),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_given_by_id_and_checksum_and_the_rest_with_a_reason() {
+    fn entries_are_served_by_id_and_checksum_or_refused_with_a_reason() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = log(&dir);
         let mark = snapshot(&mut log, 2);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_before_an_anchor_is_given_only_by_who_holds_it() {
+    fn only_a_peer_with_the_anchor_serves_the_entries_before_it() {
         let dir = tempfile::tempdir().unwrap();
         let log = log(&dir);
         let between = |from, anchor| {
@@ -224,7 +224,7 @@ mod tests {
             assert!(request.is_answered_by(&response), "{response:?}");
             indexes(&response)
         };
-        assert_eq!(between(6, EntryId::new(9, 1)), (vec![6, 7], vec![]), "the rest has no room");
+        assert_eq!(between(6, EntryId::new(9, 1)), (vec![6, 7], vec![]), "the rest does not fit");
         assert_eq!(between(8, EntryId::new(9, 1)), (vec![8], vec![]));
         let other = Unavailable::Other(EntryId::new(9, 1));
         assert_eq!(between(8, EntryId::new(9, 2)), (vec![], vec![(9, other)]));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_given_piece_by_piece_if_it_reaches_the_asker() {
+    fn a_snapshot_is_served_in_chunks_if_it_covers_the_requested_index() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = log(&dir);
         let mark = snapshot(&mut log, 5);

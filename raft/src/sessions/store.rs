@@ -122,7 +122,7 @@ impl Table {
         let mut magic = [0; 8];
         from.read_exact(&mut magic)?;
         if magic != *MAGIC {
-            return Err(bad("no sessions where they should be"));
+            return Err(bad("the snapshot does not start with a session table"));
         }
         let mut table = Self::default();
         for _ in 0..bounded(from, limits.sessions_max)? {
@@ -142,7 +142,7 @@ impl Table {
             }
             let twice = table.by_age.insert(last, client).is_some();
             if table.sessions.insert(client, session).is_some() || twice {
-                return Err(bad("a session that is there twice"));
+                return Err(bad("the snapshot holds a duplicate session"));
             }
         }
         Ok(table)
@@ -169,7 +169,7 @@ fn get(from: &mut dyn Read) -> io::Result<u64> {
 /// Reads a count of at most `max`. The node that wrote the snapshot had the same limits.
 fn bounded(from: &mut dyn Read, max: usize) -> io::Result<usize> {
     let number = usize::try_from(get(from)?).ok().filter(|number| *number <= max);
-    number.ok_or_else(|| bad("more than the limits of sessions allow"))
+    number.ok_or_else(|| bad("the snapshot's session table exceeds the configured limits"))
 }
 
 fn bad(why: &str) -> io::Error {

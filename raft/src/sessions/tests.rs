@@ -98,7 +98,7 @@ fn dissertation_6_3_a_command_that_is_sent_again_gets_its_reply_and_is_not_appli
 }
 
 #[test]
-fn a_command_that_stands_twice_in_one_batch_is_applied_once() {
+fn a_command_that_occurs_twice_in_one_batch_is_applied_once() {
     let mut rig = Rig::new(Limits::default());
     let a = rig.open();
     let answers = rig.batch(&[command(a, 1, "x"), command(a, 2, "y"), command(a, 1, "x")]);
@@ -106,7 +106,7 @@ fn a_command_that_stands_twice_in_one_batch_is_applied_once() {
 }
 
 #[test]
-fn who_is_forgotten_or_too_late_is_told_and_nothing_is_applied() {
+fn commands_of_evicted_sessions_and_stale_serials_are_refused() {
     let mut rig = Rig::new(Limits { sessions_max: 2, replies_max: 2, reply_bytes_max: 4 });
     let (a, b) = (rig.open(), rig.open());
     assert_eq!(rig.one(command(99, 1, "?")), Answer::NoSession);
@@ -128,7 +128,7 @@ fn who_is_forgotten_or_too_late_is_told_and_nothing_is_applied() {
 }
 
 #[test]
-fn what_the_client_says_is_answered_is_forgotten() {
+fn replies_that_the_client_has_acknowledged_are_evicted() {
     let mut rig = Rig::new(Limits::default());
     let a = rig.open();
     rig.one(command(a, 1, "x"));
@@ -172,7 +172,7 @@ fn the_state_does_not_depend_on_how_the_log_is_cut_into_batches() {
 }
 
 #[test]
-fn sessions_come_back_with_the_snapshot_and_a_view_does_not_change() {
+fn sessions_are_restored_from_a_snapshot_and_a_view_is_immutable() {
     let mut rig = Rig::new(Limits::default());
     let a = rig.open();
     rig.one(command(a, 1, "x"));
@@ -181,7 +181,7 @@ fn sessions_come_back_with_the_snapshot_and_a_view_does_not_change() {
     rig.one(command(a, 2, "y"));
     let mut later = Vec::new();
     view.write_to(&mut later).unwrap();
-    assert_eq!(later, bytes, "the view is as of then");
+    assert_eq!(later, bytes, "the view has not changed");
     let mut other = Rig::new(Limits::default());
     other.index = 50;
     other.sessions.restore(&mut &bytes[..]).unwrap();
@@ -191,7 +191,7 @@ fn sessions_come_back_with_the_snapshot_and_a_view_does_not_change() {
 }
 
 #[test]
-fn bytes_that_are_no_sessions_are_refused() {
+fn a_malformed_session_table_is_refused() {
     let mut rig = Rig::new(Limits::default());
     let a = rig.open();
     rig.one(command(a, 1, "x"));

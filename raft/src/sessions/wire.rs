@@ -53,7 +53,7 @@ pub enum Answer {
 
 /// The bytes are not a valid request or answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a message of a session")]
+#[error("malformed session request or answer")]
 pub struct WireError;
 
 impl Request {

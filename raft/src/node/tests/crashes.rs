@@ -4,7 +4,7 @@ use std::{fs, net::TcpListener, path::Path, time::Duration};
 
 use super::{
     cluster::{Cluster, Journal, propose, until},
-    repair::rot,
+    repair::corrupt_payload,
 };
 use crate::{Config, Error, Healing, Node, NodeConfig, NodeId, ProposeError, Standing};
 
@@ -49,7 +49,7 @@ fn all_are_killed_at_once_and_nothing_that_was_answered_is_lost() {
 }
 
 #[test]
-fn whoever_waits_on_a_node_that_is_killed_is_answered() {
+fn killing_a_node_answers_all_pending_requests() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     let leader = cluster.leader();
@@ -66,7 +66,7 @@ fn whoever_waits_on_a_node_that_is_killed_is_answered() {
 }
 
 #[test]
-fn an_orderly_end_leaves_nothing_to_wonder_about() {
+fn a_shutdown_leaves_a_clean_log() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     (1..=3).for_each(|id| cluster.shutdown(id));
@@ -135,9 +135,9 @@ fn a_wiped_node_is_not_let_in() {
 }
 
 #[test]
-fn a_wiped_node_that_is_told_so_stops_and_does_not_start_again() {
+fn a_rejected_wiped_node_stops_and_does_not_start_again() {
     let (mut cluster, _, victim) = with_a_wiped_node();
-    until("it is told", || cluster.status(victim).error.is_some());
+    until("it is rejected", || cluster.status(victim).error.is_some());
     let error = cluster.status(victim).error.unwrap();
     assert!(error.contains("join under a new id"), "{error}");
     cluster.kill(victim);
@@ -166,7 +166,7 @@ fn stop_all(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_directory_that_was_put_back_by_a_single_start_is_refused() {
+fn a_directory_that_was_rolled_back_by_one_start_is_refused() {
     let mut cluster = Cluster::start(3);
     cluster.write("a 1");
     stop_all(&mut cluster);
@@ -182,14 +182,14 @@ fn a_directory_that_was_put_back_by_a_single_start_is_refused() {
         fs::remove_dir_all(&dir).unwrap();
         copy(&kept, &dir);
         (1..=3).filter(|id| *id == 1 || start == 1).for_each(|id| cluster.revive(id));
-        until("it is told", || cluster.status(1).disowned_by.is_some());
+        until("it is rejected", || cluster.status(1).disowned_by.is_some());
         cluster.write(&format!("without it {start}"));
         cluster.kill(1);
     }
 }
 
 #[test]
-fn a_node_whose_disk_was_put_back_gives_what_only_it_has_and_nothing_else() {
+fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     let mut cluster = Cluster::start(3);
     cluster.healing = Healing::default();
     (0..9).for_each(|i| drop(cluster.write(&format!("command {i}."))));
@@ -203,7 +203,7 @@ fn a_node_whose_disk_was_put_back_gives_what_only_it_has_and_nothing_else() {
     stop_all(&mut cluster);
     fs::remove_dir_all(&dir).unwrap();
     copy(&kept, &dir);
-    (2..=3).for_each(|id: NodeId| rot(&cluster.dir(id), "command 5."));
+    (2..=3).for_each(|id: NodeId| corrupt_payload(&cluster.dir(id), "command 5."));
     (1..=3).for_each(|id| cluster.revive(id));
     cluster.write("end");
     let commands = (0..9).map(|i| format!("command {i}.")).chain(["later".into(), "end".into()]);

@@ -8,7 +8,7 @@ use hardlog::{Batch, Log, hard_state::slots::RELOCATED_SLOT};
 use super::{
     cluster::{Cluster, until},
     membership::change,
-    repair::{rot_snapshots, with_snapshots},
+    repair::{corrupt_snapshots, with_snapshots},
 };
 use crate::{Change, Configuration, Member, NodeId, boot};
 
@@ -137,7 +137,7 @@ fn a_copy_that_restarts_after_only_some_addresses_were_replaced_stays_isolated()
 fn a_corrupt_copy_is_repaired_from_the_other_copies_only() {
     let mut cluster = with_snapshots();
     let original = Original::replace(&mut cluster);
-    rot_snapshots(&cluster.dir(1));
+    corrupt_snapshots(&cluster.dir(1));
     start_copies(&mut cluster, 2, 2);
     cluster.write("drill");
     original.assert_not_contacted();

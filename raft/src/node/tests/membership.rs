@@ -18,7 +18,7 @@ fn transfer(handle: &Handle, to: NodeId) -> Result<NodeId, OrderError> {
 }
 
 #[test]
-fn a_node_joins_learns_votes_leads_and_the_old_leader_is_removed() {
+fn a_new_node_is_promoted_becomes_leader_and_the_old_leader_is_removed() {
     let mut cluster = Cluster::start(3);
     cluster.write("before");
     let first = cluster.leader();
@@ -49,7 +49,7 @@ fn a_node_joins_learns_votes_leads_and_the_old_leader_is_removed() {
 }
 
 #[test]
-fn a_removed_node_knows_it_and_is_let_in_no_more_though_all_were_started_with_its_address() {
+fn a_removed_node_is_refused_even_if_it_is_a_configured_peer() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     let leader = cluster.leader();
@@ -61,14 +61,14 @@ fn a_removed_node_knows_it_and_is_let_in_no_more_though_all_were_started_with_it
     for _ in 0..2 {
         // It returns as if it had missed its removal. The leader may briefly still be informing it,
         // and a node that has just started may not know yet, so the connection may close later.
-        until("nobody lets it in", || {
+        until("all peers refuse it", || {
             cluster.kill(id);
             cluster.revive(id);
             std::thread::sleep(std::time::Duration::from_millis(300));
             let refused = others().filter(|other| {
                 let last = cluster.handle(*other).refusals().last;
                 last.is_some_and(|(_, why)| {
-                    why.contains(&format!("node {id} is refused: it is not"))
+                    why.contains(&format!("rejected node {id}: it is not"))
                 })
             });
             refused.count() == 2
@@ -129,7 +129,7 @@ fn a_snapshot_is_taken_when_it_is_asked_for_and_by_count_of_entries() {
 }
 
 #[test]
-fn a_wiped_node_is_refused_though_everybody_was_restarted_meanwhile() {
+fn a_wiped_node_is_refused_even_after_all_peers_restart() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     cluster.agree();

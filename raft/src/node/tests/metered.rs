@@ -105,7 +105,7 @@ fn the_names_are_those_of_the_fixture_and_each_is_documented() {
 }
 
 #[test]
-fn a_cluster_that_lives_says_something_by_every_name_and_by_no_other() {
+fn a_running_cluster_reports_exactly_the_listed_metrics() {
     let seen = Arc::<Mutex<Seen>>::default();
     assert!(::metrics::set_global_recorder(All(Arc::clone(&seen))).is_ok(), "the only one");
     let config = Config { snapshot_chunk_bytes: 512, ..Config::production() };
@@ -132,7 +132,7 @@ fn a_cluster_that_lives_says_something_by_every_name_and_by_no_other() {
         "raft_heal_lacking",
         "raft_heal_waiting_seconds",
     ];
-    until("each said something", || {
+    until("every metric was reported", || {
         let seen = seen.lock().unwrap();
         let said = |name: &String| seen.values.get(name).is_some_and(|value| *value > 0.0);
         expected.iter().all(|name| quiet.contains(&name.as_str()) || said(name))

@@ -27,7 +27,7 @@ fn all_know(cluster: &Cluster, id: NodeId) {
 }
 
 #[test]
-fn a_cluster_that_comes_back_with_other_addresses_finds_itself_and_writes_them_down() {
+fn a_cluster_that_restarts_at_new_addresses_reconnects_and_records_them() {
     let mut cluster = Cluster::start(3);
     cluster.write("before");
     cluster.agree();
@@ -68,7 +68,7 @@ fn a_node_with_a_wildcard_address_reports_its_new_address_after_all_nodes_moved(
 }
 
 #[test]
-fn a_node_that_comes_back_at_another_address_is_moved_though_nobody_else_was_told() {
+fn a_new_address_is_recorded_without_reconfiguring_the_peers() {
     let mut cluster = Cluster::start(3);
     cluster.write("before");
     for id in [1 + cluster.leader() % 3, cluster.leader()] {
@@ -83,7 +83,7 @@ fn a_node_that_comes_back_at_another_address_is_moved_though_nobody_else_was_tol
 }
 
 #[test]
-fn where_a_member_says_that_it_is_is_known_before_the_log_says_so() {
+fn an_announced_address_is_visible_before_it_is_committed() {
     let mut cluster = Cluster::start(3);
     cluster.write("before");
     cluster.agree();
@@ -101,7 +101,7 @@ fn where_a_member_says_that_it_is_is_known_before_the_log_says_so() {
 }
 
 #[test]
-fn followers_know_from_the_leader_who_is_gone_and_who_led_last() {
+fn followers_report_unresponsive_members_and_the_last_leader() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     let leader = cluster.leader();

@@ -36,7 +36,7 @@ fn cluster() -> Cluster {
 }
 
 /// Flips a bit in every copy of the payload that ends in `text` in a node's log.
-pub(super) fn rot(dir: &Path, text: &str) {
+pub(super) fn corrupt_payload(dir: &Path, text: &str) {
     let logs = fs::read_dir(dir.join("segments")).or_else(|_| fs::read_dir(dir)).unwrap();
     let mut found = 0;
     for file in logs.map(|file| file.unwrap().path()).filter(|path| path.is_file()) {
@@ -56,17 +56,17 @@ pub(super) fn rot(dir: &Path, text: &str) {
 pub(super) fn healed() -> Cluster {
     let mut cluster = cluster();
     for id in 1..=3 {
-        rot(&cluster.dir(id), &format!("command {id}."));
+        corrupt_payload(&cluster.dir(id), &format!("command {id}."));
     }
     (1..=3).for_each(|id| cluster.revive(id));
     cluster.write("end");
-    until("all are whole", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.agree();
     cluster
 }
 
 #[test]
-fn nodes_that_are_damaged_in_different_places_heal_each_other() {
+fn nodes_with_different_faulty_entries_repair_each_other() {
     let mut cluster = healed();
     let expected = (0..30).map(|i| format!("command {i}.")).chain(["end".to_owned()]);
     assert_eq!(cluster.commands(1), expected.collect::<Vec<_>>());
@@ -78,16 +78,16 @@ fn nodes_that_are_damaged_in_different_places_heal_each_other() {
 }
 
 #[test]
-fn an_entry_that_only_a_node_has_that_is_down_is_waited_for_and_named() {
+fn a_node_reports_and_awaits_an_entry_that_only_a_stopped_peer_has() {
     let mut cluster = cluster();
-    (1..=2).for_each(|id: NodeId| rot(&cluster.dir(id), "command 5."));
+    (1..=2).for_each(|id: NodeId| corrupt_payload(&cluster.dir(id), "command 5."));
     (1..=2).for_each(|id| cluster.revive(id));
     until("it is named", || {
         (1..=2).all(|id| cluster.status(id).waits_for.is_some() && cluster.status(id).lacks == 1)
     });
     assert_eq!(cluster.status(1).standing, Standing::Lacks);
     cluster.revive(3);
-    until("all are whole", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), 31);
@@ -103,7 +103,7 @@ pub(super) fn with_snapshots() -> Cluster {
     cluster
 }
 
-pub(super) fn rot_snapshots(dir: &Path) {
+pub(super) fn corrupt_snapshots(dir: &Path) {
     for file in fs::read_dir(dir.join("snapshots")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();
@@ -114,21 +114,21 @@ pub(super) fn rot_snapshots(dir: &Path) {
 }
 
 #[test]
-fn a_snapshot_that_rots_comes_from_another_node_also_without_a_leader() {
+fn a_corrupt_snapshot_is_fetched_from_a_peer_even_without_a_leader() {
     let mut cluster = with_snapshots();
     let commands = cluster.commands(1);
     // One snapshot that is recent enough for all the logs.
     cluster.handle(3).take_snapshot();
     until("it is taken", || cluster.status(3).snapshot == cluster.status(3).last);
     (1..=3).for_each(|id| cluster.kill(id));
-    (1..=2).for_each(|id| rot_snapshots(&cluster.dir(id)));
+    (1..=2).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
     (1..=2).for_each(|id| cluster.revive(id));
     until("both wait for it", || {
         cluster.statuses().all(|status| status.standing == Standing::Patient)
     });
     assert_eq!(read(&cluster.handle(1)), Err(ProposeError::NotLeader { leader: None }));
     cluster.revive(3);
-    until("all are whole", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1), [commands, vec!["end".to_owned()]].concat());
@@ -183,7 +183,7 @@ fn filled(mut cluster: Cluster) -> Cluster {
 
 /// Corrupts the header of a batch with entries. Batches are counted backwards from the last, which
 /// is 0.
-fn spoil_head(dir: &Path, from_last: usize) {
+fn corrupt_header(dir: &Path, from_last: usize) {
     let places = batches(dir);
     let (segment, offset) = places[places.len() - 1 - from_last];
     let file = dir.join(segment_name(segment));
@@ -201,7 +201,7 @@ fn lose_newest_header(dir: &Path) {
 
 fn heals_all(mut cluster: Cluster) {
     (1..=3).for_each(|id| cluster.revive(id));
-    until("all are whole", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), LARGE + 1);
@@ -209,7 +209,7 @@ fn heals_all(mut cluster: Cluster) {
         // The scrubber finds corruption that no read reaches. The next snapshot makes a segment
         // with a corrupt batch header obsolete.
         let disk = DiskFs::new(cluster.dir(id));
-        until("nothing wants an operator", || {
+        until("no operator is needed", || {
             cluster.handle(id).take_snapshot();
             let report = inspect::verify(&disk, VerifyOptions::new(), &mut |_| {}).unwrap();
             report.outcome().code() <= 1
@@ -218,31 +218,31 @@ fn heals_all(mut cluster: Cluster) {
 }
 
 #[test]
-fn what_a_damaged_head_hides_comes_from_the_others() {
+fn entries_lost_to_a_corrupt_batch_header_are_fetched_from_peers() {
     let cluster = with_segments();
     for id in 1..=3 {
         let dir = cluster.dir(id);
         // Each node is corrupt in a different third of the log.
-        spoil_head(&dir, batches(&dir).len() * (2 * usize::try_from(id).unwrap() - 1) / 6);
+        corrupt_header(&dir, batches(&dir).len() * (2 * usize::try_from(id).unwrap() - 1) / 6);
     }
     heals_all(cluster);
 }
 
 #[test]
-fn a_file_of_the_log_that_is_gone_comes_from_the_others() {
+fn a_missing_segment_is_fetched_from_peers() {
     let cluster = with_segments();
     fs::remove_file(&segments(&cluster.dir(2))[1]).unwrap();
     heals_all(cluster);
 }
 
 #[test]
-fn a_node_that_may_have_forgotten_a_vote_only_gives() {
+fn a_node_that_may_have_lost_a_vote_only_serves_repairs() {
     let mut cluster = with_segments();
     lose_newest_header(&cluster.dir(1));
-    rot(&cluster.dir(2), "command 7.");
-    rot(&cluster.dir(3), "command 7.");
+    corrupt_payload(&cluster.dir(2), "command 7.");
+    corrupt_payload(&cluster.dir(3), "command 7.");
     (1..=3).for_each(|id| cluster.revive(id));
-    until("both others are whole", || {
+    until("both peers are healthy", || {
         (2..=3).all(|id| cluster.status(id).standing == Standing::Whole)
             && cluster.status(2).applied > LARGE as u64
     });
@@ -253,7 +253,7 @@ fn a_node_that_may_have_forgotten_a_vote_only_gives() {
 }
 
 #[test]
-fn a_snapshot_that_rots_while_its_node_runs_is_taken_again() {
+fn a_snapshot_that_is_corrupted_while_its_node_runs_is_taken_again() {
     let mut cluster = with_snapshots();
     let behind = 1 + cluster.leader() % 3;
     cluster.kill(behind);
@@ -261,38 +261,38 @@ fn a_snapshot_that_rots_while_its_node_runs_is_taken_again() {
     until("the others have trimmed that", || {
         cluster.statuses().all(|status| status.first > 300 && status.applied == status.last)
     });
-    (1..=3).filter(|id| *id != behind).for_each(|id| rot_snapshots(&cluster.dir(id)));
+    (1..=3).filter(|id| *id != behind).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
     cluster.revive(behind);
     cluster.agree();
     assert_eq!(cluster.commands(behind).len(), 400);
 }
 
 #[test]
-fn a_patient_can_be_stopped() {
+fn a_recovering_node_can_be_stopped() {
     let mut cluster = with_snapshots();
     (1..=3).for_each(|id| cluster.shutdown(id));
-    rot_snapshots(&cluster.dir(1));
+    corrupt_snapshots(&cluster.dir(1));
     cluster.revive(1);
     assert_eq!(cluster.status(1).standing, Standing::Patient);
     cluster.shutdown(1);
 }
 
 #[test]
-fn a_node_that_heals_nothing_does_not_start_on_damage() {
+fn a_node_with_repair_disabled_does_not_start_on_a_damaged_log() {
     let mut cluster = cluster();
     cluster.healing = Healing::off();
-    rot(&cluster.dir(1), "command 5.");
+    corrupt_payload(&cluster.dir(1), "command 5.");
     let refused = cluster.try_revive(1);
     assert!(matches!(refused, Err(Error::Log(_))), "{refused:?}");
 }
 
 #[test]
-fn a_node_that_was_told_of_nobody_asks_those_in_its_log() {
+fn a_node_without_configured_peers_repairs_from_the_members_in_its_log() {
     let mut cluster = with_segments();
     (2..=3).for_each(|id| cluster.revive(id));
     let all = cluster.peers.clone();
     cluster.peers.retain(|id, _| *id == 1);
-    rot(&cluster.dir(1), "command 5.");
+    corrupt_payload(&cluster.dir(1), "command 5.");
     cluster.revive(1);
     let whole = |cluster: &Cluster| {
         let status = cluster.status(1);
@@ -309,37 +309,37 @@ fn a_node_that_was_told_of_nobody_asks_those_in_its_log() {
 }
 
 #[test]
-fn a_leader_says_who_lacks_something() {
+fn a_leader_reports_the_members_under_repair() {
     let mut cluster = cluster();
-    rot(&cluster.dir(1), "command 5.");
+    corrupt_payload(&cluster.dir(1), "command 5.");
     (1..=2).for_each(|id| cluster.revive(id));
     until("node 1 asks", || cluster.handle(2).cluster().lacking == [1].into());
-    until("it is whole", || cluster.status(1).standing == Standing::Whole);
+    until("it is healthy", || cluster.status(1).standing == Standing::Whole);
     until("nobody asks", || cluster.handle(2).cluster().lacking.is_empty());
 }
 
 #[test]
-fn a_lone_voter_is_healed_by_its_learner() {
+fn a_sole_voter_is_repaired_from_its_learner() {
     let mut cluster = with_learner();
-    rot(&cluster.dir(1), "command 5.");
+    corrupt_payload(&cluster.dir(1), "command 5.");
     fs::remove_file(&segments(&cluster.dir(1))[1]).unwrap();
     (1..=2).for_each(|id| cluster.revive(id));
-    until("it is whole", || cluster.status(1).standing == Standing::Whole);
+    until("it is healthy", || cluster.status(1).standing == Standing::Whole);
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), LARGE + 1);
 }
 
 #[test]
-fn a_lone_voter_that_cannot_be_healed_names_the_way_out() {
-    let harms: [(fn(&Path), _); 2] = [
-        (|dir| spoil_head(dir, 0), "the log has lost its end, "),
+fn a_sole_voter_that_cannot_be_repaired_reports_the_next_step() {
+    let faults: [(fn(&Path), _); 2] = [
+        (|dir| corrupt_header(dir, 0), "the log has lost its tail, "),
         (lose_newest_header, "the log may have lost a vote, "),
     ];
-    for (harm, why) in harms {
+    for (inject, why) in faults {
         let mut cluster = with_learner();
         let dir = cluster.dir(1);
-        harm(&dir);
+        inject(&dir);
         let refused = cluster.try_revive(1).unwrap_err();
         assert!(matches!(refused, Error::OnlyVoter { .. }), "{refused}");
         let text = refused.to_string();
@@ -358,7 +358,7 @@ fn a_lone_voter_that_cannot_be_healed_names_the_way_out() {
 }
 
 #[test]
-fn a_patient_names_what_only_nodes_have_that_are_down() {
+fn a_recovering_node_reports_an_entry_that_only_stopped_peers_have() {
     let mut cluster = with_segments();
     fs::remove_file(&segments(&cluster.dir(2))[1]).unwrap();
     cluster.revive(2);
@@ -366,7 +366,7 @@ fn a_patient_names_what_only_nodes_have_that_are_down() {
     let status = cluster.status(2);
     assert!(status.standing == Standing::Patient && status.lacks > 1, "{status:?}");
     (1..=3).filter(|id| *id != 2).for_each(|id| cluster.revive(id));
-    until("it is whole", || cluster.status(2).standing == Standing::Whole);
+    until("it is healthy", || cluster.status(2).standing == Standing::Whole);
     assert_eq!(cluster.status(2).waits_for, None);
     cluster.write("end");
     cluster.agree();

@@ -16,7 +16,7 @@ fn open(cluster: &Cluster, id: NodeId) -> Log {
 }
 
 #[test]
-fn one_node_goes_on_where_the_others_are_lost_and_new_ones_join_it() {
+fn a_rescued_node_continues_alone_and_new_nodes_join_it() {
     let mut cluster = Cluster::with(3, crate::Config::production(), 1000);
     (0..100).for_each(|i| drop(cluster.write(&format!("command {i}."))));
     cluster.agree();
@@ -53,7 +53,7 @@ fn one_node_goes_on_where_the_others_are_lost_and_new_ones_join_it() {
 }
 
 #[test]
-fn a_log_that_belongs_to_nobody_is_not_changed() {
+fn a_log_without_an_owner_is_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::create(dir.path().join("log"), hardlog::Options::new()).unwrap();
     assert!(matches!(Rescue::of(&log), Err(Error::Nameless)));

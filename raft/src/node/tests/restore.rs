@@ -19,7 +19,7 @@ use hardlog::{
 
 use super::{
     cluster::{Cluster, Journal, SEGMENT, read, until},
-    repair::{rot, rot_snapshots},
+    repair::{corrupt_payload, corrupt_snapshots},
 };
 use crate::{
     Node, NodeConfig, boot, identity,
@@ -100,11 +100,11 @@ fn a_restore_refuses_what_the_backup_cannot_provide() {
         Err(RestoreError::Identity)
     ));
 
-    rot(&backup, "third");
+    corrupt_payload(&backup, "third");
     assert!(matches!(Restore::plan(&backup, None), Err(RestoreError::Corrupt(_))));
     let intact = Restore::plan(&backup, Some(second)).unwrap();
     assert_eq!(restored(&cluster, &intact), ["first", "second"]);
-    rot_snapshots(&backup);
+    corrupt_snapshots(&backup);
     assert!(matches!(Restore::plan(&backup, Some(second)), Err(RestoreError::Corrupt(_))));
 }
 

@@ -12,7 +12,7 @@ fn alone() -> Cluster {
 }
 
 #[test]
-fn a_lone_node_leads_and_remembers() {
+fn a_single_node_leads_and_keeps_its_state_across_a_restart() {
     let mut cluster = alone();
     cluster.write("a");
     read(&cluster.handle(1)).unwrap();
@@ -23,7 +23,7 @@ fn a_lone_node_leads_and_remembers() {
 }
 
 #[test]
-fn a_command_has_a_place_before_it_has_a_reply() {
+fn a_command_gets_its_entry_id_before_its_reply() {
     let cluster = alone();
     let first = cluster.write("a");
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -57,7 +57,7 @@ fn a_directory_of_another_node_or_cluster_is_refused() {
 }
 
 #[test]
-fn a_log_that_was_used_without_a_name_is_refused() {
+fn a_used_log_without_a_node_id_is_refused() {
     let cluster = alone();
     let config = NodeConfig { dir: cluster.dir(9), ..cluster.config(1) };
     let mut log = hardlog::Log::create(cluster.dir(9), config.log.clone()).unwrap();
@@ -102,7 +102,7 @@ fn a_node_that_is_no_peer_or_has_a_bad_configuration_does_not_start() {
 }
 
 #[test]
-fn limits_that_the_log_could_not_hold_at_once_are_refused_before_anything_is_promised() {
+fn limits_that_exceed_one_batch_are_refused_at_start_up() {
     // Otherwise a leader would get `TooLarge` from the log in the middle of its term.
     let cluster = alone();
     let fits = cluster.config(1).raft;
@@ -216,7 +216,7 @@ fn commands_that_are_proposed_together_are_one_batch_and_are_answered_one_by_one
 }
 
 #[test]
-fn what_there_is_no_room_for_is_refused_and_all_after_it() {
+fn proposals_are_refused_from_the_first_that_exceeds_the_pending_limit() {
     let mut cluster = alone();
     cluster.kill(1);
     cluster.config.pending_max = 50;

@@ -30,7 +30,7 @@ fn a_log_is_compacted_and_a_restart_begins_at_the_snapshot() {
 }
 
 #[test]
-fn a_follower_that_misses_what_was_trimmed_gets_a_snapshot_in_pieces() {
+fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_in_chunks() {
     let mut cluster = cluster();
     let mut written = write(&cluster, 0, 5);
     cluster.agree();

@@ -25,7 +25,7 @@ fn events(path: &std::path::Path) -> Vec<Event> {
 }
 
 #[test]
-fn messages_are_found_at_both_ends_and_every_node_tells_its_roles_and_its_log() {
+fn the_trace_has_both_ends_of_messages_and_the_roles_and_log_of_every_node() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("trace");
     let mut cluster = traced(&path);
@@ -36,7 +36,7 @@ fn messages_are_found_at_both_ends_and_every_node_tells_its_roles_and_its_log() 
     cluster.revive(killed);
     cluster.agree();
     let leader = cluster.leader();
-    until("the last commit is told", || {
+    until("the last commit is traced", || {
         let last = cluster.status(leader).commit;
         events(&path).iter().any(|e| matches!(e.what, What::Commit { index, .. } if index == last))
     });
@@ -48,7 +48,7 @@ fn messages_are_found_at_both_ends_and_every_node_tells_its_roles_and_its_log() 
         match what {
             What::Send(message) => {
                 let before = sent.insert(message.m, (*node, message.to, message.kind.clone()));
-                assert_eq!(before, None, "message {} leaves twice", message.m);
+                assert_eq!(before, None, "message {} is sent twice", message.m);
             }
             What::Recv { m, from, kind } => {
                 assert_eq!(sent.get(m), Some(&(*from, *node, kind.clone())));
