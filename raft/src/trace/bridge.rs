@@ -6,7 +6,7 @@
 use super::{Event, Sent, What};
 
 /// Emits a `tracing` event with the common fields and the given ones.
-macro_rules! say {
+macro_rules! emit_event {
     ($event:expr, $kind:literal $(, $name:ident = $value:expr)* $(,)?) => {
         tracing::debug!(
             target: "hardlog::trace",
@@ -20,7 +20,7 @@ macro_rules! say {
 pub(super) fn emit(event: &Event) {
     match &event.what {
         What::Role { term, role, leader, why } => {
-            say!(
+            emit_event!(
                 event,
                 "role",
                 term = term,
@@ -30,7 +30,7 @@ pub(super) fn emit(event: &Event) {
             );
         }
         What::AskVote { term, pre, last_index, last_term } => {
-            say!(
+            emit_event!(
                 event,
                 "ask-vote",
                 term = term,
@@ -40,7 +40,7 @@ pub(super) fn emit(event: &Event) {
             );
         }
         What::Vote { term, candidate, granted, pre, why } => {
-            say!(
+            emit_event!(
                 event,
                 "vote",
                 term = term,
@@ -52,16 +52,16 @@ pub(super) fn emit(event: &Event) {
         }
         What::Send(sent) => emit_sent(event, sent),
         What::Recv { m, from, kind } => {
-            say!(event, "recv", m = m, from = from, kind = &**kind);
+            emit_event!(event, "recv", m = m, from = from, kind = &**kind);
         }
-        What::Lost { m, to, why } => say!(event, "lost", m = m, to = to, why = &**why),
-        What::Commit { index, term } => say!(event, "commit", index = index, term = term),
-        What::Apply { first, last } => say!(event, "apply", first = first, last = last),
+        What::Lost { m, to, why } => emit_event!(event, "lost", m = m, to = to, why = &**why),
+        What::Commit { index, term } => emit_event!(event, "commit", index = index, term = term),
+        What::Apply { first, last } => emit_event!(event, "apply", first = first, last = last),
         What::Snapshot { what, index, term } => {
-            say!(event, "snapshot", what = &**what, index = index, term = term);
+            emit_event!(event, "snapshot", what = &**what, index = index, term = term);
         }
         What::Members { index, voters, outgoing, learners } => {
-            say!(
+            emit_event!(
                 event,
                 "members",
                 index = index,
@@ -71,7 +71,7 @@ pub(super) fn emit(event: &Event) {
             );
         }
         What::Write { first, last, term, vote, batch } => {
-            say!(
+            emit_event!(
                 event,
                 "write",
                 first = first,
@@ -81,12 +81,12 @@ pub(super) fn emit(event: &Event) {
                 batch = batch
             );
         }
-        What::Sync { us } => say!(event, "sync", us = us),
-        What::Rotate { segment } => say!(event, "rotate", segment = segment),
-        What::TrimTail { after } => say!(event, "trim-tail", after = after),
-        What::TrimPrefix { first } => say!(event, "trim-prefix", first = first),
+        What::Sync { us } => emit_event!(event, "sync", us = us),
+        What::Rotate { segment } => emit_event!(event, "rotate", segment = segment),
+        What::TrimTail { after } => emit_event!(event, "trim-tail", after = after),
+        What::TrimPrefix { first } => emit_event!(event, "trim-prefix", first = first),
         What::Recover { verdict, first, last, detail } => {
-            say!(
+            emit_event!(
                 event,
                 "recover",
                 verdict = &**verdict,
@@ -96,13 +96,19 @@ pub(super) fn emit(event: &Event) {
             );
         }
         What::Fault { what, nodes, detail } => {
-            say!(event, "fault", what = &**what, nodes = list(nodes), detail = detail.as_deref());
+            emit_event!(
+                event,
+                "fault",
+                what = &**what,
+                nodes = list(nodes),
+                detail = detail.as_deref()
+            );
         }
         What::Call { client, serial, op } => {
-            say!(event, "call", client = client, serial = serial, op = &**op);
+            emit_event!(event, "call", client = client, serial = serial, op = &**op);
         }
         What::Return { client, serial, ok, result } => {
-            say!(
+            emit_event!(
                 event,
                 "return",
                 client = client,
@@ -112,15 +118,15 @@ pub(super) fn emit(event: &Event) {
             );
         }
         What::Violation { rule, text } => {
-            say!(event, "violation", rule = &**rule, text = &**text);
+            emit_event!(event, "violation", rule = &**rule, text = &**text);
         }
-        What::Mark { what, text } => say!(event, "mark", what = &**what, text = &**text),
+        What::Mark { what, text } => emit_event!(event, "mark", what = &**what, text = &**text),
         What::Unknown => {}
     }
 }
 
 fn emit_sent(event: &Event, sent: &Sent) {
-    say!(
+    emit_event!(
         event,
         "send",
         m = sent.m,
@@ -158,7 +164,7 @@ mod tests {
 
     /// A subscriber that records the fields of each event.
     #[derive(Clone, Default)]
-    struct Keep(Arc<Mutex<Vec<Map<String, Value>>>>);
+    struct Recorder(Arc<Mutex<Vec<Map<String, Value>>>>);
 
     struct Fields(Map<String, Value>);
 
@@ -173,7 +179,7 @@ mod tests {
         }
     }
 
-    impl Subscriber for Keep {
+    impl Subscriber for Recorder {
         fn enabled(&self, metadata: &Metadata<'_>) -> bool {
             metadata.target() == "hardlog::trace"
         }
@@ -198,15 +204,15 @@ mod tests {
         let mut lines: Vec<_> = lines.collect();
         lines.remove(1); // The second header.
         let text = lines.iter().map(|line| format!("{line}\n")).collect::<String>();
-        let keep = Keep::default();
-        tracing::subscriber::with_default(keep.clone(), || {
+        let recorder = Recorder::default();
+        tracing::subscriber::with_default(recorder.clone(), || {
             let tracer = Tracer::to_tracing();
             for event in Reader::new(text.as_bytes()).unwrap() {
                 let event = event.unwrap();
                 tracer.note(event.node, || event.what);
             }
         });
-        let seen = keep.0.lock().unwrap();
+        let seen = recorder.0.lock().unwrap();
         assert_eq!(seen.len(), lines.len() - 1);
         for (seen, line) in seen.iter().zip(&lines[1..]) {
             let mut expected: Map<String, Value> = serde_json::from_str(line).unwrap();

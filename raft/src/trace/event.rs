@@ -298,18 +298,18 @@ impl What {
             Some(Verdict::MarkersMissing) => "markers-missing",
             Some(Verdict::Corrupt) => "corrupt",
         };
-        let said = [
+        let details = [
             (report.dropped_bytes > 0).then(|| format!("{} bytes dropped", report.dropped_bytes)),
             report.maybe_lost.map(|index| format!("maybe lost from {index} on")),
             (!report.faulty.is_empty()).then(|| format!("{} entries faulty", report.faulty.len())),
             report.read_only.as_ref().map(|why| format!("read only: {why}")),
         ];
-        let said: Vec<String> = said.into_iter().flatten().collect();
+        let details: Vec<String> = details.into_iter().flatten().collect();
         Self::Recover {
             verdict: verdict.into(),
             first,
             last: next.saturating_sub(1),
-            detail: (!said.is_empty()).then(|| said.join(", ").into()),
+            detail: (!details.is_empty()).then(|| details.join(", ").into()),
         }
     }
 

@@ -19,10 +19,12 @@ pub enum ReadError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
     /// The first line is not a trace header.
-    #[error("not a trace of hardlog: its first line does not say \"{NAME}{VERSION}\"")]
+    #[error("not a hardlog trace: the first line does not contain \"{NAME}{VERSION}\"")]
     NotATrace,
     /// The trace has a newer format version.
-    #[error("a trace of version {0}; this program reads up to {VERSION}: use a newer one")]
+    #[error(
+        "trace version {0} is newer than the supported version {VERSION}; upgrade this program"
+    )]
     Newer(u32),
     /// A line is malformed or too long.
     #[error("line {line}: {why}")]
@@ -115,8 +117,8 @@ impl<R: BufRead> Iterator for Reader<R> {
 
 /// Appends to `line` up to the next newline, which is dropped. Returns `false` if none is found.
 fn read_line(from: &mut impl BufRead, line: &mut Vec<u8>, number: u64) -> Result<bool, ReadError> {
-    let room = (LINE_MAX + 1).saturating_sub(line.len() as u64);
-    from.by_ref().take(room).read_until(b'\n', line)?;
+    let limit = (LINE_MAX + 1).saturating_sub(line.len() as u64);
+    from.by_ref().take(limit).read_until(b'\n', line)?;
     if line.last() == Some(&b'\n') {
         line.pop();
         return Ok(true);

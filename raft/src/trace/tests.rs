@@ -24,7 +24,7 @@ fn read(lines: &[&str]) -> Reader<BufReader<std::io::Cursor<String>>> {
 }
 
 #[test]
-fn the_examples_of_the_page_are_what_is_written_and_what_is_read() {
+fn the_documented_examples_round_trip() {
     let (headers, events) = examples();
     assert_eq!(serde_json::to_string(&header()).unwrap(), headers[0]);
     for line in &headers {
@@ -41,7 +41,7 @@ fn the_examples_of_the_page_are_what_is_written_and_what_is_read() {
 }
 
 #[test]
-fn times_count_from_the_moment_that_the_header_names() {
+fn timestamps_are_relative_to_the_start_time_in_the_header() {
     let mut header = Header::of_process("test", vec![1]);
     let begun = header.start_unix_us.as_mut().unwrap();
     *begun -= 5_000_000;
@@ -50,7 +50,7 @@ fn times_count_from_the_moment_that_the_header_names() {
 }
 
 #[test]
-fn a_newer_version_is_refused_and_what_is_no_trace_too() {
+fn newer_versions_and_other_formats_are_rejected() {
     let new = |first: &str| Reader::new(format!("{first}\n").as_bytes()).map(|_| ());
     let newer = new(&serde_json::to_string(&header()).unwrap().replace("trace/1", "trace/2"));
     assert!(matches!(newer, Err(ReadError::Newer(2))), "{newer:?}");
@@ -60,7 +60,7 @@ fn a_newer_version_is_refused_and_what_is_no_trace_too() {
 }
 
 #[test]
-fn what_a_reader_does_not_know_it_leaves_out() {
+fn a_reader_skips_unknown_events_and_fields() {
     let (headers, events) = examples();
     let odd = "{\"t\":1,\"n\":0,\"q\":1,\"e\":\"weather\",\"rain\":true}";
     let more = events[0].replace('}', ",\"mood\":\"good\"}");
@@ -70,7 +70,7 @@ fn what_a_reader_does_not_know_it_leaves_out() {
 }
 
 #[test]
-fn a_line_that_is_no_event_is_an_error_and_the_next_is_read() {
+fn a_reader_reports_a_malformed_line_and_continues() {
     let (headers, events) = examples();
     let long = "x".repeat(usize::try_from(LINE_MAX).unwrap() * 3);
     let mut reader = read(&[headers[0], "nonsense", &long, "", events[0]]);
@@ -83,7 +83,7 @@ fn a_line_that_is_no_event_is_an_error_and_the_next_is_read() {
 }
 
 #[test]
-fn a_reader_goes_on_where_the_writer_was() {
+fn a_reader_resumes_after_a_partial_line() {
     let (headers, events) = examples();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("trace");
@@ -92,7 +92,7 @@ fn a_reader_goes_on_where_the_writer_was() {
     write!(file, "{}\n{begin}", headers[0]).unwrap();
     let from = BufReader::new(std::fs::File::open(&path).unwrap());
     let mut reader = Reader::new(from).unwrap();
-    assert!(reader.next().is_none(), "the line has no end yet");
+    assert!(reader.next().is_none(), "the line is incomplete");
     assert!(reader.next().is_none());
     writeln!(file, "{end}").unwrap();
     assert!(reader.next().unwrap().is_ok());
@@ -100,7 +100,7 @@ fn a_reader_goes_on_where_the_writer_was() {
 }
 
 #[test]
-fn every_prefix_of_a_trace_reads_as_its_whole_lines() {
+fn every_prefix_of_a_trace_yields_its_complete_lines() {
     let (headers, events) = examples();
     let text = [headers[0], events[0], events[1], ""].join("\n");
     for len in headers[0].len() + 1..=text.len() {
@@ -111,8 +111,8 @@ fn every_prefix_of_a_trace_reads_as_its_whole_lines() {
 }
 
 #[test]
-fn a_tracer_that_is_off_builds_nothing_and_one_that_is_on_writes_whole_lines() {
-    Tracer::off().note(1, || unreachable!("nobody listens"));
+fn a_disabled_tracer_builds_nothing_and_an_enabled_one_writes_a_line_per_event() {
+    Tracer::off().note(1, || unreachable!("the tracer is disabled"));
     let (tracer, recording) = Tracer::to_memory(&header());
     tracer.set_time(5);
     tracer.note(2, || What::Sync { us: 9 });
@@ -146,7 +146,7 @@ fn the_trace_of_an_earlier_start_is_kept() {
 }
 
 #[test]
-fn a_trace_that_cannot_be_written_ends_and_nobody_else_notices() {
+fn a_write_error_stops_tracing_without_affecting_the_caller() {
     /// A writer that fails after the given number of writes.
     struct Full(u32);
     impl Write for Full {
@@ -164,7 +164,7 @@ fn a_trace_that_cannot_be_written_ends_and_nobody_else_notices() {
 }
 
 #[test]
-fn ids_of_messages_differ_by_sender_start_and_number() {
+fn message_ids_differ_by_sender_incarnation_and_number() {
     let mut ids = BTreeSet::new();
     for from in 1..=32 {
         for incarnation in 1..=20 {

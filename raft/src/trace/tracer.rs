@@ -43,6 +43,7 @@ enum Clock {
     Virtual(Arc<AtomicU64>),
 }
 
+/// The state that clones of an enabled tracer share: the event counter and the destination.
 struct Book {
     number: u64,
     line: Vec<u8>,
@@ -124,7 +125,7 @@ impl Tracer {
     pub fn to_memory(header: &Header) -> (Self, Recording) {
         let recording = Recording::default();
         let tracer = Self::to_writer(recording.clone(), header);
-        (tracer.expect("memory takes everything"), recording)
+        (tracer.expect("writing to memory cannot fail"), recording)
     }
 
     /// Creates a tracer that forwards each event to `tracing` with the same fields, at level DEBUG
@@ -209,7 +210,7 @@ impl Voice {
 impl Clock {
     fn of(header: &Header) -> Self {
         match header.clock {
-            Time::Unix => Self::Real(beginning(header)),
+            Time::Unix => Self::Real(start_instant(header)),
             Time::Virtual => Self::Virtual(Arc::default()),
         }
     }
@@ -217,7 +218,7 @@ impl Clock {
 
 /// Converts the header's start time to an `Instant`. Time may have passed since the header was
 /// built, for example to create the file, and tools merge traces by these timestamps.
-fn beginning(header: &Header) -> Instant {
+fn start_instant(header: &Header) -> Instant {
     let now = Instant::now();
     let start = header.start_unix_us.map(Duration::from_micros);
     let began = start.and_then(|start| UNIX_EPOCH.checked_add(start));
@@ -245,7 +246,7 @@ impl Book {
             To::Nowhere => Ok(()),
         };
         if let Err(error) = written {
-            tracing::error!(%error, "the trace cannot be written; it ends here");
+            tracing::error!(%error, "cannot write the trace; tracing is now disabled");
             self.to = To::Nowhere;
         }
     }

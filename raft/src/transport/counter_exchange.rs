@@ -9,39 +9,39 @@
 
 use std::io::{self, Read};
 
-use super::frame::bad;
+use super::frame::invalid_data;
 use crate::rollback::CounterExchange;
 
-const HEAD_LEN: usize = 6;
+const HEADER_LEN: usize = 6;
 const KNOWN_LEN: u16 = 16;
-const GREETING_LEN: usize = HEAD_LEN + KNOWN_LEN as usize;
+const ENCODED_LEN: usize = HEADER_LEN + KNOWN_LEN as usize;
 /// The maximum body length, which leaves space for future fields.
 const LEN_MAX: u16 = 1024;
 
 impl CounterExchange {
-    pub(super) fn encode(self) -> [u8; GREETING_LEN] {
-        let mut bytes = [0; GREETING_LEN];
+    pub(super) fn encode(self) -> [u8; ENCODED_LEN] {
+        let mut bytes = [0; ENCODED_LEN];
         bytes[..2].copy_from_slice(&KNOWN_LEN.to_le_bytes());
         bytes[6..14].copy_from_slice(&self.heard.to_le_bytes());
         bytes[14..].copy_from_slice(&self.own.to_le_bytes());
-        let crc = crc32fast::hash(&bytes[HEAD_LEN..]);
-        bytes[2..HEAD_LEN].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32fast::hash(&bytes[HEADER_LEN..]);
+        bytes[2..HEADER_LEN].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
     pub(super) fn read(from: &mut impl Read) -> io::Result<Self> {
-        let mut head = [0; HEAD_LEN];
-        from.read_exact(&mut head)?;
-        let [l0, l1, crc @ ..] = head;
+        let mut header = [0; HEADER_LEN];
+        from.read_exact(&mut header)?;
+        let [l0, l1, crc @ ..] = header;
         let len = u16::from_le_bytes([l0, l1]);
         if !(KNOWN_LEN..=LEN_MAX).contains(&len) {
-            return Err(bad(format!("a greeting of {len} bytes")));
+            return Err(invalid_data(format!("invalid rollback counter length: {len} bytes")));
         }
         let mut body = [0; LEN_MAX as usize];
         let body = &mut body[..usize::from(len)];
         from.read_exact(body)?;
         if crc32fast::hash(body) != u32::from_le_bytes(crc) {
-            return Err(bad("a greeting whose checksum does not match".to_owned()));
+            return Err(invalid_data("checksum mismatch in the rollback counters".to_owned()));
         }
         let (numbers, _newer) = body.as_chunks::<8>();
         let number = |at: usize| u64::from_le_bytes(numbers[at]);
@@ -54,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_comes_back_and_each_flipped_bit_and_each_cut_is_an_error() {
-        let greeting = CounterExchange { heard: 5, own: u64::MAX };
-        let bytes = greeting.encode();
-        assert_eq!(CounterExchange::read(&mut &bytes[..]).unwrap(), greeting);
+    fn counters_round_trip_and_reject_bit_flips_and_truncation() {
+        let exchange = CounterExchange { heard: 5, own: u64::MAX };
+        let bytes = exchange.encode();
+        assert_eq!(CounterExchange::read(&mut &bytes[..]).unwrap(), exchange);
         for bit in 0..bytes.len() * 8 {
             let mut bytes = bytes;
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -69,8 +69,8 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_node_says_besides_is_passed_over() {
-        let mut body = CounterExchange { heard: 5, own: 6 }.encode()[HEAD_LEN..].to_vec();
+    fn extra_fields_from_a_newer_node_are_ignored() {
+        let mut body = CounterExchange { heard: 5, own: 6 }.encode()[HEADER_LEN..].to_vec();
         body.extend([9; 7]);
         let crc = crc32fast::hash(&body).to_le_bytes();
         let bytes = [&[23, 0][..], &crc, &body, b"next"].concat();

@@ -43,29 +43,30 @@ impl Dialler {
     /// Tries each endpoint in turn and returns the first connection whose handshake succeeds.
     pub(super) fn dial(&self) -> io::Result<Connection> {
         let mut failures: Vec<(String, io::Error)> = Vec::new();
-        for place in self.route.endpoints() {
-            let addresses = place.addresses();
+        for endpoint in self.route.endpoints() {
+            let addresses = endpoint.addresses();
             if addresses.is_empty() {
-                failures.push((place.to_string(), io::Error::other("the name leads nowhere")));
+                failures
+                    .push((endpoint.to_string(), io::Error::other("cannot resolve the host name")));
             }
             for address in addresses {
                 match self.connect(address) {
                     Ok((wire, peer)) => {
-                        self.route.record_success(place.clone(), address);
+                        self.route.record_success(endpoint.clone(), address);
                         let generation = self.route.generation();
-                        return Ok(Connection { wire, address, peer, endpoint: place, generation });
+                        return Ok(Connection { wire, address, peer, endpoint, generation });
                     }
                     Err(error) => failures.push((address.to_string(), error)),
                 }
             }
         }
         Err(match failures.len() {
-            0 => io::Error::other("no address is configured for it"),
+            0 => io::Error::other("no address is configured for the peer"),
             1 => failures.remove(0).1,
             _ => {
-                let told: Vec<_> =
+                let reasons: Vec<_> =
                     failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
-                io::Error::other(told.join("; "))
+                io::Error::other(reasons.join("; "))
             }
         })
     }
@@ -83,7 +84,7 @@ impl Dialler {
 
     fn connect(&self, address: SocketAddr) -> io::Result<(Box<dyn Wire>, PeerInfo)> {
         if !self.allow_remote && !address.ip().is_loopback() {
-            return Err(io::Error::other("it is beyond loopback, and nothing is encrypted"));
+            return Err(io::Error::other("a non-loopback address requires TLS or `insecure`"));
         }
         let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
         let socket = Socket::new(stream, HELLO_TIMEOUT)?;
@@ -91,8 +92,8 @@ impl Dialler {
             Some(security) => security.connect(socket, self.peer, self.handshaker.cluster)?,
             None => Box::new(socket),
         };
-        let greeted = self.handshaker.initiate(&mut wire, self.peer, self.purpose)?;
+        let peer_info = self.handshaker.initiate(&mut wire, self.peer, self.purpose)?;
         wire.socket().finish_handshake(WRITE_TIMEOUT)?;
-        Ok((wire, greeted))
+        Ok((wire, peer_info))
     }
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 /// How long a connection attempt waits for a DNS lookup.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A location at which a node may be listening.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,15 +51,15 @@ struct Inner {
     /// `HOST:PORT`.
     name: String,
     look_up: Box<dyn Fn() -> io::Result<Vec<SocketAddr>> + Send + Sync>,
-    found: Mutex<Found>,
+    state: Mutex<LookupState>,
     done: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct LookupState {
     addresses: Vec<SocketAddr>,
     /// Whether a lookup is in flight.
-    asking: bool,
+    in_flight: bool,
 }
 
 impl Host {
@@ -74,39 +74,39 @@ impl Host {
         name: String,
         look_up: impl Fn() -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
     ) -> Self {
-        let (found, done) = Default::default();
-        Self(Arc::new(Inner { name, look_up: Box::new(look_up), found, done }))
+        let (state, done) = Default::default();
+        Self(Arc::new(Inner { name, look_up: Box::new(look_up), state, done }))
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
-        let mut found = self.0.lock();
-        if !found.asking {
+        let mut state = self.0.lock();
+        if !state.in_flight {
             let inner = Arc::clone(&self.0);
-            let asked =
-                thread::Builder::new().name("look-up".to_owned()).spawn(move || inner.ask());
-            found.asking = asked.is_ok();
+            let spawned =
+                thread::Builder::new().name("look-up".to_owned()).spawn(move || inner.resolve());
+            state.in_flight = spawned.is_ok();
         }
-        let waited = self.0.done.wait_timeout_while(found, PATIENCE, |found| found.asking);
+        let waited = self.0.done.wait_timeout_while(state, LOOKUP_TIMEOUT, |state| state.in_flight);
         waited.unwrap_or_else(PoisonError::into_inner).0.addresses.clone()
     }
 }
 
 impl Inner {
-    fn lock(&self) -> MutexGuard<'_, Found> {
+    fn lock(&self) -> MutexGuard<'_, LookupState> {
         // Poisoning is harmless, because no update can panic halfway.
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn ask(&self) {
+    fn resolve(&self) {
         let answer = (self.look_up)();
-        let mut found = self.lock();
-        found.asking = false;
+        let mut state = self.lock();
+        state.in_flight = false;
         match answer {
-            Ok(addresses) => found.addresses = addresses,
+            Ok(addresses) => state.addresses = addresses,
             // Keep the previous addresses, because the DNS failure may be temporary.
-            Err(error) => tracing::debug!(name = self.name, %error, "the name leads nowhere"),
+            Err(error) => tracing::debug!(name = self.name, %error, "cannot resolve the host name"),
         }
-        drop(found);
+        drop(state);
         self.done.notify_all();
     }
 }
@@ -132,12 +132,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_looked_up_each_time_and_keeps_what_it_had_while_nobody_knows_it() {
+    fn a_name_is_resolved_each_time_and_keeps_its_addresses_if_that_fails() {
         let (sender, answers) = channel::<io::Result<Vec<SocketAddr>>>();
         let answers = Mutex::new(answers);
         let host =
             Host::with_resolver("h:1".into(), move || answers.lock().unwrap().recv().unwrap());
-        let place = Endpoint::Named(host);
+        let endpoint = Endpoint::Named(host);
         let at = |port: u16| vec![SocketAddr::from(([127, 0, 0, 1], port))];
         for (answer, expected) in [
             (Err(io::ErrorKind::NotFound.into()), vec![]),
@@ -146,11 +146,11 @@ mod tests {
             (Err(io::ErrorKind::NotFound.into()), at(2)),
         ] {
             sender.send(answer).unwrap();
-            assert_eq!(place.addresses(), expected);
+            assert_eq!(endpoint.addresses(), expected);
         }
         // The resolver blocks, so the caller falls back to the last known addresses.
-        assert_eq!(place.addresses(), at(2));
+        assert_eq!(endpoint.addresses(), at(2));
         sender.send(Ok(at(3))).unwrap();
-        assert_eq!(place.addresses(), at(3), "the same question, answered at last");
+        assert_eq!(endpoint.addresses(), at(3), "the pending lookup has completed");
     }
 }

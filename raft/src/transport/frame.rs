@@ -13,7 +13,7 @@
 use std::io::{self, Read};
 
 /// The length of a frame header.
-pub(super) const HEAD_LEN: usize = 16;
+pub(super) const HEADER_LEN: usize = 16;
 
 /// Appends a frame whose body `fill` writes. If `fill` fails, `to` is left unchanged.
 pub(super) fn append<E>(
@@ -22,14 +22,14 @@ pub(super) fn append<E>(
     fill: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     let start = to.len();
-    to.extend_from_slice(&[0; HEAD_LEN]);
+    to.extend_from_slice(&[0; HEADER_LEN]);
     if let Err(error) = fill(to) {
         to.truncate(start);
         return Err(error);
     }
-    let len = to.len() - start - HEAD_LEN;
+    let len = to.len() - start - HEADER_LEN;
     let len = u32::try_from(len).expect("the codec's limit is below 4 GiB");
-    to[start + 8..start + HEAD_LEN].copy_from_slice(&number.to_le_bytes());
+    to[start + 8..start + HEADER_LEN].copy_from_slice(&number.to_le_bytes());
     let crc = crc32fast::hash(&to[start + 8..]);
     to[start..start + 4].copy_from_slice(&len.to_le_bytes());
     to[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
@@ -38,16 +38,16 @@ pub(super) fn append<E>(
 
 /// Reads the next frame into `body` and returns its number, or `None` at the end of the stream.
 pub(super) fn read(from: &mut impl Read, body: &mut Vec<u8>, max: u32) -> io::Result<Option<u64>> {
-    let mut head = [0; HEAD_LEN];
-    match from.read(&mut head[..1])? {
+    let mut header = [0; HEADER_LEN];
+    match from.read(&mut header[..1])? {
         0 => return Ok(None),
-        _ => from.read_exact(&mut head[1..])?,
+        _ => from.read_exact(&mut header[1..])?,
     }
-    let [l0, l1, l2, l3, c0, c1, c2, c3, number @ ..] = head;
+    let [l0, l1, l2, l3, c0, c1, c2, c3, number @ ..] = header;
     let len = u32::from_le_bytes([l0, l1, l2, l3]);
     let crc = u32::from_le_bytes([c0, c1, c2, c3]);
     if len > max {
-        return Err(bad(format!("a frame of {len} bytes, {max} allowed")));
+        return Err(invalid_data(format!("frame of {len} bytes exceeds the limit of {max}")));
     }
     body.clear();
     // The buffer grows with the bytes received, so a false length cannot force an allocation.
@@ -59,12 +59,12 @@ pub(super) fn read(from: &mut impl Read, body: &mut Vec<u8>, max: u32) -> io::Re
     hasher.update(&number);
     hasher.update(body);
     if hasher.finalize() != crc {
-        return Err(bad("a frame whose checksum does not match".to_owned()));
+        return Err(invalid_data("frame checksum mismatch".to_owned()));
     }
     Ok(Some(u64::from_le_bytes(number)))
 }
 
-pub(super) fn bad(what: String) -> io::Error {
+pub(super) fn invalid_data(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_one_by_one() {
+    fn frames_round_trip_in_order() {
         let bytes = frames(&[b"one", b"", b"three"]);
         let mut from = bytes.as_slice();
         let mut body = Vec::new();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_an_error() {
+    fn bit_flips_and_truncation_are_errors() {
         let bytes = frames(&[b"some bytes"]);
         let mut body = Vec::new();
         for bit in 0..bytes.len() * 8 {

@@ -35,7 +35,7 @@ use hardlog::LogId;
 
 use super::{
     Purpose, Wire,
-    frame::bad,
+    frame::invalid_data,
     notice::Notice,
     repair::{RequestHandler, ResponseHandler},
 };
@@ -107,17 +107,17 @@ impl Verdict {
         match self {
             Self::Welcome => "welcome",
             Self::Cluster => "it belongs to another cluster",
-            Self::Node => "it is another node than was meant",
+            Self::Node => "the handshake was addressed to a different node",
             Self::Stranger => "it is not one of the peers",
             Self::Log => {
-                "its log is another than before: the disk was wiped or replaced; \
+                "its log id has changed, so its disk was wiped or replaced; \
                           a wiped node must join under a new id"
             }
             Self::Incarnation => {
-                "its log was opened fewer times than before: \
-                                  the disk was replaced by an older copy"
+                "its incarnation has decreased, so \
+                                  its disk was replaced by an older copy"
             }
-            Self::Certificate => "its certificate does not name it",
+            Self::Certificate => "its certificate is for a different node or cluster",
         }
     }
 }
@@ -146,21 +146,25 @@ impl Hello {
 
     fn decode(bytes: &[u8; LEN]) -> io::Result<Self> {
         if &bytes[..6] != MAGIC {
-            return Err(bad("not a node of Raft".to_owned()));
+            return Err(invalid_data("not a hardlog Raft node".to_owned()));
         }
         let version = u16::from_le_bytes([bytes[6], bytes[7]]);
         if !(VERSION_3..=VERSION).contains(&version) {
-            return Err(bad(format!("protocol version {version}; this node speaks {VERSION}")));
+            return Err(invalid_data(format!(
+                "unsupported protocol version {version}; this node uses {VERSION}"
+            )));
         }
         let crc = crc32fast::hash(&bytes[..LEN - 4]).to_le_bytes();
         if bytes[LEN - 4..] != crc {
-            return Err(bad("a hello whose checksum does not match".to_owned()));
+            return Err(invalid_data("handshake checksum mismatch".to_owned()));
         }
         let number = |at| number(bytes, at);
         let mut log_id = [0; 16];
         log_id.copy_from_slice(&bytes[32..48]);
-        let purpose = Purpose::of(bytes[56]).ok_or_else(|| bad("an unknown lane".to_owned()))?;
-        let verdict = Verdict::of(bytes[57]).ok_or_else(|| bad("an unknown verdict".to_owned()))?;
+        let purpose = Purpose::of(bytes[56])
+            .ok_or_else(|| invalid_data("unknown channel in handshake".to_owned()))?;
+        let verdict = Verdict::of(bytes[57])
+            .ok_or_else(|| invalid_data("unknown verdict in handshake".to_owned()))?;
         Ok(Self {
             version,
             cluster: number(8),
@@ -251,20 +255,21 @@ pub(crate) struct PeerContext {
 
 impl Default for PeerContext {
     fn default() -> Self {
-        let (met, disowned) = (Box::new(|_, _, _| {}), Box::new(|_| {}));
-        let (told, numbers) = (Box::new(|_, _| {}), Arc::default());
-        let answer = Box::new(|_, _| RepairResponse { commit: 0, given: RepairData::Nothing });
-        let take = Arc::new(|_, _| {});
+        let (on_peer_seen, on_rejected) = (Box::new(|_, _, _| {}), Box::new(|_| {}));
+        let (on_notice, counters) = (Box::new(|_, _| {}), Arc::default());
+        let on_repair_request =
+            Box::new(|_, _| RepairResponse { commit: 0, given: RepairData::Nothing });
+        let on_repair_response = Arc::new(|_, _| {});
         Self {
             seen_peers: BTreeMap::new(),
-            on_peer_seen: met,
-            on_rejected: disowned,
-            on_notice: told,
-            on_repair_request: answer,
-            on_repair_response: take,
+            on_peer_seen,
+            on_rejected,
+            on_notice,
+            on_repair_request,
+            on_repair_response,
             knows_all_members: true,
             own_member: None,
-            counters: numbers,
+            counters,
         }
     }
 }
@@ -325,17 +330,17 @@ impl Handshaker {
         // Accidentally starting a copy of a directory raises the incarnation that peers have seen,
         // which would lock out the original. The counters do not have this flaw, so they replace
         // the incarnation check once we have one for the peer.
-        let by_numbers = hello.version >= VERSION && self.counters.knows(hello.from);
-        let mut seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
-        match seen.get(&hello.from) {
+        let has_counter = hello.version >= VERSION && self.counters.knows(hello.from);
+        let mut seen_peers = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        match seen_peers.get(&hello.from) {
             Some((log_id, _)) if *log_id != hello.log_id => return Verdict::Log,
-            Some((_, incarnation)) if *incarnation > hello.incarnation && !by_numbers => {
+            Some((_, incarnation)) if *incarnation > hello.incarnation && !has_counter => {
                 return Verdict::Incarnation;
             }
             Some(before) if *before == now => return Verdict::Welcome,
             Some(_) | None => {}
         }
-        seen.insert(hello.from, now);
+        seen_peers.insert(hello.from, now);
         if hello.version >= VERSION {
             // Register a counter before the incarnation is persisted, so that the incarnation is
             // not used to reject this peer from now on.
@@ -347,14 +352,14 @@ impl Handshaker {
 
     /// Returns `false` if `peer` is known to have restarted since `incarnation`.
     pub(super) fn is_same_incarnation(&self, peer: NodeId, incarnation: u64) -> bool {
-        let seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.get(&peer).is_none_or(|(_, now)| *now <= incarnation)
+        let seen_peers = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        seen_peers.get(&peer).is_none_or(|(_, now)| *now <= incarnation)
     }
 
     /// Returns whether we have seen the sender's node id with a different log id.
-    fn is_another(&self, hello: &Hello) -> bool {
-        let seen = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.get(&hello.from).is_some_and(|(log_id, _)| *log_id != hello.log_id)
+    fn has_other_log_id(&self, hello: &Hello) -> bool {
+        let seen_peers = self.seen_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        seen_peers.get(&hello.from).is_some_and(|(log_id, _)| *log_id != hello.log_id)
     }
 
     /// Performs the initiator's side of the handshake on a new connection to node `to`.
@@ -368,32 +373,38 @@ impl Handshaker {
         let reply = Hello::read(stream)?;
         // The address may now belong to a node of another cluster, possibly with the same cluster
         // and node ids. Ignore such a node's claim that our directory was wiped or rolled back.
-        let disowns = matches!(reply.verdict, Verdict::Log | Verdict::Incarnation);
-        if reply.from == to && disowns && !self.is_another(&reply) {
+        let rejects_us = matches!(reply.verdict, Verdict::Log | Verdict::Incarnation);
+        if reply.from == to && rejects_us && !self.has_other_log_id(&reply) {
             (self.on_rejected)(to);
         }
         if reply.verdict != Verdict::Welcome {
-            return Err(bad(format!("node {to} refuses this node: {}", reply.verdict.text())));
+            return Err(invalid_data(format!(
+                "node {to} rejected this node: {}",
+                reply.verdict.text()
+            )));
         }
         if reply.from != to {
-            return Err(bad(format!("node {} answers where node {to} was meant", reply.from)));
+            return Err(invalid_data(format!(
+                "expected node {to} at this address, but found node {}",
+                reply.from
+            )));
         }
         refusal(self.check_hello(&reply), to)?;
-        let speaks_4 = reply.version >= VERSION;
-        if speaks_4 {
-            self.greet(stream, to)?;
+        let supports_v4 = reply.version >= VERSION;
+        if supports_v4 {
+            self.exchange_counters(stream, to)?;
         } else {
             self.counters.mark_answered(to);
         }
-        Ok(PeerInfo { incarnation: reply.incarnation, supports_v4: speaks_4 })
+        Ok(PeerInfo { incarnation: reply.incarnation, supports_v4 })
     }
 
     /// Performs the acceptor's side of the handshake. Returns the peer's hello, with `version` set
     /// to the negotiated version.
     pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<Hello> {
-        let said = Hello::read(stream)?;
-        let version = if said.verdict == SUPPORTS_V4 { VERSION } else { VERSION_3 };
-        let hello = Hello { version, ..said };
+        let received = Hello::read(stream)?;
+        let version = if received.verdict == SUPPORTS_V4 { VERSION } else { VERSION_3 };
+        let hello = Hello { version, ..received };
         // Authenticate first, so that `check_hello` never records an unproven identity.
         let verdict = match stream.is(hello.from, self.cluster) {
             true => self.check_hello(&hello),
@@ -402,26 +413,28 @@ impl Handshaker {
         self.hello(version, hello.from, hello.purpose, verdict).write(stream)?;
         refusal(verdict, hello.from)?;
         if version >= VERSION {
-            self.greet(stream, hello.from)?;
+            self.exchange_counters(stream, hello.from)?;
         }
         Ok(hello)
     }
 
     /// Exchanges rollback counters. Fails if they show that this node was rolled back.
-    fn greet(&self, stream: &mut Box<dyn Wire>, peer: NodeId) -> io::Result<()> {
+    fn exchange_counters(&self, stream: &mut Box<dyn Wire>, peer: NodeId) -> io::Result<()> {
         stream.write_all(&self.counters.exchange_for(peer).encode())?;
         if self.counters.compare(peer, CounterExchange::read(stream)?) {
             return Ok(());
         }
         (self.on_rejected)(peer);
-        Err(bad(format!("node {peer} knows a newer state of this node's disk")))
+        Err(invalid_data(format!(
+            "this node's disk was rolled back: node {peer} has seen a newer state"
+        )))
     }
 }
 
 fn refusal(verdict: Verdict, peer: NodeId) -> io::Result<()> {
     match verdict {
         Verdict::Welcome => Ok(()),
-        other => Err(bad(format!("node {peer} is refused: {}", other.text()))),
+        other => Err(invalid_data(format!("rejected node {peer}: {}", other.text()))),
     }
 }
 
@@ -431,32 +444,27 @@ mod tests {
 
     fn node(id: NodeId, incarnation: u64) -> Handshaker {
         let peers = (1..=3).filter(|peer| *peer != id).collect();
-        let PeerContext {
-            seen_peers: seen,
-            on_peer_seen: met,
-            on_rejected: disowned,
-            counters: numbers,
-            ..
-        } = PeerContext::default();
+        let PeerContext { seen_peers, on_peer_seen, on_rejected, counters, .. } =
+            PeerContext::default();
         let log_id = LogId([u8::try_from(id).unwrap(); 16]);
-        let (peers, seen) = (Mutex::new(peers), Mutex::new(seen));
-        let (cluster, knows_all) = (7, true);
+        let (peers, seen_peers) = (Mutex::new(peers), Mutex::new(seen_peers));
+        let (cluster, knows_all_members) = (7, true);
         Handshaker {
             cluster,
             id,
             log_id,
             incarnation,
-            knows_all_members: knows_all,
+            knows_all_members,
             peers,
-            seen_peers: seen,
-            on_peer_seen: met,
-            on_rejected: disowned,
-            counters: numbers,
+            seen_peers,
+            on_peer_seen,
+            on_rejected,
+            counters,
         }
     }
 
     #[test]
-    fn a_hello_comes_back_and_each_flipped_bit_is_an_error() {
+    fn a_hello_round_trips_and_rejects_bit_flips() {
         let hello = node(1, 5).hello(VERSION, 2, Lane::Log, Verdict::Welcome);
         let bytes = hello.encode();
         assert_eq!(Hello::decode(&bytes).unwrap(), hello);
@@ -468,20 +476,20 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_or_rolled_back_disk_is_another_node() {
+    fn a_hello_from_a_wiped_or_rolled_back_disk_is_rejected() {
         let one = node(1, 1);
-        let judge = |edit: &dyn Fn(&mut Hello)| {
+        let check = |edit: &dyn Fn(&mut Hello)| {
             let mut hello = node(2, 5).hello(VERSION_3, 1, Lane::Control, Verdict::Welcome);
             edit(&mut hello);
             one.check_hello(&hello)
         };
-        assert_eq!(judge(&|_| {}), Verdict::Welcome);
-        assert_eq!(judge(&|hello| hello.incarnation = 6), Verdict::Welcome, "it was restarted");
-        assert_eq!(judge(&|hello| hello.incarnation = 5), Verdict::Incarnation);
-        assert_eq!(judge(&|hello| hello.log_id = LogId([9; 16])), Verdict::Log);
-        assert_eq!(judge(&|hello| hello.cluster = 8), Verdict::Cluster);
-        assert_eq!(judge(&|hello| hello.to = 3), Verdict::Node);
-        assert_eq!(judge(&|hello| hello.from = 9), Verdict::Stranger);
-        assert_eq!(judge(&|hello| hello.from = 1), Verdict::Stranger, "nobody talks to itself");
+        assert_eq!(check(&|_| {}), Verdict::Welcome);
+        assert_eq!(check(&|hello| hello.incarnation = 6), Verdict::Welcome, "it was restarted");
+        assert_eq!(check(&|hello| hello.incarnation = 5), Verdict::Incarnation);
+        assert_eq!(check(&|hello| hello.log_id = LogId([9; 16])), Verdict::Log);
+        assert_eq!(check(&|hello| hello.cluster = 8), Verdict::Cluster);
+        assert_eq!(check(&|hello| hello.to = 3), Verdict::Node);
+        assert_eq!(check(&|hello| hello.from = 9), Verdict::Stranger);
+        assert_eq!(check(&|hello| hello.from = 1), Verdict::Stranger, "a node is not its own peer");
     }
 }

@@ -68,23 +68,23 @@ struct Connections {
     count: u64,
     open: BTreeMap<(NodeId, Purpose), (u64, TcpStream)>,
     /// Connections that have not completed the handshake, oldest first.
-    strangers: VecDeque<(u64, TcpStream)>,
+    pending: VecDeque<(u64, TcpStream)>,
 }
 
 impl Inbound {
     pub(super) fn new(
-        acquaintance: Arc<Handshaker>,
+        handshaker: Arc<Handshaker>,
         message_bytes_max: u32,
         hooks: Hooks,
         security: Option<Arc<dyn Security>>,
-        voice: Voice,
+        node_tracer: Voice,
     ) -> Self {
         Self {
-            handshaker: acquaintance,
+            handshaker,
             message_bytes_max,
             hooks,
             security,
-            node_tracer: voice,
+            node_tracer,
             stopped: AtomicBool::new(false),
             connections: Mutex::default(),
             refusals: Mutex::default(),
@@ -103,7 +103,7 @@ impl Inbound {
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
         let connections = self.connections();
-        for (_, stream) in connections.open.values().chain(&connections.strangers) {
+        for (_, stream) in connections.open.values().chain(&connections.pending) {
             // This fails only if the connection is already closed.
             let _gone = stream.shutdown(Shutdown::Both);
         }
@@ -121,8 +121,10 @@ impl Inbound {
     pub(super) fn refuse(&self, peer: Option<NodeId>, error: &io::Error) {
         match error.kind() {
             // A port scan or a peer that gave up is not worth a warning.
-            io::ErrorKind::UnexpectedEof => tracing::debug!(peer, %error, "a connection ended"),
-            _ => tracing::warn!(peer, %error, "a connection is refused"),
+            io::ErrorKind::UnexpectedEof => {
+                tracing::debug!(peer, %error, "peer closed the connection");
+            }
+            _ => tracing::warn!(peer, %error, "rejected a peer connection"),
         }
         metrics::refused();
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -140,21 +142,21 @@ impl Inbound {
     }
 
     /// Registers a new connection as pending, and returns its number.
-    fn meet(&self, stream: &TcpStream) -> io::Result<u64> {
+    fn add_pending(&self, stream: &TcpStream) -> io::Result<u64> {
         let mut connections = self.connections();
-        if connections.strangers.len() >= PENDING_HANDSHAKES_MAX
-            && let Some((_, oldest)) = connections.strangers.pop_front()
+        if connections.pending.len() >= PENDING_HANDSHAKES_MAX
+            && let Some((_, oldest)) = connections.pending.pop_front()
         {
             let _gone = oldest.shutdown(Shutdown::Both);
         }
         connections.count += 1;
         let number = connections.count;
-        connections.strangers.push_back((number, stream.try_clone()?));
+        connections.pending.push_back((number, stream.try_clone()?));
         Ok(number)
     }
 
-    fn part(&self, number: u64) {
-        self.connections().strangers.retain(|(of, _)| *of != number);
+    fn remove_pending(&self, number: u64) {
+        self.connections().pending.retain(|(of, _)| *of != number);
     }
 
     /// Makes `stream` the current connection for `key` and closes the previous one. Returns `false`
@@ -171,7 +173,7 @@ impl Inbound {
     }
 
     /// Removes connection `number`. Returns `false` if a newer one had already replaced it.
-    fn forget(&self, key: (NodeId, Purpose), number: u64) -> bool {
+    fn unregister(&self, key: (NodeId, Purpose), number: u64) -> bool {
         let mut connections = self.connections();
         let own = connections.open.get(&key).is_some_and(|(open, _)| *open == number);
         if own {
@@ -201,46 +203,46 @@ fn accept(inbound: &Arc<Inbound>, listener: &TcpListener) {
         if inbound.is_stopped() {
             return;
         }
-        if let Err(error) = welcome(inbound, stream) {
-            tracing::warn!(%error, "a connection is not served");
+        if let Err(error) = spawn_connection(inbound, stream) {
+            tracing::warn!(%error, "cannot serve a peer connection; closing it");
         }
     }
 }
 
-fn welcome(inbound: &Arc<Inbound>, stream: TcpStream) -> io::Result<()> {
-    let number = inbound.meet(&stream)?;
-    let of_thread = Arc::clone(inbound);
+fn spawn_connection(inbound: &Arc<Inbound>, stream: TcpStream) -> io::Result<()> {
+    let number = inbound.add_pending(&stream)?;
+    let shared = Arc::clone(inbound);
     let serve = move || {
-        if let Err(error) = serve(&of_thread, stream, number) {
+        if let Err(error) = serve(&shared, stream, number) {
             tracing::debug!(%error, "connection ended");
         }
     };
     let spawned = thread::Builder::new().name("from".to_owned()).spawn(serve);
-    spawned.map(|_detached| ()).inspect_err(|_| inbound.part(number))
+    spawned.map(|_detached| ()).inspect_err(|_| inbound.remove_pending(number))
 }
 
 fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
-    let introduced = introduction(inbound, stream);
-    inbound.part(number);
-    let (hello, mut wire) = introduced.inspect_err(|error| inbound.refuse(None, error))?;
+    let result = run_handshake(inbound, stream);
+    inbound.remove_pending(number);
+    let (hello, mut wire) = result.inspect_err(|error| inbound.refuse(None, error))?;
     let key = (hello.from, hello.purpose);
     wire.socket().finish_handshake(WRITE_TIMEOUT)?;
     if !inbound.register(key, number, wire.socket().handle()?) {
         return Ok(());
     }
     inbound.hooks.routes.wake(hello.from);
-    let meter = Incoming::from(hello.from);
+    let incoming = Incoming::from(hello.from);
     if hello.purpose == Purpose::CONTROL {
-        meter.connected();
+        incoming.connected();
     }
     let ended = match hello.purpose {
-        Purpose::Messages(_) => receive(inbound, &hello, wire, &meter),
-        Purpose::Repair => repair::serve(wire, inbound.message_bytes_max, |ask| {
-            (!inbound.is_stopped()).then(|| (inbound.hooks.on_repair_request)(hello.from, ask))
+        Purpose::Messages(_) => receive(inbound, &hello, wire, &incoming),
+        Purpose::Repair => repair::serve(wire, inbound.message_bytes_max, |request| {
+            (!inbound.is_stopped()).then(|| (inbound.hooks.on_repair_request)(hello.from, request))
         }),
     };
-    if inbound.forget(key, number) && hello.purpose == Purpose::CONTROL {
-        meter.disconnected();
+    if inbound.unregister(key, number) && hello.purpose == Purpose::CONTROL {
+        incoming.disconnected();
     }
     if let Err(error) = &ended
         && error.kind() == io::ErrorKind::InvalidData
@@ -251,7 +253,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
 }
 
 /// Performs the TLS handshake, if configured, and then the hello exchange.
-fn introduction(inbound: &Inbound, stream: TcpStream) -> io::Result<(Hello, Box<dyn Wire>)> {
+fn run_handshake(inbound: &Inbound, stream: TcpStream) -> io::Result<(Hello, Box<dyn Wire>)> {
     let socket = Socket::new(stream, HELLO_TIMEOUT)?;
     let mut wire: Box<dyn Wire> = match &inbound.security {
         Some(security) => security.accept(socket)?,
@@ -265,14 +267,14 @@ fn receive(
     inbound: &Inbound,
     peer: &Hello,
     wire: Box<dyn Wire>,
-    meter: &Incoming,
+    incoming: &Incoming,
 ) -> io::Result<()> {
     let codec = Bincode::new(u64::from(inbound.message_bytes_max));
     let mut stream = BufReader::with_capacity(READ_BUFFER, wire);
-    let mut guard = MessageValidator::default();
+    let mut validator = MessageValidator::default();
     let mut body = Vec::new();
     while let Some(number) = frame::read(&mut stream, &mut body, inbound.message_bytes_max)? {
-        meter.bytes.increment((frame::HEAD_LEN + body.len()) as u64);
+        incoming.bytes.increment((frame::HEADER_LEN + body.len()) as u64);
         if number == notice::NUMBER {
             match Notice::decode(&body) {
                 Some(Notice::Number(number)) => {
@@ -284,14 +286,15 @@ fn receive(
             }
             continue;
         }
-        let message = codec.decode(&body).map_err(|error| frame::bad(error.to_string()))?;
+        let message =
+            codec.decode(&body).map_err(|error| frame::invalid_data(error.to_string()))?;
         if message.from != peer.from || message.to != inbound.handshaker.id {
-            return Err(frame::bad(format!(
-                "node {} sent a message of node {}",
+            return Err(frame::invalid_data(format!(
+                "node {} sent a misaddressed message that claims to be from node {}",
                 peer.from, message.from
             )));
         }
-        guard.check(&message).map_err(|why| frame::bad(why.to_string()))?;
+        validator.check(&message).map_err(|why| frame::invalid_data(why.to_string()))?;
         let m = || trace::message_id(peer.from, peer.incarnation, number);
         inbound.node_tracer.note(|| trace::received(m(), &message));
         if inbound.is_stopped() || !(inbound.hooks.deliver)(message) {

@@ -185,12 +185,12 @@ pub struct Settings {
 
 impl Settings {
     /// Returns whether non-loopback addresses may be used.
-    fn may_go_far(&self) -> bool {
+    fn allows_remote(&self) -> bool {
         self.security.is_some() || self.insecure
     }
 
     fn allows(&self, address: &SocketAddr) -> bool {
-        address.ip().is_loopback() || self.may_go_far()
+        address.ip().is_loopback() || self.allows_remote()
     }
 }
 
@@ -240,35 +240,35 @@ impl Transport {
         settings: &Settings,
         listener: TcpListener,
         deliver: Deliver,
-        past: PeerContext,
+        context: PeerContext,
     ) -> io::Result<Self> {
         let local = listener.local_addr()?;
         let others = settings.peers.iter().filter(|(id, _)| **id != settings.id);
         let mut addresses = others.map(|(_, address)| *address).chain([local]);
         if let Some(address) = addresses.find(|address| !settings.allows(address)) {
-            let why = format!("{address} is not a loopback address, and nothing is encrypted");
+            let why = format!("{address} is not a loopback address; use TLS or set `insecure`");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
-        let acquaintance = Arc::new(Handshaker {
+        let handshaker = Arc::new(Handshaker {
             cluster: settings.cluster,
             id: settings.id,
             log_id: settings.log_id,
             incarnation: settings.incarnation,
-            knows_all_members: past.knows_all_members,
+            knows_all_members: context.knows_all_members,
             peers: Mutex::default(),
-            seen_peers: Mutex::new(past.seen_peers),
-            on_peer_seen: past.on_peer_seen,
-            on_rejected: past.on_rejected,
-            counters: past.counters,
+            seen_peers: Mutex::new(context.seen_peers),
+            on_peer_seen: context.on_peer_seen,
+            on_rejected: context.on_rejected,
+            counters: context.counters,
         });
         let routes = Arc::new(Routes::default());
         let inbound = Inbound::new(
-            Arc::clone(&acquaintance),
+            Arc::clone(&handshaker),
             settings.message_bytes_max,
             Hooks {
                 deliver,
-                on_notice: past.on_notice,
-                on_repair_request: past.on_repair_request,
+                on_notice: context.on_notice,
+                on_repair_request: context.on_repair_request,
                 routes: Arc::clone(&routes),
             },
             settings.security.clone(),
@@ -276,12 +276,12 @@ impl Transport {
         );
         let mut transport = Self {
             settings: settings.clone(),
-            own_member: past.own_member,
-            handshaker: acquaintance,
+            own_member: context.own_member,
+            handshaker,
             routes,
             outboxes: BTreeMap::new(),
             repair_senders: BTreeMap::new(),
-            on_repair_response: past.on_repair_response,
+            on_repair_response: context.on_repair_response,
             number: AtomicU64::new(0),
             inbound: Arc::new(inbound),
             threads: Vec::new(),
@@ -298,8 +298,8 @@ impl Transport {
     /// # Errors
     /// Fails if a connection thread cannot be spawned.
     pub fn set_peers(&mut self, peers: &BTreeMap<NodeId, SocketAddr>) -> io::Result<()> {
-        let places = peers.iter().map(|(id, address)| (*id, vec![Endpoint::At(*address)]));
-        self.set_endpoints(&places.collect())
+        let endpoints = peers.iter().map(|(id, address)| (*id, vec![Endpoint::At(*address)]));
+        self.set_endpoints(&endpoints.collect())
     }
 
     /// Like [`Transport::set_peers`], but each peer may have several endpoints.
@@ -309,30 +309,30 @@ impl Transport {
     ) -> io::Result<()> {
         let mut peers = peers.clone();
         peers.remove(&self.settings.id);
-        peers.retain(|id, places| {
+        peers.retain(|id, endpoints| {
             // A peer without a known address may still connect and announce one.
-            let unknown = places.is_empty();
-            places.retain(|place| match place {
+            let unknown = endpoints.is_empty();
+            endpoints.retain(|endpoint| match endpoint {
                 Endpoint::At(address) if !self.settings.allows(address) => {
-                    tracing::error!(peer = id, %address, "beyond loopback, and nothing is encrypted");
+                    tracing::error!(peer = id, %address, "skipping non-loopback address: no TLS");
                     false
                 }
                 Endpoint::At(_) | Endpoint::Named(_) => true,
             });
-            unknown || !places.is_empty()
+            unknown || !endpoints.is_empty()
         });
         let old: Vec<_> = self.routes.lock().keys().copied().collect();
         for id in old.into_iter().filter(|id| !peers.contains_key(id)) {
-            self.part_from(id);
+            self.remove_peer(id);
         }
         self.threads.retain(|thread| !thread.is_finished());
-        for (id, places) in peers {
+        for (id, endpoints) in peers {
             let known = self.routes.lock().get(&id).cloned();
             match known {
-                Some(route) => route.set(&places),
+                Some(route) => route.set(&endpoints),
                 None => {
                     self.handshaker_peers().insert(id);
-                    self.link(id, places)?;
+                    self.link(id, endpoints)?;
                 }
             }
         }
@@ -356,21 +356,21 @@ impl Transport {
     pub(crate) fn send_repair_request(
         &mut self,
         peer: NodeId,
-        ask: RepairRequest,
+        request: RepairRequest,
     ) -> io::Result<()> {
         let Some(route) = self.routes.lock().get(&peer).cloned() else { return Ok(()) };
         if !self.repair_senders.contains_key(&peer) {
-            let (questions, thread) = repair::spawn(RequestWorker {
+            let (sender, thread) = repair::spawn(RequestWorker {
                 dialler: self.dialler(peer, route, Purpose::Repair),
                 on_response: Arc::clone(&self.on_repair_response),
                 bytes_max: self.settings.message_bytes_max,
                 inbound: Arc::clone(&self.inbound),
             })?;
-            self.repair_senders.insert(peer, questions);
+            self.repair_senders.insert(peer, sender);
             self.threads.push(thread);
         }
-        if let Some(questions) = self.repair_senders.get(&peer) {
-            questions.send(ask);
+        if let Some(sender) = self.repair_senders.get(&peer) {
+            sender.send(request);
         }
         Ok(())
     }
@@ -382,7 +382,7 @@ impl Transport {
             route,
             purpose,
             security: self.settings.security.clone(),
-            allow_remote: self.settings.may_go_far(),
+            allow_remote: self.settings.allows_remote(),
         }
     }
 
@@ -390,7 +390,7 @@ impl Transport {
         self.handshaker.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn part_from(&mut self, id: NodeId) {
+    fn remove_peer(&mut self, id: NodeId) {
         self.handshaker_peers().remove(&id);
         self.inbound.disconnect_peer(id);
         if let Some(route) = self.routes.lock().remove(&id) {
@@ -400,14 +400,14 @@ impl Transport {
         self.repair_senders.remove(&id);
     }
 
-    fn link(&mut self, peer: NodeId, places: Vec<Endpoint>) -> io::Result<()> {
+    fn link(&mut self, peer: NodeId, endpoints: Vec<Endpoint>) -> io::Result<()> {
         let outbox = |lane: Lane| {
             let bounds = lane.bounds(self.settings.outbox_bytes_max);
-            (lane, Arc::new(Outbox::new(bounds, self.losses(peer))))
+            (lane, Arc::new(Outbox::new(bounds, self.loss_reporter(peer))))
         };
         let outboxes = Lane::ALL.map(outbox);
         let all = outboxes.iter().map(|(_, outbox)| Arc::clone(outbox)).collect();
-        let route = Arc::new(Route::new(places, all));
+        let route = Arc::new(Route::new(endpoints, all));
         self.routes.lock().insert(peer, Arc::clone(&route));
         for (lane, outbox) in outboxes {
             self.outboxes.insert((peer, lane), Arc::clone(&outbox));
@@ -424,10 +424,10 @@ impl Transport {
     }
 
     /// Returns the reporter for lost messages to `peer`.
-    fn losses(&self, peer: NodeId) -> LossReporter {
+    fn loss_reporter(&self, peer: NodeId) -> LossReporter {
         let Settings { id, incarnation, ref tracer, .. } = self.settings;
-        let meter = Outgoing::to(peer);
-        LossReporter { node_tracer: tracer.of(id), from: id, incarnation, to: peer, metrics: meter }
+        let metrics = Outgoing::to(peer);
+        LossReporter { node_tracer: tracer.of(id), from: id, incarnation, to: peer, metrics }
     }
 
     /// Queues a message without blocking. Delivery is not guaranteed.
@@ -439,7 +439,7 @@ impl Transport {
         tracer.note(id, || trace::sent(m(), &message));
         match self.outboxes.get(&(message.to, lane)) {
             Some(outbox) => outbox.push(Numbered { number, message }),
-            None => self.losses(message.to).record(number, "nobody knows where it is"),
+            None => self.loss_reporter(message.to).record(number, "nobody knows where it is"),
         }
     }
 
@@ -462,7 +462,7 @@ impl Transport {
         self.inbound.stop();
         for thread in self.acceptor.take().into_iter().chain(self.threads.drain(..)) {
             if thread.join().is_err() {
-                tracing::error!("a thread of the transport panicked");
+                tracing::error!("a transport thread panicked");
             }
         }
     }
@@ -479,34 +479,34 @@ pub fn fuzz(data: &[u8]) {
     let _refused = handshake::Hello::read(&mut &data[..]);
     let _refused = CounterExchange::read(&mut &data[..]);
     if let Some(notice) = Notice::decode(data) {
-        assert_eq!(notice.encode().as_deref(), Some(data), "one notice in two forms");
+        assert_eq!(notice.encode().as_deref(), Some(data), "notice does not round-trip");
     }
-    if let Some(ask) = RepairRequest::decode(data) {
-        assert_eq!(ask.encode().as_deref(), Some(data), "one question in two forms");
+    if let Some(request) = RepairRequest::decode(data) {
+        assert_eq!(request.encode().as_deref(), Some(data), "request does not round-trip");
     }
-    if let Some(give) = RepairResponse::decode(data, u64::from(BYTES_MAX)) {
-        let bytes = give.encode(u64::from(BYTES_MAX));
-        assert_eq!(bytes.as_deref(), Some(data), "one answer in two forms");
+    if let Some(response) = RepairResponse::decode(data, u64::from(BYTES_MAX)) {
+        let bytes = response.encode(u64::from(BYTES_MAX));
+        assert_eq!(bytes.as_deref(), Some(data), "response does not round-trip");
+        let _either = RepairRequest::Between { from: 1, anchor: EntryId::new(9, 9) }
+            .is_answered_by(&response);
         let _either =
-            RepairRequest::Between { from: 1, anchor: EntryId::new(9, 9) }.is_answered_by(&give);
-        let _either =
-            RepairRequest::Snapshot { reaches: 1, id: None, offset: 0 }.is_answered_by(&give);
+            RepairRequest::Snapshot { reaches: 1, id: None, offset: 0 }.is_answered_by(&response);
     }
-    let mut guard = validate::MessageValidator::default();
-    let mut look = |body: &[u8]| {
+    let mut validator = validate::MessageValidator::default();
+    let mut check = |body: &[u8]| {
         let Ok(message) = codec.decode(body) else { return };
         let mut again = Vec::new();
         assert!(codec.encode(&message, &mut again).is_ok(), "decoded, and too large to encode");
-        assert_eq!(again, body, "one message in two forms");
-        if guard.check(&message).is_ok() {
+        assert_eq!(again, body, "message does not round-trip");
+        if validator.check(&message).is_ok() {
             assert!(message.term < validate::NUMBER_MAX);
         }
     };
-    look(data);
+    check(data);
     let (mut from, mut body) = (data, Vec::new());
     while let Ok(Some(_)) = frame::read(&mut from, &mut body, BYTES_MAX) {
         assert!(body.len() <= BYTES_MAX as usize);
-        look(&body);
+        check(&body);
     }
 }
 

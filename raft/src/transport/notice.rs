@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_notice_comes_back_and_an_unknown_kind_is_passed_over() {
+    fn notices_round_trip_and_unknown_kinds_are_ignored() {
         let address = "[::1]:7".parse().unwrap();
         let notices = [
             Notice::Place(Member::at(address)),

@@ -31,7 +31,7 @@ use crate::{
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 /// Frames are buffered up to this size before they are written to the socket.
-const GATHER_BYTES: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 pub(super) struct Link {
     pub(super) dialler: Dialler,
@@ -44,30 +44,31 @@ pub(super) struct Link {
 
 pub(super) fn spawn(link: Link) -> io::Result<JoinHandle<()>> {
     let name = format!("to-{}-{:?}", link.dialler.peer, link.channel).to_lowercase();
-    let line = Line { link, open: None, buffer: Vec::new() };
-    thread::Builder::new().name(name).spawn(move || run(line))
+    let sender = Sender { link, open: None, buffer: Vec::new() };
+    thread::Builder::new().name(name).spawn(move || run(sender))
 }
 
-fn run(mut line: Line) {
-    let (mut retry, mut told) = (RETRY_MIN, false);
+fn run(mut sender: Sender) {
+    let (mut retry, mut logged) = (RETRY_MIN, false);
     // The control channel connects even if there is nothing to send. Every node thus learns every
     // other's log id, and can reject a node that returns with a wiped disk.
-    let always = line.link.channel == Lane::Control;
+    let always = sender.link.channel == Lane::Control;
     if always {
-        line.link.outbox.wake();
+        sender.link.outbox.wake();
     }
-    while let Some(load) = line.link.outbox.take() {
-        let (count, numbers) = (load.messages.len(), line.link.outbox.numbers(&load.messages));
-        let Err(error) = line.carry(load) else {
-            (retry, told) = (RETRY_MIN, false);
+    while let Some(batch) = sender.link.outbox.take() {
+        let (count, numbers) = (batch.messages.len(), sender.link.outbox.numbers(&batch.messages));
+        let Err(error) = sender.send_batch(batch) else {
+            (retry, logged) = (RETRY_MIN, false);
             continue;
         };
-        let link = &line.link;
+        let link = &sender.link;
         link.outbox.lost(count, &numbers);
         // Log once per outage, and only at maximum backoff, so that a quick restart is not logged.
-        if !told && retry == RETRY_MAX {
-            tracing::info!(peer = link.dialler.peer, lane = ?link.channel, %error, "not reachable");
-            told = true;
+        if !logged && retry == RETRY_MAX {
+            let peer = link.dialler.peer;
+            tracing::info!(peer, lane = ?link.channel, %error, "cannot reach peer; retrying");
+            logged = true;
         }
         if !link.outbox.pause(retry) {
             return;
@@ -80,7 +81,7 @@ fn run(mut line: Line) {
 }
 
 /// A link and its current connection, if any.
-struct Line {
+struct Sender {
     link: Link,
     open: Option<Open>,
     /// Complete frames that have not been written yet.
@@ -94,11 +95,11 @@ struct Open {
     _connected: Option<Connected>,
 }
 
-impl Line {
-    fn carry(&mut self, load: SendBatch) -> io::Result<()> {
+impl Sender {
+    fn send_batch(&mut self, batch: SendBatch) -> io::Result<()> {
         self.buffer.clear();
-        let SendBatch { messages, notices } = load;
-        if !self.stands() && (self.link.channel == Lane::Control || !messages.is_empty()) {
+        let SendBatch { messages, notices } = batch;
+        if !self.is_connected() && (self.link.channel == Lane::Control || !messages.is_empty()) {
             self.connect()?;
         }
         let probed =
@@ -106,7 +107,7 @@ impl Line {
         if self.open.as_mut().filter(probed).is_some_and(|open| open.prober.start_probe()) {
             // Written alone, so that it is never retried on a connection that expects no answer.
             self.append_notice(&Notice::Probe);
-            let written = self.put();
+            let written = self.write_buffer();
             self.buffer.clear();
             written.or_else(|_| self.connect())?;
         }
@@ -118,9 +119,10 @@ impl Line {
             if let Err(error) =
                 frame::append(&mut self.buffer, number, |to| codec.encode(&message, to))
             {
-                tracing::error!(peer = self.link.dialler.peer, %error, "a message is not sent");
+                let peer = self.link.dialler.peer;
+                tracing::error!(peer, %error, "cannot encode message; dropping it");
             }
-            if self.buffer.len() >= GATHER_BYTES {
+            if self.buffer.len() >= BUFFER_BYTES {
                 self.write()?;
             }
         }
@@ -128,7 +130,7 @@ impl Line {
     }
 
     /// Returns whether there is a usable connection, and drops an unusable one.
-    fn stands(&mut self) -> bool {
+    fn is_connected(&mut self) -> bool {
         let dialler = &self.link.dialler;
         let Some(open) = &mut self.open else { return false };
         let probed = open.prober.check(open.to.wire.as_mut());
@@ -136,37 +138,38 @@ impl Line {
             tracing::info!(peer = dialler.peer, "peer connection timed out; reconnecting");
             dialler.route.invalidate_connections();
         }
-        let stands = probed.is_ok() && dialler.is_current(&mut open.to);
-        if !stands {
+        let is_connected = probed.is_ok() && dialler.is_current(&mut open.to);
+        if !is_connected {
             self.open = None;
         }
-        stands
+        is_connected
     }
 
     fn connect(&mut self) -> io::Result<()> {
         let dialler = &self.link.dialler;
         let to = dialler.dial()?;
-        let tells = to.peer.supports_v4 && self.link.channel == Lane::Control;
-        let _connected = tells.then(|| dialler.handshaker.counters.connected(dialler.peer));
+        let sends_counters = to.peer.supports_v4 && self.link.channel == Lane::Control;
+        let _connected =
+            sends_counters.then(|| dialler.handshaker.counters.connected(dialler.peer));
         let address = to.address;
         self.open = Some(Open { to, prober: Prober::default(), _connected });
-        self.greet(address)
+        self.announce_addresses(address)
     }
 
     /// Starts a control connection by sending the address at which we reached the peer, and our own
     /// advertised addresses.
-    fn greet(&mut self, address: SocketAddr) -> io::Result<()> {
+    fn announce_addresses(&mut self, address: SocketAddr) -> io::Result<()> {
         if self.link.channel != Lane::Control {
             return Ok(());
         }
         let before = std::mem::take(&mut self.buffer);
         self.append_notice(&Notice::Reached(address));
-        if let Some(place) = self.link.own_member.clone() {
-            self.append_notice(&Notice::Place(place));
+        if let Some(member) = self.link.own_member.clone() {
+            self.append_notice(&Notice::Place(member));
         }
-        let greeted = self.put();
+        let written = self.write_buffer();
         self.buffer = before;
-        greeted
+        written
     }
 
     fn append_notice(&mut self, notice: &Notice) {
@@ -188,17 +191,17 @@ impl Line {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        if !self.stands() || self.put().is_err() {
+        if !self.is_connected() || self.write_buffer().is_err() {
             self.connect()?;
-            self.put()?;
+            self.write_buffer()?;
         }
         self.link.outbox.sent(self.buffer.len());
         self.buffer.clear();
-        self.buffer.shrink_to(4 * GATHER_BYTES);
+        self.buffer.shrink_to(4 * BUFFER_BYTES);
         Ok(())
     }
 
-    fn put(&mut self) -> io::Result<()> {
+    fn write_buffer(&mut self) -> io::Result<()> {
         let Some(open) = &mut self.open else { return Err(io::ErrorKind::NotConnected.into()) };
         let written = open.to.wire.write_all(&self.buffer).and_then(|()| open.to.wire.flush());
         if written.is_err() {

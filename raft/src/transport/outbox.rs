@@ -180,18 +180,17 @@ mod tests {
     }
 
     fn outbox() -> Outbox {
-        let (voice, meter) = (Tracer::off().of(1), Outgoing::to(2));
-        let losses =
-            LossReporter { node_tracer: voice, from: 1, incarnation: 1, to: 2, metrics: meter };
+        let (node_tracer, metrics) = (Tracer::off().of(1), Outgoing::to(2));
+        let losses = LossReporter { node_tracer, from: 1, incarnation: 1, to: 2, metrics };
         Outbox::new(Bounds { messages: 3, bytes: 1000 }, losses)
     }
 
     fn terms(outbox: &Outbox) -> Vec<u64> {
-        outbox.take().into_iter().flat_map(|load| load.messages).map(|m| m.number).collect()
+        outbox.take().into_iter().flat_map(|batch| batch.messages).map(|m| m.number).collect()
     }
 
     #[test]
-    fn the_oldest_goes_when_there_are_too_many_messages_or_bytes() {
+    fn a_full_outbox_drops_its_oldest_message() {
         let outbox = outbox();
         (1..=5).for_each(|term| outbox.push(message(term, 1)));
         assert_eq!((terms(&outbox), outbox.dropped()), (vec![3, 4, 5], 2));
@@ -212,11 +211,11 @@ mod tests {
     }
 
     #[test]
-    fn news_of_the_peer_end_a_pause_and_only_the_last_notice_of_a_kind_counts() {
+    fn wake_ends_a_pause_and_a_notice_supersedes_one_of_its_kind() {
         let outbox = outbox();
         outbox.wake();
         assert!(outbox.pause(Duration::from_secs(3600)));
-        assert!(outbox.take().is_some_and(|load| load.messages.is_empty()));
+        assert!(outbox.take().is_some_and(|batch| batch.messages.is_empty()));
         (1..=3).for_each(|id| outbox.notice(Notice::Silent(vec![id])));
         assert_eq!(outbox.take().unwrap().notices, [Notice::Silent(vec![3])]);
     }

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// A request fails if the peer sends no data for this long.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connection is closed after this long without a request.
 const IDLE: Duration = Duration::from_secs(10);
 
@@ -47,35 +47,35 @@ pub(crate) type RequestHandler = Box<dyn Fn(NodeId, RepairRequest) -> RepairResp
 #[derive(Debug)]
 pub(super) struct RequestSender {
     open: SyncSender<RepairRequest>,
-    line: Arc<Mutex<Line>>,
+    shared: Arc<Mutex<SharedSocket>>,
 }
 
 /// The worker's socket, shared so that another thread can close it.
 #[derive(Debug, Default)]
-struct Line {
+struct SharedSocket {
     socket: Option<TcpStream>,
     closed: bool,
 }
 
-fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
+fn lock(shared: &Mutex<SharedSocket>) -> MutexGuard<'_, SharedSocket> {
     // Poisoning is harmless, because no update can panic halfway.
-    line.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl RequestSender {
     /// Queues a request without blocking. Drops it if another request is already queued.
-    pub(super) fn send(&self, ask: RepairRequest) {
-        if self.open.try_send(ask).is_err() {
-            tracing::debug!("a question finds another before it");
+    pub(super) fn send(&self, request: RepairRequest) {
+        if self.open.try_send(request).is_err() {
+            tracing::debug!("dropped a repair request because another is already queued");
         }
     }
 }
 
 impl Drop for RequestSender {
     fn drop(&mut self) {
-        let mut line = lock(&self.line);
-        line.closed = true;
-        if let Some(socket) = line.socket.take() {
+        let mut shared = lock(&self.shared);
+        shared.closed = true;
+        if let Some(socket) = shared.socket.take() {
             let _gone = socket.shutdown(Shutdown::Both);
         }
     }
@@ -91,89 +91,94 @@ pub(super) struct RequestWorker {
     pub(super) inbound: Arc<Inbound>,
 }
 
-pub(super) fn spawn(asking: RequestWorker) -> io::Result<(RequestSender, JoinHandle<()>)> {
-    let (open, questions) = sync_channel(1);
-    let line = Arc::<Mutex<Line>>::default();
-    let of_thread = Arc::clone(&line);
-    let name = format!("heal-{}", asking.dialler.peer);
-    let run = move || asking.run(&questions, &of_thread);
+pub(super) fn spawn(worker: RequestWorker) -> io::Result<(RequestSender, JoinHandle<()>)> {
+    let (open, requests) = sync_channel(1);
+    let shared = Arc::<Mutex<SharedSocket>>::default();
+    let worker_shared = Arc::clone(&shared);
+    let name = format!("heal-{}", worker.dialler.peer);
+    let run = move || worker.run(&requests, &worker_shared);
     let thread = thread::Builder::new().name(name).spawn(run)?;
-    Ok((RequestSender { open, line }, thread))
+    Ok((RequestSender { open, shared }, thread))
 }
 
 impl RequestWorker {
-    fn run(self, questions: &Receiver<RepairRequest>, line: &Mutex<Line>) {
+    fn run(self, requests: &Receiver<RepairRequest>, shared: &Mutex<SharedSocket>) {
         let (mut open, mut number) = (None, 0);
         loop {
-            let ask = match questions.recv_timeout(IDLE) {
-                Ok(ask) => ask,
+            let request = match requests.recv_timeout(IDLE) {
+                Ok(request) => request,
                 Err(RecvTimeoutError::Timeout) => {
-                    (open, lock(line).socket) = (None, None);
+                    (open, lock(shared).socket) = (None, None);
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             number += 1;
             let peer = self.dialler.peer;
-            let give = self.exchange(&mut open, line, (number, &ask)).unwrap_or_else(|error| {
-                (open, lock(line).socket) = (None, None);
-                match error.kind() {
-                    io::ErrorKind::InvalidData => self.inbound.refuse(Some(peer), &error),
-                    _ => tracing::debug!(peer, %error, "a question has no answer"),
-                }
-                RepairResponse { commit: 0, given: RepairData::Nothing }
-            });
-            if lock(line).closed {
+            let response =
+                self.exchange(&mut open, shared, (number, &request)).unwrap_or_else(|error| {
+                    (open, lock(shared).socket) = (None, None);
+                    match error.kind() {
+                        io::ErrorKind::InvalidData => self.inbound.refuse(Some(peer), &error),
+                        _ => tracing::debug!(peer, %error, "repair request failed"),
+                    }
+                    RepairResponse { commit: 0, given: RepairData::Nothing }
+                });
+            if lock(shared).closed {
                 return;
             }
-            (self.on_response)(peer, give);
+            (self.on_response)(peer, response);
         }
     }
 
     fn exchange(
         &self,
         open: &mut Option<Connection>,
-        line: &Mutex<Line>,
-        (number, ask): (u64, &RepairRequest),
+        shared: &Mutex<SharedSocket>,
+        (number, request): (u64, &RepairRequest),
     ) -> io::Result<RepairResponse> {
         if !open.as_mut().is_some_and(|open| self.dialler.is_current(open)) {
-            *open = Some(self.connect(line)?);
+            *open = Some(self.connect(shared)?);
         }
         let Some(Connection { wire, .. }) = open else {
             return Err(io::ErrorKind::NotConnected.into());
         };
-        write(wire, number, &ask.encode().ok_or(io::ErrorKind::InvalidInput)?)?;
+        write(wire, number, &request.encode().ok_or(io::ErrorKind::InvalidInput)?)?;
         let mut body = Vec::new();
         match frame::read(wire, &mut body, self.bytes_max)? {
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
             Some(found) if found != number => {
-                return Err(frame::bad("an answer to nothing that was asked".to_owned()));
+                return Err(frame::invalid_data(
+                    "repair response has an unexpected number".to_owned(),
+                ));
             }
             Some(_) => {}
         }
-        let give = RepairResponse::decode(&body, u64::from(self.bytes_max));
-        let give = give.filter(|give| ask.is_answered_by(give));
-        give.ok_or_else(|| frame::bad("an answer that does not fit its question".to_owned()))
+        let response = RepairResponse::decode(&body, u64::from(self.bytes_max));
+        let response = response.filter(|response| request.is_answered_by(response));
+        response.ok_or_else(|| {
+            frame::invalid_data("repair response does not match the request".to_owned())
+        })
     }
 
-    fn connect(&self, line: &Mutex<Line>) -> io::Result<Connection> {
-        let mut reached = self.dialler.dial()?;
-        if !reached.peer.supports_v4 {
-            return Err(io::Error::other("the peer is of a version that heals nobody"));
+    fn connect(&self, shared: &Mutex<SharedSocket>) -> io::Result<Connection> {
+        let mut connection = self.dialler.dial()?;
+        if !connection.peer.supports_v4 {
+            return Err(io::Error::other("the peer's version does not support repair requests"));
         }
-        let socket = reached.wire.socket();
-        socket.set_response_timeout(ANSWER_TIMEOUT)?;
-        let mut line = lock(line);
-        if line.closed {
+        let socket = connection.wire.socket();
+        socket.set_response_timeout(RESPONSE_TIMEOUT)?;
+        let mut shared = lock(shared);
+        if shared.closed {
             return Err(io::ErrorKind::NotConnected.into());
         }
-        line.socket = Some(socket.handle()?);
-        Ok(reached)
+        shared.socket = Some(socket.handle()?);
+        Ok(connection)
     }
 }
 
 fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(frame::HEAD_LEN + bytes.len());
+    let mut buffer = Vec::with_capacity(frame::HEADER_LEN + bytes.len());
     frame::append(&mut buffer, number, |to| {
         to.extend_from_slice(bytes);
         Ok::<_, io::Error>(())
@@ -186,16 +191,17 @@ fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::Result<()> 
 pub(super) fn serve(
     mut wire: Box<dyn Wire>,
     bytes_max: u32,
-    mut answer: impl FnMut(RepairRequest) -> Option<RepairResponse>,
+    mut handler: impl FnMut(RepairRequest) -> Option<RepairResponse>,
 ) -> io::Result<()> {
     let mut body = Vec::new();
     while let Some(number) = frame::read(&mut wire, &mut body, REQUEST_BYTES_MAX)? {
-        let ask = RepairRequest::decode(&body);
-        let ask = ask.ok_or_else(|| frame::bad("a question that nobody asks".to_owned()))?;
-        let Some(give) = answer(ask) else { return Ok(()) };
-        let nothing = RepairResponse { commit: give.commit, given: RepairData::Nothing };
-        let bytes = give.encode(u64::from(bytes_max)).or_else(|| {
-            tracing::warn!("an answer is too large for a message");
+        let request = RepairRequest::decode(&body);
+        let request =
+            request.ok_or_else(|| frame::invalid_data("invalid repair request".to_owned()))?;
+        let Some(response) = handler(request) else { return Ok(()) };
+        let nothing = RepairResponse { commit: response.commit, given: RepairData::Nothing };
+        let bytes = response.encode(u64::from(bytes_max)).or_else(|| {
+            tracing::warn!("repair response exceeds the message size limit; sending an empty one");
             nothing.encode(u64::from(bytes_max))
         });
         write(&mut wire, number, &bytes.unwrap_or_default())?;

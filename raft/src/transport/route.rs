@@ -30,56 +30,56 @@ impl Routes {
 
 #[derive(Debug)]
 pub(super) struct Route {
-    ways: Mutex<Ways>,
+    state: Mutex<RouteState>,
     /// The outboxes of the peer's channels.
     outboxes: Vec<Arc<Outbox>>,
 }
 
 #[derive(Debug)]
-struct Ways {
+struct RouteState {
     /// Ordered from most to least likely.
     endpoints: Vec<Endpoint>,
-    answered: Option<(Endpoint, SocketAddr)>,
+    last_success: Option<(Endpoint, SocketAddr)>,
     /// Connections of an earlier generation are presumed dead.
     generation: u64,
 }
 
 impl Route {
-    pub(super) fn new(places: Vec<Endpoint>, outboxes: Vec<Arc<Outbox>>) -> Self {
+    pub(super) fn new(endpoints: Vec<Endpoint>, outboxes: Vec<Arc<Outbox>>) -> Self {
         Self {
-            ways: Mutex::new(Ways { endpoints: places, answered: None, generation: 0 }),
+            state: Mutex::new(RouteState { endpoints, last_success: None, generation: 0 }),
             outboxes,
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Ways> {
+    fn lock(&self) -> MutexGuard<'_, RouteState> {
         // Poisoning is harmless, because no update can panic halfway.
-        self.ways.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces the endpoints, and wakes the sending threads if they changed.
-    pub(super) fn set(&self, places: &[Endpoint]) {
-        let mut ways = self.lock();
-        if ways.endpoints == places {
+    pub(super) fn set(&self, endpoints: &[Endpoint]) {
+        let mut state = self.lock();
+        if state.endpoints == endpoints {
             return;
         }
-        ways.endpoints = places.to_vec();
-        ways.answered.take_if(|(place, _)| !places.contains(place));
-        drop(ways);
+        state.endpoints = endpoints.to_vec();
+        state.last_success.take_if(|(endpoint, _)| !endpoints.contains(endpoint));
+        drop(state);
         self.wake();
     }
 
     /// Returns the endpoints to try, starting with the one that last worked.
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
-        let ways = self.lock();
-        let last = ways.answered.as_ref().map(|(place, _)| place);
-        let others = ways.endpoints.iter().filter(|place| Some(*place) != last);
+        let state = self.lock();
+        let last = state.last_success.as_ref().map(|(endpoint, _)| endpoint);
+        let others = state.endpoints.iter().filter(|endpoint| Some(*endpoint) != last);
         last.into_iter().chain(others).cloned().collect()
     }
 
     /// Returns whether the endpoint is still one of the peer's.
-    pub(super) fn has(&self, place: &Endpoint) -> bool {
-        self.lock().endpoints.contains(place)
+    pub(super) fn has(&self, endpoint: &Endpoint) -> bool {
+        self.lock().endpoints.contains(endpoint)
     }
 
     pub(super) fn generation(&self) -> u64 {
@@ -92,13 +92,13 @@ impl Route {
     }
 
     /// Records the endpoint and address of a successful connection.
-    pub(super) fn record_success(&self, place: Endpoint, address: SocketAddr) {
-        self.lock().answered = Some((place, address));
+    pub(super) fn record_success(&self, endpoint: Endpoint, address: SocketAddr) {
+        self.lock().last_success = Some((endpoint, address));
     }
 
     /// Returns the address of the last successful connection.
     pub(super) fn last_address(&self) -> Option<SocketAddr> {
-        self.lock().answered.as_ref().map(|(_, address)| *address)
+        self.lock().last_success.as_ref().map(|(_, address)| *address)
     }
 
     /// Wakes the sending threads, which ends any reconnect backoff.

@@ -80,7 +80,7 @@ fn messages_arrive_in_order_in_both_directions() {
 }
 
 #[test]
-fn a_peer_that_comes_later_or_again_is_reached() {
+fn a_peer_that_starts_late_or_restarts_is_reached() {
     let (a, b) = (listener(), listener());
     let address = b.local_addr().unwrap();
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, address)]);
@@ -117,7 +117,7 @@ fn a_node_with_a_wiped_disk_is_refused() {
         two.send(heartbeat(2, 1, round));
         assert!(at_one.recv_timeout(Duration::from_millis(20)).is_err());
     }
-    assert!(at_two.try_recv().is_err(), "nor does anybody talk to it");
+    assert!(at_two.try_recv().is_err(), "the wiped node must receive no messages");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn hostile_bytes_end_their_own_connection_only() {
 }
 
 #[test]
-fn a_heartbeat_overtakes_bulk_data_that_the_peer_does_not_take() {
+fn a_heartbeat_overtakes_blocked_entries() {
     let (a, b) = (listener(), listener());
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())]);
     let (one, _at_one) = start(&settings(1, &peers), a);
@@ -167,7 +167,7 @@ fn a_heartbeat_overtakes_bulk_data_that_the_peer_does_not_take() {
 }
 
 #[test]
-fn an_address_beyond_loopback_is_refused_unless_it_is_asked_for() {
+fn a_non_loopback_address_is_rejected_unless_insecure_is_set() {
     let a = listener();
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, "192.0.2.1:9".parse().unwrap())]);
     let deliver: Deliver = Arc::new(|_| true);
@@ -178,40 +178,42 @@ fn an_address_beyond_loopback_is_refused_unless_it_is_asked_for() {
 }
 
 #[test]
-fn a_peer_that_moves_beyond_loopback_is_left_out() {
+fn a_peer_that_moves_to_a_non_loopback_address_is_skipped() {
     let a = listener();
     let own = a.local_addr().unwrap();
     let deliver: Deliver = Arc::new(|_| true);
     let mut one = Transport::start(&settings(1, &BTreeMap::from([(1, own)])), a, deliver).unwrap();
     let away = "192.0.2.1:9".parse().unwrap();
     one.set_peers(&BTreeMap::from([(1, own), (2, away)])).unwrap();
-    assert!(one.outboxes.is_empty(), "nothing may be sent there");
+    assert!(one.outboxes.is_empty(), "the peer must have no outbox");
 }
 
 #[test]
-fn nodes_meet_before_they_have_anything_to_say() {
+fn nodes_handshake_before_any_message_is_sent() {
     let (a, b) = (listener(), listener());
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())]);
-    let (sender, met) = channel();
+    let (sender, seen) = channel();
     let mut transports = Vec::new();
     for (id, listener) in [(1, a), (2, b)] {
         let sender = Mutex::new(sender.clone());
-        let tell = move |peer, _: LogId, incarnation| {
-            let told = sender.lock().unwrap().send((id, peer, incarnation));
-            told.unwrap();
+        let on_peer_seen = move |peer, _: LogId, incarnation| {
+            let sent = sender.lock().unwrap().send((id, peer, incarnation));
+            sent.unwrap();
         };
-        let past = PeerContext { on_peer_seen: Box::new(tell), ..PeerContext::default() };
+        let context =
+            PeerContext { on_peer_seen: Box::new(on_peer_seen), ..PeerContext::default() };
         let deliver: Deliver = Arc::new(|_| true);
-        let started = Transport::start_with_context(&settings(id, &peers), listener, deliver, past);
+        let started =
+            Transport::start_with_context(&settings(id, &peers), listener, deliver, context);
         transports.push(started.unwrap());
     }
-    let mut both = [met.recv_timeout(WAIT).unwrap(), met.recv_timeout(WAIT).unwrap()];
+    let mut both = [seen.recv_timeout(WAIT).unwrap(), seen.recv_timeout(WAIT).unwrap()];
     both.sort_unstable();
     assert_eq!(both, [(1, 2, 1), (2, 1, 1)]);
 }
 
 #[test]
-fn peers_come_and_go_while_the_transport_runs() {
+fn peers_can_be_added_and_removed_at_runtime() {
     let (a, b) = (listener(), listener());
     let (at_a, at_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
     let both = BTreeMap::from([(1, at_a), (2, at_b)]);
@@ -220,9 +222,9 @@ fn peers_come_and_go_while_the_transport_runs() {
     one.send(heartbeat(1, 2, 1));
     one.set_peers(&both).unwrap();
     one.send(heartbeat(1, 2, 2));
-    assert_eq!(at_two.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 2), "1 had nowhere to go");
+    assert_eq!(at_two.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 2), "round 1 had no route");
     one.set_peers(&BTreeMap::from([(1, at_a)])).unwrap();
     one.send(heartbeat(1, 2, 3));
-    assert!(at_two.recv_timeout(Duration::from_millis(100)).is_err(), "it is no peer any more");
+    assert!(at_two.recv_timeout(Duration::from_millis(100)).is_err(), "node 2 was removed");
     drop(two);
 }

@@ -33,29 +33,29 @@ use rustls::{
     version::TLS13,
 };
 
-use super::{Security, Socket, Wire, frame::bad};
+use super::{Security, Socket, Wire, frame::invalid_data};
 use crate::message::NodeId;
 
 /// [`Tls::check`] warns if the certificate expires within this time.
-const SOON: Duration = Duration::from_secs(14 * 86_400);
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
 
 /// A node's mutual TLS configuration: its certificate, its key and the CAs that it trusts.
 #[derive(Clone)]
 pub struct Tls {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
-    own: Arc<Own>,
+    credentials: Arc<Credentials>,
 }
 
 /// This node's certificate chain and trusted roots, kept for [`Tls::check`].
-struct Own {
+struct Credentials {
     names: Names,
     chain: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl Own {
+impl Credentials {
     /// Verifies the certificate as peers would at time `at`, both as a client certificate and as a
     /// server certificate.
     fn verify(&self, name: &ServerName<'_>, at: UnixTime) -> Result<(), RustlsError> {
@@ -146,7 +146,7 @@ impl Tls {
                 .map_err(|e| unusable(&names.authority, &e))?;
         let of_pair = |error: RustlsError| match error {
             RustlsError::InconsistentKeys(_) => TlsError::Unusable(format!(
-                "{} is not the key of {}, or the node's own certificate is not the first there",
+                "{} is not the key of {}, or the node's certificate is not first in that chain",
                 names.key, names.certificate
             )),
             RustlsError::InvalidCertificate(why) => {
@@ -170,8 +170,8 @@ impl Tls {
             .with_root_certificates(Arc::clone(&roots))
             .with_client_auth_cert(chain.to_vec(), key.clone_key())
             .map_err(of_pair)?;
-        let own = Arc::new(Own { names, chain: chain.to_vec(), roots, verifier });
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), own })
+        let credentials = Arc::new(Credentials { names, chain: chain.to_vec(), roots, verifier });
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), credentials })
     }
 
     /// Checks that peers will accept this certificate for `node` of `cluster`. It must have the
@@ -184,23 +184,23 @@ impl Tls {
     /// # Errors
     /// Returns [`TlsError::Unusable`] if peers would reject the certificate.
     pub fn check(&self, node: NodeId, cluster: u64) -> Result<(), TlsError> {
-        if let Some(doubt) = self.doubt(node, cluster)? {
-            tracing::warn!("{doubt}");
+        if let Some(warning) = self.warning(node, cluster)? {
+            tracing::warn!("{warning}");
         }
         Ok(())
     }
 
     /// Implements [`Tls::check`], but returns the warning, if any, instead of logging it.
-    pub(super) fn doubt(&self, node: NodeId, cluster: u64) -> Result<Option<String>, TlsError> {
-        let Names { authority, certificate: name, .. } = &self.own.names;
+    pub(super) fn warning(&self, node: NodeId, cluster: u64) -> Result<Option<String>, TlsError> {
+        let Names { authority, certificate: name, .. } = &self.credentials.names;
         let unusable = |what: String| TlsError::Unusable(format!("{name} {what}"));
         let wanted = server_name(node, cluster).map_err(|error| unusable(error.to_string()))?;
         let now = UnixTime::now();
-        match self.own.verify(&wanted, now) {
+        match self.credentials.verify(&wanted, now) {
             Ok(()) => {}
             Err(RustlsError::InvalidCertificate(Why::UnknownIssuer | Why::BadSignature)) => {
                 return Ok(Some(format!(
-                    "{name} does not come from {authority}: nodes with the same authority refuse it"
+                    "{name} was not issued by {authority}; peers that trust only that CA reject it"
                 )));
             }
             Err(RustlsError::InvalidCertificate(why)) => {
@@ -208,8 +208,8 @@ impl Tls {
             }
             Err(other) => return Err(unusable(format!("cannot be used: {other}"))),
         }
-        let later = Duration::from_secs(now.as_secs()) + SOON;
-        Ok(match self.own.verify(&wanted, UnixTime::since_unix_epoch(later)) {
+        let later = Duration::from_secs(now.as_secs()) + EXPIRY_WARNING;
+        Ok(match self.credentials.verify(&wanted, UnixTime::since_unix_epoch(later)) {
             Err(RustlsError::InvalidCertificate(Why::ExpiredContext { not_after, .. })) => {
                 Some(format!("{name} expires in {}", reasons::span(now, not_after)))
             }
@@ -255,7 +255,8 @@ impl Security for Tls {
 }
 
 fn server_name(node: NodeId, cluster: u64) -> io::Result<ServerName<'static>> {
-    ServerName::try_from(Tls::name_of(node, cluster)).map_err(|error| bad(error.to_string()))
+    ServerName::try_from(Tls::name_of(node, cluster))
+        .map_err(|error| invalid_data(error.to_string()))
 }
 
 /// A connection that this node opened. The TLS handshake has verified the peer's name.

@@ -23,25 +23,25 @@ pub(super) const NUMBER_MAX: u64 = TERM_MAX + 1;
 #[derive(Debug, Default)]
 pub(super) struct MessageValidator {
     /// The term of the latest leader message, and the highest commit index appended in that term.
-    led: Option<(Term, Index)>,
+    leader_state: Option<(Term, Index)>,
 }
 
 /// The reason why a message was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidMessage {
-    #[error("{what} {number} is impossibly high")]
+    #[error("{what} {number} is out of range")]
     Number { what: &'static str, number: u64 },
-    #[error("entry {found} where {expected} would follow")]
+    #[error("non-contiguous entries: expected index {expected} but got {found}")]
     Gap { expected: Index, found: Index },
-    #[error("entry {index} has term {term}, before it stood term {before}")]
+    #[error("entry {index} has term {term}, but the previous entry has term {before}")]
     TermOfEntry { index: Index, term: Term, before: Term },
-    #[error("entry {index} of term {term} from a leader of term {leader}")]
+    #[error("entry {index} has term {term}, which is newer than the leader's term {leader}")]
     LaterThanLeader { index: Index, term: Term, leader: Term },
-    #[error("a leader of term {now} after one of term {before} on the same connection")]
+    #[error("leader term decreased from {before} to {now} on the same connection")]
     TermWentBack { before: Term, now: Term },
-    #[error("commit {now} after commit {before} in the same term")]
+    #[error("commit index decreased from {before} to {now} in the same term")]
     CommitWentBack { before: Index, now: Index },
-    #[error("a chunk at {offset} of {len} bytes, of a snapshot of {of}")]
+    #[error("chunk of {len} bytes at offset {offset} exceeds the snapshot length of {of}")]
     Chunk { offset: u64, len: usize, of: u64 },
 }
 
@@ -53,11 +53,11 @@ impl MessageValidator {
             Body::PreVote { last } | Body::Vote { last, .. } => id(*last)?,
             Body::Append { prev, entries, commit } => {
                 number("commit", *commit)?;
-                follows(message.term, *prev, entries)?;
+                check_entries(message.term, *prev, entries)?;
             }
-            Body::AppendReply(reply) => answer(*reply)?,
+            Body::AppendReply(reply) => check_reply(*reply)?,
             Body::Heartbeat { commit, round: _ } => number("commit", *commit)?,
-            Body::Snapshot(chunk) => piece(message.term, chunk)?,
+            Body::Snapshot(chunk) => check_chunk(message.term, chunk)?,
             Body::SnapshotReply { id: of, offset } => {
                 id(*of)?;
                 number("offset", *offset)?;
@@ -67,27 +67,27 @@ impl MessageValidator {
             | Body::HeartbeatReply { .. }
             | Body::TimeoutNow => {}
         }
-        if message.body.is_from_leader() { self.leads(message) } else { Ok(()) }
+        if message.body.is_from_leader() { self.check_leader(message) } else { Ok(()) }
     }
 
     /// Checks that a leader's term never decreases, nor its commit index within a term. This holds
     /// because a leader sends messages in the order in which it creates them.
-    fn leads(&mut self, message: &Message) -> Result<(), InvalidMessage> {
+    fn check_leader(&mut self, message: &Message) -> Result<(), InvalidMessage> {
         let now = message.term;
-        let (before, commit) = self.led.unwrap_or((now, 0));
+        let (before, commit) = self.leader_state.unwrap_or((now, 0));
         if now < before {
             return Err(InvalidMessage::TermWentBack { before, now });
         }
         let commit = if now == before { commit } else { 0 };
-        let said = match &message.body {
+        let announced = match &message.body {
             Body::Append { commit, .. } => *commit,
             // Heartbeats are exempt, because their commit index depends on the receiver's progress.
             _ => commit,
         };
-        if said < commit {
-            return Err(InvalidMessage::CommitWentBack { before: commit, now: said });
+        if announced < commit {
+            return Err(InvalidMessage::CommitWentBack { before: commit, now: announced });
         }
-        self.led = Some((now, said));
+        self.leader_state = Some((now, announced));
         Ok(())
     }
 }
@@ -101,7 +101,7 @@ fn id(id: EntryId) -> Result<(), InvalidMessage> {
     number("term", id.term)
 }
 
-fn follows(leader: Term, prev: EntryId, entries: &[Entry]) -> Result<(), InvalidMessage> {
+fn check_entries(leader: Term, prev: EntryId, entries: &[Entry]) -> Result<(), InvalidMessage> {
     id(prev)?;
     let mut before = prev;
     for entry in entries {
@@ -123,7 +123,7 @@ fn follows(leader: Term, prev: EntryId, entries: &[Entry]) -> Result<(), Invalid
     Ok(())
 }
 
-fn answer(reply: AppendReply) -> Result<(), InvalidMessage> {
+fn check_reply(reply: AppendReply) -> Result<(), InvalidMessage> {
     match reply {
         AppendReply::Accepted { matched } => number("index", matched),
         AppendReply::Rejected { prev, conflict_term, conflict_index } => {
@@ -134,7 +134,7 @@ fn answer(reply: AppendReply) -> Result<(), InvalidMessage> {
     }
 }
 
-fn piece(leader: Term, chunk: &SnapshotChunk) -> Result<(), InvalidMessage> {
+fn check_chunk(leader: Term, chunk: &SnapshotChunk) -> Result<(), InvalidMessage> {
     let SnapshotChunk { offer, offset, data } = chunk;
     id(offer.id)?;
     number("length", offer.len)?;

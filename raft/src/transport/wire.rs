@@ -99,21 +99,21 @@ impl Socket {
     }
 
     /// Returns the time until the deadline, if there is one. Fails if it has passed.
-    fn left(&self) -> io::Result<Option<Duration>> {
+    fn remaining(&self) -> io::Result<Option<Duration>> {
         let Some(deadline) = self.deadline else { return Ok(None) };
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            let why = "the connection did not introduce itself in time";
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            let why = "the handshake timed out";
             return Err(io::Error::new(io::ErrorKind::TimedOut, why));
         }
-        Ok(Some(left))
+        Ok(Some(remaining))
     }
 }
 
 impl Read for Socket {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        if let Some(left) = self.left()? {
-            self.stream.set_read_timeout(Some(left))?;
+        if let Some(remaining) = self.remaining()? {
+            self.stream.set_read_timeout(Some(remaining))?;
         }
         self.stream.read(buf)
     }
@@ -121,8 +121,8 @@ impl Read for Socket {
 
 impl Write for Socket {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        if let Some(left) = self.left()? {
-            self.stream.set_write_timeout(Some(left))?;
+        if let Some(remaining) = self.remaining()? {
+            self.stream.set_write_timeout(Some(remaining))?;
         }
         self.stream.write(buf)
     }

@@ -15,7 +15,7 @@ fn is_found_from(first: u64, name: &str, within: u64) {
         Campaign::new(first..first + within, 1, Ask { bug: Some(bug), ..Ask::default() });
     let failed = campaign.run().failed;
     let failed = failed.unwrap_or_else(|| panic!("{name} is not found within {within} seeds"));
-    let breach = failed.breach.expect("a run that failed says why");
+    let breach = failed.breach.expect("a failed run has a violation");
     eprintln!("{name}: found by seed {}: rule {}", failed.seed, breach.rule);
 }
 
@@ -70,12 +70,12 @@ fn a_directory_sync_that_is_left_out_is_found() {
 }
 
 #[test]
-fn a_number_that_peers_hear_before_it_is_durable_is_found() {
+fn a_rollback_counter_sent_before_it_is_durable_is_found() {
     is_found_from(350, "number-told-before-durable", 1000);
 }
 
 #[test]
-fn numbers_that_are_raised_for_peers_that_are_away_are_found() {
+fn a_rollback_counter_raised_for_an_absent_peer_is_found() {
     is_found_from(3_000, "numbers-raised-for-absent-peers", 3000);
 }
 
@@ -85,22 +85,22 @@ fn a_refill_by_index_alone_is_found() {
 }
 
 #[test]
-fn an_acknowledgement_above_a_hole_is_found() {
+fn an_acknowledgement_past_a_faulty_entry_is_found() {
     is_found("hole-acknowledged", 100);
 }
 
 #[test]
-fn a_vote_by_the_usual_rule_after_a_lost_end_is_found() {
+fn an_ordinary_vote_after_a_lost_tail_is_found() {
     is_found("vote-after-lost-end", 50);
 }
 
 #[test]
-fn a_lost_end_that_the_next_start_does_not_know_of_is_found() {
+fn a_lost_tail_that_a_restart_forgets_is_found() {
     is_found("lost-end-forgotten", 200);
 }
 
 #[test]
-fn a_stretch_from_somebody_without_the_anchor_is_found() {
+fn a_range_from_a_peer_without_the_anchor_entry_is_found() {
     is_found_from(100, "stretch-without-anchor", 100);
 }
 
@@ -110,7 +110,7 @@ fn a_log_that_is_cut_by_an_uncommitted_entry_is_found() {
 }
 
 #[test]
-fn members_that_are_read_from_old_slots_after_a_mend_are_found() {
+fn membership_read_from_stale_slots_after_a_repair_is_found() {
     is_found("slots-believed-after-mend", 50);
 }
 

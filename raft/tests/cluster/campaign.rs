@@ -14,7 +14,7 @@ use hardlog_raft::sim::{
 fn clusters_under_faults_keep_every_rule() {
     let clusters = std::env::var("HARDLOG_CLUSTERS");
     let clusters = clusters.map_or(1000, |text| text.parse().expect("a number"));
-    assert!(clusters >= 1000, "too few to judge what happened in them");
+    assert!(clusters >= 1000, "the coverage checks need at least 1000 clusters");
     let campaign = Campaign::new(0..clusters, 2, Ask::default());
     let sum = campaign.run();
     if let Some(failed) = sum.failed {
@@ -73,17 +73,17 @@ fn seeds_that_once_failed_keep_every_rule() {
     // 2003277: a power cut kept the slot that marks a repaired log as scanned, but lost the scan's
     //   results.
     // 1004004: a deferred acknowledgement was sent while a snapshot was replacing the log.
-    // 1019673: a disk was corrupted between a request to remove a voter and the leader's next round.
+    // 1019673: a disk was corrupted between a voter removal request and the leader's next round.
     // 1023030: a removed node had a faulty entry that the other nodes had replaced.
     // 1033523: a snapshot that ended inside a gap came from a node whose history differed from the
     //   entries after the gap.
     // 1150436: a lost tail brought back an entry that had been replaced; a heartbeat committed it.
-    // 1054154: a lost tail had held committed entries, and further damage hid that the node knew it.
-    // 1061053: a log's State record was lost, and with it the id of the entry that precedes the log.
+    // 1054154: a lost tail had held committed entries, and more damage hid that the node knew it.
+    // 1061053: a log's State record was lost, and with it the id of the entry before the log.
     let seeds = [2222, 11_015, 47_699, 58_489, 77_371, 84_521, 93_176, 19_601, 16_503, 29_508];
-    let mended =
+    let repair_seeds =
         [2_003_277, 1_004_004, 1_019_673, 1_023_030, 1_033_523, 1_150_436, 1_054_154, 1_061_053];
-    for seed in seeds.into_iter().chain(mended) {
+    for seed in seeds.into_iter().chain(repair_seeds) {
         assert_eq!(run(seed, &Ask::default()).breach, None, "seed {seed}");
     }
 }

@@ -87,7 +87,7 @@ fn the_checker_accepts_what_is_linearizable_and_nothing_else() {
 }
 
 #[test]
-fn what_clients_saw_is_linearizable() {
+fn client_histories_are_linearizable() {
     let (mut operations, mut reads) = (0, 0);
     for seed in 20_000..20_400 {
         let outcome = run(seed, &Ask::default());

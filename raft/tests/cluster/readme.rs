@@ -17,7 +17,7 @@ fn sources(of: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn every_test_and_module_that_the_readme_names_is_there() {
+fn every_test_and_module_in_the_feature_tables_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
     for dir in ["src", "tests", "../tests/all"] {

@@ -39,7 +39,7 @@ fn is_log(fs: &SimFs) -> bool {
 }
 
 /// Returns whether all entries are intact. A faulty entry would differ from its copy in `forged`.
-fn is_sound(fs: &SimFs) -> bool {
+fn is_intact(fs: &SimFs) -> bool {
     let Ok(window) = Window::look(fs) else { return false };
     let mut sound = window.report().outcome().code() <= Outcome::Heals.code();
     let read = window.entries(fs, 0..=u64::MAX, &mut |row| {
@@ -128,7 +128,8 @@ fn ends_of_terms(all: &[SimFs]) -> Vec<(u64, u64, u64)> {
 fn a_forged_entry_is_named_with_its_terms_and_what_it_breaks() {
     let mut forgeries = 0;
     for seed in 0..150 {
-        let mut all: Vec<SimFs> = disks(seed).into_iter().filter(is_log).filter(is_sound).collect();
+        let mut all: Vec<SimFs> =
+            disks(seed).into_iter().filter(is_log).filter(is_intact).collect();
         all.truncate(2);
         let ends = if all.len() < 2 { Vec::new() } else { ends_of_terms(&all) };
         let Some(&(index, term, next)) = ends.first() else { continue };
@@ -144,19 +145,22 @@ fn a_forged_entry_is_named_with_its_terms_and_what_it_breaks() {
         assert_eq!((difference.index, difference.last), (index, index), "seed {seed}");
         assert_eq!(difference.breaks, Some(Broken::Bytes(index)), "seed {seed}");
         assert_eq!((report.findings[0].code, report.outcome()), (Code::W601, Outcome::Damaged));
-        let says = &report.findings[0].detail;
-        assert!(says.contains(&format!("entry {index} has the same term")), "{says}");
-        assert!(says.contains(&format!("term {term} in")), "{says}");
+        let detail = &report.findings[0].detail;
+        assert!(detail.contains(&format!("entry {index} has the same term")), "{detail}");
+        assert!(detail.contains(&format!("term {term} in")), "{detail}");
 
         let other = forged(&all[1], index, |entry| entry.id.term = next);
         let report = compare(&[all[0].clone(), other]);
         let difference = &report.differences[0];
         assert_eq!(difference.index, index, "seed {seed}");
         assert_eq!(difference.breaks, Some(Broken::Committed(index)), "seed {seed}");
-        let says = &report.findings[0].detail;
-        assert!(says.contains(&format!("both logs record entry {index} as committed")), "{says}");
-        assert!(says.contains(&format!("term {term} in")), "{says}");
-        assert!(says.contains(&format!("term {next} in")), "{says}");
+        let detail = &report.findings[0].detail;
+        assert!(
+            detail.contains(&format!("both logs record entry {index} as committed")),
+            "{detail}"
+        );
+        assert!(detail.contains(&format!("term {term} in")), "{detail}");
+        assert!(detail.contains(&format!("term {next} in")), "{detail}");
     }
     assert!(forgeries > 10, "{forgeries} clusters had an entry to forge");
 }

@@ -32,7 +32,7 @@ fn the_same_seed_gives_the_same_trace_and_the_trace_changes_nothing() {
 }
 
 #[test]
-fn numbers_follow_each_other_and_time_does_not_go_back() {
+fn event_numbers_are_consecutive_and_time_never_decreases() {
     for seed in SEEDS {
         let (_, events) = traced(seed);
         for (number, event) in (1..).zip(&events) {
@@ -43,7 +43,7 @@ fn numbers_follow_each_other_and_time_does_not_go_back() {
 }
 
 #[test]
-fn what_arrives_or_is_lost_was_sent_before() {
+fn every_received_or_lost_message_was_sent_earlier() {
     let (mut arrived, mut lost) = (0, 0);
     for seed in SEEDS {
         let (_, events) = traced(seed);
@@ -100,7 +100,7 @@ fn commits_and_applies_only_rise_until_the_node_starts_again() {
 }
 
 /// Returns `(node, role, term)` after each step, parsed from the simulator's text output.
-fn parts_in_text(outcome: &Outcome) -> Vec<(u64, Part, u64)> {
+fn roles_in_text(outcome: &Outcome) -> Vec<(u64, Part, u64)> {
     let parse = |line: &String| {
         let words: Vec<_> = line.split_whitespace().collect();
         let ["node", id, role, "term", term, ..] = words.get(1..)? else { return None };
@@ -117,11 +117,11 @@ fn parts_in_text(outcome: &Outcome) -> Vec<(u64, Part, u64)> {
 }
 
 #[test]
-fn every_change_of_a_role_is_told_and_no_other() {
+fn every_role_change_is_traced() {
     let mut led = 0;
     for seed in SEEDS {
         let (outcome, events) = traced(seed);
-        let mut told: BTreeMap<u64, Vec<(Part, u64)>> = BTreeMap::new();
+        let mut recorded: BTreeMap<u64, Vec<(Part, u64)>> = BTreeMap::new();
         let mut leaders = BTreeSet::new();
         for Event { node, what, .. } in &events {
             let What::Role { term, role, .. } = what else { continue };
@@ -129,16 +129,16 @@ fn every_change_of_a_role_is_told_and_no_other() {
                 assert!(leaders.insert(*term), "seed {seed}: two leaders of term {term}");
             }
             let part = if *role == Part::Learner { Part::Follower } else { *role };
-            told.entry(*node).or_default().push((part, *term));
+            recorded.entry(*node).or_default().push((part, *term));
         }
         led += leaders.len() as u64;
         assert!(leaders.len() as u64 >= outcome.tally.terms, "seed {seed}: {leaders:?}");
         // Every role in the text output must appear in the trace, in the same order.
         let mut at: BTreeMap<u64, usize> = BTreeMap::new();
-        for (node, part, term) in parts_in_text(&outcome) {
-            let told = &told[&node];
+        for (node, part, term) in roles_in_text(&outcome) {
+            let recorded = &recorded[&node];
             let from = at.entry(node).or_default();
-            let found = told[*from..].iter().position(|told| *told == (part, term));
+            let found = recorded[*from..].iter().position(|recorded| *recorded == (part, term));
             let skip = found.unwrap_or_else(|| panic!("seed {seed}: {node} {part:?} in {term}"));
             *from += skip;
         }
@@ -147,7 +147,7 @@ fn every_change_of_a_role_is_told_and_no_other() {
 }
 
 #[test]
-fn a_broken_rule_is_told_with_its_number() {
+fn a_violation_is_traced_with_its_rule_number() {
     let (_, bug) = *Bug::ALL.iter().find(|(name, _)| *name == "ack-before-sync").expect("a bug");
     let runs =
         (0..10).map(|seed| run(seed, &Ask { bug: Some(bug), events: true, ..Ask::default() }));
@@ -158,8 +158,8 @@ fn a_broken_rule_is_told_with_its_number() {
         What::Violation { rule, text } => Some((rule.to_string(), text.to_string())),
         _ => None,
     };
-    let told: Vec<_> = events.filter_map(|event| broken(&event)).collect();
-    assert_eq!(told.first(), Some(&(breach.rule.to_string(), breach.what)));
+    let recorded: Vec<_> = events.filter_map(|event| broken(&event)).collect();
+    assert_eq!(recorded.first(), Some(&(breach.rule.to_string(), breach.what)));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn a_trace_that_is_off_costs_a_comparison_for_each_event() {
 }
 
 #[test]
-fn what_becomes_of_a_log_is_told() {
+fn simulated_runs_emit_every_expected_kind_of_event() {
     let (mut kinds, mut synced) = (BTreeSet::new(), 0);
     for seed in SEEDS {
         let (_, events) = traced(seed);

@@ -12,18 +12,18 @@ fn is_noticed(wrong: Wrong, within: u64, rules: &[u8]) {
     let campaign = Campaign::new(0..within, 1, Ask { wrong: Some(wrong), ..Ask::default() });
     let failed = campaign.run().failed;
     let failed = failed.unwrap_or_else(|| panic!("{wrong:?} is not noticed within {within} seeds"));
-    let breach = failed.breach.expect("a run that failed says why");
+    let breach = failed.breach.expect("a failed run has a violation");
     eprintln!("{wrong:?}: noticed by seed {}: {breach}", failed.seed);
     assert!(rules.contains(&breach.rule), "{breach}");
 }
 
 #[test]
-fn a_lease_under_clocks_that_run_apart_further_than_it_allows_for_is_noticed() {
+fn clock_drift_beyond_the_lease_bound_is_noticed() {
     is_noticed(Wrong::Drift, 1000, &[12]);
 }
 
 #[test]
-fn a_node_that_forgot_its_promises_and_is_believed_is_noticed() {
+fn accepting_a_node_that_lost_its_hard_state_is_noticed() {
     is_noticed(Wrong::Identity, 200, &[1, 3, 5, 6, 9]);
 }
 

@@ -13,34 +13,34 @@ use super::{
 use crate::message::{AppendReply, SnapshotChunk};
 
 /// A node under test, to which the test sends raw bytes as a fake peer.
-struct Scene {
+struct Fixture {
     two: Transport,
     at_two: Receiver<Message>,
     address: SocketAddr,
     peers: BTreeMap<NodeId, SocketAddr>,
 }
 
-fn scene() -> Scene {
+fn fixture() -> Fixture {
     let (a, b) = (listener(), listener());
     let address = b.local_addr().unwrap();
     let mut peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, address)]);
     peers.insert(3, listener().local_addr().unwrap());
     let (two, at_two) = start(&settings(2, &peers), b);
-    Scene { two, at_two, address, peers }
+    Fixture { two, at_two, address, peers }
 }
 
-impl Scene {
+impl Fixture {
     /// Connects as node 2, for a fixture whose node under test is node 1.
     fn into_intruder(self, lane: Lane) -> (TcpStream, Self) {
-        (self.welcome((2, 1), lane), self)
+        (self.handshake_as((2, 1), lane), self)
     }
 
     /// Connects as node 3 and completes the handshake.
     fn intruder(&self, lane: Lane) -> TcpStream {
-        self.welcome((3, 2), lane)
+        self.handshake_as((3, 2), lane)
     }
 
-    fn welcome(&self, (from, to): (NodeId, NodeId), lane: Lane) -> TcpStream {
+    fn handshake_as(&self, (from, to): (NodeId, NodeId), lane: Lane) -> TcpStream {
         let mut stream = TcpStream::connect(self.address).unwrap();
         stream.set_read_timeout(Some(WAIT)).unwrap();
         let (cluster, incarnation, verdict) = (7, 1, Verdict::Welcome);
@@ -61,8 +61,8 @@ impl Scene {
         let _reset = stream.write_all(bytes);
         let mut rest = Vec::new();
         let _reset = stream.read_to_end(&mut rest);
-        let begun = Instant::now();
-        while self.two.refusals().count == before && begun.elapsed() < WAIT {
+        let started = Instant::now();
+        while self.two.refusals().count == before && started.elapsed() < WAIT {
             std::thread::yield_now();
         }
         let (peer, why) = self.two.refusals().last.expect("a refusal");
@@ -70,19 +70,19 @@ impl Scene {
         why
     }
 
-    fn is_unharmed(&self) {
+    fn assert_still_serving(&self) {
         let a = TcpListener::bind(self.peers[&1]);
         let a = a.unwrap_or_else(|_| listener());
         let (one, _at_one) = start(&settings(1, &self.peers), a);
         one.send(heartbeat(1, 2, 5));
-        let begun = Instant::now();
+        let started = Instant::now();
         while let Ok(message) = self.at_two.recv_timeout(WAIT) {
             if message == heartbeat(1, 2, 5) {
                 return;
             }
-            assert!(begun.elapsed() < WAIT);
+            assert!(started.elapsed() < WAIT);
         }
-        panic!("node 1 is no longer heard");
+        panic!("node 1's heartbeat did not arrive");
     }
 }
 
@@ -93,61 +93,61 @@ fn framed(message: &Message) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_no_message_ends_the_connection_with_its_reason() {
-    let scene = scene();
+fn a_malformed_message_closes_the_connection_with_a_reason() {
+    let fixture = fixture();
     let mut torn = framed(&heartbeat(3, 2, 1));
     *torn.last_mut().unwrap() ^= 1;
-    assert!(scene.refused(Lane::Control, &torn).contains("checksum"));
+    assert!(fixture.refused(Lane::Control, &torn).contains("checksum"));
     let huge = [&u32::MAX.to_le_bytes()[..], &[0; 12]].concat();
-    assert!(scene.refused(Lane::Log, &huge).contains("4294967295 bytes"));
+    assert!(fixture.refused(Lane::Log, &huge).contains("4294967295 bytes"));
     let mut empty = Vec::new();
     frame::append(&mut empty, 1, |_| Ok::<(), ()>(())).unwrap();
-    scene.refused(Lane::Log, &empty);
+    fixture.refused(Lane::Log, &empty);
     let other = framed(&heartbeat(1, 2, 1));
-    assert!(scene.refused(Lane::Control, &other).contains("a message of node 1"));
+    assert!(fixture.refused(Lane::Control, &other).contains("claims to be from node 1"));
     let other = framed(&heartbeat(3, 1, 1));
-    scene.refused(Lane::Control, &other);
-    scene.is_unharmed();
-    assert!(scene.at_two.try_recv().is_err(), "nothing of it was delivered");
+    fixture.refused(Lane::Control, &other);
+    fixture.assert_still_serving();
+    assert!(fixture.at_two.try_recv().is_err(), "no invalid message may be delivered");
 }
 
 #[test]
-fn a_leader_whose_term_goes_back_ends_the_connection() {
-    let scene = scene();
-    let said = |term| Message { term, ..heartbeat(3, 2, 1) };
-    let bytes = [framed(&said(5)), framed(&said(4))].concat();
-    let why = scene.refused(Lane::Control, &bytes);
-    assert!(why.contains("a leader of term 4 after one of term 5"), "{why}");
-    assert_eq!(scene.at_two.recv_timeout(WAIT).unwrap(), said(5));
-    scene.is_unharmed();
+fn a_decreasing_leader_term_closes_the_connection() {
+    let fixture = fixture();
+    let message_of = |term| Message { term, ..heartbeat(3, 2, 1) };
+    let bytes = [framed(&message_of(5)), framed(&message_of(4))].concat();
+    let why = fixture.refused(Lane::Control, &bytes);
+    assert!(why.contains("leader term decreased from 5 to 4"), "{why}");
+    assert_eq!(fixture.at_two.recv_timeout(WAIT).unwrap(), message_of(5));
+    fixture.assert_still_serving();
 }
 
 #[test]
-fn a_peer_that_says_nothing_or_half_of_it_keeps_nobody_out() {
-    let scene = scene();
+fn incomplete_handshakes_do_not_lock_out_peers() {
+    let fixture = fixture();
     // Open more connections than the limit, and leave each handshake incomplete.
     let idle: Vec<TcpStream> = (0..3 * PENDING_HANDSHAKES_MAX)
         .map(|_| {
-            let mut stream = TcpStream::connect(scene.address).unwrap();
+            let mut stream = TcpStream::connect(fixture.address).unwrap();
             stream.write_all(b"hlraft").unwrap();
             stream
         })
         .collect();
-    scene.is_unharmed();
+    fixture.assert_still_serving();
     drop(idle);
     // Sending one byte at a time does not extend the deadline.
-    let mut slow = TcpStream::connect(scene.address).unwrap();
+    let mut slow = TcpStream::connect(fixture.address).unwrap();
     slow.set_read_timeout(Some(WAIT)).unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     let ended = (0..100).any(|_| {
         std::thread::sleep(Duration::from_millis(100));
         slow.write_all(b"h").is_err()
     });
-    assert!(ended && begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    assert!(ended && started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
 }
 
 #[test]
-fn a_flood_of_messages_waits_in_the_sockets_of_who_sends_it() {
+fn a_flood_of_messages_applies_backpressure_to_its_sender() {
     let (a, b) = (listener(), listener());
     let address = b.local_addr().unwrap();
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, address), (3, address)]);
@@ -162,18 +162,18 @@ fn a_flood_of_messages_waits_in_the_sockets_of_who_sends_it() {
         sender.send(message).is_ok()
     });
     let two = Transport::start(&settings(2, &peers), b, deliver).unwrap();
-    let scene = Scene { two, at_two, address, peers };
-    let mut flood = scene.intruder(Lane::Log);
+    let fixture = Fixture { two, at_two, address, peers };
+    let mut flood = fixture.intruder(Lane::Log);
     flood.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
     let message = framed(&append(3, 2, 500_000));
     let taken = (0..200).take_while(|_| flood.write_all(&message).is_ok()).count();
-    assert!(taken < 100, "{taken} messages of half a megabyte were taken");
-    scene.is_unharmed();
+    assert!(taken < 100, "{taken} messages of 500 kB were accepted");
+    fixture.assert_still_serving();
     drop(gate_in);
 }
 
 #[test]
-fn who_says_nothing_is_given_up_by_the_node_that_connects_and_who_was_let_in_may_be_silent() {
+fn a_silent_handshake_times_out_but_an_established_connection_may_idle() {
     // Without an overall deadline, the first connection could block the channel indefinitely.
     let (a, b) = (listener(), listener());
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())]);
@@ -181,21 +181,21 @@ fn who_says_nothing_is_given_up_by_the_node_that_connects_and_who_was_let_in_may
     b.set_nonblocking(true).unwrap();
     // Keep sending, so that the channel has a reason to connect.
     let accept = || {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             if let Ok((stream, _)) = b.accept() {
                 stream.set_nonblocking(false).unwrap();
                 return stream;
             }
-            assert!(begun.elapsed() < WAIT, "nobody comes");
+            assert!(started.elapsed() < WAIT, "node 1 did not connect");
             one.send(heartbeat(1, 2, 0));
             std::thread::sleep(Duration::from_millis(10));
         }
     };
     let mute = accept();
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut stream = accept();
-    let waited = begun.elapsed();
+    let waited = started.elapsed();
     assert!((1..5).contains(&waited.as_secs()), "it tried again after {waited:?}");
     let hello = Hello::read(&mut stream).unwrap();
     let (log_id, verdict) = (LogId([2; 16]), Verdict::Welcome);
@@ -205,7 +205,7 @@ fn who_says_nothing_is_given_up_by_the_node_that_connects_and_who_was_let_in_may
     stream.set_read_timeout(Some(WAIT)).unwrap();
     assert!(frame::read(&mut stream, &mut body, 1 << 20).unwrap().is_some());
     // Conversely, an established connection may be idle for longer than the handshake deadline.
-    let mut silent = Scene { two: one, at_two: at_one, address: peers[&1], peers: peers.clone() }
+    let mut silent = Fixture { two: one, at_two: at_one, address: peers[&1], peers: peers.clone() }
         .into_intruder(Lane::Control);
     std::thread::sleep(Duration::from_millis(2300));
     silent.0.write_all(&framed(&heartbeat(2, 1, 9))).unwrap();
@@ -214,7 +214,7 @@ fn who_says_nothing_is_given_up_by_the_node_that_connects_and_who_was_let_in_may
 }
 
 #[test]
-fn a_peer_that_reads_nothing_costs_a_bounded_queue_and_nobody_else_a_thing() {
+fn a_peer_that_stops_reading_has_a_bounded_queue_and_does_not_delay_others() {
     let (a, b, c) = (listener(), listener(), listener());
     let address = |l: &TcpListener| l.local_addr().unwrap();
     let peers = BTreeMap::from([(1, address(&a)), (2, address(&b)), (3, address(&c))]);
@@ -243,57 +243,61 @@ fn a_peer_that_reads_nothing_costs_a_bounded_queue_and_nobody_else_a_thing() {
 }
 
 #[test]
-fn a_hello_that_does_not_fit_is_answered_with_its_reason() {
-    let scene = scene();
+fn an_invalid_hello_is_rejected_with_a_reason() {
+    let fixture = fixture();
     let (cluster, from, to, incarnation, verdict) = (7, 3, 2, 1, Verdict::Welcome);
     let (log_id, purpose) = (LogId([3; 16]), Lane::Log.into());
     let version = VERSION_3;
-    let fits = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
-    let says = |hello: Hello| {
-        let mut stream = TcpStream::connect(scene.address).unwrap();
+    let valid = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
+    let verdict_for = |hello: Hello| {
+        let mut stream = TcpStream::connect(fixture.address).unwrap();
         stream.set_read_timeout(Some(WAIT)).unwrap();
         hello.write(&mut stream).unwrap();
         Hello::read(&mut stream).unwrap().verdict
     };
-    assert_eq!(says(Hello { cluster: 8, ..fits }), Verdict::Cluster);
-    assert_eq!(says(Hello { to: 1, ..fits }), Verdict::Node);
-    assert_eq!(says(Hello { from: 9, ..fits }), Verdict::Stranger);
-    assert_eq!(says(Hello { incarnation: 5, ..fits }), Verdict::Welcome);
-    assert_eq!(says(Hello { incarnation: 4, ..fits }), Verdict::Incarnation);
-    assert_eq!(says(Hello { log_id: LogId([4; 16]), incarnation: 6, ..fits }), Verdict::Log);
+    assert_eq!(verdict_for(Hello { cluster: 8, ..valid }), Verdict::Cluster);
+    assert_eq!(verdict_for(Hello { to: 1, ..valid }), Verdict::Node);
+    assert_eq!(verdict_for(Hello { from: 9, ..valid }), Verdict::Stranger);
+    assert_eq!(verdict_for(Hello { incarnation: 5, ..valid }), Verdict::Welcome);
+    assert_eq!(verdict_for(Hello { incarnation: 4, ..valid }), Verdict::Incarnation);
+    assert_eq!(
+        verdict_for(Hello { log_id: LogId([4; 16]), incarnation: 6, ..valid }),
+        Verdict::Log
+    );
     let mut other = Vec::new();
-    fits.write(&mut other).unwrap();
+    valid.write(&mut other).unwrap();
     other[6] += 2;
-    let mut stream = TcpStream::connect(scene.address).unwrap();
+    let mut stream = TcpStream::connect(fixture.address).unwrap();
     stream.write_all(&other).unwrap();
-    let begun = Instant::now();
-    let version = format!("protocol version {}; this node speaks {VERSION}", VERSION + 1);
-    while scene.two.refusals().last.is_none_or(|(_, why)| why != version) {
-        assert!(begun.elapsed() < WAIT, "{:?}", scene.two.refusals());
+    let started = Instant::now();
+    let version = format!("unsupported protocol version {}; this node uses {VERSION}", VERSION + 1);
+    while fixture.two.refusals().last.is_none_or(|(_, why)| why != version) {
+        assert!(started.elapsed() < WAIT, "{:?}", fixture.two.refusals());
         std::thread::yield_now();
     }
-    scene.is_unharmed();
+    fixture.assert_still_serving();
 }
 
 #[test]
-fn indexes_that_go_back_or_reach_too_far_end_the_connection() {
-    let scene = scene();
-    let said = |term, body| framed(&Message { from: 3, to: 2, term, body });
-    let commits = [said(5, after((9, 5), &[], 8)), said(5, after((9, 5), &[], 7))].concat();
-    let why = scene.refused(Lane::Log, &commits);
-    assert!(why.contains("commit 7 after commit 8"), "{why}");
-    let why = scene.refused(Lane::Log, &said(5, after((u64::MAX, 5), &[], 0)));
-    assert!(why.contains("impossibly high"), "{why}");
-    let why = scene.refused(Lane::Log, &said(5, after((8, 5), &[(10, 5)], 0)));
-    assert!(why.contains("entry 10 where 9"), "{why}");
-    scene.is_unharmed();
+fn decreasing_or_out_of_range_indexes_close_the_connection() {
+    let fixture = fixture();
+    let message_of = |term, body| framed(&Message { from: 3, to: 2, term, body });
+    let commits =
+        [message_of(5, after((9, 5), &[], 8)), message_of(5, after((9, 5), &[], 7))].concat();
+    let why = fixture.refused(Lane::Log, &commits);
+    assert!(why.contains("commit index decreased from 8 to 7"), "{why}");
+    let why = fixture.refused(Lane::Log, &message_of(5, after((u64::MAX, 5), &[], 0)));
+    assert!(why.contains("out of range"), "{why}");
+    let why = fixture.refused(Lane::Log, &message_of(5, after((8, 5), &[(10, 5)], 0)));
+    assert!(why.contains("expected index 9 but got 10"), "{why}");
+    fixture.assert_still_serving();
 }
 
-fn look(bodies: impl IntoIterator<Item = (u64, Body)>) -> Result<(), InvalidMessage> {
-    let mut guard = MessageValidator::default();
+fn validate(bodies: impl IntoIterator<Item = (u64, Body)>) -> Result<(), InvalidMessage> {
+    let mut validator = MessageValidator::default();
     bodies
         .into_iter()
-        .try_for_each(|(term, body)| guard.check(&Message { from: 1, to: 2, term, body }))
+        .try_for_each(|(term, body)| validator.check(&Message { from: 1, to: 2, term, body }))
 }
 
 fn entries(ids: &[(u64, u64)]) -> Vec<Entry> {
@@ -305,10 +309,10 @@ fn after(prev: (u64, u64), ids: &[(u64, u64)], commit: u64) -> Body {
 }
 
 #[test]
-fn what_correct_nodes_say_is_plausible() {
+fn valid_messages_pass_validation() {
     let back = after((2, 1), &[(3, 1), (4, 6)], 9);
     let rejected = AppendReply::Rejected { prev: 7, conflict_term: None, conflict_index: 40 };
-    let says = [
+    let input = [
         (6, after((8, 5), &[(9, 5), (10, 6)], 7)),
         (6, back),
         (6, Body::AppendReply(AppendReply::Accepted { matched: 10 })),
@@ -317,23 +321,26 @@ fn what_correct_nodes_say_is_plausible() {
         (6, Body::Heartbeat { commit: 2, round: 1 }),
         (7, after((10, 6), &[], 1)),
     ];
-    assert_eq!(look(says), Ok(()));
+    assert_eq!(validate(input), Ok(()));
 }
 
 #[test]
-fn what_no_correct_node_says_is_told_apart() {
+fn invalid_messages_fail_with_the_matching_error() {
     let (term, index) = (1, 9);
-    assert!(matches!(look([(6, after((8, 5), &[(10, 5)], 0))]), Err(InvalidMessage::Gap { .. })));
+    assert!(matches!(
+        validate([(6, after((8, 5), &[(10, 5)], 0))]),
+        Err(InvalidMessage::Gap { .. })
+    ));
     let sinks = after((8, 5), &[(9, 6), (10, 5)], 0);
-    assert!(matches!(look([(6, sinks)]), Err(InvalidMessage::TermOfEntry { .. })));
+    assert!(matches!(validate([(6, sinks)]), Err(InvalidMessage::TermOfEntry { .. })));
     assert_eq!(
-        look([(6, after((8, 5), &[(9, term)], 0))]),
+        validate([(6, after((8, 5), &[(9, term)], 0))]),
         Err(InvalidMessage::TermOfEntry { index, term, before: 5 })
     );
     let later = after((8, 5), &[(9, 7)], 0);
-    assert!(matches!(look([(6, later)]), Err(InvalidMessage::LaterThanLeader { .. })));
+    assert!(matches!(validate([(6, later)]), Err(InvalidMessage::LaterThanLeader { .. })));
     let went_back = [(6, after((8, 5), &[], 4)), (6, after((8, 5), &[], 3))];
-    assert_eq!(look(went_back), Err(InvalidMessage::CommitWentBack { before: 4, now: 3 }));
+    assert_eq!(validate(went_back), Err(InvalidMessage::CommitWentBack { before: 4, now: 3 }));
     for number in [NUMBER_MAX, u64::MAX] {
         let last = EntryId::new(number, 1);
         let round = 0;
@@ -347,12 +354,15 @@ fn what_no_correct_node_says_is_told_apart() {
             after((1, 1), &[], number),
         ];
         for body in bodies {
-            let said = format!("{body:?}");
-            assert!(matches!(look([(3, body)]), Err(InvalidMessage::Number { .. })), "{said}");
+            let description = format!("{body:?}");
+            assert!(
+                matches!(validate([(3, body)]), Err(InvalidMessage::Number { .. })),
+                "{description}"
+            );
         }
-        assert!(look([(number, Body::VoteReply { granted: true })]).is_err());
+        assert!(validate([(number, Body::VoteReply { granted: true })]).is_err());
     }
-    assert!(look([(6, after((u64::MAX, 1), &[(0, 1)], 0))]).is_err());
+    assert!(validate([(6, after((u64::MAX, 1), &[(0, 1)], 0))]).is_err());
 }
 
 #[test]
@@ -361,7 +371,7 @@ fn a_chunk_lies_within_its_snapshot() {
         let id = EntryId::new(8, 3);
         let offer = hardlog::SnapshotOffer { id, meta: vec![].into(), len: 9, crc: None };
         let data = vec![0; len].into();
-        look([(3, Body::Snapshot(SnapshotChunk { offer, offset, data }))])
+        validate([(3, Body::Snapshot(SnapshotChunk { offer, offset, data }))])
     };
     assert_eq!(chunk(4, 5), Ok(()));
     assert!(chunk(4, 6).is_err());

@@ -7,13 +7,13 @@ use super::{
     *,
 };
 
-fn again(settings: &Settings, address: SocketAddr) -> (Transport, Receiver<Message>) {
+fn restart(settings: &Settings, address: SocketAddr) -> (Transport, Receiver<Message>) {
     let settings = Settings { incarnation: settings.incarnation + 1, ..settings.clone() };
     start(&settings, TcpListener::bind(address).unwrap())
 }
 
 #[test]
-fn the_first_message_to_a_peer_that_was_started_again_arrives() {
+fn the_first_message_to_a_restarted_peer_arrives() {
     let (a, b) = (listener(), listener());
     let address = b.local_addr().unwrap();
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, address)]);
@@ -26,7 +26,7 @@ fn the_first_message_to_a_peer_that_was_started_again_arrives() {
             assert_eq!(at_two.recv_timeout(WAIT).unwrap(), message, "round {round}");
         }
         two.shutdown();
-        (two, at_two) = again(&of_two, address);
+        (two, at_two) = restart(&of_two, address);
         of_two.incarnation += 1;
     }
 }
@@ -44,7 +44,7 @@ fn answer(listener: &TcpListener, of: &Settings, verdict: Verdict) -> (TcpStream
 }
 
 #[test]
-fn a_connection_that_ended_without_a_word_is_not_trusted_once_the_peer_runs_anew() {
+fn a_half_open_connection_is_replaced_after_the_peer_restarts() {
     let (a, b) = (listener(), listener());
     let address = b.local_addr().unwrap();
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, address)]);
@@ -52,7 +52,7 @@ fn a_connection_that_ended_without_a_word_is_not_trusted_once_the_peer_runs_anew
     // Simulate a power cut: the connection stays open, but is never read.
     let half_open = answer(&b, &settings(2, &peers), Verdict::Welcome);
     drop(b);
-    let (two, at_two) = again(&settings(2, &peers), address);
+    let (two, at_two) = restart(&settings(2, &peers), address);
     two.send(heartbeat(2, 1, 1));
     assert_eq!(at_one.recv_timeout(WAIT).unwrap(), heartbeat(2, 1, 1));
     one.send(heartbeat(1, 2, 7));
@@ -61,30 +61,30 @@ fn a_connection_that_ended_without_a_word_is_not_trusted_once_the_peer_runs_anew
 }
 
 #[test]
-fn peers_tell_each_other_where_they_are_and_where_they_were_found() {
+fn a_peer_receives_the_address_notice_and_later_notices() {
     let (a, b) = (listener(), listener());
     let (at_a, at_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
     let peers = BTreeMap::from([(1, at_a), (2, at_b)]);
     let (one, _at_one) = start(&settings(1, &peers), a);
-    let (sender, told) = channel();
+    let (sender, observed) = channel();
     let sender = Mutex::new(sender);
-    let told_of = move |from, notice| drop(sender.lock().unwrap().send((from, notice)));
+    let on_notice = move |from, notice| drop(sender.lock().unwrap().send((from, notice)));
     let own = Member::at(at_b);
-    let past = PeerContext {
-        on_notice: Box::new(told_of),
+    let context = PeerContext {
+        on_notice: Box::new(on_notice),
         own_member: Some(own),
         ..PeerContext::default()
     };
     let deliver: Deliver = Arc::new(|_| true);
-    let two = Transport::start_with_context(&settings(2, &peers), b, deliver, past).unwrap();
-    assert_eq!(told.recv_timeout(WAIT).unwrap(), (1, Notice::Reached(at_b)));
+    let two = Transport::start_with_context(&settings(2, &peers), b, deliver, context).unwrap();
+    assert_eq!(observed.recv_timeout(WAIT).unwrap(), (1, Notice::Reached(at_b)));
     one.send_notice(2, Notice::Silent(vec![3]));
-    assert_eq!(told.recv_timeout(WAIT).unwrap(), (1, Notice::Silent(vec![3])));
+    assert_eq!(observed.recv_timeout(WAIT).unwrap(), (1, Notice::Silent(vec![3])));
     drop(two);
 }
 
 #[test]
-fn a_stranger_at_an_old_address_is_passed_over_and_cannot_disown_anybody() {
+fn an_unrelated_node_at_an_old_address_is_skipped_and_its_rejection_ignored() {
     let (a, b, old) = (listener(), listener(), listener());
     let (own, at_b, at_old) =
         (a.local_addr().unwrap(), b.local_addr().unwrap(), old.local_addr().unwrap());
@@ -93,34 +93,34 @@ fn a_stranger_at_an_old_address_is_passed_over_and_cannot_disown_anybody() {
     // A node of another cluster that happens to use the same cluster id and node id.
     let stranger = Settings { log_id: LogId([99; 16]), ..settings(2, &peers) };
     let answering = std::thread::spawn(move || answer(&old, &stranger, Verdict::Log));
-    let disowned = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&disowned);
-    let past = PeerContext {
+    let rejected = Arc::new(AtomicBool::new(false));
+    let observed = Arc::clone(&rejected);
+    let context = PeerContext {
         seen_peers: BTreeMap::from([(2, (settings(2, &peers).log_id, 1))]),
-        on_rejected: Box::new(move |_| told.store(true, Ordering::SeqCst)),
+        on_rejected: Box::new(move |_| observed.store(true, Ordering::SeqCst)),
         ..PeerContext::default()
     };
     let alone = settings(1, &BTreeMap::from([(1, own)]));
-    let mut one = Transport::start_with_context(&alone, a, Arc::new(|_| true), past).unwrap();
-    let places = vec![Endpoint::At(at_old), Endpoint::At(at_b)];
-    one.set_endpoints(&BTreeMap::from([(2, places)])).unwrap();
+    let mut one = Transport::start_with_context(&alone, a, Arc::new(|_| true), context).unwrap();
+    let endpoints = vec![Endpoint::At(at_old), Endpoint::At(at_b)];
+    one.set_endpoints(&BTreeMap::from([(2, endpoints)])).unwrap();
     one.send(heartbeat(1, 2, 1));
     assert_eq!(at_two.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));
     assert_eq!(one.last_address(2), Some(at_b));
     answering.join().unwrap();
-    assert!(!disowned.load(Ordering::SeqCst));
+    assert!(!rejected.load(Ordering::SeqCst));
     drop(two);
 }
 
 #[test]
-fn a_name_that_leads_elsewhere_is_followed_and_one_that_hangs_holds_nobody_else_up() {
+fn a_dns_change_is_followed_and_a_hung_lookup_does_not_block_other_peers() {
     let (a, b, c) = (listener(), listener(), listener());
     let own = a.local_addr().unwrap();
     let (at_b, at_c) = (b.local_addr().unwrap(), c.local_addr().unwrap());
     let peers = BTreeMap::from([(1, own), (2, at_b), (3, at_c)]);
     let (mut one, _at_one) = start(&settings(1, &BTreeMap::from([(1, own)])), a);
-    let leads_to = Arc::new(Mutex::new(at_b));
-    let names = Arc::clone(&leads_to);
+    let resolves_to = Arc::new(Mutex::new(at_b));
+    let names = Arc::clone(&resolves_to);
     let two = Host::with_resolver("two:1".into(), move || Ok(vec![*names.lock().unwrap()]));
     let (gate, hangs) = channel::<()>();
     let hangs = Mutex::new(hangs);
@@ -136,7 +136,7 @@ fn a_name_that_leads_elsewhere_is_followed_and_one_that_hangs_holds_nobody_else_
     assert_eq!(at_first.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));
     first.shutdown();
     let moved = listener();
-    *leads_to.lock().unwrap() = moved.local_addr().unwrap();
+    *resolves_to.lock().unwrap() = moved.local_addr().unwrap();
     let (second, at_second) = start(&Settings { incarnation: 2, ..settings(2, &peers) }, moved);
     one.send(heartbeat(1, 2, 2));
     assert_eq!(at_second.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 2));
@@ -145,6 +145,6 @@ fn a_name_that_leads_elsewhere_is_followed_and_one_that_hangs_holds_nobody_else_
         one.send(heartbeat(1, 3, round));
         at_third.recv_timeout(Duration::from_millis(100)).is_ok()
     });
-    assert!(arrived, "the name was found at last");
+    assert!(arrived, "node 3 must be reached once its lookup completes");
     drop((second, third));
 }

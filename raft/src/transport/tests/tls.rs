@@ -47,12 +47,12 @@ fn refused(two: Arc<dyn Security>, one: Option<Arc<dyn Security>>) -> String {
     let (one, _at_one) = start(&Settings { security: one, ..settings(1, &peers) }, a);
     for round in 0..500 {
         one.send(heartbeat(1, 2, round));
-        assert!(at_two.recv_timeout(Duration::from_millis(20)).is_err(), "it was let in");
+        assert!(at_two.recv_timeout(Duration::from_millis(20)).is_err(), "node 1 was accepted");
         if let Some((_, why)) = two.refusals().last {
             return why;
         }
     }
-    panic!("nobody was refused");
+    panic!("node 1 was not rejected");
 }
 
 #[test]
@@ -80,12 +80,12 @@ fn a_certificate_names_its_node_and_cluster() {
     let two = || tls(&ours, &ours, 2, 7);
     for (node, cluster) in [(3, 7), (1, 8)] {
         let why = refused(two(), Some(tls(&ours, &ours, node, cluster)));
-        assert!(why.contains("certificate does not name it"), "{node} of {cluster}: {why}");
+        assert!(why.contains("certificate is for a different node"), "{node} of {cluster}: {why}");
     }
 }
 
 #[test]
-fn a_certificate_of_a_node_that_is_no_member_any_more_opens_nothing() {
+fn the_certificate_of_a_removed_node_is_rejected() {
     let ours = authority();
     let Pair { listeners: (a, b), peers } = pair();
     let (mut two, at_two) = start(&secured(2, &peers, tls(&ours, &ours, 2, 7)), b);
@@ -98,12 +98,12 @@ fn a_certificate_of_a_node_that_is_no_member_any_more_opens_nothing() {
     for round in 1..500 {
         one.send(heartbeat(1, 2, round));
         let came = at_two.recv_timeout(Duration::from_millis(20));
-        assert!(came.is_err(), "its open connection was ended too");
+        assert!(came.is_err(), "the existing connection must be closed too");
         if two.refusals().last.is_some_and(|(_, why)| why.contains("not one of the peers")) {
             return;
         }
     }
-    panic!("it is not refused");
+    panic!("the removed node was not rejected");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn another_authority_and_no_tls_at_all_are_refused() {
 }
 
 #[test]
-fn a_node_sends_nothing_to_one_that_is_not_the_node_it_means() {
+fn nothing_is_sent_to_a_peer_with_the_wrong_certificate() {
     let ours = authority();
     let Pair { listeners: (a, b), peers } = pair();
     // The node at node 2's address has a certificate for node 3.
@@ -129,7 +129,7 @@ fn a_node_sends_nothing_to_one_that_is_not_the_node_it_means() {
 }
 
 #[test]
-fn with_tls_an_address_beyond_loopback_is_allowed() {
+fn tls_allows_non_loopback_addresses() {
     let ours = authority();
     let a = listener();
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, "192.0.2.1:9".parse().unwrap())]);
@@ -181,7 +181,7 @@ fn with(change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_said_with_its_name() {
+fn file_errors_name_the_file_and_the_problem() {
     let files = Files::new();
     files.certify("node.pem", &params(), &files.authority);
     let pem = files.key.serialize_pem();
@@ -207,8 +207,8 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
         (["missing.pem", "node.pem", "node.key"], "missing.pem", "cannot be read"),
         (["ca.pem", "junk.pem", "node.key"], "junk.pem", "no certificate"),
         (["ca.pem", "node.pem", "junk.pem"], "junk.pem", "no private key"),
-        (["ca.pem", "node.key", "node.key"], "node.key", "no certificate, but: private key"),
-        (["ca.pem", "node.pem", "node.pem"], "node.pem", "no private key, but: certificate"),
+        (["ca.pem", "node.key", "node.key"], "node.key", "no certificate, only: private key"),
+        (["ca.pem", "node.pem", "node.pem"], "node.pem", "no private key, only: certificate"),
         (["ca.pem", "node.pem", "other.key"], "other.key", "is not the key of"),
         (["empty.pem", "node.pem", "node.key"], "empty.pem", "is empty"),
         (["ca.pem", "folder", "node.key"], "folder", "is a directory"),
@@ -223,12 +223,12 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
 }
 
 #[test]
-fn a_certificate_that_no_peer_would_accept_is_refused_by_its_own_node() {
+fn the_startup_check_rejects_an_unusable_certificate() {
     let files = Files::new();
     let check = |params: &CertificateParams, by: &Authority| {
         files.certify("node.pem", params, by);
         let tls = files.read(["ca.pem", "node.pem", "node.key"]).unwrap();
-        tls.doubt(1, 7).map_err(|error| error.to_string())
+        tls.warning(1, 7).map_err(|error| error.to_string())
     };
     let refused = |params: &CertificateParams, what: &str| {
         let error = check(params, &files.authority).unwrap_err();
@@ -242,17 +242,20 @@ fn a_certificate_that_no_peer_would_accept_is_refused_by_its_own_node() {
     refused(&only(&both[1..]), "may not be used for serverAuth");
     let (past, future) = (rcgen::date_time_ymd(2021, 1, 1), rcgen::date_time_ymd(4000, 1, 1));
     refused(&with(|params| params.not_after = past), "expired");
-    refused(&with(|params| params.not_before = future), "is valid only in");
+    refused(&with(|params| params.not_before = future), "is not valid for another");
     let short = CertificateParams::new(vec!["node-1.cluster-7.hardlog".to_owned()]).unwrap();
     refused(&short, "for node-1.cluster-7.hardlog, and not for node-1.cluster-0000000000000007");
     refused(&CertificateParams::default(), "is for no name");
     // An untrusted CA is only a warning, because peers may trust it during a CA rotation.
-    let doubt = check(&params(), &authority()).unwrap().unwrap();
-    assert!(doubt.contains("node.pem does not come from") && doubt.contains("ca.pem"), "{doubt}");
+    let warning = check(&params(), &authority()).unwrap().unwrap();
+    assert!(
+        warning.contains("node.pem was not issued by") && warning.contains("ca.pem"),
+        "{warning}"
+    );
     let in_days =
         |days: u64| std::time::SystemTime::now() + Duration::from_secs(days * 86_400 + 3600);
-    let doubt = check(&with(|params| params.not_after = in_days(9).into()), &files.authority);
-    assert!(doubt.unwrap().unwrap().contains("node.pem expires in 9 days"));
+    let warning = check(&with(|params| params.not_after = in_days(9).into()), &files.authority);
+    assert!(warning.unwrap().unwrap().contains("node.pem expires in 9 days"));
     assert_eq!(
         check(&with(|params| params.not_after = in_days(99).into()), &files.authority),
         Ok(None)
@@ -260,7 +263,7 @@ fn a_certificate_that_no_peer_would_accept_is_refused_by_its_own_node() {
 }
 
 #[test]
-fn a_refusal_says_what_is_wrong_with_the_peers_certificate() {
+fn a_refusal_describes_the_problem_with_the_peers_certificate() {
     let ours = authority();
     let key = KeyPair::generate().unwrap();
     let expired = with(|params| params.not_after = rcgen::date_time_ymd(2021, 1, 1));
@@ -284,7 +287,7 @@ fn a_node_is_told_why_its_certificate_is_refused() {
     let socket = Socket::new(TcpStream::connect(address).unwrap(), WAIT).unwrap();
     // In TLS 1.3, the client's handshake completes before the server verifies its certificate.
     let mut wire = tls(&theirs, &ours, 1, 7).connect(socket, 2, 7).unwrap();
-    let told = wire.read(&mut [0]).unwrap_err().to_string();
-    assert_eq!(told, "it refuses the certificate of this node as of another authority");
+    let error = wire.read(&mut [0]).unwrap_err().to_string();
+    assert_eq!(error, "the peer rejected this node's certificate as issued by an untrusted CA");
     assert!(serving.join().unwrap().is_err());
 }

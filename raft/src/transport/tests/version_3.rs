@@ -20,39 +20,39 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(pair).collect()
 }
 
-fn patient(stream: &TcpStream) {
+fn set_timeout(stream: &TcpStream) {
     stream.set_read_timeout(Some(WAIT)).unwrap();
 }
 
 #[test]
-fn a_node_of_version_0_1_0_connects_and_is_heard() {
+fn a_node_of_version_0_1_0_can_connect_and_send() {
     let (a, b) = (listener(), listener());
     let address = a.local_addr().unwrap();
     let peers = BTreeMap::from([(1, address), (2, b.local_addr().unwrap())]);
     let (_one, at_one) = start(&settings(1, &peers), a);
     let mut stream = TcpStream::connect(address).unwrap();
-    patient(&stream);
+    set_timeout(&stream);
     stream.write_all(&bytes(HELLO)).unwrap();
     let mut answer = [0; 62];
     stream.read_exact(&mut answer).unwrap();
     assert_eq!(answer[..8], *b"hlraft\x03\x00");
     assert_eq!(Hello::read(&mut &answer[..]).unwrap().verdict, Verdict::Welcome);
     stream.write_all(&bytes(PRE_VOTE)).unwrap();
-    let heard = at_one.recv_timeout(WAIT).unwrap();
+    let received = at_one.recv_timeout(WAIT).unwrap();
     let body = Body::PreVote { last: EntryId::default() };
-    assert_eq!(heard, Message { from: 2, to: 1, term: 1, body });
+    assert_eq!(received, Message { from: 2, to: 1, term: 1, body });
     stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     let more = stream.read(&mut answer);
     assert!(more.is_err(), "nothing follows the hello: {more:?}");
 }
 
 #[test]
-fn a_node_of_version_0_1_0_is_told_nothing_that_it_does_not_know() {
+fn a_node_of_version_0_1_0_receives_only_version_3_data() {
     let (a, b) = (listener(), listener());
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())]);
     let (one, _at_one) = start(&settings(1, &peers), a);
     let (mut stream, _) = b.accept().unwrap();
-    patient(&stream);
+    set_timeout(&stream);
     let hello = Hello::read(&mut stream).unwrap();
     // Release 0.1.0 rejects other versions, and verdicts above 6.
     assert_eq!((hello.version, hello.verdict), (VERSION_3, SUPPORTS_V4));
@@ -60,13 +60,13 @@ fn a_node_of_version_0_1_0_is_told_nothing_that_it_does_not_know() {
     stream.write_all(&bytes(HELLO)).unwrap();
     one.send_notice(2, Notice::Number(7));
     let mut frame = [0; 16];
-    let asked =
+    let pre_vote =
         Message { from: 1, to: 2, term: 1, body: Body::PreVote { last: EntryId::default() } };
-    one.send(asked.clone());
+    one.send(pre_vote.clone());
     stream.read_exact(&mut frame).unwrap();
     let mut body = vec![0; usize::from(frame[0])];
     stream.read_exact(&mut body).unwrap();
     let mut mirrored = bytes(PRE_VOTE)[16..].to_vec();
     (mirrored[0], mirrored[8]) = (1, 2);
-    assert_eq!(body, mirrored, "the same message as it sends itself, the other way round");
+    assert_eq!(body, mirrored, "the encoding must match that of release 0.1.0");
 }

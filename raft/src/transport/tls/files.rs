@@ -47,14 +47,14 @@ fn read(path: &Path, wanted: Wanted) -> Result<Vec<u8>, TlsError> {
     file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
     let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
-    match lacks(&bytes, &lines, wanted) {
+    match diagnose(&bytes, &lines, wanted) {
         Some(what) => Err(TlsError::Unusable(format!("{name} {what}"))),
         None => Ok(lines.join(&b'\n')),
     }
 }
 
 /// Describes the problem if the file contains no usable object of the wanted kind.
-fn lacks(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
+fn diagnose(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
     let label = |line: &&[u8]| {
         let label = line.strip_prefix(b"-----BEGIN ")?.strip_suffix(b"-----")?;
         Some(String::from_utf8_lossy(label).into_owned())
@@ -64,30 +64,28 @@ fn lacks(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
         Wanted::Certificate => ("certificate", "openssl x509 -inform der"),
         Wanted::Key => ("private key", "openssl pkey -inform der"),
     };
-    let fits = |label: &String| match wanted {
+    let is_wanted = |label: &String| match wanted {
         Wanted::Certificate => label == "CERTIFICATE",
         Wanted::Key => label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"),
     };
-    let locked =
+    let encrypted =
         lines.iter().any(|line| line.starts_with(b"Proc-Type:") && line.ends_with(b"ENCRYPTED"))
             || labels.iter().any(|label| label.starts_with("ENCRYPTED"));
     let what = match (bytes, &labels[..]) {
         _ if bytes.len() as u64 > FILE_MAX => format!("is longer than {FILE_MAX} bytes"),
         _ if bytes.trim_ascii().is_empty() => "is empty".to_owned(),
-        _ if wanted == Wanted::Key && locked => {
-            "is encrypted, and nobody is there to type its password: \
-             `openssl pkey -in FILE -out NEW` writes it without one"
-                .to_owned()
-        }
-        _ if labels.iter().any(fits) => return None,
+        _ if wanted == Wanted::Key && encrypted => "is encrypted, which is not supported: \
+             `openssl pkey -in FILE -out NEW` writes an unencrypted copy"
+            .to_owned(),
+        _ if labels.iter().any(is_wanted) => return None,
         ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => "is UTF-16: save it as UTF-8".to_owned(),
         // The start of a DER SEQUENCE with a long-form or indefinite length.
         ([0x30, 0x80..=0x84, ..], _) => format!(
-            "is binary (DER or PKCS #12), and PEM is wanted: `{command} -in FILE -out NEW` \
-             translates DER"
+            "is binary (DER or PKCS #12), but must be PEM: `{command} -in FILE -out NEW` \
+             converts DER"
         ),
-        (_, []) => format!("holds no {noun} in PEM, which begins with -----BEGIN"),
-        (_, labels) => format!("holds no {noun}, but: {}", labels.join(", ").to_lowercase()),
+        (_, []) => format!("contains no {noun} in PEM format (no -----BEGIN line)"),
+        (_, labels) => format!("contains no {noun}, only: {}", labels.join(", ").to_lowercase()),
     };
     Some(what)
 }

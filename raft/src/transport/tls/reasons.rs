@@ -13,7 +13,7 @@ pub(super) fn of_certificate(error: &CertificateError) -> String {
         }
         Why::NotValidYetContext { time, not_before } => {
             let span = span(*time, *not_before);
-            format!("is valid only in {span}: is the clock of this machine right?")
+            format!("is not valid for another {span}; check this machine's clock")
         }
         Why::NotValidForNameContext { expected, presented } => {
             let names: Vec<&str> =
@@ -28,7 +28,7 @@ pub(super) fn of_certificate(error: &CertificateError) -> String {
             };
             format!("may not be used for {required}: a node needs clientAuth and serverAuth")
         }
-        Why::UnknownIssuer | Why::BadSignature => "is of another authority".to_owned(),
+        Why::UnknownIssuer | Why::BadSignature => "was issued by an untrusted CA".to_owned(),
         other => format!("cannot be used: {other}"),
     }
 }
@@ -38,7 +38,7 @@ pub(super) fn of_connection(error: io::Error) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let text = match tls {
         Some(Error::InvalidCertificate(why)) => format!("its certificate {}", of_certificate(why)),
-        Some(Error::NoCertificatesPresented) => "it shows no certificate".to_owned(),
+        Some(Error::NoCertificatesPresented) => "the peer presented no certificate".to_owned(),
         Some(Error::AlertReceived(alert)) => of_alert(*alert),
         _ => return error,
     };
@@ -51,12 +51,12 @@ fn of_alert(alert: AlertDescription) -> String {
     let why = match alert {
         Alert::CertificateExpired => "expired",
         // Its authority has another key, or another name.
-        Alert::DecryptError | Alert::UnknownCA => "of another authority",
-        Alert::UnsupportedCertificate => "not for clients, or not for servers",
+        Alert::DecryptError | Alert::UnknownCA => "issued by an untrusted CA",
+        Alert::UnsupportedCertificate => "lacking clientAuth or serverAuth",
         Alert::BadCertificate | Alert::CertificateUnknown | Alert::CertificateRevoked => "invalid",
-        other => return format!("it ends the handshake: {other:?}"),
+        other => return format!("the peer aborted the TLS handshake: {other:?}"),
     };
-    format!("it refuses the certificate of this node as {why}")
+    format!("the peer rejected this node's certificate as {why}")
 }
 
 /// Formats the time from `from` to `to` in the largest unit that gives a value of at least 2.

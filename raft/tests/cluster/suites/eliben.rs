@@ -5,7 +5,7 @@ use hardlog_raft::sim::lab::Lab;
 use super::{
     harness::{Disks, Servers, command, reachable, servers},
     raft_consensus::{found, no_leader, submit, unique_leader},
-    seeds::are_as_named,
+    seeds::uses_default_seeds,
     simulated::quick,
 };
 
@@ -304,7 +304,7 @@ fn replace_multiple_log_entries<C: Servers>(c: &mut C) {
     c.connect(first);
     c.sleep(600);
     let (third, _) = leader(c);
-    assert_ne!(third, first, "it lacks what is committed");
+    assert_ne!(third, first, "the old leader is missing committed entries");
     c.restart(second);
     c.sleep(150);
     let (third, _) = leader(c);
@@ -350,7 +350,11 @@ fn lost_after_submit_often(lose: fn(&mut Lab, usize), back: fn(&mut Lab, usize))
         let was = lost_after_submit(c, lose, back);
         brought.set(brought.get() + usize::from(was));
     });
-    assert!(!are_as_named() || brought.get() >= 3, "only {} of 40 had an old entry", brought.get());
+    assert!(
+        !uses_default_seeds() || brought.get() >= 3,
+        "only {} of 40 had an old entry",
+        brought.get()
+    );
 }
 
 fn start_election_missing_persist<C: Disks>(c: &mut C) {

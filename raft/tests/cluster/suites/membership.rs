@@ -18,7 +18,7 @@ fn with_data<C: Servers>(c: &mut C) -> usize {
     }
     let began = c.now();
     while found(c, OLD.end - 1).0 < c.size() {
-        assert!(c.now() - began < 3000, "not everybody has the commands after three seconds");
+        assert!(c.now() - began < 3000, "the commands were not replicated within 3 s");
         c.sleep(20);
     }
     leader
@@ -30,7 +30,7 @@ fn until_voters<C: Servers>(
     c: &mut C,
     millis: u64,
     expected: &[usize],
-    tell: impl Fn(&mut C, &[usize]),
+    request: impl Fn(&mut C, &[usize]),
 ) {
     let began = c.now();
     loop {
@@ -41,7 +41,7 @@ fn until_voters<C: Servers>(
         }
         let elapsed = c.now() - began;
         assert!(elapsed < millis, "{voters:?} vote after {elapsed} ms, not {expected:?}");
-        tell(c, &voters);
+        request(c, &voters);
         c.sleep(10);
     }
 }
@@ -51,7 +51,7 @@ fn all_know<C: Servers>(c: &C, members: &[usize], number: u64) {
     for server in members {
         assert_eq!(c.voters(*server), members, "as server {server} knows them");
         let has = |index| c.applied(*server, index).is_some_and(|b| *b == command(number));
-        assert!((1..=c.last_applied(*server)).any(has), "server {server} lacks {number}");
+        assert!((1..=c.last_applied(*server)).any(has), "server {server} has not applied {number}");
     }
 }
 
@@ -84,7 +84,10 @@ pub(crate) fn add_new_server<C: Servers>(c: &mut C) {
         c.sleep(500);
         assert_eq!(found(c, 201).0, 3);
         let last = c.last_applied(next);
-        assert!(c.applied(next, last).is_some_and(|b| *b == command(201)), "three decide");
+        assert!(
+            c.applied(next, last).is_some_and(|b| *b == command(201)),
+            "three of seven committed"
+        );
     }
 }
 
@@ -118,7 +121,7 @@ pub(crate) fn remove_leader<C: Servers>(c: &mut C) {
     c.remove(old, old);
     until_voters(c, 1000, &left, |_, _| {});
     while c.state(old).is_some_and(|(_, leads)| leads) {
-        assert!(c.now() - began < 1000, "it leads a cluster of others");
+        assert!(c.now() - began < 1000, "the removed leader did not step down");
         c.sleep(10);
     }
     c.crash(old);
@@ -136,7 +139,7 @@ pub(crate) fn remove_leader<C: Servers>(c: &mut C) {
     c.disconnect(others[1]);
     submit(c, new, 202);
     c.sleep(250);
-    assert_eq!(found(c, 202).0, 0, "two of four decide");
+    assert_eq!(found(c, 202).0, 0, "two of four committed");
 }
 
 #[test]

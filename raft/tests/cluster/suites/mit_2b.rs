@@ -38,7 +38,7 @@ pub(crate) fn follower_failure<C: Servers>(c: &mut C) {
     let leader = check_one_leader(c);
     c.disconnect((leader + 1) % 3);
     c.disconnect((leader + 2) % 3);
-    let (index, _) = c.submit(leader, &command(104)).expect("the leader takes it");
+    let (index, _) = c.submit(leader, &command(104)).expect("the leader accepts the command");
     assert_eq!(index, 4);
     c.sleep(2 * ELECTION);
     assert_eq!(committed(c, index).0, 0, "committed without a majority");
@@ -79,14 +79,14 @@ pub(crate) fn fail_no_agree<C: Servers>(c: &mut C) {
     one(c, 10, 5, false);
     let leader = check_one_leader(c);
     (1..4).for_each(|k| c.disconnect((leader + k) % 5));
-    let (index, _) = c.submit(leader, &command(20)).expect("the leader takes it");
+    let (index, _) = c.submit(leader, &command(20)).expect("the leader accepts the command");
     assert_eq!(index, 2);
     c.sleep(2 * ELECTION);
     assert_eq!(committed(c, index).0, 0, "committed without a majority");
     (1..4).for_each(|k| c.connect((leader + k) % 5));
     // The new leader may or may not have that entry.
     let leader = check_one_leader(c);
-    let (index, _) = c.submit(leader, &command(30)).expect("the leader takes it");
+    let (index, _) = c.submit(leader, &command(30)).expect("the leader accepts the command");
     assert!((2..=3).contains(&index), "unexpected index {index}");
     one(c, 1000, 5, true);
 }

@@ -228,7 +228,7 @@ fn churn<C: Servers>(c: &mut C, unreliable: bool) {
     c.sleep(ELECTION);
     let last = one(c, 77, 5, true);
     let log: Vec<_> = (1..=last).filter_map(|index| c.applied(0, index)).collect();
-    assert_eq!(log.len() as u64, last, "there are holes");
+    assert_eq!(log.len() as u64, last, "the applied log has gaps");
     for value in seen {
         assert!(log.iter().any(|bytes| **bytes == command(value)), "{value:x} was committed");
     }

@@ -68,7 +68,7 @@ fn snapshots<C: Servers>(c: &mut C, becomes: Victim, reliable: bool) {
     assert!(last.iter().all(|index| *index > 10), "snapshots at {last:?}");
     let sent = c.snapshots_sent() - sent;
     let needed = becomes != Victim::Stays;
-    assert_eq!(sent > 0, needed, "{sent} pieces of snapshots were sent");
+    assert_eq!(sent > 0, needed, "{sent} snapshot chunks were sent");
 }
 
 pub(crate) fn snapshot_basic<C: Servers>(c: &mut C) {

@@ -3,7 +3,7 @@
 
 use super::{
     harness::{Servers, Term, command, committed, reachable, servers},
-    seeds::are_as_named,
+    seeds::uses_default_seeds,
     simulated::quick,
 };
 
@@ -19,7 +19,7 @@ pub(crate) fn unique_leader<C: Servers>(c: &mut C) -> (usize, Term) {
         }
         c.sleep(150);
     }
-    panic!("nobody leads");
+    panic!("no leader was elected");
 }
 
 pub(crate) fn no_leader<C: Servers>(c: &C) {
@@ -42,7 +42,7 @@ pub(crate) fn found<C: Servers>(c: &C, number: u64) -> (usize, Option<u64>) {
 }
 
 pub(crate) fn submit<C: Servers>(c: &mut C, server: usize, number: u64) -> u64 {
-    c.submit(server, &command(number)).expect("the leader takes it").0
+    c.submit(server, &command(number)).expect("the leader accepts the command").0
 }
 
 fn election_normal<C: Servers>(c: &mut C) {
@@ -168,7 +168,7 @@ fn election_follower_disconnect_reconnect_after_long_commit_done<C: Servers>(c: 
     c.connect(follower);
     c.sleep(500);
     let (new, newer) = unique_leader_in_time(c);
-    assert!(newer > term && new != follower, "a server that lacks an entry leads");
+    assert!(newer > term && new != follower, "a server with an outdated log was elected");
 }
 
 fn commit_one_command<C: Servers>(c: &mut C) {
@@ -336,5 +336,9 @@ fn test_election_follower_disconnect_reconnect_after_long() {
         let wins = election_follower_disconnect_reconnect_after_long(c);
         won.set(won.get() + usize::from(wins));
     });
-    assert!(!are_as_named() || won.get() > 10, "the one that was away won {} of 20", won.get());
+    assert!(
+        !uses_default_seeds() || won.get() > 10,
+        "the one that was away won {} of 20",
+        won.get()
+    );
 }

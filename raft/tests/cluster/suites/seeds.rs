@@ -37,9 +37,9 @@ impl Simulated for Lab {
 }
 
 /// Returns the seeds from the environment, if set.
-fn asked() -> Option<Range<u64>> {
+fn seeds_from_env() -> Option<Range<u64>> {
     let text = env::var(SEEDS).ok()?;
-    Some(range(&text).unwrap_or_else(|| panic!("{SEEDS}={text} is no range A..B")))
+    Some(range(&text).unwrap_or_else(|| panic!("{SEEDS}={text} is not a range A..B")))
 }
 
 fn range(text: &str) -> Option<Range<u64>> {
@@ -49,8 +49,8 @@ fn range(text: &str) -> Option<Range<u64>> {
 
 /// Returns whether tests run their default seeds. Assertions on how often a random event occurred
 /// are valid only then.
-pub(crate) fn are_as_named() -> bool {
-    asked().is_none()
+pub(crate) fn uses_default_seeds() -> bool {
+    seeds_from_env().is_none()
 }
 
 /// Runs `body` on a new cluster for each seed, by default `0..count`. Returns the number of seeds.
@@ -59,14 +59,14 @@ pub(crate) fn each_seed<T: Simulated>(
     make: impl Fn(Seed) -> T,
     body: impl Fn(&mut T),
 ) -> u64 {
-    let seeds = asked().unwrap_or(0..count);
+    let seeds = seeds_from_env().unwrap_or(0..count);
     for seed in seeds.clone() {
         eprintln!("seed {seed}");
         let mut cluster = make(seed.into());
         let run = catch_unwind(AssertUnwindSafe(|| body(&mut cluster)));
         if let Err(panic) = run {
             let nodes = (1..=cluster.lab().size() as u64).collect();
-            tell_failure(&Header::of_run("suite", seed, nodes), &make, &body);
+            report_failure(&Header::of_run("suite", seed, nodes), &make, &body);
             resume_unwind(panic);
         }
     }
@@ -83,14 +83,18 @@ fn test_name() -> String {
 }
 
 /// Returns the directory for the artifacts of a failed run.
-pub(crate) fn out_of(test: &str, seed: u64) -> PathBuf {
+pub(crate) fn artifact_dir(test: &str, seed: u64) -> PathBuf {
     let out = env::var_os(OUT).map(PathBuf::from);
     let out = out.unwrap_or_else(|| Path::new(env!("CARGO_TARGET_TMPDIR")).join("suites"));
     out.join(format!("{}-{seed}", test.replace("::", "-")))
 }
 
 /// Reruns a failed seed with tracing, saves the artifacts, and prints a command that replays it.
-fn tell_failure<T: Simulated>(header: &Header, make: &impl Fn(Seed) -> T, body: &impl Fn(&mut T)) {
+fn report_failure<T: Simulated>(
+    header: &Header,
+    make: &impl Fn(Seed) -> T,
+    body: &impl Fn(&mut T),
+) {
     let number = header.seed.expect("a run has a seed");
     let test = test_name();
     let (tracer, recording) = Tracer::to_memory(header);
@@ -98,10 +102,10 @@ fn tell_failure<T: Simulated>(header: &Header, make: &impl Fn(Seed) -> T, body: 
     let mut cluster = make(Seed { number, tracer: tracer.clone() });
     let failed = catch_unwind(AssertUnwindSafe(|| body(&mut cluster))).is_err();
     tracer.note(0, || What::mark(if failed { "fail" } else { "pass" }, test.clone()));
-    let dir = out_of(&test, number);
+    let dir = artifact_dir(&test, number);
     match remains::write(&dir, &recording.bytes(), &cluster.lab().disks()) {
-        Ok(said) => eprint!("{said}"),
-        Err(error) => eprintln!("not all of it is in {}: {error}", dir.display()),
+        Ok(summary) => eprint!("{summary}"),
+        Err(error) => eprintln!("cannot save all artifacts in {}: {error}", dir.display()),
     }
     let seeds = format!("{number}..{}", number + 1);
     eprintln!(
@@ -136,7 +140,7 @@ fn a_seed_that_fails_leaves_its_trace_and_directories() {
     }));
     assert!(result.is_err() && ran.get() == 4, "{}", ran.get());
     let test = "suites::seeds::a_seed_that_fails_leaves_its_trace_and_directories";
-    let dir = out_of(test, 2);
+    let dir = artifact_dir(test, 2);
     assert!(dir.ends_with(format!("{}-2", test.replace("::", "-"))), "{}", dir.display());
     let trace = fs::read_to_string(dir.join("trace.ndjson")).expect("the trace");
     assert!(trace.contains("\"seed\":2") && trace.contains("\"what\":\"fail\""), "{trace}");

@@ -97,7 +97,7 @@ fn complaints(rows: &[Row<'_>], here: &BTreeSet<String>, real: &BTreeSet<&str>) 
 }
 
 #[test]
-fn the_table_names_the_tests_that_there_are() {
+fn the_table_matches_the_existing_tests() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/raft-suites.md");
     let text = fs::read_to_string(readme).expect("the repository has it");
     let rows = rows(&text);
@@ -111,7 +111,7 @@ fn the_table_names_the_tests_that_there_are() {
 }
 
 #[test]
-fn a_table_that_says_something_else_is_refused() {
+fn an_inaccurate_table_is_rejected() {
     let row = |place, real_time| Row {
         suite: "MIT 2A",
         name: "ReElection",

@@ -4,7 +4,7 @@
 use hardlog_raft::sim::lab::Seed;
 
 use super::{
-    shop::{Shop, Terms},
+    cluster::{KvCluster, Setup},
     store::{append, cas, get, put},
 };
 use crate::suites::{
@@ -12,34 +12,34 @@ use crate::suites::{
     simulated::{NO_SNAPSHOTS, quick_config},
 };
 
-fn check_get(c: &mut Shop, clerk: usize, key: &str, value: &str) {
+fn check_get(c: &mut KvCluster, clerk: usize, key: &str, value: &str) {
     assert_eq!(c.call(clerk, get(key)).reply.previous.as_deref(), Some(value), "{key}");
 }
 
 /// Puts `n` new keys, each from a separate client.
-fn put_some(c: &mut Shop, n: u64) {
+fn put_some(c: &mut KvCluster, n: u64) {
     for i in 0..n {
-        let clerk = c.hire_for_all();
+        let clerk = c.add_clerk_for_all();
         let done = c.call(clerk, put(format!("key{i}"), format!("value{i}")));
         assert_eq!(done.reply.previous, None);
     }
 }
 
-fn get_some(c: &mut Shop, clerk: usize, n: u64) {
+fn get_some(c: &mut KvCluster, clerk: usize, n: u64) {
     (0..n).for_each(|i| check_get(c, clerk, &format!("key{i}"), &format!("value{i}")));
 }
 
 /// Adds a client that tries the servers in a random order.
-fn hire_in_any_order(c: &mut Shop) -> usize {
+fn add_clerk_in_random_order(c: &mut KvCluster) -> usize {
     let mut servers: Vec<usize> = (0..3).collect();
     for at in (1..3).rev() {
         let other = usize::try_from(c.lab.random(at + 1)).expect("servers are few");
         servers.swap(usize::try_from(at).expect("servers are few"), other);
     }
-    c.hire(servers)
+    c.add_clerk(servers)
 }
 
-fn setup_harness(c: &mut Shop) {
+fn setup_harness(c: &mut KvCluster) {
     c.pass(80);
     assert!((0..3).all(|server| c.lab.is_up(server)), "all run");
     let leader = c.await_leader();
@@ -47,30 +47,30 @@ fn setup_harness(c: &mut Shop) {
     assert_eq!(c.leader(), Some(leader), "and agree on a leader");
 }
 
-fn client_request_before_consensus(c: &mut Shop) {
+fn client_request_before_consensus(c: &mut KvCluster) {
     c.pass(10);
     assert_eq!(c.leader(), None);
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     c.call(clerk, put("llave", "cosa"));
 }
 
-fn basic_put_get_single_client(c: &mut Shop) {
+fn basic_put_get_single_client(c: &mut KvCluster) {
     c.await_leader();
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     c.call(clerk, put("llave", "cosa"));
     check_get(c, clerk, "llave", "cosa");
 }
 
-fn put_prev_value(c: &mut Shop) {
+fn put_prev_value(c: &mut KvCluster) {
     c.await_leader();
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     assert_eq!(c.call(clerk, put("llave", "cosa")).reply.previous, None);
     let done = c.call(clerk, put("llave", "frodo"));
     assert_eq!(done.reply.previous.as_deref(), Some("cosa"));
     assert_eq!(c.call(clerk, put("mafteah", "davar")).reply.previous, None);
 }
 
-fn appends(c: &mut Shop, one: usize, other: usize) {
+fn appends(c: &mut KvCluster, one: usize, other: usize) {
     c.call(one, put("foo", "bar"));
     let done = c.call(other, append("foo", "baz"));
     assert_eq!(done.reply.previous.as_deref(), Some("bar"));
@@ -79,28 +79,28 @@ fn appends(c: &mut Shop, one: usize, other: usize) {
     check_get(c, one, "mix", "match");
 }
 
-fn basic_append_same_client(c: &mut Shop) {
+fn basic_append_same_client(c: &mut KvCluster) {
     c.await_leader();
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     appends(c, clerk, clerk);
 }
 
-fn basic_append_different_clients(c: &mut Shop) {
+fn basic_append_different_clients(c: &mut KvCluster) {
     c.await_leader();
-    let clerks = [c.hire_for_all(), c.hire_for_all()];
+    let clerks = [c.add_clerk_for_all(), c.add_clerk_for_all()];
     appends(c, clerks[0], clerks[1]);
 }
 
-fn basic_put_get_different_clients(c: &mut Shop) {
+fn basic_put_get_different_clients(c: &mut KvCluster) {
     c.await_leader();
-    let clerks = [c.hire_for_all(), c.hire_for_all()];
+    let clerks = [c.add_clerk_for_all(), c.add_clerk_for_all()];
     c.call(clerks[0], put("k", "v"));
     check_get(c, clerks[1], "k", "v");
 }
 
-fn cas_basic(c: &mut Shop) {
+fn cas_basic(c: &mut KvCluster) {
     c.await_leader();
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     c.call(clerk, put("k", "v"));
     let done = c.call(clerk, cas("k", "v", "newv"));
     assert_eq!(done.reply.previous.as_deref(), Some("v"));
@@ -111,9 +111,10 @@ fn cas_basic(c: &mut Shop) {
 }
 
 /// One client issues twenty compare-and-swaps, which fail until another client sets the key.
-fn cas_concurrent(c: &mut Shop) {
+fn cas_concurrent(c: &mut KvCluster) {
     c.await_leader();
-    let (first, swapper, other) = (c.hire_for_all(), c.hire_for_all(), c.hire_for_all());
+    let (first, swapper, other) =
+        (c.add_clerk_for_all(), c.add_clerk_for_all(), c.add_clerk_for_all());
     c.call(first, put("foo", "mexico"));
     let (mut left, began) = (20, c.lab.now());
     let mut is_put = false;
@@ -139,11 +140,11 @@ fn cas_concurrent(c: &mut Shop) {
 }
 
 /// Twenty clients issue a compare-and-swap concurrently, and exactly one succeeds.
-fn cas_by_twenty_clients(c: &mut Shop) {
+fn cas_by_twenty_clients(c: &mut KvCluster) {
     c.await_leader();
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     c.call(clerk, put("foo", "bar"));
-    let swappers: Vec<usize> = (0..20).map(|_| c.hire_for_all()).collect();
+    let swappers: Vec<usize> = (0..20).map(|_| c.add_clerk_for_all()).collect();
     swappers.iter().for_each(|s| c.begin(*s, cas("foo", "bar", &format!("bomba{s}"))));
     let done: Vec<_> = swappers.iter().map(|swapper| c.finish(*swapper)).collect();
     let won: Vec<_> =
@@ -152,9 +153,9 @@ fn cas_by_twenty_clients(c: &mut Shop) {
     check_get(c, clerk, "foo", &format!("bomba{}", won[0].clerk));
 }
 
-fn concurrent_clients(c: &mut Shop) {
+fn concurrent_clients(c: &mut KvCluster) {
     c.await_leader();
-    let writers: Vec<usize> = (0..9).map(|_| c.hire_for_all()).collect();
+    let writers: Vec<usize> = (0..9).map(|_| c.add_clerk_for_all()).collect();
     for (i, clerk) in writers.iter().enumerate() {
         c.begin(*clerk, put(format!("key{i}"), format!("value{i}")));
     }
@@ -162,7 +163,7 @@ fn concurrent_clients(c: &mut Shop) {
     assert!(writers.iter().all(|clerk| !c.is_busy(*clerk)), "all is written after 150 ms");
     let found = c.history.iter().filter(|done| done.reply.previous.is_some()).count();
     assert_eq!(found, 0);
-    let readers: Vec<usize> = (0..9).map(|_| c.hire_for_all()).collect();
+    let readers: Vec<usize> = (0..9).map(|_| c.add_clerk_for_all()).collect();
     for (i, clerk) in readers.iter().enumerate() {
         c.begin(*clerk, get(format!("key{i}")));
     }
@@ -173,31 +174,31 @@ fn concurrent_clients(c: &mut Shop) {
     }
 }
 
-fn disconnect_leader_after_puts(c: &mut Shop) {
+fn disconnect_leader_after_puts(c: &mut KvCluster) {
     let old = c.await_leader();
     put_some(c, 4);
     c.lab.disconnect(old);
     c.pass(300);
     assert_ne!(c.await_leader(), old);
-    let clerk = c.hire([old]);
-    assert!(!c.is_answered_within(clerk, get("key1"), 500), "a leader without followers answers");
+    let clerk = c.add_clerk([old]);
+    assert!(!c.is_answered_within(clerk, get("key1"), 500), "an isolated leader served a request");
     for _ in 0..5 {
-        let clerk = hire_in_any_order(c);
+        let clerk = add_clerk_in_random_order(c);
         get_some(c, clerk, 4);
     }
     c.lab.connect(old);
     c.pass(200);
 }
 
-fn disconnect_leader_and_follower(c: &mut Shop) {
+fn disconnect_leader_and_follower(c: &mut KvCluster) {
     let old = c.await_leader();
     let other = (old + 1) % 3;
     put_some(c, 4);
     c.lab.disconnect(old);
     c.lab.disconnect(other);
     c.pass(100);
-    let clerk = c.hire_for_all();
-    assert!(!c.is_answered_within(clerk, get("key0"), 500), "a minority answers");
+    let clerk = c.add_clerk_for_all();
+    assert!(!c.is_answered_within(clerk, get("key0"), 500), "a minority served a request");
     c.lab.connect(other);
     c.await_leader();
     get_some(c, clerk, 4);
@@ -206,42 +207,42 @@ fn disconnect_leader_and_follower(c: &mut Shop) {
     get_some(c, clerk, 4);
 }
 
-fn crash_follower(c: &mut Shop) {
+fn crash_follower(c: &mut KvCluster) {
     let leader = c.await_leader();
     put_some(c, 3);
     c.crash((leader + 1) % 3);
-    let (direct, any) = (c.hire([leader]), c.hire_for_all());
+    let (direct, any) = (c.add_clerk([leader]), c.add_clerk_for_all());
     get_some(c, direct, 3);
     get_some(c, any, 3);
 }
 
-fn crash_leader(c: &mut Shop) {
+fn crash_leader(c: &mut KvCluster) {
     let leader = c.await_leader();
     put_some(c, 3);
     c.crash(leader);
     c.await_leader();
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     get_some(c, clerk, 3);
 }
 
-fn crash_then_restart_leader(c: &mut Shop) {
+fn crash_then_restart_leader(c: &mut KvCluster) {
     let leader = c.await_leader();
     put_some(c, 3);
     c.crash(leader);
     c.await_leader();
-    let clerk = c.hire_for_all();
+    let clerk = c.add_clerk_for_all();
     get_some(c, clerk, 3);
     c.lab.restart(leader);
     for _ in 0..5 {
-        let clerk = hire_in_any_order(c);
+        let clerk = add_clerk_in_random_order(c);
         get_some(c, clerk, 3);
     }
 }
 
 /// A delayed response makes the client retry. It receives the result of the first attempt.
-fn append_linearizable_after_delay(c: &mut Shop) {
+fn append_linearizable_after_delay(c: &mut KvCluster) {
     let leader = c.await_leader();
-    let clerk = c.hire([leader, (leader + 1) % 3, (leader + 2) % 3]);
+    let clerk = c.add_clerk([leader, (leader + 1) % 3, (leader + 2) % 3]);
     c.call(clerk, put("foo", "bar"));
     c.call(clerk, append("foo", "baz"));
     check_get(c, clerk, "foo", "barbaz");
@@ -254,9 +255,9 @@ fn append_linearizable_after_delay(c: &mut Shop) {
 }
 
 /// The leader crashes after it has applied the append, but before it responds.
-fn append_linearizable_after_crash(c: &mut Shop) {
+fn append_linearizable_after_crash(c: &mut KvCluster) {
     let leader = c.await_leader();
-    let clerk = c.hire([leader, (leader + 1) % 3, (leader + 2) % 3]);
+    let clerk = c.add_clerk([leader, (leader + 1) % 3, (leader + 2) % 3]);
     c.call(clerk, put("foo", "bar"));
     c.crash_before_next_answer(leader);
     let done = c.call(clerk, append("foo", "mira"));
@@ -265,22 +266,22 @@ fn append_linearizable_after_crash(c: &mut Shop) {
     check_get(c, clerk, "foo", "barmira");
 }
 
-fn shop(servers: usize, sessions: bool, seed: impl Into<Seed>) -> Shop {
+fn open_cluster(servers: usize, sessions: bool, seed: impl Into<Seed>) -> KvCluster {
     let (config, compaction) = (quick_config(), NO_SNAPSHOTS);
-    Shop::open(Terms { servers, config, compaction, sessions }, seed)
+    KvCluster::open(Setup { servers, config, compaction, sessions }, seed)
 }
 
-fn run(servers: usize, body: impl Fn(&mut Shop)) {
-    each_seed(30, |seed| shop(servers, true, seed), body);
+fn run(servers: usize, body: impl Fn(&mut KvCluster)) {
+    each_seed(30, |seed| open_cluster(servers, true, seed), body);
 }
 
 /// As in part 4, which has no sessions, the retried append is applied twice. This shows that the
 /// tests above can detect a duplicate.
 #[test]
 fn without_sessions_an_append_is_delivered_twice() {
-    let c = &mut shop(3, false, 1);
+    let c = &mut open_cluster(3, false, 1);
     let leader = c.await_leader();
-    let clerk = c.hire([leader, (leader + 1) % 3, (leader + 2) % 3]);
+    let clerk = c.add_clerk([leader, (leader + 1) % 3, (leader + 2) % 3]);
     c.call(clerk, put("foo", "bar"));
     c.delay_next_answer(leader, 1000);
     let done = c.call(clerk, append("foo", "mira"));

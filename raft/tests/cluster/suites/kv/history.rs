@@ -12,7 +12,7 @@ use todc_utils::{
 };
 
 use super::{
-    shop::Done,
+    cluster::Done,
     store::{Op, append, get, put},
 };
 

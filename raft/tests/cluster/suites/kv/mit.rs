@@ -13,13 +13,13 @@ use hardlog_raft::{
 };
 
 use super::{
+    cluster::{KvCluster, Setup},
     history::is_linearizable,
-    shop::{Shop, Terms},
     store::{append, get, put},
 };
 use crate::suites::{
     harness::ELECTION,
-    seeds::{are_as_named, each_seed},
+    seeds::{each_seed, uses_default_seeds},
     simulated::NO_SNAPSHOTS,
 };
 
@@ -69,29 +69,30 @@ struct Worker {
     next_at: u64,
 }
 
-fn open(servers: usize, compaction: Compaction, seed: impl Into<Seed>) -> Shop {
+fn open(servers: usize, compaction: Compaction, seed: impl Into<Seed>) -> KvCluster {
     let config = Config::classic();
-    Shop::open(Terms { servers, config, compaction, sessions: true }, seed)
+    KvCluster::open(Setup { servers, config, compaction, sessions: true }, seed)
 }
 
 fn run(mix: Mix, seeds: u64) {
     let compaction = if mix.snapshots { SNAPSHOTS } else { NO_SNAPSHOTS };
     let commands = Cell::new(0);
-    let body = |c: &mut Shop| {
+    let body = |c: &mut KvCluster| {
         play(c, mix);
         assert!(is_linearizable(&c.history), "not linearizable");
         commands.set(commands.get() + c.history.len() as u64);
     };
     each_seed(seeds, |seed| open(mix.servers, compaction, seed), body);
     let commands = commands.get();
-    assert!(!are_as_named() || commands > 60 * seeds, "{commands} commands prove little");
+    assert!(!uses_default_seeds() || commands > 60 * seeds, "{commands} commands are too few");
 }
 
 /// Runs three rounds of the workload.
-fn play(c: &mut Shop, mix: Mix) {
+fn play(c: &mut KvCluster, mix: Mix) {
     c.set_unreliable(mix.unreliable);
     let worker = |own, clerk| Worker { clerk, own, last: String::new(), count: 0, next_at: 0 };
-    let mut workers: Vec<Worker> = (0..mix.clients).map(|i| worker(i, c.hire_for_all())).collect();
+    let mut workers: Vec<Worker> =
+        (0..mix.clients).map(|i| worker(i, c.add_clerk_for_all())).collect();
     for _ in 0..3 {
         round(c, mix, &mut workers);
         assert!(!mix.snapshots || log_bytes(c) <= STATE_FACTOR * STATE_BYTES, "{}", log_bytes(c));
@@ -101,18 +102,18 @@ fn play(c: &mut Shop, mix: Mix) {
     assert_eq!(snapshots > Some(0), mix.snapshots, "snapshots at {snapshots:?}");
 }
 
-fn log_bytes(c: &Shop) -> u64 {
+fn log_bytes(c: &KvCluster) -> u64 {
     (0..c.lab.size()).map(|server| c.lab.state_size(server)).max().unwrap_or(0)
 }
 
-fn round(c: &mut Shop, mix: Mix, workers: &mut [Worker]) {
+fn round(c: &mut KvCluster, mix: Mix, workers: &mut [Worker]) {
     // Message loss and partitions slow progress, so such rounds are longer.
     let end = c.lab.now() + if mix.unreliable || mix.partitions { 3000 } else { 1000 };
-    let mut parted_at = c.lab.now();
+    let mut next_partition_at = c.lab.now();
     while c.lab.now() < end {
-        if mix.partitions && c.lab.now() >= parted_at {
-            part_at_random(c);
-            parted_at = c.lab.now() + ELECTION + c.lab.random(200);
+        if mix.partitions && c.lab.now() >= next_partition_at {
+            partition_at_random(c);
+            next_partition_at = c.lab.now() + ELECTION + c.lab.random(200);
         }
         workers.iter_mut().for_each(|worker| worker.work(c, mix, true));
         c.step();
@@ -146,7 +147,7 @@ fn round(c: &mut Shop, mix: Mix, workers: &mut [Worker]) {
 }
 
 /// Assigns each server to one of two partitions at random.
-fn part_at_random(c: &mut Shop) {
+fn partition_at_random(c: &mut KvCluster) {
     let mut groups = [Vec::new(), Vec::new()];
     for server in 0..c.lab.size() {
         groups[usize::from(c.lab.random(2) == 0)].push(server);
@@ -156,7 +157,7 @@ fn part_at_random(c: &mut Shop) {
 
 impl Worker {
     /// Checks a completed command, if any, and starts another if `more` is set.
-    fn work(&mut self, c: &mut Shop, mix: Mix, more: bool) {
+    fn work(&mut self, c: &mut KvCluster, mix: Mix, more: bool) {
         if let Some(done) = c.done(self.clerk) {
             if !mix.random_keys {
                 let found = done.reply.previous.clone().unwrap_or_default();
@@ -183,8 +184,8 @@ impl Worker {
 
 /// Runs 1,000 sequential commands. At least three must complete per heartbeat interval of 100 ms.
 fn speed(compaction: Compaction) {
-    let body = |c: &mut Shop| {
-        let clerk = c.hire_for_all();
+    let body = |c: &mut KvCluster| {
+        let clerk = c.add_clerk_for_all();
         // Wait until a leader is elected and the clerk has found it.
         assert_eq!(c.call(clerk, get("x")).reply.previous, None);
         let began = c.lab.now();
@@ -202,11 +203,11 @@ fn speed(compaction: Compaction) {
 }
 
 /// All clients append to one key, over a network that drops 10% of the messages.
-fn unreliable_one_key(c: &mut Shop) {
-    let first = c.hire_for_all();
+fn unreliable_one_key(c: &mut KvCluster) {
+    let first = c.add_clerk_for_all();
     c.call(first, put("k", ""));
     c.set_unreliable(true);
-    let clerks: Vec<usize> = (0..5).map(|_| c.hire_for_all()).collect();
+    let clerks: Vec<usize> = (0..5).map(|_| c.add_clerk_for_all()).collect();
     for n in 0..10 {
         for clerk in &clerks {
             c.begin(*clerk, append("k", format!("x {clerk} {n} y")));
@@ -223,27 +224,27 @@ fn unreliable_one_key(c: &mut Shop) {
 }
 
 /// The majority makes progress, and the minority's commands complete only after the partition ends.
-fn one_partition(c: &mut Shop) {
-    let clerk = c.hire_for_all();
+fn one_partition(c: &mut KvCluster) {
+    let clerk = c.add_clerk_for_all();
     c.call(clerk, put("1", "13"));
     let leader = c.await_leader();
     // Put the leader in the minority.
     let at = |k: usize| (leader + k) % 5;
     let (majority, minority) = ([at(2), at(3), at(4)], [leader, at(1)]);
     c.lab.partition(&[&majority, &minority]);
-    let (many, few) = (c.hire(majority), [c.hire(minority), c.hire(minority)]);
+    let (many, few) = (c.add_clerk(majority), [c.add_clerk(minority), c.add_clerk(minority)]);
     c.call(many, put("1", "14"));
     assert_eq!(c.call(many, get("1")).reply.previous.as_deref(), Some("14"));
     c.begin(few[0], put("1", "15"));
     c.begin(few[1], get("1"));
     c.pass(ELECTION);
-    assert!(few.iter().all(|clerk| c.is_busy(*clerk)), "a minority answers");
+    assert!(few.iter().all(|clerk| c.is_busy(*clerk)), "a minority served a request");
     assert_eq!(c.call(many, get("1")).reply.previous.as_deref(), Some("14"));
     c.call(many, put("1", "16"));
     c.lab.unmute();
     c.pass(ELECTION);
     for clerk in few {
-        c.send_on(clerk, 0..5);
+        c.set_servers(clerk, 0..5);
         c.finish(clerk);
     }
     assert_eq!(c.call(clerk, get("1")).reply.previous.as_deref(), Some("15"));
@@ -251,12 +252,12 @@ fn one_partition(c: &mut Shop) {
 }
 
 /// A server that missed entries which are now trimmed catches up from a snapshot.
-fn snapshot_rpc(c: &mut Shop) {
-    let clerk = c.hire_for_all();
+fn snapshot_rpc(c: &mut KvCluster) {
+    let clerk = c.add_clerk_for_all();
     c.call(clerk, put("a", "A"));
     assert_eq!(c.call(clerk, get("a")).reply.previous.as_deref(), Some("A"));
     c.lab.partition(&[&[0, 1], &[2]]);
-    let some = c.hire([0, 1]);
+    let some = c.add_clerk([0, 1]);
     for i in 0..50 {
         c.call(some, put(i.to_string(), i.to_string()));
     }
@@ -264,13 +265,13 @@ fn snapshot_rpc(c: &mut Shop) {
     c.call(some, put("b", "B"));
     let bytes = c.lab.state_size(0).max(c.lab.state_size(1));
     assert!(bytes <= STATE_FACTOR * STATE_BYTES, "{bytes} bytes are kept");
-    let pieces = c.lab.traffic().snapshots;
+    let chunks = c.lab.traffic().snapshots;
     // The lagging server is now needed for a majority.
     c.lab.partition(&[&[0, 2], &[1]]);
-    let some = c.hire([0, 2]);
+    let some = c.add_clerk([0, 2]);
     c.call(some, put("c", "C"));
     c.call(some, put("d", "D"));
-    assert!(c.lab.traffic().snapshots > pieces, "it caught up without a snapshot");
+    assert!(c.lab.traffic().snapshots > chunks, "it caught up without a snapshot");
     for (key, value) in [("a", "A"), ("b", "B"), ("1", "1"), ("49", "49")] {
         assert_eq!(c.call(some, get(key)).reply.previous.as_deref(), Some(value));
     }
@@ -282,8 +283,8 @@ fn snapshot_rpc(c: &mut Shop) {
 }
 
 /// The snapshot and the log stay small when one key is overwritten repeatedly.
-fn snapshot_size(c: &mut Shop) {
-    let clerk = c.hire_for_all();
+fn snapshot_size(c: &mut KvCluster) {
+    let clerk = c.add_clerk_for_all();
     for _ in 0..200 {
         for value in ["0", "1"] {
             c.call(clerk, put("x", value));
@@ -361,10 +362,10 @@ fn without_sessions_the_mixes_do_not_pass() {
     let config = Config::classic();
     let is_right = |seed| {
         let config = config.clone();
-        let terms = Terms { servers: 5, config, compaction: NO_SNAPSHOTS, sessions: false };
-        let mut c = Shop::open(terms, seed);
+        let setup = Setup { servers: 5, config, compaction: NO_SNAPSHOTS, sessions: false };
+        let mut c = KvCluster::open(setup, seed);
         play(&mut c, Mix { random_keys: true, ..UNRELIABLE });
         is_linearizable(&c.history)
     };
-    assert!(!(0..5).all(is_right), "nothing was done twice");
+    assert!(!(0..5).all(is_right), "no command was applied twice");
 }

@@ -10,9 +10,9 @@
 //! | `store` | the state machine: a string map, wrapped in [`hardlog_raft::sessions`] |
 //! | `history` | the linearizability check |
 
+mod cluster;
 mod eliben;
 mod history;
 mod mit;
 mod rsm;
-mod shop;
 mod store;

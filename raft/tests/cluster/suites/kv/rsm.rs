@@ -126,7 +126,7 @@ impl Rsm {
                 }
             }
         }
-        panic!("nobody counts");
+        panic!("no server applied the command");
     }
 
     /// Waits up to ten seconds for `expected` servers to reach `count`.
@@ -164,7 +164,7 @@ fn concurrent(c: &mut Rsm) {
     c.check(50, 3);
     let mut counts: Vec<i64> = lock(&answers).iter().filter_map(|answer| answer.ok()).collect();
     counts.sort_unstable();
-    assert!(counts.into_iter().eq(1..=50), "each hears its own count");
+    assert!(counts.into_iter().eq(1..=50), "each submission must return a distinct count");
 }
 
 fn leader_failure(c: &mut Rsm) {
@@ -190,7 +190,7 @@ fn leader_partition(c: &mut Rsm) {
     for count in 2..=10 {
         assert_eq!(c.one(INC), count);
     }
-    assert!(lock(&answers).is_empty(), "nobody can know yet");
+    assert!(lock(&answers).is_empty(), "the outcome cannot be known yet");
     c.lab.connect(leader);
     c.lab.sleep(ELECTION);
     let answers = lock(&answers).clone();
@@ -208,7 +208,7 @@ fn restart_replay(c: &mut Rsm) {
     c.crash_all();
     lock(&c.counters).clear();
     c.restart_all();
-    assert_eq!(c.one(INC), 101, "all is counted again, once");
+    assert_eq!(c.one(INC), 101, "the log must be replayed exactly once");
     c.check(101, 3);
 }
 
@@ -250,11 +250,14 @@ fn snapshot(c: &mut Rsm) {
     c.check(100, 3);
     let sizes: Vec<u64> = servers(&c.lab).map(|server| c.lab.state_size(server)).collect();
     assert!(sizes.iter().all(|size| *size <= STATE_MAX), "{sizes:?} bytes are kept");
-    assert!(servers(&c.lab).all(|server| c.lab.snapshot(server) > 50), "nobody took a snapshot");
+    assert!(
+        servers(&c.lab).all(|server| c.lab.snapshot(server) > 50),
+        "a server has no recent snapshot"
+    );
     c.crash_all();
     lock(&c.counters).clear();
     c.restart_all();
-    assert_eq!(c.one(INC), 101, "what is in the snapshot counts, and what comes after it");
+    assert_eq!(c.one(INC), 101, "the snapshot and later entries must be restored");
     c.check(101, 3);
 }
 

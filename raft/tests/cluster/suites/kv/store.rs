@@ -168,7 +168,7 @@ impl FrozenSnapshot for Store {
 }
 
 #[test]
-fn commands_and_replies_come_back() {
+fn commands_and_replies_round_trip() {
     for command in [get("k"), put("k", "v"), append("", "more"), cas("k", "", "x")] {
         assert_eq!(Command::decode(&command.encode()), Some(command));
     }

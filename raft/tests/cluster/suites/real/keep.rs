@@ -89,18 +89,18 @@ fn traces_of_processes_become_one_in_the_order_of_their_times() {
         let header = Header::of_process("suite", vec![1, 2]);
         Tracer::to_file(dir.path().join(name), &header).expect("a file")
     };
-    let said = |index| move || What::Commit { index, term: 1 };
+    let commit = |index| move || What::Commit { index, term: 1 };
     let (own, first) = (tracer(OWN_TRACE), tracer("1.ndjson"));
     // The timestamps of different traces agree only to a few microseconds.
     let pause = || std::thread::sleep(std::time::Duration::from_millis(2));
     own.note(0, || What::mark("test", "x"));
     pause();
-    first.note(1, said(1));
+    first.note(1, commit(1));
     let again = tracer("1.ndjson.2");
     pause();
-    own.note(2, said(2));
+    own.note(2, commit(2));
     pause();
-    again.note(1, said(3));
+    again.note(1, commit(3));
     fs::write(dir.path().join("2.ndjson"), "{\"trace\":\"hard").expect("a file");
     fs::create_dir_all(dir.path().join("2/sub")).expect("a directory");
     fs::write(dir.path().join("2/sub/file"), "bytes").expect("a file");

@@ -45,7 +45,7 @@ use hardlog_raft::{Config, sim::lab::Compaction};
 use self::processes::Processes;
 use super::{
     membership, mit_2a, mit_2b, mit_2c, mit_2d,
-    seeds::out_of,
+    seeds::artifact_dir,
     simulated::{NO_SNAPSHOTS, TEN_COMMANDS, quick_config},
 };
 
@@ -116,28 +116,30 @@ impl Test {
             true => (quick_config(), 1),
             false => (Config::classic(), scale),
         };
-        let patience = config.tick * config.election_ticks_min / scale / 2;
+        let stall_limit = config.tick * config.election_ticks_min / scale / 2;
         let began = Instant::now();
         let mut stall = Duration::ZERO;
         let failed = catch_unwind(AssertUnwindSafe(|| {
             let settings = (config, self.compaction);
-            let seed = asked("HARDLOG_SUITES_SEED").unwrap_or(0) + u64::from(attempt);
+            let seed = from_env("HARDLOG_SUITES_SEED").unwrap_or(0) + u64::from(attempt);
             let started = Processes::start(self.size, settings, scale, seed);
             let mut servers = started.expect("the servers start");
             let watch = Watch::start(servers.dir());
             let result = catch_unwind(AssertUnwindSafe(|| (self.body)(&mut servers)));
             stall = watch.longest_stall();
             result.map_err(|panic| {
-                let to = out_of(&format!("suites::real::{}", self.name), seed);
+                let to = artifact_dir(&format!("suites::real::{}", self.name), seed);
                 match servers.fail(self.name, &to) {
-                    Ok(said) => eprint!("{said}"),
-                    Err(error) => eprintln!("not all of it is in {}: {error}", to.display()),
+                    Ok(summary) => eprint!("{summary}"),
+                    Err(error) => {
+                        eprintln!("cannot save all artifacts in {}: {error}", to.display());
+                    }
                 }
                 text(&*panic)
             })
         }));
         let failed = failed.unwrap_or_else(|panic| Err(text(&*panic))).err();
-        let failed = failed.map(|why| (why, stall > patience));
+        let failed = failed.map(|why| (why, stall > stall_limit));
         Outcome { name: self.name, elapsed: began.elapsed(), stall, failed }
     }
 }
@@ -184,24 +186,24 @@ impl Watch {
     }
 }
 
-fn asked<T: FromStr>(name: &str) -> Option<T> {
+fn from_env<T: FromStr>(name: &str) -> Option<T> {
     env::var(name).ok()?.parse().ok()
 }
 
 #[test]
 fn the_suites_pass_in_real_time() {
-    let scale = asked("HARDLOG_SUITES_SCALE").unwrap_or(SCALE);
-    let side_by_side = asked("HARDLOG_SUITES_SIDE_BY_SIDE").unwrap_or(SIDE_BY_SIDE);
-    let only: Option<String> = asked("HARDLOG_SUITES_ONLY");
-    let asked_for = |test: &&Test| only.as_ref().is_none_or(|only| only == test.name);
-    let waiting: VecDeque<Test> = TESTS.iter().filter(asked_for).copied().collect();
+    let scale = from_env("HARDLOG_SUITES_SCALE").unwrap_or(SCALE);
+    let side_by_side = from_env("HARDLOG_SUITES_SIDE_BY_SIDE").unwrap_or(SIDE_BY_SIDE);
+    let only: Option<String> = from_env("HARDLOG_SUITES_ONLY");
+    let selected = |test: &&Test| only.as_ref().is_none_or(|only| only == test.name);
+    let waiting: VecDeque<Test> = TESTS.iter().filter(selected).copied().collect();
     assert!(!waiting.is_empty(), "no test has that name");
     let waiting = Mutex::new(waiting);
     let failed = Mutex::new(Vec::new());
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let work = || {
         while let Some(test) = next() {
-            if let Some(why) = run_until_it_means_something(&test, scale) {
+            if let Some(why) = run_with_retries(&test, scale) {
                 let line = format!("{}: {why}", test.name);
                 failed.lock().unwrap_or_else(PoisonError::into_inner).push(line);
             }
@@ -217,7 +219,7 @@ fn the_suites_pass_in_real_time() {
 }
 
 /// Runs a test, retrying after a stall. Returns the failure message if it fails.
-fn run_until_it_means_something(test: &Test, scale: u32) -> Option<String> {
+fn run_with_retries(test: &Test, scale: u32) -> Option<String> {
     let mut attempt = 1;
     loop {
         let Outcome { name, elapsed, stall, failed } = test.run(scale, attempt);

@@ -26,7 +26,7 @@ use hardlog_raft::{
 };
 
 /// The length of a frame header: length, checksum and number.
-const HEAD_LEN: usize = 16;
+const HEADER_LEN: usize = 16;
 const MESSAGE_MAX: u64 = 64 << 20;
 /// The frame number of notices, which are neither counted nor delayed.
 const NOTICE: u64 = u64::MAX;
@@ -121,7 +121,7 @@ impl Net {
     }
 
     /// Starts a proxy listener for a node, and returns the address that its peers should use.
-    pub(super) fn place(&self) -> io::Result<SocketAddr> {
+    pub(super) fn proxy(&self) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let shared = Arc::clone(&self.shared);
@@ -133,7 +133,7 @@ impl Net {
                 }
                 let shared = Arc::clone(&shared);
                 // Ignore errors, because nodes expect connections to fail.
-                thread::spawn(move || shared.carry(stream).map_or((), |()| ()));
+                thread::spawn(move || shared.forward(stream).map_or((), |()| ()));
             }
         });
         Ok(address)
@@ -234,7 +234,7 @@ fn number(bytes: &[u8]) -> NodeId {
 
 impl Shared {
     /// Forwards one connection until either side closes it.
-    fn carry(&self, mut source: TcpStream) -> io::Result<()> {
+    fn forward(&self, mut source: TcpStream) -> io::Result<()> {
         source.set_nodelay(true)?;
         source.set_read_timeout(Some(Duration::from_secs(2)))?;
         let hello = PassingHello::read(&mut source)?;
@@ -272,22 +272,22 @@ impl Shared {
         let codec = Bincode::new(MESSAGE_MAX);
         let mut after = Instant::now();
         loop {
-            let mut frame = vec![0; HEAD_LEN];
+            let mut frame = vec![0; HEADER_LEN];
             source.read_exact(&mut frame)?;
             let len = frame.first_chunk().map_or(0, |len| u32::from_le_bytes(*len));
             assert!(u64::from(len) <= MESSAGE_MAX, "a frame of {len} bytes from node {}", link.0);
-            frame.resize(HEAD_LEN + usize::try_from(len).map_err(io::Error::other)?, 0);
-            source.read_exact(&mut frame[HEAD_LEN..])?;
-            if number(&frame[8..HEAD_LEN]) == NOTICE {
+            frame.resize(HEADER_LEN + usize::try_from(len).map_err(io::Error::other)?, 0);
+            source.read_exact(&mut frame[HEADER_LEN..])?;
+            if number(&frame[8..HEADER_LEN]) == NOTICE {
                 if lock(&self.state).lets_through(link) {
                     lock(sink).write_all(&frame)?;
                 }
                 continue;
             }
-            let message = codec.decode(&frame[HEAD_LEN..]).map_err(io::Error::other)?;
+            let message = codec.decode(&frame[HEADER_LEN..]).map_err(io::Error::other)?;
             let now = Instant::now();
             let mut state = lock(&self.state);
-            state.count(&message, frame.len() - HEAD_LEN);
+            state.count(&message, frame.len() - HEADER_LEN);
             if state.closed {
                 return Ok(());
             }

@@ -28,14 +28,14 @@ use tempfile::TempDir;
 use super::{
     keep::{OWN_TRACE, keep},
     net::Net,
-    server::{BIRTH, Birth, DIR, TEST, hex, unhex},
+    server::{DIR, SERVER_ARGS, ServerArgs, TEST, hex, unhex},
 };
 use crate::suites::harness::{Index, Servers, Term};
 
 /// The time limit for a new process to connect to the test.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for a response to a control request.
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Applied = BTreeMap<Index, Bytes>;
 
@@ -45,7 +45,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Checks that all servers apply the same commands in order.
 #[derive(Clone, Default)]
-struct Book {
+struct Checker {
     everywhere: Arc<Mutex<Applied>>,
     /// Whether indexes may be skipped, because membership changes use entries without commands.
     gaps: Arc<AtomicBool>,
@@ -53,12 +53,12 @@ struct Book {
     breach: Arc<Mutex<Option<String>>>,
 }
 
-impl Book {
+impl Checker {
     /// Reads and checks a server's reports of applied commands until it exits.
-    fn read(&self, from: TcpStream, shelf: &Mutex<Applied>) {
+    fn read(&self, from: TcpStream, applied_log: &Mutex<Applied>) {
         for line in BufReader::new(from).lines() {
             let Ok(line) = line else { return };
-            if let Err(what) = self.line(&line, &mut lock(shelf)) {
+            if let Err(what) = self.line(&line, &mut lock(applied_log)) {
                 lock(&self.breach).get_or_insert(what);
             }
         }
@@ -73,7 +73,7 @@ impl Book {
         let entry = rest.split_once(' ').and_then(|(index, data)| {
             Some((index.parse::<Index>().ok()?, unhex(data)?)) //
         });
-        let (index, data) = entry.ok_or_else(|| format!("what is {line:?}?"))?;
+        let (index, data) = entry.ok_or_else(|| format!("malformed report {line:?}"))?;
         let last = applied.last_key_value().map_or(0, |(index, _)| *index);
         let gaps = self.gaps.load(Ordering::Relaxed);
         if index != last + 1 && (!gaps || index <= last) {
@@ -92,14 +92,14 @@ impl Book {
 /// A running server process and its control connection.
 struct Process {
     child: Child,
-    orders: TcpStream,
+    requests: TcpStream,
     answers: BufReader<TcpStream>,
 }
 
 impl Process {
     /// Sends a control request and returns the response, or `None` if the process has exited.
-    fn ask(&mut self, order: &str) -> Option<String> {
-        self.orders.write_all(format!("{order}\n").as_bytes()).ok()?;
+    fn ask(&mut self, request: &str) -> Option<String> {
+        self.requests.write_all(format!("{request}\n").as_bytes()).ok()?;
         let mut answer = String::new();
         self.answers.read_line(&mut answer).ok().filter(|len| *len > 0)?;
         Some(answer.trim_end().to_owned())
@@ -115,9 +115,9 @@ impl Drop for Process {
 }
 
 /// The state of a server, whether or not its process is running.
-struct Seat {
+struct Server {
     process: Mutex<Option<Process>>,
-    shelf: Arc<Mutex<Applied>>,
+    applied_log: Arc<Mutex<Applied>>,
     joins: bool,
 }
 
@@ -125,16 +125,16 @@ struct Seat {
 pub(crate) struct Processes {
     dir: TempDir,
     net: Net,
-    seats: Vec<Seat>,
+    servers: Vec<Server>,
     /// The proxy address at which peers reach each node.
-    places: BTreeMap<NodeId, SocketAddr>,
+    addresses: BTreeMap<NodeId, SocketAddr>,
     listener: TcpListener,
     config: Config,
     compaction: Compaction,
     scale: u32,
     began: Instant,
     rng: Rng,
-    book: Book,
+    checker: Checker,
     /// Records the injected faults for the timeline of a failed test.
     tracer: Tracer,
 }
@@ -163,22 +163,22 @@ impl Processes {
         let mut cluster = Self {
             dir,
             net: Net::new(scale, seed),
-            seats: Vec::new(),
-            places: BTreeMap::new(),
+            servers: Vec::new(),
+            addresses: BTreeMap::new(),
             listener,
             config,
             compaction,
             scale,
             began: Instant::now(),
             rng: Rng::new(seed),
-            book: Book::default(),
+            checker: Checker::default(),
             tracer,
         };
         for server in 0..size {
-            cluster.places.insert(id(server), cluster.net.place()?);
+            cluster.addresses.insert(id(server), cluster.net.proxy()?);
         }
         for _ in 0..size {
-            cluster.sit(false)?;
+            cluster.add_server(false)?;
         }
         cluster.began = Instant::now();
         Ok(cluster)
@@ -193,28 +193,28 @@ impl Processes {
     /// of them.
     pub(super) fn fail(self, test: &str, to: &std::path::Path) -> io::Result<String> {
         self.tracer.note(0, || What::mark("fail", test.to_owned()));
-        for server in 0..self.seats.len() {
+        for server in 0..self.servers.len() {
             self.net.set_target(id(server), None);
-            drop(lock(&self.seats[server].process).take());
+            drop(lock(&self.servers[server].process).take());
         }
         keep(self.dir.path(), to)
     }
 
-    fn tell(&self, what: &'static str, server: usize) {
+    fn trace_fault(&self, what: &'static str, server: usize) {
         self.tracer.note(0, || What::fault(what, [id(server)]));
     }
 
-    fn sit(&mut self, joins: bool) -> io::Result<usize> {
-        let server = self.seats.len();
-        let shelf = Arc::default();
-        self.seats.push(Seat { process: Mutex::new(None), shelf, joins });
+    fn add_server(&mut self, joins: bool) -> io::Result<usize> {
+        let server = self.servers.len();
+        let applied_log = Arc::default();
+        self.servers.push(Server { process: Mutex::new(None), applied_log, joins });
         self.launch(server)?;
         Ok(server)
     }
 
     /// Starts the process of a server.
     fn launch(&mut self, server: usize) -> io::Result<()> {
-        let birth = Birth {
+        let server_args = ServerArgs {
             control: self.listener.local_addr()?,
             id: id(server),
             tick: self.config.tick / self.scale,
@@ -222,41 +222,41 @@ impl Processes {
             election_ticks: (self.config.election_ticks_min, self.config.election_ticks_max),
             snapshot_every_bytes: self.compaction.every_bytes,
             keep_behind: self.compaction.keep_behind,
-            joining: self.seats[server].joins,
-            peers: self.places.clone(),
+            joining: self.servers[server].joins,
+            peers: self.addresses.clone(),
         };
         let dir = self.dir.path().join(id(server).to_string());
         let errors = fs::File::create(self.dir.path().join(format!("{}.err", id(server))))?;
         let mut child = Command::new(env::current_exe()?)
             .args(["--exact", TEST, "--ignored", "--nocapture"])
-            .env(BIRTH, birth.encode())
+            .env(SERVER_ARGS, server_args.encode())
             .env(DIR, dir)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(errors)
             .spawn()?;
         let control = self.accept(&mut child, "control")?;
-        let told = self.accept(&mut child, "applied")?;
-        let shelf = Arc::<Mutex<Applied>>::default();
-        let (book, of_thread) = (self.book.clone(), Arc::clone(&shelf));
-        thread::spawn(move || book.read(told, &of_thread));
-        control.set_read_timeout(Some(START.max(ANSWER)))?;
+        let reports = self.accept(&mut child, "applied")?;
+        let applied_log = Arc::<Mutex<Applied>>::default();
+        let (checker, of_thread) = (self.checker.clone(), Arc::clone(&applied_log));
+        thread::spawn(move || checker.read(reports, &of_thread));
+        control.set_read_timeout(Some(START_TIMEOUT.max(RESPONSE_TIMEOUT)))?;
         let mut process =
-            Process { child, orders: control.try_clone()?, answers: BufReader::new(control) };
+            Process { child, requests: control.try_clone()?, answers: BufReader::new(control) };
         let mut target = String::new();
         process.answers.read_line(&mut target)?;
-        let target = target.trim_end().parse().map_err(|_| self.why_not(server))?;
+        let target = target.trim_end().parse().map_err(|_| self.exit_error(server))?;
         self.net.set_target(id(server), Some(target));
-        let seat = &mut self.seats[server];
-        seat.shelf = shelf;
-        *lock(&seat.process) = Some(process);
+        let slot = &mut self.servers[server];
+        slot.applied_log = applied_log;
+        *lock(&slot.process) = Some(process);
         Ok(())
     }
 
     /// Returns an error that contains the server's standard error output.
-    fn why_not(&self, server: usize) -> io::Error {
-        let said = fs::read_to_string(self.dir.path().join(format!("{}.err", id(server))));
-        io::Error::other(format!("server {server} did not start: {said:?}"))
+    fn exit_error(&self, server: usize) -> io::Error {
+        let stderr_text = fs::read_to_string(self.dir.path().join(format!("{}.err", id(server))));
+        io::Error::other(format!("server {server} did not start: {stderr_text:?}"))
     }
 
     /// Accepts the child's next connection, whose first line must be `expected`.
@@ -275,7 +275,7 @@ impl Processes {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
-            if began.elapsed() > START || child.try_wait()?.is_some() {
+            if began.elapsed() > START_TIMEOUT || child.try_wait()?.is_some() {
                 child.kill()?;
                 child.wait()?;
                 return Err(io::Error::other("a server did not start"));
@@ -285,15 +285,19 @@ impl Processes {
     }
 
     /// Sends a control request and returns the response, or `None` if the server is down.
-    fn ask(&self, server: usize, order: &str) -> Option<String> {
-        let mut process = lock(&self.seats[server].process);
-        let answer = process.as_mut()?.ask(order);
-        assert!(answer.is_some(), "server {server} ended by itself: {}", self.why_not(server));
+    fn ask(&self, server: usize, request: &str) -> Option<String> {
+        let mut process = lock(&self.servers[server].process);
+        let answer = process.as_mut()?.ask(request);
+        assert!(
+            answer.is_some(),
+            "server {server} exited unexpectedly: {}",
+            self.exit_error(server)
+        );
         answer
     }
 
     /// Returns the term, 1 if the server is a leader, the snapshot index and the log size in bytes.
-    fn look(&self, server: usize) -> Option<[u64; 4]> {
+    fn status(&self, server: usize) -> Option<[u64; 4]> {
         let answer = self.ask(server, "state")?;
         let mut words = answer.splitn(5, ' ');
         let mut numbers = [0; 4];
@@ -308,7 +312,7 @@ impl Processes {
 
 impl Servers for Processes {
     fn size(&self) -> usize {
-        self.seats.len()
+        self.servers.len()
     }
 
     fn now(&self) -> u64 {
@@ -318,7 +322,7 @@ impl Servers for Processes {
 
     fn sleep(&mut self, millis: u64) {
         thread::sleep(Duration::from_millis(millis) / self.scale);
-        if let Some(breach) = &*lock(&self.book.breach) {
+        if let Some(breach) = &*lock(&self.checker.breach) {
             panic!("{breach}");
         }
     }
@@ -329,14 +333,14 @@ impl Servers for Processes {
 
     fn connect(&mut self, server: usize) {
         if !self.is_connected(server) {
-            self.tell("connect", server);
+            self.trace_fault("connect", server);
         }
         self.net.connect(id(server));
     }
 
     fn disconnect(&mut self, server: usize) {
         if self.is_connected(server) {
-            self.tell("disconnect", server);
+            self.trace_fault("disconnect", server);
         }
         self.net.disconnect(id(server));
     }
@@ -372,26 +376,26 @@ impl Servers for Processes {
 
     fn crash(&mut self, server: usize) {
         if self.is_up(server) {
-            self.tell("crash", server);
+            self.trace_fault("crash", server);
         }
         self.net.set_target(id(server), None);
-        drop(lock(&self.seats[server].process).take());
+        drop(lock(&self.servers[server].process).take());
     }
 
     fn restart(&mut self, server: usize) {
         if !self.is_up(server) {
-            self.tell("restart", server);
+            self.trace_fault("restart", server);
             let started = self.launch(server);
             started.unwrap_or_else(|error| panic!("server {server} does not start: {error}"));
         }
     }
 
     fn is_up(&self, server: usize) -> bool {
-        lock(&self.seats[server].process).is_some()
+        lock(&self.servers[server].process).is_some()
     }
 
     fn state(&self, server: usize) -> Option<(Term, bool)> {
-        self.look(server).map(|[term, leads, ..]| (term, leads == 1))
+        self.status(server).map(|[term, leads, ..]| (term, leads == 1))
     }
 
     fn submit(&mut self, server: usize, command: &[u8]) -> Option<(Index, Term)> {
@@ -401,36 +405,36 @@ impl Servers for Processes {
     }
 
     fn applied(&self, server: usize, index: Index) -> Option<Bytes> {
-        lock(&self.seats[server].shelf).get(&index).cloned()
+        lock(&self.servers[server].applied_log).get(&index).cloned()
     }
 
     fn last_applied(&self, server: usize) -> Index {
-        lock(&self.seats[server].shelf).keys().next_back().copied().unwrap_or(0)
+        lock(&self.servers[server].applied_log).keys().next_back().copied().unwrap_or(0)
     }
 
     fn state_size(&self, server: usize) -> u64 {
-        self.look(server).map_or(0, |[.., bytes]| bytes + 24)
+        self.status(server).map_or(0, |[.., bytes]| bytes + 24)
     }
 
     fn snapshot(&self, server: usize) -> Index {
-        self.look(server).map_or(0, |[_, _, snapshot, _]| snapshot)
+        self.status(server).map_or(0, |[_, _, snapshot, _]| snapshot)
     }
 
     fn join(&mut self) -> usize {
-        self.book.gaps.store(true, Ordering::Relaxed);
-        let place = self.net.place().expect("a port is free");
-        self.places.insert(id(self.seats.len()), place);
-        self.sit(true).expect("a new server starts")
+        self.checker.gaps.store(true, Ordering::Relaxed);
+        let proxy = self.net.proxy().expect("a port is free");
+        self.addresses.insert(id(self.servers.len()), proxy);
+        self.add_server(true).expect("a new server starts")
     }
 
     fn add(&mut self, leader: usize, server: usize) {
-        self.book.gaps.store(true, Ordering::Relaxed);
-        let place = self.places[&id(server)];
-        self.ask(leader, &format!("add {} {place}", id(server)));
+        self.checker.gaps.store(true, Ordering::Relaxed);
+        let proxy = self.addresses[&id(server)];
+        self.ask(leader, &format!("add {} {proxy}", id(server)));
     }
 
     fn remove(&mut self, leader: usize, server: usize) {
-        self.book.gaps.store(true, Ordering::Relaxed);
+        self.checker.gaps.store(true, Ordering::Relaxed);
         self.ask(leader, &format!("remove {}", id(server)));
     }
 

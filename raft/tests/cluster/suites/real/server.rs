@@ -32,7 +32,7 @@ use hardlog_raft::{
 /// Bytes of a segment.
 const SEGMENT: u64 = 1 << 20;
 /// The environment variable that holds the server's encoded arguments.
-pub(super) const BIRTH: &str = "HARDLOG_SUITE_SERVER";
+pub(super) const SERVER_ARGS: &str = "HARDLOG_SUITE_SERVER";
 /// The environment variable that holds the server's directory.
 pub(super) const DIR: &str = "HARDLOG_SUITE_DIR";
 /// The name of the test that runs the server.
@@ -40,7 +40,7 @@ pub(super) const TEST: &str = "suites::real::server::a_server_runs_until_it_is_k
 
 /// A server's startup arguments, encoded as one line of numbers and addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Birth {
+pub(super) struct ServerArgs {
     pub(super) control: SocketAddr,
     pub(super) id: NodeId,
     pub(super) tick: Duration,
@@ -52,7 +52,7 @@ pub(super) struct Birth {
     pub(super) peers: BTreeMap<NodeId, SocketAddr>,
 }
 
-impl Birth {
+impl ServerArgs {
     pub(super) fn encode(&self) -> String {
         let mut line = format!(
             "{} {} {} {} {} {} {} {} {}",
@@ -67,7 +67,7 @@ impl Birth {
             u8::from(self.joining),
         );
         for (id, address) in &self.peers {
-            write!(line, " {id} {address}").expect("a string takes all");
+            write!(line, " {id} {address}").expect("writing to a string cannot fail");
         }
         line
     }
@@ -77,7 +77,7 @@ impl Birth {
             words.next()?.parse().ok()
         }
         let words = &mut line.split_whitespace();
-        let mut birth = Self {
+        let mut server_args = Self {
             control: next(words)?,
             id: next(words)?,
             tick: Duration::from_micros(next(words)?),
@@ -89,9 +89,9 @@ impl Birth {
             peers: BTreeMap::new(),
         };
         while let Some(id) = next(words) {
-            birth.peers.insert(id, next(words)?);
+            server_args.peers.insert(id, next(words)?);
         }
-        Some(birth)
+        Some(server_args)
     }
 
     fn config(&self, dir: PathBuf, listener: TcpListener) -> io::Result<NodeConfig> {
@@ -126,7 +126,7 @@ impl Birth {
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes all");
+        write!(text, "{byte:02x}").expect("writing to a string cannot fail");
         text
     })
 }
@@ -138,23 +138,23 @@ pub(super) fn unhex(text: &str) -> Option<Bytes> {
 }
 
 /// A state machine that stores its commands and reports each to the test.
-struct Teller {
+struct Reporter {
     applied: BTreeMap<u64, Bytes>,
     to: BufWriter<TcpStream>,
 }
 
-impl Teller {
-    fn tell(&mut self, what: &str) {
+impl Reporter {
+    fn report(&mut self, what: &str) {
         // Ignore errors, because the test may have finished.
         let _over = self.to.write_all(what.as_bytes()).and_then(|()| self.to.flush());
     }
 }
 
-impl StateMachine for Teller {
+impl StateMachine for Reporter {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
         let line = |command: &Command| format!("a {} {}\n", command.index, hex(&command.data));
         let text: String = commands.iter().map(line).collect();
-        self.tell(&text);
+        self.report(&text);
         let own = |command: &Command| (command.index, Bytes::copy_from_slice(&command.data));
         self.applied.extend(commands.iter().map(own));
         commands.iter().map(|_| Bytes::new()).collect()
@@ -173,7 +173,7 @@ impl StateMachine for Teller {
         };
         let entries: Option<BTreeMap<_, _>> = text.lines().map(entry).collect();
         self.applied = entries.ok_or(io::ErrorKind::InvalidData)?;
-        self.tell(&format!("c\n{text}"));
+        self.report(&format!("c\n{text}"));
         Ok(())
     }
 }
@@ -186,35 +186,36 @@ impl FrozenSnapshot for Frozen {
     }
 }
 
-fn serve(birth: &Birth, dir: PathBuf) -> io::Result<()> {
-    let mut control = TcpStream::connect(birth.control)?;
+fn serve(server_args: &ServerArgs, dir: PathBuf) -> io::Result<()> {
+    let mut control = TcpStream::connect(server_args.control)?;
     control.set_nodelay(true)?;
     control.write_all(b"control\n")?;
-    let mut told = TcpStream::connect(birth.control)?;
-    told.set_nodelay(true)?;
-    told.write_all(b"applied\n")?;
+    let mut reports = TcpStream::connect(server_args.control)?;
+    reports.set_nodelay(true)?;
+    reports.write_all(b"applied\n")?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
-    let machine = Teller { applied: BTreeMap::new(), to: BufWriter::new(told) };
-    let node = Node::start(birth.config(dir, listener)?, machine).map_err(io::Error::other)?;
+    let machine = Reporter { applied: BTreeMap::new(), to: BufWriter::new(reports) };
+    let node =
+        Node::start(server_args.config(dir, listener)?, machine).map_err(io::Error::other)?;
     let handle = node.handle();
     writeln!(control, "{address}")?;
-    let mut orders = BufReader::new(control.try_clone()?);
+    let mut requests = BufReader::new(control.try_clone()?);
     let mut line = String::new();
     loop {
         line.clear();
-        if orders.read_line(&mut line)? == 0 {
+        if requests.read_line(&mut line)? == 0 {
             // The test has finished. Skip a clean shutdown, because the directory is discarded.
             exit(0);
         }
-        let answer = obey(&handle, line.trim_end()).unwrap_or_else(|| "what?".to_owned());
+        let answer = execute(&handle, line.trim_end()).unwrap_or_else(|| "what?".to_owned());
         control.write_all(format!("{answer}\n").as_bytes())?;
     }
 }
 
 /// Executes a control request and returns the response.
-fn obey(handle: &Handle, order: &str) -> Option<String> {
-    let (verb, rest) = order.split_once(' ').unwrap_or((order, ""));
+fn execute(handle: &Handle, request: &str) -> Option<String> {
+    let (verb, rest) = request.split_once(' ').unwrap_or((request, ""));
     Some(match verb {
         "state" => {
             let status = handle.status();
@@ -255,22 +256,23 @@ fn submit(handle: &Handle, command: Bytes) -> String {
 }
 
 #[test]
-#[ignore = "it is a server; the suites in real time start it as a process of its own"]
+#[ignore = "the real-time suites start this server as a separate process"]
 fn a_server_runs_until_it_is_killed() {
-    let Ok(birth) = env::var(BIRTH) else { return };
-    let birth = Birth::decode(&birth).expect("a line that another process of this test wrote");
+    let Ok(server_args) = env::var(SERVER_ARGS) else { return };
+    let server_args =
+        ServerArgs::decode(&server_args).expect("a line that another process of this test wrote");
     let dir = env::var_os(DIR).expect("a directory").into();
     // The test has exited or the node failed to start. In the latter case, the test reports it.
-    if let Err(error) = serve(&birth, dir) {
-        eprintln!("server {}: {error}", birth.id);
+    if let Err(error) = serve(&server_args, dir) {
+        eprintln!("server {}: {error}", server_args.id);
         exit(1);
     }
 }
 
 #[test]
-fn what_a_server_is_told_comes_back() {
+fn server_arguments_round_trip() {
     let address = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-    let birth = Birth {
+    let server_args = ServerArgs {
         control: address(1),
         id: 2,
         tick: Duration::from_micros(6666),
@@ -281,8 +283,8 @@ fn what_a_server_is_told_comes_back() {
         joining: true,
         peers: [(1, address(7)), (2, address(8))].into(),
     };
-    assert_eq!(Birth::decode(&birth.encode()), Some(birth));
-    assert_eq!(Birth::decode("127.0.0.1:1 2 3"), None);
+    assert_eq!(ServerArgs::decode(&server_args.encode()), Some(server_args));
+    assert_eq!(ServerArgs::decode("127.0.0.1:1 2 3"), None);
     assert_eq!(unhex(&hex(&[0, 255, 16])).as_deref(), Some(&[0, 255, 16][..]));
     assert_eq!(unhex("0g"), None);
 }

@@ -22,7 +22,7 @@ use hardlog_raft::{
 };
 
 /// The time limit for a response.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Bytes of a segment.
 const SEGMENT: u64 = 1 << 20;
@@ -34,10 +34,10 @@ struct Doubler(Answers);
 
 impl StateMachine for Doubler {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut results = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let double = |command: &Command| {
             let number = command.data.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-            said.push(number.wrapping_mul(2));
+            results.push(number.wrapping_mul(2));
             Bytes::copy_from_slice(&number.wrapping_mul(2).to_le_bytes())
         };
         commands.iter().map(double).collect()
@@ -83,7 +83,7 @@ fn call(server: &Handle, number: u64) -> Result<u64, ProposeError> {
     let (answer, answered) = channel();
     let number = Bytes::copy_from_slice(&number.to_le_bytes());
     server.propose(number, move |result| drop(answer.send(result)));
-    let bytes = match answered.recv_timeout(PATIENCE) {
+    let bytes = match answered.recv_timeout(TIMEOUT) {
         Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => panic!("no answer"),
         Ok(answer) => answer?,
     };
@@ -93,7 +93,7 @@ fn call(server: &Handle, number: u64) -> Result<u64, ProposeError> {
 /// Tries each server until the leader responds.
 fn ask(servers: &[Handle], number: u64) -> u64 {
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < TIMEOUT {
         for server in servers {
             match call(server, number) {
                 Ok(answer) => return answer,
@@ -103,7 +103,7 @@ fn ask(servers: &[Handle], number: u64) -> u64 {
         }
         thread::sleep(Duration::from_millis(10));
     }
-    panic!("nobody leads");
+    panic!("no leader was elected");
 }
 
 #[test]
@@ -111,12 +111,12 @@ fn test_server_client() {
     let dir = tempfile::tempdir().expect("a directory");
     let bind = |_| TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let listeners: Vec<TcpListener> = (0..5).map(bind).collect();
-    let said: BTreeMap<NodeId, Answers> = (1..=5).map(|id| (id, Answers::default())).collect();
-    let start = |(id, said): (&NodeId, &Answers)| {
+    let results: BTreeMap<NodeId, Answers> = (1..=5).map(|id| (id, Answers::default())).collect();
+    let start = |(id, results): (&NodeId, &Answers)| {
         let config = config(*id, dir.path(), &listeners);
-        Node::start(config, Doubler(Arc::clone(said))).expect("a server starts")
+        Node::start(config, Doubler(Arc::clone(results))).expect("a server starts")
     };
-    let nodes: Vec<Node> = said.iter().map(start).collect();
+    let nodes: Vec<Node> = results.iter().map(start).collect();
     let handles: Vec<Handle> = nodes.iter().map(Node::handle).collect();
     let mut rng = Rng::new(1);
     let mut expected = Vec::new();
@@ -125,14 +125,14 @@ fn test_server_client() {
         assert_eq!(ask(&handles, number), number * 2);
         expected.push(number * 2);
     }
-    for (id, said) in &said {
+    for (id, results) in &results {
         let began = Instant::now();
-        while *said.lock().unwrap_or_else(PoisonError::into_inner) != expected {
-            assert!(began.elapsed() < PATIENCE, "server {id} says something else");
+        while *results.lock().unwrap_or_else(PoisonError::into_inner) != expected {
+            assert!(began.elapsed() < TIMEOUT, "server {id} has different results");
             thread::sleep(Duration::from_millis(5));
         }
     }
     for node in nodes {
-        node.shutdown().expect("it ends in good order");
+        node.shutdown().expect("a clean shutdown");
     }
 }

@@ -25,7 +25,7 @@ use super::store::{Command, Reply, Store};
 use crate::suites::seeds::Simulated;
 
 /// The time after which a clerk tries another server, in milliseconds.
-const PATIENCE: u64 = 300;
+const RETRY_TIMEOUT: u64 = 300;
 /// The delay between a rejection and the next attempt, in milliseconds.
 const PAUSE: u64 = 10;
 /// The time limit for a command while a majority is available, in milliseconds.
@@ -65,14 +65,14 @@ struct Answered {
     result: Result<Bytes, ProposeError>,
 }
 
-enum Parcel {
+enum Packet {
     Request { server: usize, clerk: usize, attempt: u64, bytes: Bytes },
     Answer(Answered),
 }
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Terms {
+pub(super) struct Setup {
     pub(super) servers: usize,
     pub(super) config: Config,
     pub(super) compaction: Compaction,
@@ -81,14 +81,14 @@ pub(super) struct Terms {
 }
 
 /// The servers, the clients and the messages in flight between them.
-pub(super) struct Shop {
+pub(super) struct KvCluster {
     pub(super) lab: Lab,
     clerks: Vec<Clerk>,
     /// Messages in flight, ordered by arrival time.
-    parcels: BTreeMap<(u64, u64), Parcel>,
+    packets: BTreeMap<(u64, u64), Packet>,
     answers: Arc<Mutex<Vec<Answered>>>,
     /// The log index at which each attempt was proposed.
-    places: BTreeMap<u64, u64>,
+    indexes: BTreeMap<u64, u64>,
     numbers: u64,
     unreliable: bool,
     sessions: bool,
@@ -97,15 +97,15 @@ pub(super) struct Shop {
     pub(super) history: Vec<Done>,
 }
 
-impl Simulated for Shop {
+impl Simulated for KvCluster {
     fn lab(&self) -> &Lab {
         &self.lab
     }
 }
 
-impl Shop {
-    pub(super) fn open(terms: Terms, seed: impl Into<Seed>) -> Self {
-        let Terms { servers, config, compaction, sessions } = terms;
+impl KvCluster {
+    pub(super) fn open(setup: Setup, seed: impl Into<Seed>) -> Self {
+        let Setup { servers, config, compaction, sessions } = setup;
         let make = Box::new(move |_| match sessions {
             true => Box::new(Sessions::new(Store::default(), Limits::default())),
             false => Box::new(Store::default()) as Box<dyn StateMachine>,
@@ -113,9 +113,9 @@ impl Shop {
         Self {
             lab: Lab::with_service(servers, config, compaction, seed, make),
             clerks: Vec::new(),
-            parcels: BTreeMap::new(),
+            packets: BTreeMap::new(),
             answers: Arc::default(),
-            places: BTreeMap::new(),
+            indexes: BTreeMap::new(),
             numbers: 0,
             unreliable: false,
             sessions,
@@ -146,7 +146,7 @@ impl Shop {
     pub(super) fn crash(&mut self, server: usize) {
         self.lab.crash(server);
         // Its unsent responses are lost.
-        self.said().retain(|answered| answered.server != server);
+        self.pending_answers().retain(|answered| answered.server != server);
     }
 
     /// Returns the leader with the highest term among the running, connected servers.
@@ -166,25 +166,25 @@ impl Shop {
             }
             self.step();
         }
-        panic!("nobody leads after five seconds");
+        panic!("no leader after five seconds");
     }
 
     // ---- clerks
 
     /// Adds a clerk that tries `servers` in order, and returns its number.
-    pub(super) fn hire(&mut self, servers: impl IntoIterator<Item = usize>) -> usize {
+    pub(super) fn add_clerk(&mut self, servers: impl IntoIterator<Item = usize>) -> usize {
         let servers = servers.into_iter().collect();
         self.clerks.push(Clerk { servers, ..Clerk::default() });
         self.clerks.len() - 1
     }
 
     /// Adds a clerk that tries all servers.
-    pub(super) fn hire_for_all(&mut self) -> usize {
-        self.hire(0..self.lab.size())
+    pub(super) fn add_clerk_for_all(&mut self) -> usize {
+        self.add_clerk(0..self.lab.size())
     }
 
     /// Replaces the clerk's list of servers.
-    pub(super) fn send_on(&mut self, clerk: usize, servers: impl IntoIterator<Item = usize>) {
+    pub(super) fn set_servers(&mut self, clerk: usize, servers: impl IntoIterator<Item = usize>) {
         let clerk = &mut self.clerks[clerk];
         clerk.servers = servers.into_iter().collect();
         clerk.at = 0;
@@ -253,13 +253,13 @@ impl Shop {
         self.deliver();
     }
 
-    fn said(&self) -> std::sync::MutexGuard<'_, Vec<Answered>> {
+    fn pending_answers(&self) -> std::sync::MutexGuard<'_, Vec<Answered>> {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends the servers' pending responses.
     fn collect(&mut self) {
-        let answers = std::mem::take(&mut *self.said());
+        let answers = std::mem::take(&mut *self.pending_answers());
         for answered in answers {
             let server = answered.server;
             let applied = answered.result.is_ok();
@@ -272,27 +272,27 @@ impl Shop {
             }
             let late = self.late_answer.take_if(|(of, _)| applied && *of == server);
             let late = late.map_or(0, |(_, millis)| millis);
-            self.post(Parcel::Answer(answered), late);
+            self.post(Packet::Answer(answered), late);
         }
     }
 
-    fn post(&mut self, parcel: Parcel, late: u64) {
+    fn post(&mut self, packet: Packet, late: u64) {
         let lost = self.unreliable && self.lab.random(10) == 0;
         let delay = if self.unreliable { self.lab.random(27) } else { 0 };
         if !lost {
             self.numbers += 1;
-            self.parcels.insert((self.lab.now() + delay + late, self.numbers), parcel);
+            self.packets.insert((self.lab.now() + delay + late, self.numbers), packet);
         }
     }
 
     fn deliver(&mut self) {
-        let later = self.parcels.split_off(&(self.lab.now() + 1, 0));
-        for (_, parcel) in std::mem::replace(&mut self.parcels, later) {
-            match parcel {
-                Parcel::Request { server, clerk, attempt, bytes } => {
+        let later = self.packets.split_off(&(self.lab.now() + 1, 0));
+        for (_, packet) in std::mem::replace(&mut self.packets, later) {
+            match packet {
+                Packet::Request { server, clerk, attempt, bytes } => {
                     self.serve(server, clerk, attempt, &bytes);
                 }
-                Parcel::Answer(answered) => self.answer(answered),
+                Packet::Answer(answered) => self.answer(answered),
             }
         }
     }
@@ -307,10 +307,10 @@ impl Shop {
             answers.lock().unwrap_or_else(PoisonError::into_inner).push(answered);
         };
         match self.lab.propose(server, bytes, done) {
-            Some((index, _)) => drop(self.places.insert(attempt, index)),
+            Some((index, _)) => drop(self.indexes.insert(attempt, index)),
             None => {
                 let result = Err(ProposeError::NotLeader { leader: None });
-                self.post(Parcel::Answer(Answered { server, clerk, attempt, result }), 0);
+                self.post(Packet::Answer(Answered { server, clerk, attempt, result }), 0);
             }
         }
     }
@@ -319,7 +319,7 @@ impl Shop {
         let now = self.lab.now();
         let sessions = self.sessions;
         let clerk = &mut self.clerks[number];
-        if clerk.attempt.is_some_and(|(_, sent)| now > sent + PATIENCE) {
+        if clerk.attempt.is_some_and(|(_, sent)| now > sent + RETRY_TIMEOUT) {
             clerk.ask_another(now);
         }
         if clerk.attempt.is_some() || now < clerk.next_at {
@@ -338,12 +338,12 @@ impl Shop {
         let attempt = self.numbers;
         clerk.attempt = Some((attempt, now));
         let server = clerk.servers[clerk.at];
-        self.post(Parcel::Request { server, clerk: number, attempt, bytes }, 0);
+        self.post(Packet::Request { server, clerk: number, attempt, bytes }, 0);
     }
 
     fn answer(&mut self, answered: Answered) {
         let now = self.lab.now();
-        let place = self.places.remove(&answered.attempt);
+        let proposed_at = self.indexes.remove(&answered.attempt);
         let clerk = &mut self.clerks[answered.clerk];
         if clerk.attempt.is_none_or(|(attempt, _)| attempt != answered.attempt) {
             return;
@@ -361,11 +361,11 @@ impl Shop {
                 return;
             }
             (true, Ok(Answer::Reply(reply))) => reply,
-            (true, other) => panic!("{other:?} to a client that is remembered"),
+            (true, other) => panic!("unexpected {other:?} for a live session"),
         };
         let reply = Reply::decode(&bytes).expect("a reply of this service");
-        let (command, began) = clerk.task.take().expect("whoever waits has a task");
-        let duplicate = place.is_some_and(|place| place != reply.index);
+        let (command, began) = clerk.task.take().expect("a waiting clerk has a task");
+        let duplicate = proposed_at.is_some_and(|proposed_at| proposed_at != reply.index);
         let done = Done { clerk: answered.clerk, began, ended: now, command, reply, duplicate };
         clerk.done = Some(done.clone());
         self.history.push(done);
