@@ -25,12 +25,12 @@ const ACK: &str = env!("CARGO_BIN_EXE_ack");
 /// How long to keep killing the program. A slow machine may need longer.
 const KILLING: Duration = Duration::from_secs(8);
 
-struct Rig {
+struct Harness {
     dir: PathBuf,
     acks: PathBuf,
 }
 
-impl Rig {
+impl Harness {
     fn new(name: &str) -> Self {
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ack").join(name);
         let _ = fs::remove_dir_all(&root);
@@ -57,8 +57,8 @@ impl Rig {
         let mut command = Command::new(ACK);
         command.arg("check").arg(dir).arg("--acks").arg(&self.acks);
         let output = command.output().unwrap();
-        let told = String::from_utf8_lossy(&output.stdout).into_owned();
-        (output.status.code().unwrap_or(-1), told + &said(&output))
+        let acked_lines = String::from_utf8_lossy(&output.stdout).into_owned();
+        (output.status.code().unwrap_or(-1), acked_lines + &said(&output))
     }
 
     fn check(&self) -> (i32, String) {
@@ -66,7 +66,7 @@ impl Rig {
     }
 
     /// Checks a copy, so that the next run finds the directory unmodified. Returns the last step.
-    fn holds(&self, when: &str) -> u64 {
+    fn assert_consistent(&self, when: &str) -> u64 {
         let copy = self.dir.with_extension("checked");
         let _ = fs::remove_dir_all(&copy);
         copy_dir(&self.dir, &copy);
@@ -119,38 +119,38 @@ fn unacknowledged(segment: &[u8], acked: u64, seed: u64) -> Option<usize> {
 /// Every second kill is followed by a torn write, which zeroes or truncates the file from within
 /// the last batch. Only an unacknowledged batch is torn.
 #[test]
-fn nothing_acknowledged_is_lost_by_kills_and_torn_writes() {
+fn acknowledged_writes_survive_kills_and_torn_writes() {
     let seed = 0x5EED_0FAC_CA11_0001;
-    let rig = Rig::new("kills");
+    let harness = Harness::new("kills");
     let mut rng = Rng::new(seed);
     let (begun, mut torn, mut rounds, mut step) = (Instant::now(), 0, 0, 0);
-    fs::write(&rig.acks, "").unwrap();
-    let is_enough = |torn| rig.lines() > 100 && torn > 0;
+    fs::write(&harness.acks, "").unwrap();
+    let is_enough = |torn| harness.lines() > 100 && torn > 0;
     while begun.elapsed() < KILLING || !is_enough(torn) && begun.elapsed() < 10 * KILLING {
-        let before = rig.lines();
-        let mut child = rig.start(1_000_000, seed).spawn().unwrap();
+        let before = harness.lines();
+        let mut child = harness.start(1_000_000, seed).spawn().unwrap();
         // One run in three may be killed during its open. The others first make some progress.
         let due = Instant::now() + Duration::from_secs(5);
-        while rounds % 3 != 0 && rig.lines() < before + 5 && Instant::now() < due {
+        while rounds % 3 != 0 && harness.lines() < before + 5 && Instant::now() < due {
             sleep(Duration::from_millis(1));
         }
         sleep(Duration::from_millis(rng.next_u64() % 100));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
         assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
-        let acked = step + (rig.lines() - before) as u64;
-        if let Some(path) = rig.segments().pop().filter(|_| rounds % 2 == 1) {
-            let end = rig.end_of(&path);
+        let acked = step + (harness.lines() - before) as u64;
+        if let Some(path) = harness.segments().pop().filter(|_| rounds % 2 == 1) {
+            let end = harness.end_of(&path);
             torn += usize::from(tear((&path, end), acked, seed, &mut rng));
         }
         rounds += 1;
-        if rig.dir.exists() && rig.lines() > 0 {
-            step = rig.holds(&format!("round {rounds}, step {acked}, seed {seed}"));
+        if harness.dir.exists() && harness.lines() > 0 {
+            step = harness.assert_consistent(&format!("round {rounds}, step {acked}, seed {seed}"));
             assert!(step >= acked, "{step} of {acked} steps");
         }
     }
-    println!("{rounds} kills, {torn} torn writes, {step} steps, {} lines", rig.lines());
-    assert!(is_enough(torn), "{} lines, {torn} torn", rig.lines());
+    println!("{rounds} kills, {torn} torn writes, {step} steps, {} lines", harness.lines());
+    assert!(is_enough(torn), "{} lines, {torn} torn", harness.lines());
 }
 
 fn tear((path, end): (&Path, Option<usize>), acked: u64, seed: u64, rng: &mut Rng) -> bool {
@@ -168,59 +168,59 @@ fn tear((path, end): (&Path, Option<usize>), acked: u64, seed: u64, rng: &mut Rn
 }
 
 #[test]
-fn a_run_goes_on_where_the_log_ends_and_the_lines_name_every_kind_of_step() {
-    let rig = Rig::new("goes-on");
+fn a_run_resumes_at_the_end_of_the_log_and_prints_every_kind_of_step() {
+    let harness = Harness::new("goes-on");
     for _ in 0..4 {
-        rig.run(100, 7);
-        rig.holds("between runs");
+        harness.run(100, 7);
+        harness.assert_consistent("between runs");
     }
-    assert_eq!(rig.lines(), 400);
-    let lines = fs::read_to_string(&rig.acks).unwrap();
+    assert_eq!(harness.lines(), 400);
+    let lines = fs::read_to_string(&harness.acks).unwrap();
     for kind in ["append ", "vote ", "trim-tail ", "snapshot ", "trim-prefix "] {
         assert!(lines.lines().any(|line| line.starts_with(kind)), "no {kind} in\n{lines}");
     }
-    let once = Rig::new("at-once");
+    let once = Harness::new("at-once");
     once.run(400, 7);
     assert_eq!(fs::read_to_string(&once.acks).unwrap(), lines, "restarts changed the steps");
 }
 
 #[test]
-fn a_line_that_was_cut_off_does_not_count_and_a_whole_one_does() {
-    let rig = Rig::new("cut-line");
-    rig.run(50, 1);
+fn check_ignores_a_partial_last_line() {
+    let harness = Harness::new("cut-line");
+    harness.run(50, 1);
     let append = |text: &str| {
-        let mut file = OpenOptions::new().append(true).open(&rig.acks).unwrap();
+        let mut file = OpenOptions::new().append(true).open(&harness.acks).unwrap();
         file.write_all(text.as_bytes()).unwrap();
     };
     append("append 99999 te");
-    rig.holds("with half a line");
+    harness.assert_consistent("with half a line");
     append("rm 9\n");
-    let (code, said) = rig.check();
+    let (code, said) = harness.check();
     assert_eq!(code, 1, "{said}");
     assert!(said.contains("append 99999"), "{said}");
 }
 
 #[test]
-fn what_was_put_back_to_an_older_copy_is_found_to_be_lost() {
-    let rig = Rig::new("put-back");
-    rig.run(60, 1);
-    let copy = rig.dir.with_extension("copy");
-    copy_dir(&rig.dir, &copy);
-    rig.run(60, 1);
-    rig.holds("before");
-    fs::remove_dir_all(&rig.dir).unwrap();
-    fs::rename(&copy, &rig.dir).unwrap();
-    assert_eq!(rig.check().0, 1);
-    fs::remove_dir_all(&rig.dir).unwrap();
-    assert_eq!(rig.check().0, 1, "a deleted log must fail the check");
+fn check_detects_a_rolled_back_directory() {
+    let harness = Harness::new("put-back");
+    harness.run(60, 1);
+    let copy = harness.dir.with_extension("copy");
+    copy_dir(&harness.dir, &copy);
+    harness.run(60, 1);
+    harness.assert_consistent("before");
+    fs::remove_dir_all(&harness.dir).unwrap();
+    fs::rename(&copy, &harness.dir).unwrap();
+    assert_eq!(harness.check().0, 1);
+    fs::remove_dir_all(&harness.dir).unwrap();
+    assert_eq!(harness.check().0, 1, "a deleted log must fail the check");
 }
 
 #[test]
-fn damage_of_what_was_durable_is_called_corrupt() {
-    let rig = Rig::new("damage");
-    rig.run(150, 1);
-    let (path, end) = (rig.segments().into_iter().rev())
-        .map(|path| (path.clone(), rig.end_of(&path).unwrap()))
+fn damage_to_durable_data_is_reported_as_corruption() {
+    let harness = Harness::new("damage");
+    harness.run(150, 1);
+    let (path, end) = (harness.segments().into_iter().rev())
+        .map(|path| (path.clone(), harness.end_of(&path).unwrap()))
         .find(|(_, end)| *end > 24 << 10)
         .unwrap();
     let mut bytes = fs::read(&path).unwrap();
@@ -229,61 +229,62 @@ fn damage_of_what_was_durable_is_called_corrupt() {
     let harmed = bytes[middle..middle + 3000].iter_mut().filter(|b| **b != 0);
     harmed.for_each(|b| *b ^= 0x55);
     fs::write(&path, bytes).unwrap();
-    let (code, said) = rig.check();
+    let (code, said) = harness.check();
     assert_eq!(code, 10, "{said}");
-    let output = rig.start(10, 1).output().unwrap();
+    let output = harness.start(10, 1).output().unwrap();
     assert_eq!(output.status.code(), Some(10), "{}", self::said(&output));
 }
 
 /// The corruption is detected in `std::io::Read`, which cannot return a `hardlog::Error` directly.
 #[test]
-fn a_snapshot_that_has_rotted_is_called_corrupt() {
-    let rig = Rig::new("snapshot");
-    rig.run(150, 1);
-    let found = fs::read_dir(rig.dir.join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
+fn a_damaged_snapshot_is_reported_as_corruption() {
+    let harness = Harness::new("snapshot");
+    harness.run(150, 1);
+    let found =
+        fs::read_dir(harness.dir.join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
     let newest = found.filter(|path| path.extension().is_some_and(|e| e == "snap")).max();
     let path = newest.expect("the steps take snapshots");
     let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0x10;
     fs::write(&path, bytes).unwrap();
-    let (code, said) = rig.check();
+    let (code, said) = harness.check();
     assert_eq!(code, 10, "{said}");
     assert!(said.contains("the snapshot is damaged"), "{said}");
 }
 
 #[test]
-fn a_log_begins_where_nothing_or_only_the_leavings_of_a_creation_are() {
-    for leavings in [&[][..], &["tmp"], &["tmp", "snapshots", "quarantine"]] {
-        let rig = Rig::new("begins");
-        fs::create_dir(&rig.dir).unwrap();
-        for name in leavings {
-            fs::create_dir(rig.dir.join(name)).unwrap();
+fn a_log_is_created_in_an_empty_or_partly_created_directory() {
+    for leftovers in [&[][..], &["tmp"], &["tmp", "snapshots", "quarantine"]] {
+        let harness = Harness::new("begins");
+        fs::create_dir(&harness.dir).unwrap();
+        for name in leftovers {
+            fs::create_dir(harness.dir.join(name)).unwrap();
         }
-        if !leavings.is_empty() {
-            fs::write(rig.dir.join("LOCK"), "").unwrap();
-            fs::write(rig.dir.join("tmp/00000000000000000001.wal"), "half a segment").unwrap();
+        if !leftovers.is_empty() {
+            fs::write(harness.dir.join("LOCK"), "").unwrap();
+            fs::write(harness.dir.join("tmp/00000000000000000001.wal"), "half a segment").unwrap();
         }
-        rig.run(20, 1);
-        rig.holds("begun");
+        harness.run(20, 1);
+        harness.assert_consistent("begun");
     }
 }
 
 #[test]
-fn a_failure_of_the_disk_or_of_the_listener_is_a_message_and_no_panic() {
-    let rig = Rig::new("failures");
-    fs::write(&rig.dir, "a file where the directory should be").unwrap();
-    let output = rig.start(10, 1).output().unwrap();
+fn disk_and_output_errors_are_reported_without_a_panic() {
+    let harness = Harness::new("failures");
+    fs::write(&harness.dir, "a file where the directory should be").unwrap();
+    let output = harness.start(10, 1).output().unwrap();
     assert!(!output.status.success() && !said(&output).is_empty());
-    fs::remove_file(&rig.dir).unwrap();
+    fs::remove_file(&harness.dir).unwrap();
     if let Ok(full) = File::options().write(true).open("/dev/full") {
-        let output = rig.start(10, 1).stdout(full).output().unwrap();
+        let output = harness.start(10, 1).stdout(full).output().unwrap();
         assert!(!output.status.success() && !said(&output).is_empty());
     }
-    let output = Command::new(ACK).arg("run").arg(&rig.dir).output().unwrap();
+    let output = Command::new(ACK).arg("run").arg(&harness.dir).output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", said(&output));
-    rig.run(10, 1);
-    rig.holds("after the failures");
+    harness.run(10, 1);
+    harness.assert_consistent("after the failures");
 }
 
 fn copy_dir(from: &Path, to: &Path) {

@@ -10,30 +10,30 @@ use hardlog::{
     },
 };
 use hardlog_tests::{
-    calls::{self, Way},
+    calls::{self, Mode},
     crash::world::options,
 };
 
 #[test]
-fn any_call_may_fail_once_or_from_then_on() {
-    each_call_fails(Way::Plain);
+fn any_call_may_fail_once_or_permanently() {
+    each_call_fails(Mode::Plain);
 }
 
 /// Batches are buffered and written together, as they are while a sync is running.
 #[test]
-fn any_call_may_fail_while_batches_are_gathered() {
-    each_call_fails(Way::Gathered);
+fn any_call_may_fail_while_batches_are_buffered() {
+    each_call_fails(Mode::Buffered);
 }
 
 /// Trimmed segments are recycled.
 #[test]
-fn any_call_may_fail_while_files_are_reused() {
-    each_call_fails(Way::Reused);
+fn any_call_may_fail_while_segments_are_recycled() {
+    each_call_fails(Mode::Recycled);
 }
 
-fn each_call_fails(way: Way) {
-    let calls = calls::count(way).unwrap();
-    assert!(calls > if way == Way::Gathered { 180 } else { 200 }, "only {calls} calls");
+fn each_call_fails(mode: Mode) {
+    let calls = calls::count(mode).unwrap();
+    assert!(calls > if mode == Mode::Buffered { 180 } else { 200 }, "only {calls} calls");
     let effects = [
         Effect::Fail(EIO),
         Effect::Fail(ENOSPC),
@@ -41,16 +41,16 @@ fn each_call_fails(way: Way) {
         Effect::Short(300),
         Effect::Torn(700, EIO),
     ];
-    let (mut broken, mut struck, mut errors, mut poisoned, mut judged) = (Vec::new(), 0, 0, 0, 0);
+    let (mut broken, mut struck, mut errors, mut poisoned, mut checked) = (Vec::new(), 0, 0, 0, 0);
     for n in 0..calls {
         for effect in effects {
             for lasting in [false, true] {
-                match calls::strike(n, effect, lasting, way) {
+                match calls::run_with_fault(n, effect, lasting, mode) {
                     Ok(run) => {
                         struck += u64::from(run.struck > 0);
                         errors += u64::from(run.errors > 0);
                         poisoned += u64::from(run.poisoned);
-                        judged += run.judged;
+                        checked += run.checked;
                     }
                     Err(what) => {
                         broken.push(format!("call {n}, {effect:?}, lasting {lasting}: {what}"));
@@ -60,7 +60,7 @@ fn each_call_fails(way: Way) {
         }
     }
     println!(
-        "{calls} calls: {struck} runs hit, {errors} failed, {poisoned} poisoned, {judged} checked"
+        "{calls} calls: {struck} runs hit, {errors} failed, {poisoned} poisoned, {checked} checked"
     );
     let shown: Vec<&String> = broken.iter().take(20).collect();
     assert!(broken.is_empty(), "{} runs failed: {shown:#?}", broken.len());
@@ -122,7 +122,7 @@ fn a_full_disk_leaves_the_log_readable_able_to_vote_and_to_trim() {
 }
 
 #[test]
-fn appends_go_on_in_the_same_process_once_there_is_room() {
+fn appends_resume_without_a_reopen_once_space_is_available() {
     let (fs, mut log) = full();
     let before = log.next_log_index();
     assert!(matches!(appended(&mut log, 3000), Err(Error::Full { .. })));
@@ -171,7 +171,7 @@ fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
 
 /// Models a node that keeps losing elections while its disk is full.
 #[test]
-fn a_full_disk_takes_many_votes_and_a_trim_after_them() {
+fn a_full_disk_allows_many_votes_and_then_a_trim() {
     let (fs, mut log) = full();
     fs.set_capacity(Some(fs.used()));
     let votes = (2..).take_while(|&term| {
@@ -189,7 +189,7 @@ fn a_full_disk_takes_many_votes_and_a_trim_after_them() {
 
 /// The ballast is missing if an older version wrote the log, or if another program deleted it.
 #[test]
-fn a_log_opens_for_reading_without_any_space_and_goes_on_once_there_is_room() {
+fn a_log_without_ballast_is_read_only_until_space_is_available() {
     let (fs, log) = full();
     let next = log.next_log_index();
     drop(log);
@@ -218,7 +218,7 @@ fn a_log_opens_for_reading_without_any_space_and_goes_on_once_there_is_room() {
 
 /// Without ballast, as in a log from an older version, deleting index files frees enough space.
 #[test]
-fn index_files_make_room_for_a_trim_on_a_full_disk() {
+fn index_files_are_deleted_to_allow_a_trim_on_a_full_disk() {
     let (fs, log) = full();
     let next = log.next_log_index();
     drop(log);

@@ -50,7 +50,7 @@ fn the_engine_reads_every_fixture_as_it_was_written() {
 
 /// A log can be moved to another machine, including one with larger blocks than it was written for.
 #[test]
-fn a_log_says_the_same_on_every_system() {
+fn fixtures_read_the_same_with_any_block_size() {
     for (name, path) in kept("v1", &MAKERS) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let sim = load(&path.join("data"));
@@ -87,7 +87,7 @@ fn the_reader_reads_what_the_engine_writes_today() {
 }
 
 #[test]
-fn the_reader_is_as_short_as_the_format_is_simple() {
+fn the_independent_reader_stays_short() {
     let text = fs::read_to_string(hardlog_tests::repository().join("tests/fixtures/reader.py"));
     let lines = text.unwrap().lines().count();
     assert!(lines < READER_LINES, "{lines} lines");
@@ -451,7 +451,7 @@ fn used_again(summed: bool) -> SimFs {
     log.sync().unwrap();
     let (name, _) = find(&sim, &entry(42, 3, 500));
     let bytes = sim.read_file(Dir::Root, &name).unwrap();
-    assert!(hardlog_tests::evidence::is_used_file(&bytes));
+    assert!(hardlog_tests::evidence::is_recycled(&bytes));
     assert!(bytes.windows(18).any(|window| window == b"entry 8 of term 1;"), "no stale data");
     sim
 }

@@ -8,11 +8,13 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
 };
 use hardlog_tests::{
-    copies::{Seen, backed_up, backup_cut_off, recover_cut_off, surgery_cut_off},
+    copies::{
+        CopyStats, backed_up, interrupt_backup, interrupt_recovery, interrupt_truncation_backup,
+    },
     crash::world::options,
-    damage::{Harm, Specimen},
-    lazy::{Lazy, Skip},
-    repair::cut_off,
+    damage::{Damage, SampleLog},
+    repair::interrupt,
+    skip_sync::{Skip, SyncSkippingFs},
 };
 
 /// A closed log with several segments and a marked snapshot.
@@ -40,20 +42,20 @@ fn with_something_bad() -> SimFs {
     fs
 }
 
-fn lazy(skip: Skip) -> impl Fn(&SimFs) -> Lazy {
-    move |disk| Lazy::new(disk, skip)
+fn wrap_fs(skip: Skip) -> impl Fn(&SimFs) -> SyncSkippingFs {
+    move |disk| SyncSkippingFs::new(disk, skip)
 }
 
-fn told(what: &str, seen: Seen) {
-    let Seen { cuts, states, whole, refused } = seen;
+fn assert_coverage(what: &str, seen: CopyStats) {
+    let CopyStats { cuts, states, whole, refused } = seen;
     println!("{what}: {cuts} interruptions, {states} states: {whole} complete, {refused} rejected");
     assert!(whole > 20 && refused > 100, "{what}: {seen:?}");
 }
 
 #[test]
-fn a_backup_that_is_cut_off_never_passes_for_a_shorter_log() {
+fn an_interrupted_backup_never_opens_as_a_shorter_log() {
     let from = several_segments();
-    told("backup", backup_cut_off(&from, &lazy(Skip::Nothing)).unwrap());
+    assert_coverage("backup", interrupt_backup(&from, &wrap_fs(Skip::Nothing)).unwrap());
     for skip in [
         Skip::File("", ".wal"),
         Skip::File("", ".part"),
@@ -61,16 +63,16 @@ fn a_backup_that_is_cut_off_never_passes_for_a_shorter_log() {
         Skip::Names(Dir::Root, 1),
         Skip::Names(Dir::Snapshots, 0),
     ] {
-        let missed = backup_cut_off(&from, &lazy(skip));
+        let missed = interrupt_backup(&from, &wrap_fs(skip));
         println!("backup without {skip:?}: {missed:?}");
         assert!(missed.is_err(), "no failure without {skip:?}");
     }
 }
 
 #[test]
-fn a_recovery_that_is_cut_off_is_refused_or_whole() {
+fn an_interrupted_recovery_is_rejected_or_complete() {
     let from = with_something_bad();
-    told("recover", recover_cut_off(&from, &lazy(Skip::Nothing)).unwrap());
+    assert_coverage("recover", interrupt_recovery(&from, &wrap_fs(Skip::Nothing)).unwrap());
     for skip in [
         Skip::File("0000", ".wal"),
         Skip::File("copy-", ""),
@@ -78,64 +80,67 @@ fn a_recovery_that_is_cut_off_is_refused_or_whole() {
         Skip::Names(Dir::Snapshots, 0),
         Skip::Names(Dir::Root, 0),
     ] {
-        let missed = recover_cut_off(&from, &lazy(skip));
+        let missed = interrupt_recovery(&from, &wrap_fs(skip));
         println!("recover without {skip:?}: {missed:?}");
         assert!(missed.is_err(), "no failure without {skip:?}");
     }
 }
 
-fn rotten(specimen: &Specimen) -> Harm {
-    let segment = specimen.files().iter().position(|(_, name)| name.ends_with(".wal")).unwrap();
-    Harm::Bit(segment, specimen.find(segment, &[13; 300]).unwrap(), 3)
+fn corrupted(sample: &SampleLog) -> Damage {
+    let segment = sample.files().iter().position(|(_, name)| name.ends_with(".wal")).unwrap();
+    Damage::Bit(segment, sample.find(segment, &[13; 300]).unwrap(), 3)
 }
 
 /// Corrupts the newest snapshot, which is not marked yet.
-fn bad_snapshot(specimen: &Specimen) -> Harm {
-    let snapshot = specimen.files().iter().rposition(|(_, name)| name.ends_with(".snap")).unwrap();
-    Harm::Bit(snapshot, 500, 2)
+fn bad_snapshot(sample: &SampleLog) -> Damage {
+    let snapshot = sample.files().iter().rposition(|(_, name)| name.ends_with(".snap")).unwrap();
+    Damage::Bit(snapshot, 500, 2)
 }
 
 #[test]
 fn no_sync_of_a_repair_can_be_left_out() {
-    let specimen = Specimen::new().unwrap();
-    let harm = rotten(&specimen);
-    cut_off(&specimen, &harm, None, &lazy(Skip::Nothing)).unwrap();
+    let sample = SampleLog::new().unwrap();
+    let damage = corrupted(&sample);
+    interrupt(&sample, &damage, None, &wrap_fs(Skip::Nothing)).unwrap();
     for skip in [
         Skip::File("0000", ".wal"),
         Skip::File("copy-", ""),
         Skip::Names(Dir::Quarantine, 0),
         Skip::Names(Dir::Root, 0),
     ] {
-        let missed = cut_off(&specimen, &harm, None, &lazy(skip));
+        let missed = interrupt(&sample, &damage, None, &wrap_fs(skip));
         println!("repair without {skip:?}: {missed:?}");
         assert!(missed.is_err(), "no failure without {skip:?}");
     }
-    let specimen = Specimen::with_another_snapshot().unwrap();
-    let harm = bad_snapshot(&specimen);
-    cut_off(&specimen, &harm, None, &lazy(Skip::Nothing)).unwrap();
-    let missed = cut_off(&specimen, &harm, None, &lazy(Skip::Names(Dir::Snapshots, 0)));
+    let sample = SampleLog::with_another_snapshot().unwrap();
+    let damage = bad_snapshot(&sample);
+    interrupt(&sample, &damage, None, &wrap_fs(Skip::Nothing)).unwrap();
+    let missed = interrupt(&sample, &damage, None, &wrap_fs(Skip::Names(Dir::Snapshots, 0)));
     println!("repair without the sync of snapshots/: {missed:?}");
     assert!(missed.is_err(), "no failure without the sync of snapshots/");
 }
 
 #[test]
-fn the_backup_before_a_repair_is_there_before_anything_goes() {
-    let specimen = Specimen::new().unwrap();
-    let harm = rotten(&specimen);
-    let states = backed_up(&specimen, &harm, &lazy(Skip::Nothing)).unwrap();
+fn a_repair_deletes_nothing_until_its_backup_is_durable() {
+    let sample = SampleLog::new().unwrap();
+    let damage = corrupted(&sample);
+    let states = backed_up(&sample, &damage, &wrap_fs(Skip::Nothing)).unwrap();
     println!("{states} states of a log and its backup");
     assert!(states > 100, "{states}");
-    let missed = backed_up(&specimen, &harm, &lazy(Skip::File("copy-", "")));
+    let missed = backed_up(&sample, &damage, &wrap_fs(Skip::File("copy-", "")));
     assert!(missed.is_err(), "no failure without the sync of the copies");
     let from = several_segments();
-    told("backup before truncation", surgery_cut_off(&from, &lazy(Skip::Nothing)).unwrap());
+    assert_coverage(
+        "backup before truncation",
+        interrupt_truncation_backup(&from, &wrap_fs(Skip::Nothing)).unwrap(),
+    );
     for skip in [
         Skip::File("copy-", ""),
         Skip::Names(Dir::Root, 0),
         Skip::Names(Dir::Root, 1),
         Skip::Names(Dir::Snapshots, 0),
     ] {
-        let missed = surgery_cut_off(&from, &lazy(skip));
+        let missed = interrupt_truncation_backup(&from, &wrap_fs(skip));
         println!("backup before truncation without {skip:?}: {missed:?}");
         assert!(missed.is_err(), "no failure without {skip:?}");
     }

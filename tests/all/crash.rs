@@ -7,7 +7,7 @@
 use hardlog::fs::SyncPoint;
 use hardlog_tests::crash::{
     explore::{Opts, explore},
-    search::{Campaign, Result, table, tell},
+    search::{Campaign, Result, format_failure, table},
 };
 
 /// The number of states to check, and the seed.
@@ -20,12 +20,12 @@ pub(super) fn env(name: &str, default: u64) -> u64 {
 }
 
 fn shown(result: &Result) -> String {
-    let found = result.found.as_ref().map(tell).unwrap_or_default();
+    let found = result.found.as_ref().map(format_failure).unwrap_or_default();
     format!("{}{found}", table(result))
 }
 
 #[test]
-fn every_crash_state_of_short_histories_keeps_every_promise() {
+fn every_crash_state_of_short_histories_recovers_correctly() {
     let (states, seed) = length();
     let result = Campaign::new(states, seed).run();
     let shown = shown(&result);
@@ -44,7 +44,7 @@ fn every_crash_state_of_short_histories_keeps_every_promise() {
 
 /// Batches that threads write during a sync are buffered and reach the file in one write.
 #[test]
-fn batches_that_were_written_together_keep_every_promise() {
+fn buffered_batches_recover_correctly() {
     let (states, seed) = length();
     let states = states / 3;
     let base = Opts { gather: true, seed, ..Opts::default() };
@@ -60,7 +60,7 @@ fn batches_that_were_written_together_keep_every_promise() {
 
 /// After all other groups are removed, the default log has the guarantees of a single log.
 #[test]
-fn a_log_that_was_one_of_many_keeps_every_promise() {
+fn the_default_log_of_a_multi_group_directory_recovers_correctly() {
     let (states, seed) = length();
     let states = states / 3;
     let base = Opts { groups: true, seed, ..Opts::default() };
@@ -76,7 +76,7 @@ fn a_log_that_was_one_of_many_keeps_every_promise() {
 
 /// Each history starts in a recycled segment that is full of stale batches.
 #[test]
-fn files_that_were_used_before_keep_every_promise() {
+fn recycled_segments_recover_correctly() {
     let (states, seed) = length();
     let states = states / 3;
     let base = Opts { reuse: true, seed, ..Opts::default() };
@@ -97,7 +97,7 @@ fn files_that_were_used_before_keep_every_promise() {
 /// Recovery from a full disk can be interrupted at any call. Each resulting state must open without
 /// free space.
 #[test]
-fn a_full_disk_is_no_dead_end_in_any_crash_state() {
+fn every_crash_state_on_a_full_disk_recovers() {
     for (history, carry) in [("eeD", true), ("LeD", false)] {
         let opts = Opts { nested: true, limit: 4, carry, ..Opts::default() };
         let outcome = explore(history, &opts);
@@ -109,7 +109,7 @@ fn a_full_disk_is_no_dead_end_in_any_crash_state() {
 /// A failed writeback may destroy a whole file system block. Earlier hard state, and all data
 /// before the sealed length, must be stored in other blocks.
 #[test]
-fn a_harmed_block_takes_no_promise_and_nothing_before_p() {
+fn a_failed_writeback_damages_no_hard_state_or_sealed_data() {
     let (states, seed) = length();
     let states = states / 40;
     // Linux on ARM has pages of 4, 16 or 64 KiB, and macOS of 16 KiB. A block is at least a page.
@@ -127,7 +127,7 @@ fn a_harmed_block_takes_no_promise_and_nothing_before_p() {
 /// A write fails after a second hard state change. As a negative control, the file system first
 /// reports too small a block size: the change and its marker then share a block, and are lost.
 #[test]
-fn where_blocks_are_large_a_promise_has_its_own() {
+fn hard_state_and_its_marker_are_in_separate_large_blocks() {
     for history in ["vsvsef", "MsMsbf"] {
         let look = |said| {
             let block = Some((8192, said));
@@ -162,14 +162,14 @@ fn no_sync_can_be_left_out() {
     for point in SyncPoint::ALL {
         if point == SyncPoint::LostName {
             let reuse = Opts { every: true, reuse: true, ..Opts::default() };
-            missed_in("eTr", point, &reuse);
+            assert_sync_needed("eTr", point, &reuse);
             continue;
         }
         let control = CONTROLS.iter().find(|(of, ..)| *of == point);
         let Some((_, letters, depth)) = control else {
             let longer = LONGER_CONTROLS.iter().find(|(of, _)| *of == point);
             let rot = Opts { every: true, rot: 40, ..Opts::default() };
-            missed_in(longer.expect("each sync has its control").1, point, &rot);
+            assert_sync_needed(longer.expect("each sync has its control").1, point, &rot);
             continue;
         };
         let campaign = |omit| Campaign {
@@ -188,7 +188,7 @@ fn no_sync_can_be_left_out() {
 }
 
 /// Checks that `history` loses data without the sync, and none with it.
-fn missed_in(history: &str, point: SyncPoint, opts: &Opts) {
+fn assert_sync_needed(history: &str, point: SyncPoint, opts: &Opts) {
     let look = |omit| explore(history, &Opts { omit, ..opts.clone() });
     let without = look(Some(point));
     println!("without {point:?}, {history}: {:?}", without.found);
@@ -201,11 +201,11 @@ fn missed_in(history: &str, point: SyncPoint, opts: &Opts) {
 ///
 /// - `gSCf`: a failed sync damages the page after a segment's sealed length. An iterator read ahead
 ///   into the unreadable sector, and reported an error for an intact earlier entry.
-const ONCE_BROKE: [&str; 1] = ["gSCf"];
+const REGRESSIONS: [&str; 1] = ["gSCf"];
 
 #[test]
-fn the_histories_that_once_broke_it_hold() {
-    for history in ONCE_BROKE {
+fn regression_histories_pass() {
+    for history in REGRESSIONS {
         for seed in [1, 2] {
             let opts =
                 Opts { every: true, limit: 48, rot: 20, nested: true, seed, ..Opts::default() };

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use hardlog::OnDamage;
-use hardlog_tests::damage::{Harm, Outcome, Specimen, Table};
+use hardlog_tests::damage::{Damage, Outcome, SampleLog, Table};
 
 fn check(table: &Table, what: &str) {
     println!("{what}\n{table}");
@@ -19,17 +19,16 @@ fn seen(table: &Table) -> BTreeSet<Outcome> {
 }
 
 #[test]
-fn no_damage_is_silent_and_none_is_a_panic() {
-    let specimen = Specimen::new().unwrap();
-    let names: Vec<&str> = specimen.files().iter().map(|(_, name)| name.as_str()).collect();
+fn no_damage_is_silent_or_causes_a_panic() {
+    let sample = SampleLog::new().unwrap();
+    let names: Vec<&str> = sample.files().iter().map(|(_, name)| name.as_str()).collect();
     let count = |end: &str| names.iter().filter(|name| name.ends_with(end)).count();
     assert_eq!((count(".wal"), count(".idx"), count(".snap")), (3, 2, 1), "{names:?}");
     let every = std::env::var_os("HARDLOG_EVERY_BIT").is_some();
-    let other =
-        |harm: &Harm| matches!(harm, Harm::Bit(_, at, bit) if (at + u64::from(*bit)) % 2 == 1);
-    let mut harms = specimen.harms(every);
-    harms.retain(|harm| every || !other(harm));
-    let refuse = specimen.suffer(&harms, OnDamage::Refuse);
+    let other = |damage: &Damage| matches!(damage, Damage::Bit(_, at, bit) if (at + u64::from(*bit)) % 2 == 1);
+    let mut damages = sample.damages(every);
+    damages.retain(|damage| every || !other(damage));
+    let refuse = sample.run_all(&damages, OnDamage::Refuse);
     check(&refuse, "OnDamage::Refuse");
     let wanted = [
         Outcome::Equal,
@@ -37,16 +36,16 @@ fn no_damage_is_silent_and_none_is_a_panic() {
         Outcome::Unproven,
         Outcome::EntryRefused,
         Outcome::SnapshotRefused,
-        Outcome::AsOnce,
+        Outcome::RolledBack,
     ];
     assert_eq!(seen(&refuse), BTreeSet::from(wanted), "{refuse}");
     // The other mode differs only for damaged payloads, so a sample is enough.
-    let some = |harm: &&Harm| match harm {
-        Harm::Bit(_, at, bit) => every || at % 8 == u64::from(*bit) && at % 3 == 0,
-        Harm::Cut(_, len) => every || len % 16 == 0,
+    let some = |damage: &&Damage| match damage {
+        Damage::Bit(_, at, bit) => every || at % 8 == u64::from(*bit) && at % 3 == 0,
+        Damage::Cut(_, len) => every || len % 16 == 0,
         _ => true,
     };
-    let some: Vec<Harm> = harms.iter().filter(some).cloned().collect();
-    let faulty = specimen.suffer(&some, OnDamage::Faulty);
+    let some: Vec<Damage> = damages.iter().filter(some).cloned().collect();
+    let faulty = sample.run_all(&some, OnDamage::Faulty);
     check(&faulty, "OnDamage::Faulty");
 }

@@ -85,7 +85,7 @@ fn append_all(log: &mut Log) {
 
 /// The log fills its disk and then votes across restarts, while another file takes the remaining
 /// space. A trim must then allow appends again.
-fn goes_on(test: &str, mkfs: &[&str], mebibytes: u64) {
+fn check_full_disk(test: &str, mkfs: &[&str], mebibytes: u64) {
     let Some(mount) = Mount::new(test, mkfs, mebibytes) else { return };
     let path = mount.path().join("log");
     let mut log = Log::create(&path, options()).unwrap();
@@ -117,17 +117,17 @@ fn goes_on(test: &str, mkfs: &[&str], mebibytes: u64) {
 /// Regression test: a failed preallocation left a file length that was not a multiple of the page
 /// size. The next open took the file for truncated and reported that all entries might be lost.
 #[test]
-fn a_log_on_small_blocks_is_whole_after_its_disk_was_full() {
-    goes_on("disks: ext4, 1 KiB", &["mkfs.ext4", "-q", "-F", "-b", "1024"], 24);
+fn a_log_on_small_blocks_recovers_from_a_full_disk() {
+    check_full_disk("disks: ext4, 1 KiB", &["mkfs.ext4", "-q", "-F", "-b", "1024"], 24);
 }
 
 #[test]
-fn a_log_on_ext4_goes_on_after_its_disk_was_full() {
-    goes_on("disks: ext4, 4 KiB", &["mkfs.ext4", "-q", "-F", "-b", "4096"], 24);
+fn a_log_on_ext4_recovers_from_a_full_disk() {
+    check_full_disk("disks: ext4, 4 KiB", &["mkfs.ext4", "-q", "-F", "-b", "4096"], 24);
 }
 
 /// On btrfs each overwrite allocates space, unless copy-on-write is disabled for the file.
 #[test]
-fn a_log_on_btrfs_goes_on_after_its_disk_was_full() {
-    goes_on("disks: btrfs", &["mkfs.btrfs", "-q", "-f"], 160);
+fn a_log_on_btrfs_recovers_from_a_full_disk() {
+    check_full_disk("disks: btrfs", &["mkfs.btrfs", "-q", "-f"], 160);
 }

@@ -38,7 +38,7 @@ fn snapshot_files_of_any_bytes() {
 }
 
 #[test]
-fn directories_to_which_anything_happened() {
+fn directories_with_any_damage() {
     fuzz("directory", fuzzing::directory, 100);
 }
 

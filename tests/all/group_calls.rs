@@ -15,7 +15,7 @@ use hardlog_tests::{
 /// The states that a log may have after a restart: as of the last sync, or of any later write.
 type Possible = Vec<View>;
 
-struct Rig {
+struct Harness {
     fs: SimFs,
     groups: Option<Groups>,
     logs: BTreeMap<u64, (Log, Possible)>,
@@ -24,7 +24,7 @@ struct Rig {
     errors: u64,
 }
 
-impl Rig {
+impl Harness {
     fn new(fault: Option<Fault>) -> Self {
         let fs = SimFs::new(1);
         let groups = Some(Groups::create_on(Arc::new(fs.clone()), options()).unwrap());
@@ -33,7 +33,7 @@ impl Rig {
     }
 
     /// Records an error, which must be one that a failing disk can cause.
-    fn told<T>(&mut self, result: Result<T>) -> Option<T> {
+    fn record_error<T>(&mut self, result: Result<T>) -> Option<T> {
         match result {
             Ok(done) => Some(done),
             Err(Error::Io { .. } | Error::Full { .. } | Error::Poisoned { .. }) => {
@@ -59,7 +59,7 @@ impl Rig {
         self.sync();
         self.rotate();
         self.write(1, &|view| Op::Trim((view.next() - 1).max(view.first)));
-        self.carry();
+        self.rewrite();
         self.vote(3);
         self.remove(4);
         self.add(&[4]);
@@ -72,7 +72,7 @@ impl Rig {
     fn add(&mut self, keys: &[u64]) {
         let keys: Vec<u64> = keys.iter().copied().filter(|key| !self.is_there(*key)).collect();
         let added = self.groups.as_ref().unwrap().add_all(keys.iter().copied());
-        match self.told(added) {
+        match self.record_error(added) {
             Some(logs) => {
                 for (&key, log) in keys.iter().zip(logs) {
                     self.unsure.remove(&key);
@@ -99,7 +99,7 @@ impl Rig {
         let Some((log, possible)) = self.logs.remove(&key) else { return };
         drop(log);
         let removed = self.groups.as_ref().unwrap().remove(key);
-        if self.told(removed).is_none() {
+        if self.record_error(removed).is_none() {
             self.unsure.insert(key, possible);
         }
     }
@@ -114,7 +114,7 @@ impl Rig {
         if written.is_ok() {
             assert_eq!(View::of(log).unwrap(), view);
         }
-        self.told(written);
+        self.record_error(written);
     }
 
     fn append(&mut self, key: u64, count: u64, len: usize) {
@@ -139,13 +139,13 @@ impl Rig {
         }
         let parts = parts.iter_mut().map(|(log, batch)| (&mut **log, &*batch));
         let written = self.groups.as_ref().unwrap().write(parts);
-        self.told(written);
+        self.record_error(written);
     }
 
     fn sync(&mut self) {
         let Some((log, _)) = self.logs.values().next() else { return };
         let synced = log.sync();
-        if self.told(synced).is_some() {
+        if self.record_error(synced).is_some() {
             for (log, possible) in self.logs.values_mut() {
                 *possible = vec![View::of(log).unwrap()];
             }
@@ -155,12 +155,12 @@ impl Rig {
     fn rotate(&mut self) {
         let Some((log, _)) = self.logs.values_mut().next() else { return };
         let rotated = log.rotate_now();
-        self.told(rotated);
+        self.record_error(rotated);
     }
 
-    fn carry(&mut self) {
+    fn rewrite(&mut self) {
         let carried = self.groups.as_ref().unwrap().carry_now();
-        self.told(carried);
+        self.record_error(carried);
     }
 
     /// Clears the fault, restarts, and checks each group.
@@ -197,13 +197,13 @@ fn more(view: &View, key: u64, count: u64, len: usize) -> Vec<Entry> {
 }
 
 #[test]
-fn any_call_may_fail_once_or_from_then_on() {
-    let mut rig = Rig::new(None);
-    let begun = rig.fs.calls();
-    rig.history();
-    assert_eq!(rig.errors, 0);
-    let calls = rig.fs.calls();
-    rig.afterwards();
+fn any_call_may_fail_once_or_permanently() {
+    let mut harness = Harness::new(None);
+    let begun = harness.fs.calls();
+    harness.history();
+    assert_eq!(harness.errors, 0);
+    let calls = harness.fs.calls();
+    harness.afterwards();
     let mut errors = 0;
     for n in begun..calls {
         for (effect, lasting) in [
@@ -212,11 +212,11 @@ fn any_call_may_fail_once_or_from_then_on() {
             (Effect::Fail(ENOSPC), true),
             (Effect::DoneButFail(EIO), false),
         ] {
-            let mut rig = Rig::new(Some(Fault { when: When::Any(n), effect, lasting }));
-            rig.history();
-            assert!(rig.fs.struck() > 0, "{n}");
-            errors += rig.errors;
-            rig.afterwards();
+            let mut harness = Harness::new(Some(Fault { when: When::Any(n), effect, lasting }));
+            harness.history();
+            assert!(harness.fs.struck() > 0, "{n}");
+            errors += harness.errors;
+            harness.afterwards();
         }
     }
     assert!(errors > 100, "{errors}");

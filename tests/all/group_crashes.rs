@@ -24,27 +24,30 @@ fn history(seed: u64, watched: usize) -> (Store, u64) {
             store = store.cut().unwrap();
         }
     }
-    let looked = store.ledger.lock().unwrap().looked;
-    (store, looked)
+    let checked = store.ledger.lock().unwrap().checked;
+    (store, checked)
 }
 
 #[test]
 fn a_power_cut_leaves_all_groups_as_they_were_after_one_batch() {
-    let looked: u64 = (0..env("HARDLOG_HISTORIES", 30)).map(|seed| history(seed, 8).1).sum();
-    println!("{looked} states");
-    assert!(looked > 5_000, "{looked} states");
+    let checked: u64 = (0..env("HARDLOG_HISTORIES", 30)).map(|seed| history(seed, 8).1).sum();
+    println!("{checked} states");
+    assert!(checked > 5_000, "{checked} states");
 }
 
 /// Whichever sector is damaged, each loss is reported for the group that it affects.
 #[test]
-fn no_damaged_sector_takes_anything_silently_from_any_group() {
+fn no_damaged_sector_causes_a_silent_loss_in_any_group() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 0..12 {
-        let told = history(seed, 0).0.harm().unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-        told.into_iter().for_each(|(told, count)| *counts.entry(told).or_default() += count);
+        let outcome =
+            history(seed, 0).0.damage().unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        outcome
+            .into_iter()
+            .for_each(|(outcome, count)| *counts.entry(outcome).or_default() += count);
     }
     println!("{counts:?}");
-    for told in ["corrupt", "refused", "loss reported", "all intact"] {
-        assert!(counts.get(told).is_some_and(|count| *count > 20), "{told}: {counts:?}");
+    for outcome in ["corrupt", "refused", "loss reported", "all intact"] {
+        assert!(counts.get(outcome).is_some_and(|count| *count > 20), "{outcome}: {counts:?}");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each rule is a function from files to violations, and has a test with a file that violates it.
 
-mod rooms;
+mod layers;
 
 use std::{fs, path::Path};
 
@@ -19,32 +19,32 @@ const COMMENT_LINES: usize = 6;
 
 #[test]
 fn no_file_is_longer_than_six_hundred_lines() {
-    none(long(&sources()));
+    assert_none(long(&sources()));
 }
 
 #[test]
-fn every_sync_of_the_engine_says_what_rests_on_it() {
-    none(silent_syncs(&sources()));
+fn every_sync_of_the_engine_has_a_durability_comment() {
+    assert_none(uncommented_syncs(&sources()));
 }
 
 #[test]
-fn only_two_files_of_the_engine_touch_the_operating_system() {
-    none(outside_fs(&sources()));
+fn only_the_disk_modules_call_the_operating_system() {
+    assert_none(outside_fs(&sources()));
 }
 
 #[test]
 fn the_codec_the_verdicts_and_the_protocol_are_pure() {
-    none(impure(&sources()));
+    assert_none(impure(&sources()));
 }
 
 #[test]
-fn nothing_is_left_for_later_and_no_lint_is_silenced_without_a_reason() {
-    none(unfinished(&sources()));
+fn there_is_no_placeholder_code_and_no_allow_attribute() {
+    assert_none(unfinished(&sources()));
 }
 
 #[test]
-fn every_file_says_what_it_is() {
-    none(undocumented(&sources()));
+fn every_file_has_module_documentation() {
+    assert_none(undocumented(&sources()));
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn every_package_obeys_the_lints_of_the_workspace() {
     }
 }
 
-fn none(complaints: Vec<String>) {
-    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
+fn assert_none(violations: Vec<String>) {
+    assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }
 
 /// All Rust files of the repository.
@@ -121,22 +121,22 @@ impl Source {
         code
     }
 
-    fn complain(&self, line: usize, what: &str) -> String {
+    fn violation(&self, line: usize, what: &str) -> String {
         format!("{}:{line}: {what}", self.path)
     }
 }
 
 fn long(files: &[Source]) -> Vec<String> {
     let long = files.iter().filter(|file| file.text.lines().count() > LINES_MAX);
-    long.map(|file| file.complain(file.text.lines().count(), "the file is too long; split it"))
+    long.map(|file| file.violation(file.text.lines().count(), "the file is too long; split it"))
         .collect()
 }
 
 /// Receivers whose `sync` only delegates to a function that has the comment.
 const PASSED_ON: [&str; 5] = ["self", "self.wal", "self.log", "wal", "syncer()"];
 
-fn silent_syncs(files: &[Source]) -> Vec<String> {
-    let mut complaints = Vec::new();
+fn uncommented_syncs(files: &[Source]) -> Vec<String> {
+    let mut violations = Vec::new();
     for file in files.iter().filter(|f| f.is_engine() && !f.path.starts_with("storage/src/fs/")) {
         let all: Vec<&str> = file.text.lines().collect();
         for (number, line) in file.code() {
@@ -151,12 +151,12 @@ fn silent_syncs(files: &[Source]) -> Vec<String> {
             }
             let above = &all[number.saturating_sub(1 + COMMENT_LINES)..number];
             if !above.iter().any(|line| line.contains("DURABILITY:")) {
-                complaints
-                    .push(file.complain(number, "a sync without a DURABILITY: comment above"));
+                violations
+                    .push(file.violation(number, "a sync without a DURABILITY: comment above"));
             }
         }
     }
-    complaints
+    violations
 }
 
 /// Finds uses of operating system APIs outside the disk modules. `Errno` is allowed in `fs/`,
@@ -166,15 +166,15 @@ fn outside_fs(files: &[Source]) -> Vec<String> {
     let allowed = allowed.map(|name| format!("storage/src/fs/{name}"));
     let is_allowed = |f: &&Source| allowed.iter().any(|path| f.path.starts_with(path));
     let banned = ["rustix", "fs2", "memmap2", "libc", "windows_sys", "std::fs", "std::os"];
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for file in files.iter().filter(|f| f.is_engine() && !is_allowed(f)) {
         let text = match file.path.starts_with("storage/src/fs/") {
             true => file.text.replace("rustix::io::Errno", "Errno"),
             false => file.text.clone(),
         };
-        complaints.extend(mentions(&Source { path: file.path.clone(), text }, &banned));
+        violations.extend(mentions(&Source { path: file.path.clone(), text }, &banned));
     }
-    complaints
+    violations
 }
 
 fn impure(files: &[Source]) -> Vec<String> {
@@ -201,12 +201,12 @@ fn impure(files: &[Source]) -> Vec<String> {
         "SystemTime",
         "RandomState",
     ];
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     let pure = |file: &&Source| !file.is_test() && pure.iter().any(|p| file.path.starts_with(p));
     for file in files.iter().filter(pure) {
-        complaints.extend(mentions(file, &banned));
+        violations.extend(mentions(file, &banned));
     }
-    complaints
+    violations
 }
 
 fn unfinished(files: &[Source]) -> Vec<String> {
@@ -219,37 +219,37 @@ fn unfinished(files: &[Source]) -> Vec<String> {
         concat!("#[al", "low("),
         concat!("db", "g!("),
     ];
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for file in files {
         for (i, line) in file.text.lines().enumerate() {
             for word in banned.iter().filter(|word| line.contains(*word)) {
-                complaints.push(file.complain(i + 1, word));
+                violations.push(file.violation(i + 1, word));
             }
         }
     }
-    complaints
+    violations
 }
 
 fn undocumented(files: &[Source]) -> Vec<String> {
     let silent = files.iter().filter(|file| !file.is_test() && !file.text.starts_with("//!"));
-    silent.map(|file| file.complain(1, "no module documentation")).collect()
+    silent.map(|file| file.violation(1, "no module documentation")).collect()
 }
 
 /// Finds uses of the banned paths or words, including within `use std::{…}`.
 fn mentions(file: &Source, banned: &[&str]) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     let mut inside_std = false;
     for (number, line) in file.code() {
         inside_std |= line.trim_start().starts_with("use std::{");
         for word in banned {
             let std = word.strip_prefix("std::").filter(|_| inside_std);
             if has_word(line, word) || std.is_some_and(|word| has_word(line, word)) {
-                complaints.push(file.complain(number, word));
+                violations.push(file.violation(number, word));
             }
         }
         inside_std &= !line.contains(';');
     }
-    complaints
+    violations
 }
 
 /// Whether `line` contains `word` as a whole identifier or path.
@@ -276,8 +276,8 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_sync_is_noticed_and_one_that_speaks_is_not() {
-        let silent = |text| silent_syncs(&file("storage/src/write/mod.rs", text)).len();
+    fn a_sync_without_a_comment_is_noticed() {
+        let silent = |text| uncommented_syncs(&file("storage/src/write/mod.rs", text)).len();
         assert_eq!(silent("    self.file.sync()?;"), 1);
         assert_eq!(silent("    file\n        .sync()?;"), 1);
         assert_eq!(silent("    fs.sync_dir(Dir::Root)?;"), 1);
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(silent("self.sync()?; self.wal.sync()"), 0);
         assert_eq!(silent("myself.sync()"), 1);
         assert_eq!(silent("/// log.sync()?;\n#[cfg(test)]\nmod tests {\n file.sync()"), 0);
-        assert_eq!(silent_syncs(&file("storage/src/fs/disk.rs", "file.sync()")).len(), 0);
+        assert_eq!(uncommented_syncs(&file("storage/src/fs/disk.rs", "file.sync()")).len(), 0);
     }
 
     #[test]
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_for_later_is_noticed() {
+    fn placeholder_code_is_noticed() {
         for text in [concat!("to", "do!()"), concat!("// FIX", "ME"), concat!("#[al", "low(x)]")] {
             assert_eq!(unfinished(&file("a.rs", text)).len(), 1, "{text}");
         }

@@ -51,7 +51,7 @@ fn snapshot(log: &mut Log, index: u64) {
 }
 
 /// Checks that all entries and the marked snapshot are intact.
-fn whole(log: &Log, next: u64) {
+fn assert_complete(log: &Log, next: u64) {
     assert_eq!(log.next_log_index(), next);
     for index in log.first_log_index()..next {
         assert!(log.at(index).unwrap().payload == payload(index), "entry {index}");
@@ -60,11 +60,11 @@ fn whole(log: &Log, next: u64) {
 }
 
 /// A directory with a closed log.
-struct Place {
+struct LogDir {
     home: tempfile::TempDir,
 }
 
-impl Place {
+impl LogDir {
     /// Creates several segments and two snapshots. Copies of the trimmed segments are in the
     /// sibling directory `trimmed/`.
     fn new() -> Self {
@@ -142,20 +142,20 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-fn moved_and_linked(place: &Place, name: &str) {
+fn moved_and_linked(place: &LogDir, name: &str) {
     let to = place.at("../elsewhere");
     fs::rename(place.at(name), &to).unwrap();
     symlink(to, place.at(name)).unwrap();
 }
 
-fn packed(path: &Path) {
+fn compress(path: &Path) {
     fs::rename(path, format!("{}.gz", path.display())).unwrap();
 }
 
-type Deed = fn(&Place);
+type Change = fn(&LogDir);
 
 /// Changes that a closed log survives, with the text expected in the next recovery report.
-const SURVIVED: [(&str, Deed, &str); 12] = [
+const SURVIVED: [(&str, Change, &str); 12] = [
     ("tmp/ removed", |p| fs::remove_dir_all(p.at("tmp")).unwrap(), ""),
     ("quarantine/ removed", |p| fs::remove_dir_all(p.at("quarantine")).unwrap(), ""),
     ("LOCK removed", |p| fs::remove_file(p.at("LOCK")).unwrap(), ""),
@@ -221,7 +221,7 @@ const LEFT: [&str; 14] = [
 ];
 
 /// Changes that make the open fail, with the text expected in the error.
-const REFUSED: [(&str, Deed, &str); 11] = [
+const REFUSED: [(&str, Change, &str); 11] = [
     ("a segment removed", |p| fs::remove_file(p.segment(2)).unwrap(), "a segment is missing"),
     (
         "the oldest segment removed",
@@ -238,9 +238,9 @@ const REFUSED: [(&str, Deed, &str); 11] = [
         |p| p.segments().iter().for_each(|n| fs::remove_file(p.at(n)).unwrap()),
         "a segment is missing",
     ),
-    ("a segment compressed", |p| packed(&p.segment(2)), "a segment is missing"),
+    ("a segment compressed", |p| compress(&p.segment(2)), "a segment is missing"),
     ("the snapshot removed", |p| fs::remove_file(p.at(MARKED)).unwrap(), MARKED),
-    ("the snapshot compressed", |p| packed(&p.at(MARKED)), MARKED),
+    ("the snapshot compressed", |p| compress(&p.at(MARKED)), MARKED),
     (
         "snapshots/ not mounted",
         |p| {
@@ -281,12 +281,12 @@ const REFUSED: [(&str, Deed, &str); 11] = [
 ];
 
 /// Checks that the log is complete, and can append, snapshot, trim and reopen.
-fn works_on(place: &Place, what: &str, said: &str) {
+fn assert_usable(place: &LogDir, what: &str, expected: &str) {
     let (mut log, report) =
         Log::open(place.at(""), options()).unwrap_or_else(|e| panic!("{what}: {e}"));
-    assert!(report.is_clean() && report.to_string().contains(said), "{what}: {report}");
+    assert!(report.is_clean() && report.to_string().contains(expected), "{what}: {report}");
     assert_eq!(log.first_log_index(), FIRST, "{what}");
-    whole(&log, NEXT);
+    assert_complete(&log, NEXT);
     append(&mut log, 80);
     snapshot(&mut log, 150);
     log.trim_prefix(151).unwrap();
@@ -295,22 +295,22 @@ fn works_on(place: &Place, what: &str, said: &str) {
     let (log, report) = Log::open(place.at(""), options()).unwrap();
     assert!(report.is_clean(), "{what}: {report}");
     assert_eq!(log.first_log_index(), 151, "{what}");
-    whole(&log, NEXT + 80);
+    assert_complete(&log, NEXT + 80);
 }
 
 #[test]
-fn a_closed_log_survives_what_costs_it_nothing() {
-    let log = Place::new();
-    for (what, deed, said) in SURVIVED {
+fn a_closed_log_survives_harmless_changes() {
+    let log = LogDir::new();
+    for (what, change, expected) in SURVIVED {
         let place = log.copy();
-        deed(&place);
-        works_on(&place, what, said);
+        change(&place);
+        assert_usable(&place, what, expected);
     }
 }
 
 #[test]
-fn what_others_leave_in_the_directory_is_left_alone_and_named() {
-    let place = Place::new();
+fn foreign_files_are_reported_and_not_modified() {
+    let place = LogDir::new();
     let names = LEFT.map(|name| name.replace('#', &place.segments()[1]));
     names.iter().for_each(|name| fs::write(place.at(name), "theirs").unwrap());
     let (log, report) = Log::open(place.at(""), options()).unwrap();
@@ -318,32 +318,32 @@ fn what_others_leave_in_the_directory_is_left_alone_and_named() {
         assert!(report.foreign.contains(name), "{name}: {report}");
     }
     drop(log);
-    works_on(&place, "all of them", "left alone");
+    assert_usable(&place, "all of them", "left alone");
     names.iter().for_each(|name| assert_eq!(fs::read(place.at(name)).unwrap(), b"theirs"));
 }
 
 #[test]
-fn a_closed_log_refuses_by_name_what_it_cannot_do_without() {
-    let log = Place::new();
-    for (what, deed, said) in REFUSED {
+fn an_open_fails_and_names_a_missing_or_foreign_required_file() {
+    let log = LogDir::new();
+    for (what, change, expected) in REFUSED {
         let place = log.copy();
-        deed(&place);
+        change(&place);
         let before = place.names();
         let error = Log::open(place.at(""), options()).map(|(_, report)| report.to_string());
         let error = error.expect_err(what).to_string();
-        assert!(error.contains(said) && error.contains(".tmp"), "{what}: {error}");
+        assert!(error.contains(expected) && error.contains(".tmp"), "{what}: {error}");
         assert_eq!(place.names(), before, "{what}");
     }
 }
 
 /// A service that created a new log here would forget its vote.
 #[test]
-fn no_log_is_made_where_the_segments_of_one_were_packed() {
+fn create_fails_if_the_directory_has_compressed_segments() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("log");
     Log::create(&dir, options()).unwrap().close().unwrap();
     for name in names_of(&dir).iter().filter(|name| name.contains('.')) {
-        packed(&dir.join(name));
+        compress(&dir.join(name));
     }
     match Log::create(&dir, options()) {
         Err(Error::Exists { found, .. }) => assert!(found.ends_with(".wal.gz"), "{found}"),
@@ -353,7 +353,7 @@ fn no_log_is_made_where_the_segments_of_one_were_packed() {
 
 /// The files have mode 0400, as after a restore from a read-only copy, and their owner is not root.
 #[test]
-fn a_log_whose_files_came_back_read_only_opens_for_its_owner() {
+fn a_log_with_read_only_files_opens_for_its_owner() {
     const NOBODY: u32 = 65534;
     let home = tempfile::tempdir().unwrap();
     let (ack, theirs) = (home.path().join("ack"), home.path().join("theirs"));

@@ -24,81 +24,85 @@ fn text(output: &Output) -> String {
 
 /// Runs a search, which must check at least `states_min` crash states so that it cannot pass
 /// vacuously.
-fn holds(test: &str, args: &[&str], states_min: u64) {
+fn assert_passes(test: &str, args: &[&str], states_min: u64) {
     let Some(output) = model(test, args) else { return };
-    let said = text(&output);
-    assert!(output.status.success(), "{said}");
-    let states: u64 = said
+    let printed = text(&output);
+    assert!(output.status.success(), "{printed}");
+    let states: u64 = printed
         .lines()
         .find_map(|line| line.strip_prefix("no counter-example in "))
         .and_then(|rest| rest.split(' ').next())
         .and_then(|count| count.parse().ok())
-        .unwrap_or_else(|| panic!("no summary in\n{said}"));
-    assert!(states >= states_min, "only {states} states\n{said}");
+        .unwrap_or_else(|| panic!("no summary in\n{printed}"));
+    assert!(states >= states_min, "only {states} states\n{printed}");
 }
 
 /// Removing any one rule must produce a failing history, which must pass with the rule.
 #[test]
 fn every_rule_of_the_format_is_needed() {
     let Some(output) = model("model --controls", &["--controls", "--jobs", "2"]) else { return };
-    let said = text(&output);
-    assert!(output.status.success(), "{said}");
-    assert!(said.ends_with("39 of 39 rules are needed\n"), "{said}");
+    let printed = text(&output);
+    assert!(output.status.success(), "{printed}");
+    assert!(printed.ends_with("39 of 39 rules are needed\n"), "{printed}");
 }
 
 #[test]
-fn histories_of_two_operations_survive_every_crash_and_one_rotten_sector() {
-    holds("model --rot", &["--rot", "--depth", "2"], 25_000);
+fn histories_of_two_operations_survive_every_crash_and_one_corrupt_sector() {
+    assert_passes("model --rot", &["--rot", "--depth", "2"], 25_000);
 }
 
 #[test]
-fn histories_of_two_operations_survive_a_recovery_that_is_cut_off() {
-    holds("model --nested", &["--nested", "--depth", "2"], 8_000);
+fn histories_of_two_operations_survive_an_interrupted_recovery() {
+    assert_passes("model --nested", &["--nested", "--depth", "2"], 8_000);
 }
 
 /// An open replaces a nearly empty last segment with a successor that holds copies of its batches.
 #[test]
 fn histories_survive_where_an_open_replaces_the_last_segment() {
-    holds("model --carry", &["--carry", "--nested", "--depth", "2", "--ops", "ebvsrTk"], 300);
-    holds("model --carry", &["--carry", "--rot", "--depth", "1"], 500);
+    assert_passes(
+        "model --carry",
+        &["--carry", "--nested", "--depth", "2", "--ops", "ebvsrTk"],
+        300,
+    );
+    assert_passes("model --carry", &["--carry", "--rot", "--depth", "1"], 500);
 }
 
 #[test]
-fn so_they_do_where_names_become_durable_in_order() {
-    holds("model --journal", &["--journal", "--depth", "2"], 7_000);
+fn histories_survive_on_a_journaling_file_system() {
+    assert_passes("model --journal", &["--journal", "--depth", "2"], 7_000);
 }
 
 #[test]
 fn histories_of_three_operations_survive_every_crash() {
-    holds("model --depth 3", &["--depth", "3", "--ops", "ebvgsfGkirTR"], 25_000);
+    assert_passes("model --depth 3", &["--depth", "3", "--ops", "ebvgsfGkirTR"], 25_000);
 }
 
 /// Each history starts in a recycled segment that is full of stale batches.
 #[test]
-fn files_that_are_used_again_survive_every_crash() {
-    holds("model --reuse", &["--reuse", "--rot", "--nested", "--depth", "1"], 4_000);
-    holds("model --reuse", &["--reuse", "--depth", "2", "--ops", "ebvgsfirTkohH"], 2_000);
+fn recycled_segments_survive_every_crash() {
+    assert_passes("model --reuse", &["--reuse", "--rot", "--nested", "--depth", "1"], 4_000);
+    assert_passes("model --reuse", &["--reuse", "--depth", "2", "--ops", "ebvgsfirTkohH"], 2_000);
 }
 
 /// Covers recycled segments whose stale pages have no checksums yet.
 #[test]
-fn files_that_are_used_again_survive_without_a_sum() {
+fn recycled_segments_survive_without_page_checksums() {
     let unsummed = ["--reuse", "--unsummed", "--rot", "--depth", "1"];
-    holds("model --reuse --unsummed", &unsummed, 4_000);
+    assert_passes("model --reuse --unsummed", &unsummed, 4_000);
 }
 
 /// Groups are created, removed, written together, and rewritten to newer segments.
 #[test]
 fn groups_survive_every_crash() {
     let letters = ["--groups", "--ops", "ebvsfrkADcj1"];
-    holds("model --groups", &[&letters[..], &["--depth", "2"]].concat(), 300);
-    holds("model --groups", &[&letters[..], &["--depth", "1", "--rot"]].concat(), 800);
+    assert_passes("model --groups", &[&letters[..], &["--depth", "2"]].concat(), 300);
+    assert_passes("model --groups", &[&letters[..], &["--depth", "1", "--rot"]].concat(), 800);
 }
 
 /// Histories that found bugs in the format, with all checks at every step.
 #[test]
-fn the_histories_that_once_broke_it_hold() {
+fn regression_histories_pass() {
     for history in ["esiiek", "esipses", "gigs", "ereT", "ebus", "eele", "zzs", "eGk", "wes"] {
-        holds("model --history", &["--rot", "--nested", "--history", history], 3);
+        assert_passes("model --history", &["--rot", "--nested", "--history", history], 3);
     }
 }

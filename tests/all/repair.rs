@@ -16,10 +16,10 @@ use hardlog::{
 };
 use hardlog_tests::{
     crash::world::options,
-    damage::{Harm, Specimen},
-    lazy::{Lazy, Skip},
-    members::heal,
-    repair::{Came, Table, accepting, cut_off, recovered, repair, suffer, view},
+    damage::{Damage, SampleLog},
+    peer_repair::heal,
+    repair::{RepairOutcome, Table, accepting, interrupt, recovered, repair, run_all, view},
+    skip_sync::{Skip, SyncSkippingFs},
     view::View,
 };
 
@@ -28,96 +28,107 @@ fn check(table: &Table, what: &str) {
     assert!(table.bad.is_empty(), "{what}\n{table}");
 }
 
-fn seen(table: &Table) -> BTreeSet<Came> {
-    table.counts.keys().map(|(_, came)| *came).collect()
+fn seen(table: &Table) -> BTreeSet<RepairOutcome> {
+    table.counts.keys().map(|(_, outcome)| *outcome).collect()
 }
 
 /// Selects the damage to test. Swapped files are left to `damage`, because a swap damages two files
 /// at once.
-fn chosen(specimen: &Specimen, one_of: u64) -> Vec<Harm> {
+fn chosen(sample: &SampleLog, one_of: u64) -> Vec<Damage> {
     let every = std::env::var_os("HARDLOG_EVERY_BIT").is_some();
-    let part = |harm: &Harm| match *harm {
-        Harm::Bit(file, at, bit) => {
-            let step = if specimen.is_empty_block(file, at) { 61 } else { one_of };
+    let part = |damage: &Damage| match *damage {
+        Damage::Bit(file, at, bit) => {
+            let step = if sample.is_empty_block(file, at) { 61 } else { one_of };
             every || (at % 8 == u64::from(bit) && at % step == 0)
         }
-        Harm::Cut(_, len) => every || len % (24 * one_of) == 0 || len % 512 == 0,
-        Harm::Swap(..) => false,
+        Damage::Cut(_, len) => every || len % (24 * one_of) == 0 || len % 512 == 0,
+        Damage::Swap(..) => false,
         _ => true,
     };
-    specimen.harms(every).into_iter().filter(part).collect()
+    sample.damages(every).into_iter().filter(part).collect()
 }
 
 #[test]
 fn a_repair_drops_what_its_plan_names_and_nothing_else() {
-    let specimen = Specimen::new().unwrap();
-    let table = suffer(&specimen, &chosen(&specimen, 2), None);
+    let sample = SampleLog::new().unwrap();
+    let table = run_all(&sample, &chosen(&sample, 2), None);
     check(&table, "alone");
-    let wanted =
-        [Came::Sound, Came::Whole, Came::Unproven, Came::Lost, Came::Hopeless, Came::AsOnce];
+    let wanted = [
+        RepairOutcome::Undamaged,
+        RepairOutcome::Complete,
+        RepairOutcome::Unproven,
+        RepairOutcome::Lost,
+        RepairOutcome::Hopeless,
+        RepairOutcome::RolledBack,
+    ];
     assert_eq!(seen(&table), BTreeSet::from(wanted), "{table}");
 }
 
 #[test]
-fn members_heal_every_damage_that_hides_no_vote() {
-    let specimen = Specimen::new().unwrap();
-    let table = heal(&specimen, &chosen(&specimen, 2)).unwrap();
+fn peers_repair_all_damage_that_cannot_hide_a_vote() {
+    let sample = SampleLog::new().unwrap();
+    let table = heal(&sample, &chosen(&sample, 2)).unwrap();
     check(&table, "members");
-    let wanted = [Came::Whole, Came::Unproven, Came::AsOnce, Came::Doubtful];
+    let wanted = [
+        RepairOutcome::Complete,
+        RepairOutcome::Unproven,
+        RepairOutcome::RolledBack,
+        RepairOutcome::Doubtful,
+    ];
     assert!(seen(&table).is_superset(&BTreeSet::from(wanted)), "{table}");
 }
 
 #[test]
-fn a_replica_heals_what_is_lost() {
-    let specimen = Specimen::new().unwrap();
-    let peer = Specimen::seeded(77).unwrap().fs();
-    let table = suffer(&specimen, &chosen(&specimen, 7), Some(&peer));
+fn a_replica_restores_lost_entries() {
+    let sample = SampleLog::new().unwrap();
+    let peer = SampleLog::seeded(77).unwrap().fs();
+    let table = run_all(&sample, &chosen(&sample, 7), Some(&peer));
     check(&table, "with a replica");
-    assert!(!seen(&table).contains(&Came::Hopeless), "{table}");
+    assert!(!seen(&table).contains(&RepairOutcome::Hopeless), "{table}");
     assert_eq!(table.named, 0, "nothing may be lost with a replica: {table}");
 }
 
 /// One example of each kind of damage that needs different repair steps.
-fn sorts(specimen: &Specimen) -> Vec<(&'static str, Harm)> {
+fn sorts(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
     let file = |end: &str, nth: usize| {
-        let names = specimen.files().iter().enumerate();
+        let names = sample.files().iter().enumerate();
         let mut fitting = names.filter(|(_, (_, name))| name.ends_with(end));
         fitting.nth(nth).map(|(at, _)| at).unwrap()
     };
     let (first, second, top) = (file(".wal", 0), file(".wal", 1), file(".wal", 2));
-    let at = |file, needle: &[u8]| specimen.find(file, needle).unwrap();
+    let at = |file, needle: &[u8]| sample.find(file, needle).unwrap();
     vec![
-        ("a payload of a sealed segment", Harm::Bit(first, at(first, &[13; 300]), 3)),
-        ("a payload of the active segment", Harm::Bit(top, at(top, &[19; 20]), 0)),
-        ("a batch header of a sealed segment", Harm::Bit(second, at(second, &[15; 100]) - 60, 1)),
-        ("State of a sealed segment", Harm::Zero(second, 16)),
-        ("one copy of a header", Harm::Zero(first, 0)),
-        ("a sealed segment", Harm::Missing(second)),
-        ("the newest segment", Harm::Missing(top)),
-        ("both headers of a sealed segment", Harm::Headless(first)),
-        ("both headers of the newest segment", Harm::Headless(top)),
-        ("an index file", Harm::Missing(file(".idx", 0))),
-        ("the end of the last batch", Harm::Cut(top, at(top, &[23; 900]) + 70)),
+        ("a payload of a sealed segment", Damage::Bit(first, at(first, &[13; 300]), 3)),
+        ("a payload of the active segment", Damage::Bit(top, at(top, &[19; 20]), 0)),
+        ("a batch header of a sealed segment", Damage::Bit(second, at(second, &[15; 100]) - 60, 1)),
+        ("State of a sealed segment", Damage::Zero(second, 16)),
+        ("one copy of a header", Damage::Zero(first, 0)),
+        ("a sealed segment", Damage::Missing(second)),
+        ("the newest segment", Damage::Missing(top)),
+        ("both headers of a sealed segment", Damage::BothHeaders(first)),
+        ("both headers of the newest segment", Damage::BothHeaders(top)),
+        ("an index file", Damage::Missing(file(".idx", 0))),
+        ("the end of the last batch", Damage::Cut(top, at(top, &[23; 900]) + 70)),
     ]
 }
 
 /// Like [`sorts`], plus damage that only a replica can repair.
-fn sorts_for_a_peer(specimen: &Specimen) -> Vec<(&'static str, Harm)> {
-    let snapshot = specimen.files().iter().position(|(_, name)| name.ends_with(".snap")).unwrap();
-    let mut all = sorts(specimen);
-    all.push(("the marked snapshot", Harm::Bit(snapshot, 500, 2)));
+fn sorts_for_a_peer(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
+    let snapshot = sample.files().iter().position(|(_, name)| name.ends_with(".snap")).unwrap();
+    let mut all = sorts(sample);
+    all.push(("the marked snapshot", Damage::Bit(snapshot, 500, 2)));
     all
 }
 
-fn linked(disk: &SimFs) -> Lazy {
-    Lazy::with_links(disk, Skip::Nothing)
+fn linked(disk: &SimFs) -> SyncSkippingFs {
+    SyncSkippingFs::with_links(disk, Skip::Nothing)
 }
 
-fn interrupted(peer: Option<&SimFs>, sorts: &[(&'static str, Harm)], specimen: &Specimen) -> u64 {
+fn interrupted(peer: Option<&SimFs>, sorts: &[(&'static str, Damage)], sample: &SampleLog) -> u64 {
     let (mut cuts, mut states) = (0, 0);
-    for (what, harm) in sorts {
+    for (what, damage) in sorts {
         let (c, s) =
-            cut_off(specimen, harm, peer, &linked).unwrap_or_else(|e| panic!("{what}: {e}"));
+            interrupt(sample, damage, peer, &linked).unwrap_or_else(|e| panic!("{what}: {e}"));
         println!("{what:<32} interrupted at {c:>3} calls, {s:>5} states after a crash");
         assert!(c > 5, "{what}: the repair made too few calls");
         (cuts, states) = (cuts + c, states + s);
@@ -127,28 +138,28 @@ fn interrupted(peer: Option<&SimFs>, sorts: &[(&'static str, Harm)], specimen: &
 }
 
 #[test]
-fn a_repair_that_is_cut_off_anywhere_is_run_again_and_ends_the_same() {
-    let specimen = Specimen::new().unwrap();
-    let alone = interrupted(None, &sorts(&specimen), &specimen);
+fn an_interrupted_repair_can_be_repeated() {
+    let sample = SampleLog::new().unwrap();
+    let alone = interrupted(None, &sorts(&sample), &sample);
     assert!(alone > 1000, "{alone} states");
 }
 
 #[test]
-fn a_repair_from_a_replica_that_is_cut_off_is_run_again_and_ends_the_same() {
-    let specimen = Specimen::new().unwrap();
-    let peer = Specimen::seeded(77).unwrap().fs();
-    let healed = interrupted(Some(&peer), &sorts_for_a_peer(&specimen), &specimen);
+fn an_interrupted_repair_from_a_replica_can_be_repeated() {
+    let sample = SampleLog::new().unwrap();
+    let peer = SampleLog::seeded(77).unwrap().fs();
+    let healed = interrupted(Some(&peer), &sorts_for_a_peer(&sample), &sample);
     assert!(healed > 1000, "{healed} states");
 }
 
 #[test]
-fn what_is_recovered_elsewhere_is_what_a_repair_in_place_keeps() {
-    let specimen = Specimen::new().unwrap();
-    let healthy = recovered(&specimen.fs(), None).unwrap();
-    assert!(healthy.shows(specimen.whole()), "{}", healthy.brief());
-    assert_eq!((&healthy.vows, healthy.refused()), (&specimen.whole().vows, 0));
-    for (what, harm) in sorts(&specimen) {
-        let fs = specimen.harmed(&harm);
+fn recover_keeps_the_same_data_as_a_repair_in_place() {
+    let sample = SampleLog::new().unwrap();
+    let healthy = recovered(&sample.fs(), None).unwrap();
+    assert!(healthy.shows(sample.whole()), "{}", healthy.brief());
+    assert_eq!((&healthy.vows, healthy.refused()), (&sample.whole().vows, 0));
+    for (what, damage) in sorts(&sample) {
+        let fs = sample.damaged(&damage);
         let before = fs.digest();
         let there = recovered(&fs, None).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_eq!(fs.digest(), before, "{what}: the source was changed");
@@ -181,7 +192,7 @@ fn peer_log(seed: u64, other: Option<(u64, u64, u8)>) -> SimFs {
 }
 
 /// Corrupts the payload of entry 5 in the oldest segment.
-fn rotten() -> SimFs {
+fn corrupted() -> SimFs {
     let fs = peer_log(1, None);
     let name = fs.names(Dir::Root).into_iter().find(|name| name.ends_with(".wal")).unwrap();
     let bytes = fs.read_file(Dir::Root, &name).unwrap();
@@ -192,9 +203,9 @@ fn rotten() -> SimFs {
 }
 
 #[test]
-fn a_replica_gives_back_what_rotted_and_one_that_conflicts_is_refused() {
+fn a_replica_restores_a_corrupt_entry_unless_it_conflicts() {
     let healthy = peer_log(2, None);
-    let fs = rotten();
+    let fs = corrupted();
     let ask = Ask { replica: Some(&healthy), ..Ask::default() };
     let (planned, applied) = repair(&fs, &ask).unwrap();
     assert_eq!((planned.loss, applied.report.outcome()), (None, Outcome::Clean));
@@ -203,7 +214,7 @@ fn a_replica_gives_back_what_rotted_and_one_that_conflicts_is_refused() {
     assert!(after.entries.iter().all(|(_, p)| p.as_deref() == Some(&[7_u8; 1500][..])));
     // Conflicts: a different payload or term at entry 5, a later term, or an earlier payload.
     for other in [(5, 2, 8), (6, 3, 7), (3, 2, 9), (5, 3, 7)] {
-        let (fs, peer) = (rotten(), peer_log(3, Some(other)));
+        let (fs, peer) = (corrupted(), peer_log(3, Some(other)));
         let before = fs.digest();
         let ask = Ask { replica: Some(&peer), ..Ask::default() };
         let refused = repair(&fs, &ask);
@@ -219,8 +230,8 @@ fn a_replica_gives_back_what_rotted_and_one_that_conflicts_is_refused() {
 }
 
 #[test]
-fn rails_hold_back_what_was_not_read_or_not_accepted() {
-    let fs = rotten();
+fn a_repair_is_refused_unless_all_safety_checks_pass() {
+    let fs = corrupted();
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
     let ask = Ask::default();
     let planned = plan(&fs, &ask).unwrap();
@@ -256,7 +267,7 @@ fn rails_hold_back_what_was_not_read_or_not_accepted() {
 }
 
 #[test]
-fn surgery_drops_exactly_the_end_or_the_front_that_was_named() {
+fn truncate_and_trim_drop_exactly_the_requested_entries() {
     for to in [1, 7, 20, 39] {
         let fs = peer_log(1, None);
         let ask = Ask { keep_to: Some(to), ..Ask::default() };
@@ -282,6 +293,6 @@ fn surgery_drops_exactly_the_end_or_the_front_that_was_named() {
     {
         assert!(matches!(plan(&peer_log(1, None), &ask), Err(RepairError::Refused(_))));
     }
-    let on_damage = plan(&rotten(), &Ask { keep_to: Some(20), ..Ask::default() });
+    let on_damage = plan(&corrupted(), &Ask { keep_to: Some(20), ..Ask::default() });
     assert!(matches!(on_damage, Err(RepairError::Refused(Refusal::Hopeless(_)))));
 }

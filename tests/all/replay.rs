@@ -10,7 +10,7 @@ use hardlog::fs::{
     SyncPoint,
     sim::{Model, Rng},
 };
-use hardlog_tests::replay::{AFTER_POISON, Check, Did, LETTERS, World, explore, recover};
+use hardlog_tests::replay::{AFTER_POISON, Check, LETTERS, StepResult, World, explore, recover};
 
 /// Histories that found bugs in the model or in the format's rules.
 const KNOWN: [&str; 27] = [
@@ -70,7 +70,7 @@ fn every_crash_state_of_histories_of_two_operations_holds() {
 }
 
 #[test]
-fn the_histories_that_broke_the_model_hold_with_rot_and_recoveries_cut_off() {
+fn regression_histories_survive_corruption_and_interrupted_recoveries() {
     let known: Vec<String> = KNOWN.map(str::to_owned).to_vec();
     hold(&known, Check { nested: true, rot: true, every: true, ..Check::default() }, 5_000);
 }
@@ -82,7 +82,7 @@ fn long_histories_hold_at_every_step() {
 }
 
 #[test]
-fn long_histories_hold_where_names_become_durable_in_order() {
+fn long_histories_hold_on_a_journaling_file_system() {
     let (seed, model) = (8, Model::Journal);
     hold(&random(100, 9, seed), Check { every: true, seed, model, ..Check::default() }, 3_000);
 }
@@ -90,7 +90,7 @@ fn long_histories_hold_where_names_become_durable_in_order() {
 /// Negative controls: with any one sync omitted, a short history must lose data. The same history
 /// must pass with the sync.
 #[test]
-fn each_sync_is_missed_when_it_is_left_out() {
+fn omitting_any_sync_loses_data() {
     // `LostName` matters only when segments are recycled, which `crash` covers.
     for point in SyncPoint::ALL.into_iter().filter(|point| *point != SyncPoint::LostName) {
         let history = match point {
@@ -159,7 +159,7 @@ fn outcomes(history: &str) -> Vec<(String, String)> {
         if world.is_poisoned() && !AFTER_POISON.contains(letter) {
             break;
         }
-        if world.step(letter).unwrap() == Did::Nothing {
+        if world.step(letter).unwrap() == StepResult::Nothing {
             break;
         }
         let kill = recover(&world.fs.kill_image(), None);

@@ -17,8 +17,8 @@ use hardlog::{
 use hardlog_tests::counting::{Calls, CountingFs};
 
 /// The calls of a rotation, including its index file. One identifies the old segment so that it can
-/// be closed, and one checks that it has not been deleted. Five write zeros, in steps of 64 KiB. Ten
-/// check the two standby files, which is the background worker's task if there is one.
+/// be closed, and one checks that it has not been deleted. Five write zeros, in steps of 64 KiB.
+/// Ten check the two standby files, which is the background worker's task if there is one.
 const ROTATION_MAX: u64 = 33;
 /// An open's reads per sealed segment: the header, State, and two for the index file.
 const OPEN_READS_OF_SEGMENT: u64 = 4;
@@ -120,7 +120,7 @@ fn sealed(batch: u64) -> (CountingFs, Log) {
 }
 
 #[test]
-fn a_read_by_position_is_one_read_once_the_place_is_known() {
+fn a_positioned_read_is_one_call_once_the_location_is_known() {
     for (batch, first) in [(1, 1), (64, 2)] {
         let (fs, log) = sealed(batch);
         let (_, calls) = fs.during(|| log.at(1).unwrap());

@@ -24,10 +24,10 @@ use hardlog::{
 use crate::{
     crash::{
         explore::message,
-        ledger::{Ledger, Scene},
+        ledger::{Ledger, RecoveredDisk},
         world::options,
     },
-    evidence::is_used_file,
+    evidence::is_recycled,
     view::{Op, View, batch_of},
 };
 
@@ -41,23 +41,23 @@ pub struct Run {
     /// Whether the log was poisoned.
     pub poisoned: bool,
     /// The number of crash images that were opened and checked at the end.
-    pub judged: u64,
+    pub checked: u64,
 }
 
 /// The engine configuration under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Mode {
     /// A single caller, with each batch written immediately.
     Plain,
     /// Batches are buffered until the next sync, as they are while another sync is running.
-    Gathered,
+    Buffered,
     /// Trimmed segments are recycled, and the history writes to a recycled segment.
-    Reused,
+    Recycled,
 }
 
-struct Rig {
+struct Harness {
     fs: SimFs,
-    way: Way,
+    mode: Mode,
     options: Options,
     log: Option<Log>,
     view: View,
@@ -69,11 +69,11 @@ struct Rig {
 ///
 /// # Errors
 /// If the history fails anyway.
-pub fn count(way: Way) -> Result<u64, String> {
+pub fn count(mode: Mode) -> Result<u64, String> {
     let fs = SimFs::new(3);
-    let mut rig = Rig::new(fs.clone(), way);
-    rig.history()?;
-    if rig.run.errors > 0 || rig.log.is_none() {
+    let mut harness = Harness::new(fs.clone(), mode);
+    harness.history()?;
+    if harness.run.errors > 0 || harness.log.is_none() {
         return Err("the history fails without any fault".to_owned());
     }
     Ok(fs.calls())
@@ -83,27 +83,27 @@ pub fn count(way: Way) -> Result<u64, String> {
 ///
 /// # Errors
 /// A description of the violated guarantee.
-pub fn strike(n: u64, effect: Effect, lasting: bool, way: Way) -> Result<Run, String> {
+pub fn run_with_fault(n: u64, effect: Effect, lasting: bool, mode: Mode) -> Result<Run, String> {
     let fs = SimFs::new(3);
     fs.inject(Fault { when: When::Any(n), effect, lasting });
-    let mut rig = Rig::new(fs, way);
+    let mut harness = Harness::new(fs, mode);
     let ran = catch_unwind(AssertUnwindSafe(|| {
-        rig.history()?;
-        rig.afterwards(effect)
+        harness.history()?;
+        harness.afterwards(effect)
     }));
     match ran {
-        Ok(Ok(())) => Ok(rig.run),
+        Ok(Ok(())) => Ok(harness.run),
         Ok(Err(what)) => Err(what),
         Err(panic) => Err(format!("panic: {}", message(&*panic))),
     }
 }
 
-impl Rig {
-    fn new(fs: SimFs, way: Way) -> Self {
-        let reuse_files = usize::from(way == Way::Reused) * 2;
-        let options = options().gather_always(way == Way::Gathered).reuse_files(reuse_files);
+impl Harness {
+    fn new(fs: SimFs, mode: Mode) -> Self {
+        let reuse_files = usize::from(mode == Mode::Recycled) * 2;
+        let options = options().gather_always(mode == Mode::Buffered).reuse_files(reuse_files);
         let (view, ledger, run) = (View::new(1), Ledger::default(), Run::default());
-        Self { fs, way, options, log: None, view, ledger, run }
+        Self { fs, mode, options, log: None, view, ledger, run }
     }
 
     /// Performs every kind of write, including a rotation of a full segment and three recoveries.
@@ -131,7 +131,7 @@ impl Rig {
         self.reopen(true)?;
         self.hard(3, None, 0)?;
         self.append(3, 1, 900)?;
-        if self.way == Way::Reused {
+        if self.mode == Mode::Recycled {
             // Only segments that this process created are recycled.
             self.rotate()?;
         }
@@ -146,7 +146,7 @@ impl Rig {
 
     /// Rotates until a recycled segment is active, and writes to it.
     fn reuse(&mut self) -> Result<(), String> {
-        if self.way != Way::Reused {
+        if self.mode != Mode::Recycled {
             return Ok(());
         }
         self.rotate()?;
@@ -154,7 +154,7 @@ impl Rig {
         let mut names = self.fs.names(Dir::Root);
         names.retain(|name| name.ends_with(".wal"));
         let newest = names.iter().max().and_then(|name| self.fs.read_file(Dir::Root, name));
-        if self.fs.struck() == 0 && !newest.is_some_and(|bytes| is_used_file(&bytes)) {
+        if self.fs.struck() == 0 && !newest.is_some_and(|bytes| is_recycled(&bytes)) {
             return Err("no segment was recycled".to_owned());
         }
         self.append(2, 3, 300)?;
@@ -168,7 +168,7 @@ impl Rig {
         match Log::create_on(Arc::new(self.fs.clone()), self.options.clone()) {
             Ok(log) => self.rebase(log),
             Err(e) => {
-                self.told(&e)?;
+                self.record_error(&e)?;
                 self.fs.clear_faults();
                 match Log::open_on(Arc::new(self.fs.clone()), self.options.clone()) {
                     Ok((log, _)) => self.rebase(log),
@@ -202,7 +202,7 @@ impl Rig {
                 if log.halted().is_none() {
                     self.ledger.settle();
                 }
-                self.told(&e)?;
+                self.record_error(&e)?;
                 self.readable()
             }
         }
@@ -253,7 +253,7 @@ impl Rig {
             }
             Ok(()) => Err("sync succeeded but left unsynced writes".to_owned()),
             Err(e) => {
-                self.told(&e)?;
+                self.record_error(&e)?;
                 self.readable()
             }
         }
@@ -282,7 +282,7 @@ impl Rig {
         match result {
             Ok(()) => Ok(()),
             Err(e) => {
-                self.told(&e)?;
+                self.record_error(&e)?;
                 self.readable()
             }
         }
@@ -297,7 +297,7 @@ impl Rig {
         });
         match made {
             Ok(mark) => Ok(Some(mark)),
-            Err(e) => self.told(&e).map(|()| None),
+            Err(e) => self.record_error(&e).map(|()| None),
         }
     }
 
@@ -322,7 +322,7 @@ impl Rig {
         if close {
             let closed = log.close();
             self.ledger.acknowledge();
-            closed.or_else(|e| self.told(&e))?;
+            closed.or_else(|e| self.record_error(&e))?;
         } else {
             drop(log);
         }
@@ -332,7 +332,7 @@ impl Rig {
                 // If the fault makes reads fail, leave the check to the crash images at the end.
                 let view = View::single(&log)?;
                 if view.refused() == 0 {
-                    let scene = Scene { fault: None, sound: &found, found: &found };
+                    let scene = RecoveredDisk { fault: None, undamaged: &found, found: &found };
                     self.ledger.judge(&view, &report, &scene)?;
                 }
                 self.rebase(log)
@@ -343,7 +343,7 @@ impl Rig {
                 self.rebase(log)
             }
             Err(e) => {
-                self.told(&e)?;
+                self.record_error(&e)?;
                 self.fs.clear_faults();
                 let found = self.fs.kill_image();
                 let opened = Log::open_on(Arc::new(self.fs.clone()), self.options.clone());
@@ -368,7 +368,7 @@ impl Rig {
     }
 
     /// Records an error, which must be one that a failing disk can cause.
-    fn told(&mut self, e: &Error) -> Result<(), String> {
+    fn record_error(&mut self, e: &Error) -> Result<(), String> {
         self.run.errors += 1;
         match e {
             Error::Poisoned { .. } => {
@@ -397,7 +397,7 @@ impl Rig {
         found: &SimFs,
     ) -> Result<(), String> {
         let view = View::of(log)?;
-        let scene = Scene { fault: None, sound: found, found };
+        let scene = RecoveredDisk { fault: None, undamaged: found, found };
         self.ledger.judge(&view, report, &scene)?;
         match view.mark.map(|mark| log.snapshots().verify(mark.id)) {
             Some(Err(e)) => Err(format!("the marked snapshot: {e}")),
@@ -418,7 +418,7 @@ impl Rig {
             let opened = Log::open_on(Arc::new(fs), self.options.clone());
             let (log, report) = opened.map_err(|e| format!("{what}: open failed: {e}"))?;
             self.judge(&log, &report, &found).map_err(|broken| format!("{what}: {broken}"))?;
-            self.run.judged += 1;
+            self.run.checked += 1;
         }
         let before = self.view.clone();
         let (errors, full) = (self.run.errors, matches!(effect, Effect::Fail(ENOSPC)));

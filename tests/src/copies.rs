@@ -20,9 +20,9 @@ use hardlog::{
 
 use crate::{
     crash::world::options,
-    damage::{Harm, Specimen},
-    lazy::Lazy,
+    damage::{Damage, SampleLog},
     repair::accepting,
+    skip_sync::SyncSkippingFs,
     view::View,
 };
 
@@ -31,7 +31,7 @@ const STATES: usize = 24;
 
 /// Counts from one test run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Seen {
+pub struct CopyStats {
     /// Calls at which the copy was interrupted.
     pub cuts: u64,
     /// Crash states checked.
@@ -43,7 +43,7 @@ pub struct Seen {
 }
 
 /// Wraps a disk in a file system that may omit a sync.
-pub type Make<'a> = &'a dyn Fn(&SimFs) -> Lazy;
+pub type Make<'a> = &'a dyn Fn(&SimFs) -> SyncSkippingFs;
 
 /// An operation that copies a log to the given disk.
 type Copy<'a> = &'a dyn Fn(&Arc<dyn Fs>) -> Result<(), String>;
@@ -52,18 +52,18 @@ type Copy<'a> = &'a dyn Fn(&Arc<dyn Fs>) -> Result<(), String>;
 ///
 /// # Errors
 /// If an incomplete copy opens, or a finished copy is incomplete after a crash.
-pub fn backup_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
+pub fn interrupt_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
     let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
     let copy =
         |to: &Arc<dyn Fs>| backup(from, &**to, &mut |_| {}).map(drop).map_err(|e| e.to_string());
-    cut_off(&copy, make, &|image| same(image, &wanted))
+    interrupt(&copy, make, &|image| same(image, &wanted))
 }
 
 /// Interrupts the backup that a repair takes before it truncates `from`.
 ///
 /// # Errors
 /// If an incomplete copy opens, or a finished copy is incomplete after a crash.
-pub fn surgery_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
+pub fn interrupt_truncation_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
     let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
     let ask = Ask { keep_to: Some(wanted.next() - 2), ..Ask::default() };
     let planned = plan(from, &ask).map_err(|e| e.to_string())?;
@@ -72,7 +72,7 @@ pub fn surgery_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
         let how = ApplyOptions { backup: Some(&**to), ..accepting(&planned) };
         apply(&log, &ask, &how).map(drop).map_err(|e| e.to_string())
     };
-    cut_off(&copy, make, &|image| same(image, &wanted))
+    interrupt(&copy, make, &|image| same(image, &wanted))
 }
 
 /// Interrupts a recovery of `from` into a new directory, and retries it in each crash state.
@@ -80,7 +80,7 @@ pub fn surgery_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
 /// # Errors
 /// If an incomplete copy opens, a finished copy is incomplete after a crash, or the retry neither
 /// succeeds nor reports that the destination is in use.
-pub fn recover_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
+pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
     let untouched = from.digest();
     let (ask, options) = (Ask::default(), options());
     let target = SimFs::new(5);
@@ -107,18 +107,18 @@ pub fn recover_cut_off(from: &SimFs, make: Make<'_>) -> Result<Seen, String> {
         });
         lost.map_or(Ok(true), |name| Err(format!("{name} is not in quarantine: {kept:?}")))
     };
-    let seen = cut_off(&copy, make, &look)?;
+    let seen = interrupt(&copy, make, &look)?;
     if from.digest() == untouched { Ok(seen) } else { Err("the source was changed".to_owned()) }
 }
 
-fn cut_off(
+fn interrupt(
     copy: Copy<'_>,
     make: Make<'_>,
     look: &dyn Fn(&SimFs) -> Result<bool, String>,
-) -> Result<Seen, String> {
+) -> Result<CopyStats, String> {
     let disk = SimFs::new(5);
     copy(&(Arc::new(make(&disk)) as Arc<dyn Fs>))?;
-    let (ended, mut seen) = (disk.ops(), Seen::default());
+    let (ended, mut seen) = (disk.ops(), CopyStats::default());
     for cut in 0..=ended {
         let to = SimFs::new(5);
         to.cut_at(cut);
@@ -174,14 +174,14 @@ fn same(image: &SimFs, wanted: &View) -> Result<bool, String> {
 ///
 /// # Errors
 /// Names a file that is in neither place.
-pub fn backed_up(specimen: &Specimen, harm: &Harm, make: Make<'_>) -> Result<u64, String> {
+pub fn backed_up(sample: &SampleLog, damage: &Damage, make: Make<'_>) -> Result<u64, String> {
     let mut states = 0;
-    let (mut cut, mut over) = (specimen.harmed(harm).ops(), false);
+    let (mut cut, mut over) = (sample.damaged(damage).ops(), false);
     while !over {
-        let (fs, kept) = (specimen.harmed(harm), SimFs::new(31));
+        let (fs, kept) = (sample.damaged(damage), SimFs::new(31));
         let planned = plan(&fs, &Ask::default()).map_err(|e| e.to_string())?;
         fs.cut_at(cut);
-        let (shared, to): (Arc<dyn Fs>, Lazy) = (Arc::new(fs.clone()), make(&kept));
+        let (shared, to): (Arc<dyn Fs>, SyncSkippingFs) = (Arc::new(fs.clone()), make(&kept));
         let how = ApplyOptions { backup: Some(&to), ..accepting(&planned) };
         over = apply(&shared, &Ask::default(), &how).is_ok();
         let images = |disk: &SimFs, seed| {
@@ -191,8 +191,8 @@ pub fn backed_up(specimen: &Specimen, harm: &Harm, make: Make<'_>) -> Result<u64
         };
         for (log, backup) in images(&fs, cut).iter().zip(images(&kept, cut + 1).iter()) {
             states += 1;
-            for (dir, name) in specimen.files().iter().filter(|(_, name)| !name.ends_with(".idx")) {
-                let was = specimen.harmed(harm).read_file(*dir, name);
+            for (dir, name) in sample.files().iter().filter(|(_, name)| !name.ends_with(".idx")) {
+                let was = sample.damaged(damage).read_file(*dir, name);
                 if was.is_some() && [log, backup].iter().all(|at| at.read_file(*dir, name) != was) {
                     return Err(format!(
                         "call {cut}: {name} is neither in the log nor in the backup"

@@ -10,8 +10,8 @@
 //! - [`explore`] checks the crash states of one history.
 //! - [`search`] runs all short histories and random longer ones, and shrinks a failing one.
 
+mod corruption;
 pub mod explore;
 pub mod ledger;
-mod rot;
 pub mod search;
 pub mod world;

@@ -37,7 +37,7 @@ pub type Name = (Dir, String);
 
 /// One way to damage a log. The first field is an index into the log's list of files.
 #[derive(Clone, Debug)]
-pub enum Harm {
+pub enum Damage {
     /// One bit of a byte is flipped.
     Bit(usize, u64, u32),
     /// A file is truncated to a length.
@@ -53,10 +53,10 @@ pub enum Harm {
     /// A file is replaced by an older copy of itself.
     Old(usize, usize),
     /// Both copies of a segment's header are zeroed.
-    Headless(usize),
+    BothHeaders(usize),
 }
 
-impl Harm {
+impl Damage {
     /// The label of this kind of damage in the results.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
@@ -68,7 +68,7 @@ impl Harm {
             Self::Missing(_) => "file missing",
             Self::Swap(..) => "two files swapped",
             Self::Old(..) => "older copy of a file",
-            Self::Headless(_) => "both headers zeroed",
+            Self::BothHeaders(_) => "both headers zeroed",
         }
     }
 }
@@ -87,7 +87,7 @@ pub enum Outcome {
     /// The log is intact, and reading the damaged snapshot returns an error.
     SnapshotRefused,
     /// The last segment is identical to an earlier version of itself, which is undetectable.
-    AsOnce,
+    RolledBack,
     /// Data is missing or wrong without any report.
     Silent,
     /// A panic.
@@ -102,7 +102,7 @@ impl fmt::Display for Outcome {
             Self::Unproven => "opened, unproven end reported",
             Self::EntryRefused => "opened, entry read failed",
             Self::SnapshotRefused => "opened, snapshot read failed",
-            Self::AsOnce => "opened, last segment rolled back",
+            Self::RolledBack => "opened, last segment rolled back",
             Self::Silent => "SILENT",
             Self::Panic => "PANIC",
         })
@@ -128,7 +128,7 @@ impl fmt::Display for Table {
 }
 
 /// The log under test.
-pub struct Specimen {
+pub struct SampleLog {
     fs: SimFs,
     files: Vec<Name>,
     /// The state after each batch. The last one is the expected state.
@@ -140,14 +140,14 @@ pub struct Specimen {
 }
 
 /// Writes the sample log, one batch at a time.
-struct Scribe {
+struct SampleWriter {
     fs: SimFs,
     log: Log,
     states: Vec<View>,
     images: Vec<SimFs>,
 }
 
-impl Scribe {
+impl SampleWriter {
     fn new(seed: u64) -> hardlog::Result<Self> {
         let fs = SimFs::new(seed);
         let log = Log::create_on(Arc::new(fs.clone()), options())?;
@@ -180,7 +180,7 @@ impl Scribe {
     }
 }
 
-impl Specimen {
+impl SampleLog {
     /// A log with all kinds of records.
     ///
     /// # Errors
@@ -206,7 +206,7 @@ impl Specimen {
     }
 
     fn written(seed: u64, another: bool) -> hardlog::Result<Self> {
-        let mut s = Scribe::new(seed)?;
+        let mut s = SampleWriter::new(seed)?;
         let hard = |term, vote, commit| Op::Hard(HardState { term, vote, commit });
         s.append(1, 1, &[10, 20])?;
         s.write(&[Op::Reset(10, Some(EntryId::new(9, 1)))])?;
@@ -302,8 +302,8 @@ impl Specimen {
     /// Lists all ways to damage the log. Unless `every` is set, only one bit per byte is flipped in
     /// blocks that are all zeros.
     #[must_use]
-    pub fn harms(&self, every: bool) -> Vec<Harm> {
-        let mut harms = Vec::new();
+    pub fn damages(&self, every: bool) -> Vec<Damage> {
+        let mut damages = Vec::new();
         for file in 0..self.files.len() {
             let bytes = self.bytes(file);
             let len = bytes.len() as u64;
@@ -312,43 +312,43 @@ impl Specimen {
                 let empty = !every && content.iter().all(|byte| *byte == 0);
                 for at in from..from + content.len() as u64 {
                     let bits = (0u32..8).filter(|bit| !empty || at % 8 == u64::from(*bit));
-                    harms.extend(bits.map(|bit| Harm::Bit(file, at, bit)));
+                    damages.extend(bits.map(|bit| Damage::Bit(file, at, bit)));
                 }
             }
-            harms.extend((0..len).map(|at| Harm::Cut(file, at)));
-            harms.extend((0..len / BLOCK as u64).map(|block| Harm::Zero(file, block)));
-            harms.extend((1..len / BLOCK as u64).map(|block| Harm::Repeat(file, block - 1)));
-            harms.push(Harm::Missing(file));
-            harms.extend((0..file).map(|other| Harm::Swap(other, file)));
-            harms.extend((0..self.copies[file].len()).map(|copy| Harm::Old(file, copy)));
+            damages.extend((0..len).map(|at| Damage::Cut(file, at)));
+            damages.extend((0..len / BLOCK as u64).map(|block| Damage::Zero(file, block)));
+            damages.extend((1..len / BLOCK as u64).map(|block| Damage::Repeat(file, block - 1)));
+            damages.push(Damage::Missing(file));
+            damages.extend((0..file).map(|other| Damage::Swap(other, file)));
+            damages.extend((0..self.copies[file].len()).map(|copy| Damage::Old(file, copy)));
             let segment = self.files[file].1.ends_with(".wal");
-            harms.extend(segment.then_some(Harm::Headless(file)));
+            damages.extend(segment.then_some(Damage::BothHeaders(file)));
         }
-        harms
+        damages
     }
 
     /// Returns a copy of the log with the damage applied.
     #[must_use]
-    pub fn harmed(&self, harm: &Harm) -> SimFs {
+    pub fn damaged(&self, damage: &Damage) -> SimFs {
         let fs = self.fs.kill_image();
         let of = |file: usize| (self.files[file].0, self.files[file].1.as_str());
-        match *harm {
-            Harm::Bit(file, at, bit) => fs.flip_bit(of(file).0, of(file).1, at, bit),
-            Harm::Cut(file, len) => fs.truncate_file(of(file).0, of(file).1, len),
-            Harm::Zero(file, block) => {
+        match *damage {
+            Damage::Bit(file, at, bit) => fs.flip_bit(of(file).0, of(file).1, at, bit),
+            Damage::Cut(file, len) => fs.truncate_file(of(file).0, of(file).1, len),
+            Damage::Zero(file, block) => {
                 let from = block * BLOCK as u64;
                 fs.zero(of(file).0, of(file).1, from..from + BLOCK as u64);
             }
-            Harm::Repeat(file, block) => {
+            Damage::Repeat(file, block) => {
                 let mut bytes = self.bytes(file);
                 let from = usize::try_from(block).unwrap_or(0) * BLOCK;
                 bytes.copy_within(from..from + BLOCK, from + BLOCK);
                 fs.write_file(of(file).0, of(file).1, &bytes);
             }
-            Harm::Headless(file) => fs.zero(of(file).0, of(file).1, 0..2 * PAGE),
-            Harm::Missing(file) => fs.remove_file(of(file).0, of(file).1),
-            Harm::Swap(a, b) => fs.swap_files(of(a), of(b)),
-            Harm::Old(file, copy) => {
+            Damage::BothHeaders(file) => fs.zero(of(file).0, of(file).1, 0..2 * PAGE),
+            Damage::Missing(file) => fs.remove_file(of(file).0, of(file).1),
+            Damage::Swap(a, b) => fs.swap_files(of(a), of(b)),
+            Damage::Old(file, copy) => {
                 fs.write_file(of(file).0, of(file).1, &self.copies[file][copy]);
             }
         }
@@ -357,16 +357,16 @@ impl Specimen {
 
     /// Opens a damaged copy for each of `harms`, in parallel, and counts the outcomes.
     #[must_use]
-    pub fn suffer(&self, harms: &[Harm], on_damage: OnDamage) -> Table {
+    pub fn run_all(&self, damages: &[Damage], on_damage: OnDamage) -> Table {
         let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
         let work = || {
             let mut mine = Table::default();
-            while let Some(harm) = harms.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let (outcome, why) = self.outcome(harm, on_damage);
+            while let Some(damage) = damages.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let (outcome, why) = self.outcome(damage, on_damage);
                 if matches!(outcome, Outcome::Silent | Outcome::Panic) && mine.bad.len() < 20 {
-                    mine.bad.push(format!("{harm:?} {outcome}: {why}"));
+                    mine.bad.push(format!("{damage:?} {outcome}: {why}"));
                 }
-                *mine.counts.entry((harm.kind(), outcome)).or_default() += 1;
+                *mine.counts.entry((damage.kind(), outcome)).or_default() += 1;
             }
             let mut table = table.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             for (row, count) in mine.counts {
@@ -381,12 +381,12 @@ impl Specimen {
         table.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn outcome(&self, harm: &Harm, on_damage: OnDamage) -> (Outcome, String) {
-        let fs = self.harmed(harm);
+    fn outcome(&self, damage: &Damage, on_damage: OnDamage) -> (Outcome, String) {
+        let fs = self.damaged(damage);
         let before = fs.digest();
         let tried = catch_unwind(AssertUnwindSafe(|| {
             match Log::open_on(Arc::new(fs.clone()), options().on_damage(on_damage)) {
-                Ok((log, report)) => self.opened(harm, log, &report),
+                Ok((log, report)) => self.opened(damage, log, &report),
                 // A failed open may modify nothing but the LOCK file.
                 Err(Error::Corrupt(_)) if fs.digest() == before => {
                     (Outcome::Refused, String::new())
@@ -400,7 +400,7 @@ impl Specimen {
         tried.unwrap_or_else(|panic| (Outcome::Panic, message(&*panic)))
     }
 
-    fn opened(&self, harm: &Harm, mut log: Log, report: &RecoveryReport) -> (Outcome, String) {
+    fn opened(&self, damage: &Damage, mut log: Log, report: &RecoveryReport) -> (Outcome, String) {
         let view = match View::of(&log) {
             Ok(view) => view,
             Err(what) => return (Outcome::Silent, what),
@@ -431,10 +431,10 @@ impl Specimen {
         {
             return (Outcome::Unproven, said);
         }
-        match *harm {
-            Harm::Old(file, _) if file == self.last() => (Outcome::AsOnce, said),
-            Harm::Cut(file, len) if file == self.last() && len.is_multiple_of(PAGE) => {
-                (Outcome::AsOnce, said)
+        match *damage {
+            Damage::Old(file, _) if file == self.last() => (Outcome::RolledBack, said),
+            Damage::Cut(file, len) if file == self.last() && len.is_multiple_of(PAGE) => {
+                (Outcome::RolledBack, said)
             }
             _ => (Outcome::Silent, said),
         }

@@ -64,7 +64,7 @@ pub fn number(bytes: &[u8]) -> Option<u64> {
 
 /// Whether the segment header marks the file as recycled.
 #[must_use]
-pub fn is_used_file(bytes: &[u8]) -> bool {
+pub fn is_recycled(bytes: &[u8]) -> bool {
     header(bytes).and_then(|header| u64_at(header, 16)).is_some_and(|features| features & 1 == 1)
 }
 
@@ -139,7 +139,7 @@ fn head(bytes: &[u8], salt: u64, at: usize) -> Option<Head> {
 
 /// The groups that a damaged byte range may affect.
 #[derive(Clone, Debug, Default)]
-pub struct Concerned {
+pub struct AffectedGroups {
     /// The numbers of the groups that have a batch or a State row in the range.
     pub numbers: BTreeSet<u32>,
     /// Their keys, with `None` for the default log.
@@ -150,12 +150,12 @@ pub struct Concerned {
 
 /// The groups of the batches that touch the bytes `from..to` of a segment.
 #[must_use]
-pub fn concerned(segments: &[Segment], name: &str, (from, to): (usize, usize)) -> Concerned {
+pub fn affected(segments: &[Segment], name: &str, (from, to): (usize, usize)) -> AffectedGroups {
     let heads = || segments.iter().flat_map(|segment| &segment.heads);
     let named = heads().flat_map(|head| &head.groups);
     let keys: BTreeMap<u32, u64> =
         named.filter_map(|(number, key)| Some((*number, (*key)?))).collect();
-    let mut found = Concerned::default();
+    let mut found = AffectedGroups::default();
     for head in segments.iter().filter(|segment| segment.name == name).flat_map(|s| &s.heads) {
         found.is_marked |= head.marker && head.at >= to;
         if !head.marker && head.at < to && head.end > from {

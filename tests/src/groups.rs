@@ -20,20 +20,20 @@ use hardlog::{
 
 use crate::{
     crash::world::options,
-    evidence::{Concerned, concerned, segments},
+    evidence::{AffectedGroups, affected, segments},
     view::{Op, View, batch_of},
 };
 
 /// A group's key, or `None` for the default log.
 pub type Key = Option<u64>;
 /// A description of a violated guarantee.
-pub type Broken = String;
+pub type Violation = String;
 
 const SECTOR: usize = 512;
 
 /// Damage to the disk in addition to a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Harm {
+enum DiskDamage {
     None,
     Sector,
     /// The newest segment is truncated, which may remove hard state changes and their markers.
@@ -56,9 +56,9 @@ pub struct Ledger {
     states: Vec<State>,
     syncer: Option<Syncer>,
     /// The number of crash states checked.
-    pub looked: u64,
+    pub checked: u64,
     /// The first violation.
-    pub broken: Option<Broken>,
+    pub broken: Option<Violation>,
 }
 
 /// The directory under test.
@@ -80,7 +80,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 fn views(
     groups: &Groups,
     corrupt: &BTreeSet<Key>,
-) -> std::result::Result<BTreeMap<Key, View>, Broken> {
+) -> std::result::Result<BTreeMap<Key, View>, Violation> {
     let keys = groups.list().into_iter().map(|info| Some(info.key));
     let log = |key: Key| key.map_or_else(|| groups.own(), |key| groups.get(key));
     let view = |key| Ok((key, View::of(&log(key).map_err(|e| format!("{key:?}: {e}"))?)?));
@@ -97,7 +97,7 @@ pub fn last_of(log: &Log) -> u64 {
 ///
 /// # Errors
 /// Any error from the engine.
-pub fn alone(fs: Arc<SimFs>, options: Options) -> Result<Log> {
+pub fn create_default_log_only(fs: Arc<SimFs>, options: Options) -> Result<Log> {
     let groups = Groups::create_on(fs, options)?;
     drop(groups.add(1)?);
     groups.remove(1)?;
@@ -141,8 +141,9 @@ impl Store {
                 if ledger.broken.is_some() {
                     return;
                 }
-                ledger.looked += 1;
-                ledger.broken = ledger.look_at(&disk, Harm::None, &Concerned::default()).err();
+                ledger.checked += 1;
+                ledger.broken =
+                    ledger.check_disk(&disk, DiskDamage::None, &AffectedGroups::default()).err();
             }
         });
     }
@@ -158,9 +159,9 @@ impl Store {
             images.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
         let disk = disks.swap_remove(self.rng.below(disks.len()));
         let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options())?;
-        let looked = lock(&self.ledger).looked;
+        let checked = lock(&self.ledger).checked;
         let store = Self::of(disk, groups, self.rng.next_u64())?;
-        lock(&store.ledger).looked = looked;
+        lock(&store.ledger).checked = checked;
         Ok(store)
     }
 
@@ -276,34 +277,34 @@ impl Store {
     ///
     /// # Errors
     /// The first damage that was not reported correctly.
-    pub fn harm(&mut self) -> std::result::Result<BTreeMap<&'static str, u64>, Broken> {
+    pub fn damage(&mut self) -> std::result::Result<BTreeMap<&'static str, u64>, Violation> {
         self.fs.clear_hook();
         let base = self.fs.kill_image();
         let names = base.names(Dir::Root);
         let files: Vec<&String> = names.iter().filter(|name| name.ends_with(".wal")).collect();
         let (mut counts, segments) = (BTreeMap::new(), segments(&base));
-        let mut look = |how: String, disk: SimFs, harm, concerned: &Concerned| {
-            let told = lock(&self.ledger).look_at(&disk, harm, concerned);
-            let told = told.map_err(|what| format!("{how}: {what}"))?;
-            *counts.entry(told).or_default() += 1;
-            Ok::<(), Broken>(())
+        let mut look = |how: String, disk: SimFs, damage, affected: &AffectedGroups| {
+            let outcome = lock(&self.ledger).check_disk(&disk, damage, affected);
+            let outcome = outcome.map_err(|what| format!("{how}: {what}"))?;
+            *counts.entry(outcome).or_default() += 1;
+            Ok::<(), Violation>(())
         };
         for name in &files {
             let is_newest = Some(name) == files.last();
             if !is_newest {
                 let disk = base.kill_image();
                 disk.unlink(Dir::Root, name).map_err(|e| e.to_string())?;
-                let mut concerned = concerned(&segments, name, (0, usize::MAX));
-                concerned.is_marked = true;
-                look(format!("{name} is missing"), disk, Harm::Sector, &concerned)?;
+                let mut affected = affected(&segments, name, (0, usize::MAX));
+                affected.is_marked = true;
+                look(format!("{name} is missing"), disk, DiskDamage::Sector, &affected)?;
             }
             let bytes = base.read_file(Dir::Root, name).unwrap_or_default();
             for (sector, old) in bytes.chunks(SECTOR).enumerate() {
                 let at = (sector * SECTOR) as u64;
                 let place = (sector * SECTOR, (sector + 1) * SECTOR);
-                let mut concerned = concerned(&segments, name, place);
+                let mut affected = affected(&segments, name, place);
                 // For a sealed segment, the successor provides the same evidence as a marker.
-                concerned.is_marked |= !is_newest;
+                affected.is_marked |= !is_newest;
                 for how in ["zeroed", "garbled"] {
                     let disk = base.kill_image();
                     match how {
@@ -315,13 +316,23 @@ impl Store {
                         // Without an index file, the open has to scan the segment.
                         let _ = disk.unlink(Dir::Root, &name.replace(".wal", ".idx"));
                     }
-                    look(format!("{name}, sector {sector} {how}"), disk, Harm::Sector, &concerned)?;
+                    look(
+                        format!("{name}, sector {sector} {how}"),
+                        disk,
+                        DiskDamage::Sector,
+                        &affected,
+                    )?;
                 }
                 // A file truncated at a page boundary may be identical to an earlier version.
                 if is_newest && !at.is_multiple_of(4096) {
                     let disk = base.kill_image();
                     disk.truncate_file(Dir::Root, name, at);
-                    look(format!("{name} cut at sector {sector}"), disk, Harm::Cut, &concerned)?;
+                    look(
+                        format!("{name} cut at sector {sector}"),
+                        disk,
+                        DiskDamage::Cut,
+                        &affected,
+                    )?;
                 }
             }
         }
@@ -330,7 +341,7 @@ impl Store {
 }
 
 /// Checks that corrupt groups stay corrupt until they are removed, and can then be added again.
-fn stay_corrupt(disk: &SimFs, corrupt: &BTreeSet<Key>) -> std::result::Result<(), Broken> {
+fn stay_corrupt(disk: &SimFs, corrupt: &BTreeSet<Key>) -> std::result::Result<(), Violation> {
     let open = || Groups::open_on(Arc::new(disk.clone()), options()).map_err(|e| e.to_string());
     let (groups, report) = open()?;
     let is_corrupt = |group: &&GroupReport| group.damage.is_some();
@@ -360,16 +371,16 @@ fn stay_corrupt(disk: &SimFs, corrupt: &BTreeSet<Key>) -> std::result::Result<()
 
 impl Ledger {
     /// Opens and checks a disk. Only the groups in `concerned` may be affected by the damage.
-    fn look_at(
+    fn check_disk(
         &self,
         disk: &SimFs,
-        harm: Harm,
-        concerned: &Concerned,
-    ) -> std::result::Result<&'static str, Broken> {
+        damage: DiskDamage,
+        affected: &AffectedGroups,
+    ) -> std::result::Result<&'static str, Violation> {
         let (groups, report) = match Groups::open_on(Arc::new(disk.clone()), options()) {
             Ok(opened) => opened,
-            Err(Error::Corrupt(_)) if harm == Harm::Cut => return Ok("refused"),
-            Err(Error::Corrupt(_)) if harm == Harm::Sector && !concerned.is_marked => {
+            Err(Error::Corrupt(_)) if damage == DiskDamage::Cut => return Ok("refused"),
+            Err(Error::Corrupt(_)) if damage == DiskDamage::Sector && !affected.is_marked => {
                 return Ok("refused");
             }
             Err(e) => return Err(format!("refused: {e}")),
@@ -379,12 +390,12 @@ impl Ledger {
             report.groups.iter().filter(is_corrupt).map(|group| group.key).collect();
         let found = views(&groups, &corrupt)?;
         let refuses = found.iter().filter(|(_, log)| log.refused() > 0).map(|(key, _)| key);
-        if let Some(key) = corrupt.iter().chain(refuses).find(|key| !concerned.keys.contains(key)) {
+        if let Some(key) = corrupt.iter().chain(refuses).find(|key| !affected.keys.contains(key)) {
             return Err(format!("group {key:?} is reported as damaged but was not hit ({report})"));
         }
-        let told = self.judge((&found, &corrupt), &report, harm)?;
+        let outcome = self.judge((&found, &corrupt), &report, damage)?;
         if corrupt.is_empty() {
-            return Ok(told);
+            return Ok(outcome);
         }
         drop(groups);
         stay_corrupt(disk, &corrupt)?;
@@ -395,8 +406,8 @@ impl Ledger {
         &self,
         (found, corrupt): (&BTreeMap<Key, View>, &BTreeSet<Key>),
         report: &RecoveryReport,
-        harm: Harm,
-    ) -> std::result::Result<&'static str, Broken> {
+        damage: DiskDamage,
+    ) -> std::result::Result<&'static str, Violation> {
         let durable = self.syncer.as_ref().map_or(0, |syncer| syncer.durable().sequence());
         let acked = self.states.iter().rposition(|state| state.seq <= durable).unwrap_or(0);
         let brief = || found.iter().map(|(k, log)| format!("\n    {k:?}: {}", log.brief()));
@@ -405,10 +416,11 @@ impl Ledger {
         else {
             return Err(format!("recovered a state that was never written ({report}):{}", brief()));
         };
-        let is_said = harm != Harm::None && report.verdict == Some(Verdict::Unproven);
+        let is_reported = damage != DiskDamage::None && report.verdict == Some(Verdict::Unproven);
         // The set of groups and their hard state are at least as new as the last acknowledged
         // batch, unless the newest segment was truncated.
-        let legal = &self.states[if harm == Harm::Cut && is_said { 0 } else { acked }..];
+        let legal =
+            &self.states[if damage == DiskDamage::Cut && is_reported { 0 } else { acked }..];
         let keys: BTreeSet<&Key> = legal.iter().flat_map(|state| state.logs.keys()).collect();
         let keys = keys.into_iter().chain(found.keys());
         for key in keys.filter(|key| !corrupt.contains(key)) {
@@ -439,15 +451,17 @@ impl Ledger {
             });
         }
         let lost = &self.states[at + 1..=acked];
-        if !is_said {
+        if !is_reported {
             let seqs: Vec<u64> = lost.iter().map(|state| state.seq).collect();
             return Err(format!("acknowledged batches {seqs:?} are lost ({report})"));
         }
         for (key, lowest) in lost.iter().flat_map(|state| &state.touched) {
-            let said = found.get(key).map(|log| log.lost);
-            if said.is_some_and(|said| said.is_none_or(|said| said > *lowest)) {
-                let said = said.flatten();
-                return Err(format!("group {key:?} lost {lowest} and maybe_lost says {said:?}"));
+            let reported = found.get(key).map(|log| log.lost);
+            if reported.is_some_and(|reported| reported.is_none_or(|reported| reported > *lowest)) {
+                let reported = reported.flatten();
+                return Err(format!(
+                    "group {key:?} lost {lowest} and maybe_lost says {reported:?}"
+                ));
             }
         }
         Ok("loss reported")

@@ -9,10 +9,10 @@ pub mod damage;
 pub mod evidence;
 pub mod groups;
 pub mod intercept;
-pub mod lazy;
-pub mod members;
+pub mod peer_repair;
 pub mod repair;
 pub mod replay;
+pub mod skip_sync;
 pub mod view;
 
 use std::path::{Path, PathBuf};

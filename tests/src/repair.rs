@@ -30,8 +30,8 @@ use hardlog::{
 
 use crate::{
     crash::{explore::message, world::options},
-    damage::{Harm, Specimen},
-    lazy::Lazy,
+    damage::{Damage, SampleLog},
+    skip_sync::SyncSkippingFs,
     view::View,
 };
 
@@ -39,11 +39,11 @@ const PAGE: u64 = 4096;
 
 /// The outcome of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Came {
+pub enum RepairOutcome {
     /// There was nothing to repair.
-    Sound,
+    Undamaged,
     /// All data was recovered.
-    Whole,
+    Complete,
     /// Entries that were not proven durable may be lost, and the log reports that.
     Unproven,
     /// Exactly the entries that the plan named were lost.
@@ -51,7 +51,7 @@ pub enum Came {
     /// The log cannot be repaired without a replica, and was not modified.
     Hopeless,
     /// The newest segment is identical to an earlier version of itself, which is undetectable.
-    AsOnce,
+    RolledBack,
     /// A vote may be lost, so the node must be replaced.
     Doubtful,
 }
@@ -60,7 +60,7 @@ pub enum Came {
 #[derive(Debug, Default)]
 pub struct Table {
     /// The count of each outcome.
-    pub counts: BTreeMap<(&'static str, Came), u64>,
+    pub counts: BTreeMap<(&'static str, RepairOutcome), u64>,
     /// The total number of entries that the plans named as lost.
     pub named: u64,
     /// Descriptions of the first failures.
@@ -69,8 +69,8 @@ pub struct Table {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for ((kind, came), count) in &self.counts {
-            writeln!(f, "{kind:<22} {count:>8}  {came:?}")?;
+        for ((kind, outcome), count) in &self.counts {
+            writeln!(f, "{kind:<22} {count:>8}  {outcome:?}")?;
         }
         writeln!(f, "entries named as lost: {}", self.named)?;
         self.bad.iter().try_for_each(|bad| writeln!(f, "{bad}"))
@@ -107,27 +107,27 @@ pub fn view(fs: &SimFs) -> Result<View, String> {
 
 /// Repairs the sample log after each of `harms`, in parallel.
 #[must_use]
-pub fn suffer(specimen: &Specimen, harms: &[Harm], peer: Option<&SimFs>) -> Table {
-    each(harms, &|harm| healed(specimen, harm, peer))
+pub fn run_all(sample: &SampleLog, damages: &[Damage], peer: Option<&SimFs>) -> Table {
+    each(damages, &|damage| healed(sample, damage, peer))
 }
 
 /// Checks one damage, and returns the outcome and the number of entries named as lost.
-type One<'a> = &'a (dyn Fn(&Harm) -> Result<(Came, u64), String> + Sync);
+type One<'a> = &'a (dyn Fn(&Damage) -> Result<(RepairOutcome, u64), String> + Sync);
 
 /// Runs `one` for each of `harms`, in parallel, and counts the outcomes.
-pub(crate) fn each(harms: &[Harm], one: One<'_>) -> Table {
+pub(crate) fn each(damages: &[Damage], one: One<'_>) -> Table {
     let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
     let work = || {
         let mut mine = Table::default();
-        while let Some(harm) = harms.get(next.fetch_add(1, Ordering::Relaxed)) {
-            match catch_unwind(AssertUnwindSafe(|| one(harm)))
+        while let Some(damage) = damages.get(next.fetch_add(1, Ordering::Relaxed)) {
+            match catch_unwind(AssertUnwindSafe(|| one(damage)))
                 .unwrap_or_else(|panic| Err(message(&*panic)))
             {
-                Ok((came, named)) => {
-                    *mine.counts.entry((harm.kind(), came)).or_default() += 1;
+                Ok((outcome, named)) => {
+                    *mine.counts.entry((damage.kind(), outcome)).or_default() += 1;
                     mine.named += named;
                 }
-                Err(what) if mine.bad.len() < 20 => mine.bad.push(format!("{harm:?}: {what}")),
+                Err(what) if mine.bad.len() < 20 => mine.bad.push(format!("{damage:?}: {what}")),
                 Err(_) => {}
             }
         }
@@ -146,31 +146,31 @@ pub(crate) fn each(harms: &[Harm], one: One<'_>) -> Table {
 }
 
 /// Interrupts a repair at each modifying call, and repeats it in a sample of the crash states. The
-/// result must equal that of an uninterrupted repair. `lazy` wraps the disk and may omit a sync.
+/// result must equal that of an uninterrupted repair. `wrap_fs` wraps the disk and may omit a sync.
 /// Returns the numbers of calls and of states checked.
 ///
 /// # Errors
 /// If a repair fails or gives a different result.
-pub fn cut_off(
-    specimen: &Specimen,
-    harm: &Harm,
+pub fn interrupt(
+    sample: &SampleLog,
+    damage: &Damage,
     peer: Option<&SimFs>,
-    lazy: &dyn Fn(&SimFs) -> Lazy,
+    wrap_fs: &dyn Fn(&SimFs) -> SyncSkippingFs,
 ) -> Result<(u64, u64), String> {
     /// The number of crash states to check after each interruption.
     const STATES: usize = 24;
     let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
-    let whole = specimen.harmed(harm);
+    let whole = sample.damaged(damage);
     let begun = whole.ops();
     let planned = plan(&whole, &ask).map_err(|e| e.to_string())?;
-    let shared: Arc<dyn Fs> = Arc::new(lazy(&whole));
+    let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&whole));
     apply(&shared, &ask, &accepting(&planned)).map_err(|e| e.to_string())?;
     let (ended, wanted) = (whole.ops(), view(&whole)?);
     let mut states = 0;
     for cut in begun..=ended {
-        let fs = specimen.harmed(harm);
+        let fs = sample.damaged(damage);
         fs.cut_at(cut);
-        let shared: Arc<dyn Fs> = Arc::new(lazy(&fs));
+        let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&fs));
         let applied = apply(&shared, &ask, &accepting(&planned));
         if applied.is_ok() != (cut == ended) {
             return Err(format!(
@@ -193,8 +193,8 @@ pub fn cut_off(
                     ));
                 }
             }
-            ends_so(&image, &ask, &wanted)
-                .and_then(|()| kept(&planned, &specimen.harmed(harm), &image))
+            check_retry(&image, &ask, &wanted)
+                .and_then(|()| kept(&planned, &sample.damaged(damage), &image))
                 .map_err(|e| format!("call {cut}, {states}: {e}"))?;
         }
     }
@@ -217,7 +217,7 @@ fn kept(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<(), String> {
 }
 
 /// Repairs a crash state and compares the result with `wanted`.
-fn ends_so(fs: &SimFs, ask: &Ask<'_>, wanted: &View) -> Result<(), String> {
+fn check_retry(fs: &SimFs, ask: &Ask<'_>, wanted: &View) -> Result<(), String> {
     let (planned, applied) = repair(fs, ask).map_err(|e| format!("the retry failed: {e}"))?;
     let found = view(fs)?;
     let of = |view: &View| {
@@ -248,8 +248,12 @@ pub fn recovered(fs: &SimFs, peer: Option<&SimFs>) -> Result<View, String> {
     view(&to)
 }
 
-fn healed(specimen: &Specimen, harm: &Harm, peer: Option<&SimFs>) -> Result<(Came, u64), String> {
-    let fs = specimen.harmed(harm);
+fn healed(
+    sample: &SampleLog,
+    damage: &Damage,
+    peer: Option<&SimFs>,
+) -> Result<(RepairOutcome, u64), String> {
+    let fs = sample.damaged(damage);
     let before = fs.digest();
     let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
     let planned = plan(&fs, &ask).map_err(|e| format!("planning failed: {e}"))?;
@@ -258,7 +262,8 @@ fn healed(specimen: &Specimen, harm: &Harm, peer: Option<&SimFs>) -> Result<(Cam
     }
     if planned.is_empty() {
         let found = view(&fs)?;
-        return compare(specimen, &planned, &found).or_else(|what| at_once(specimen, harm, what));
+        return compare(sample, &planned, &found)
+            .or_else(|what| allow_rollback(sample, damage, what));
     }
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
     let applied = apply(&shared, &ask, &accepting(&planned));
@@ -266,7 +271,7 @@ fn healed(specimen: &Specimen, harm: &Harm, peer: Option<&SimFs>) -> Result<(Cam
         let refused = matches!(applied, Err(RepairError::Refused(_)));
         // A refused repair may have created the LOCK file, so the digest is not compared.
         return if refused && peer.is_none() {
-            Ok((Came::Hopeless, 0))
+            Ok((RepairOutcome::Hopeless, 0))
         } else {
             Err(format!("unrepairable: {:?}", planned.hopeless))
         };
@@ -278,7 +283,7 @@ fn healed(specimen: &Specimen, harm: &Harm, peer: Option<&SimFs>) -> Result<(Cam
     twice(&fs, &ask)?;
     let found = view(&fs)?;
     let said = || format!("{:?} loss {:?}: {}", planned.steps, planned.loss, found.brief());
-    compare(specimen, &planned, &found).map_err(|what| format!("{what}; {}", said()))
+    compare(sample, &planned, &found).map_err(|what| format!("{what}; {}", said()))
 }
 
 /// Whether the only findings are non-zero padding, which a repair never overwrites.
@@ -289,16 +294,16 @@ fn is_whole(report: &VerifyReport) -> bool {
 }
 
 /// Accepts the failure `what` if the damage rolled back the newest segment undetectably.
-pub(crate) fn at_once(
-    specimen: &Specimen,
-    harm: &Harm,
+pub(crate) fn allow_rollback(
+    sample: &SampleLog,
+    damage: &Damage,
     what: String,
-) -> Result<(Came, u64), String> {
-    match *harm {
-        Harm::Cut(file, len) if file == specimen.last() && len.is_multiple_of(PAGE) => {
-            Ok((Came::AsOnce, 0))
+) -> Result<(RepairOutcome, u64), String> {
+    match *damage {
+        Damage::Cut(file, len) if file == sample.last() && len.is_multiple_of(PAGE) => {
+            Ok((RepairOutcome::RolledBack, 0))
         }
-        Harm::Old(file, _) if file == specimen.last() => Ok((Came::AsOnce, 0)),
+        Damage::Old(file, _) if file == sample.last() => Ok((RepairOutcome::RolledBack, 0)),
         _ => Err(what),
     }
 }
@@ -314,8 +319,12 @@ fn twice(fs: &SimFs, ask: &Ask<'_>) -> Result<(), String> {
 }
 
 /// Checks that exactly the entries that the plan named are lost.
-fn compare(specimen: &Specimen, planned: &Plan, found: &View) -> Result<(Came, u64), String> {
-    let whole = specimen.whole();
+fn compare(
+    sample: &SampleLog,
+    planned: &Plan,
+    found: &View,
+) -> Result<(RepairOutcome, u64), String> {
+    let whole = sample.whole();
     let low = planned.unproven.unwrap_or(u64::MAX);
     let mut named = 0;
     for (id, bytes) in &whole.entries {
@@ -349,11 +358,11 @@ fn compare(specimen: &Specimen, planned: &Plan, found: &View) -> Result<(Came, u
     if lost.is_some_and(|first| found.lost.is_none_or(|lost| lost > first)) {
         return Err(format!("lost from {lost:?} on, but maybe_lost is {:?}", found.lost));
     }
-    let came = match (planned.is_empty(), planned.loss, planned.unproven) {
-        (true, ..) => Came::Sound,
-        (_, Some(_), _) => Came::Lost,
-        (_, None, Some(_)) => Came::Unproven,
-        (_, None, None) => Came::Whole,
+    let outcome = match (planned.is_empty(), planned.loss, planned.unproven) {
+        (true, ..) => RepairOutcome::Undamaged,
+        (_, Some(_), _) => RepairOutcome::Lost,
+        (_, None, Some(_)) => RepairOutcome::Unproven,
+        (_, None, None) => RepairOutcome::Complete,
     };
-    Ok((came, named))
+    Ok((outcome, named))
 }

@@ -16,10 +16,10 @@
 mod explore;
 mod ledger;
 mod letters;
-mod look;
+mod state;
 
 pub use self::{
     explore::{Check, Found, Stats, explore},
-    letters::{AFTER_POISON, Did, LETTERS, World},
-    look::{Outcome, Seen, View, Vows, options, recover},
+    letters::{AFTER_POISON, LETTERS, StepResult, World},
+    state::{HardStateView, Outcome, Seen, View, options, recover},
 };

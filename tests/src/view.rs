@@ -71,7 +71,7 @@ fn slot_of(class: Class) -> u64 {
 
 /// The hard state, which a recovery must never roll back: term, vote and promise slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Vows {
+pub struct HardStateView {
     /// Term and vote.
     pub hard: (u64, Option<u64>),
     /// The promise slot.
@@ -94,7 +94,7 @@ pub struct View {
     /// Newest snapshot mark.
     pub mark: Option<SnapshotMark>,
     /// The hard state.
-    pub vows: Vows,
+    pub vows: HardStateView,
     /// The value of `maybe_lost`.
     pub lost: Option<Index>,
 }
@@ -196,7 +196,7 @@ impl View {
             commit: hs.commit,
             slot: log.meta(ORDERED_SLOT),
             mark: log.snapshot_mark(),
-            vows: Vows { hard: (hs.term, hs.vote), slot: log.meta(PROMISE_SLOT) },
+            vows: HardStateView { hard: (hs.term, hs.vote), slot: log.meta(PROMISE_SLOT) },
             lost: log.maybe_lost(),
         })
     }

@@ -4,50 +4,50 @@ use std::{fs, process::Command, thread::sleep, time::Duration};
 
 use hardlog::fs::sim::Rng;
 
-use super::{Rig, said};
+use super::{Harness, said};
 
-fn start(rig: &Rig, steps: u64) -> Command {
-    let mut command = rig.start(steps, 11);
+fn start(harness: &Harness, steps: u64) -> Command {
+    let mut command = harness.start(steps, 11);
     command.args(["--threads", "8"]);
     command
 }
 
 #[test]
-fn nothing_that_a_thread_was_told_is_lost_by_kills() {
-    let rig = Rig::new("threads");
+fn acknowledged_commits_survive_kills() {
+    let harness = Harness::new("threads");
     let mut rng = Rng::new(0x0ADD_5EED);
-    fs::write(&rig.acks, "").unwrap();
+    fs::write(&harness.acks, "").unwrap();
     for round in 1..=12 {
-        let mut child = start(&rig, 1_000_000).spawn().unwrap();
+        let mut child = start(&harness, 1_000_000).spawn().unwrap();
         sleep(Duration::from_millis(50 + rng.next_u64() % 250));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
         assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
-        if rig.lines() > 0 {
-            let (code, said) = rig.check();
+        if harness.lines() > 0 {
+            let (code, said) = harness.check();
             assert_eq!(code, 0, "round {round}: {said}");
         }
     }
-    let lines = fs::read_to_string(&rig.acks).unwrap();
+    let lines = fs::read_to_string(&harness.acks).unwrap();
     let threads = (0..8).filter(|n| lines.contains(&format!(" thread {n} "))).count();
-    println!("{} lines", rig.lines());
-    assert!(threads == 8 && lines.contains("committed "), "{} lines", rig.lines());
+    println!("{} lines", harness.lines());
+    assert!(threads == 8 && lines.contains("committed "), "{} lines", harness.lines());
 }
 
 #[test]
-fn a_line_without_its_entry_is_found_and_the_two_kinds_of_log_are_told_apart() {
-    let rig = Rig::new("threads-lie");
-    let output = start(&rig, 100).output().unwrap();
+fn a_missing_entry_and_a_log_of_another_mode_are_detected() {
+    let harness = Harness::new("threads-lie");
+    let output = start(&harness, 100).output().unwrap();
     assert!(output.status.success(), "{}", said(&output));
-    let told = fs::read_to_string(&rig.acks).unwrap();
-    assert_eq!(told.lines().filter(|line| line.starts_with("commit ")).count(), 100);
-    assert_eq!(rig.check().0, 0);
-    for lie in ["commit 101 thread 1 number 99\n", "commit 3 thread 9 number 1\n"] {
-        fs::write(&rig.acks, format!("{told}{lie}")).unwrap();
-        let (code, said) = rig.check();
-        assert!(code == 1 && said.contains(lie.trim_end()), "{code}: {said}");
+    let acked_lines = fs::read_to_string(&harness.acks).unwrap();
+    assert_eq!(acked_lines.lines().filter(|line| line.starts_with("commit ")).count(), 100);
+    assert_eq!(harness.check().0, 0);
+    for false_ack in ["commit 101 thread 1 number 99\n", "commit 3 thread 9 number 1\n"] {
+        fs::write(&harness.acks, format!("{acked_lines}{false_ack}")).unwrap();
+        let (code, said) = harness.check();
+        assert!(code == 1 && said.contains(false_ack.trim_end()), "{code}: {said}");
     }
-    let other = Rig::new("no-threads");
+    let other = Harness::new("no-threads");
     other.run(10, 1);
     assert_eq!(start(&other, 10).output().unwrap().status.code(), Some(1));
 }

@@ -17,14 +17,14 @@ use hardlog::{
 };
 
 use super::{
-    KEPT, NEXT, Place, append, copy_dir, moved_and_linked, names_of, options, payload, snapshot,
-    whole,
+    KEPT, LogDir, NEXT, append, assert_complete, copy_dir, moved_and_linked, names_of, options,
+    payload, snapshot,
 };
 
-type Deed = fn(&Place);
+type Change = fn(&LogDir);
 
 /// Changes that an open log survives. It recreates the files and directories that it needs.
-const RUNNING: [(&str, Deed); 7] = [
+const RUNNING: [(&str, Change); 7] = [
     ("tmp/ removed", |p| fs::remove_dir_all(p.at("tmp")).unwrap()),
     ("quarantine/ removed", |p| fs::remove_dir(p.at("quarantine")).unwrap()),
     ("LOCK removed", |p| fs::remove_file(p.at("LOCK")).unwrap()),
@@ -39,29 +39,29 @@ const RUNNING: [(&str, Deed); 7] = [
 ];
 
 #[test]
-fn a_running_log_goes_on() {
-    let log = Place::new();
-    for (what, deed) in RUNNING {
+fn an_open_log_survives_harmless_changes() {
+    let log = LogDir::new();
+    for (what, change) in RUNNING {
         let place = log.copy();
         let (mut log, _) = Log::open(place.at(""), options()).unwrap();
         append(&mut log, 5);
-        deed(&place);
+        change(&place);
         append(&mut log, 80);
         assert!(log.halted().is_none(), "{what}");
-        whole(&log, NEXT + 85);
+        assert_complete(&log, NEXT + 85);
         snapshot(&mut log, 150);
         log.trim_prefix(151).unwrap();
         log.reclaim().unwrap();
         log.close().unwrap();
         let (log, report) = Log::open(place.at(""), options()).unwrap();
         assert!(report.is_clean(), "{what}: {report}");
-        whole(&log, NEXT + 85);
+        assert_complete(&log, NEXT + 85);
     }
 }
 
 /// The empty `snapshots/` directory is deleted, and the first snapshot recreates it.
 #[test]
-fn an_empty_directory_of_snapshots_is_made_again_by_the_first() {
+fn the_first_snapshot_recreates_a_deleted_snapshot_directory() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("log");
     let mut log = Log::create(&dir, options()).unwrap();
@@ -75,13 +75,13 @@ fn an_empty_directory_of_snapshots_is_made_again_by_the_first() {
     log.close().unwrap();
     let (log, report) = Log::open(&dir, options()).unwrap();
     assert!(report.is_clean(), "{report}");
-    whole(&log, 91);
+    assert_complete(&log, 91);
 }
 
 /// A snapshot is written, renamed and marked, with `snapshots/` on the log's disk or on another.
 /// After a crash at any call, the log must open with a complete marked snapshot.
 #[test]
-fn a_snapshot_that_is_cut_off_at_any_call_leaves_a_log_with_a_whole_one() {
+fn an_interrupted_snapshot_leaves_a_complete_marked_snapshot() {
     for elsewhere in [false, true] {
         let disk = SimFs::new(3);
         if elsewhere {
@@ -118,9 +118,9 @@ fn a_snapshot_that_is_cut_off_at_any_call_leaves_a_log_with_a_whole_one() {
 
 /// An idle log does not touch its preallocated segment, so a cleanup job may delete it.
 #[test]
-fn a_running_log_goes_on_without_the_spare_file_that_was_removed() {
-    let log = Place::new();
-    let removed: [(&str, Deed); 2] = [
+fn an_open_log_survives_the_deletion_of_its_preallocated_segment() {
+    let log = LogDir::new();
+    let removed: [(&str, Change); 2] = [
         // Retry, because the log may be creating a file there.
         ("tmp/", |p| while fs::remove_dir_all(p.at("tmp")).is_err() {}),
         ("its contents", |p| {
@@ -129,7 +129,7 @@ fn a_running_log_goes_on_without_the_spare_file_that_was_removed() {
                 .for_each(|n| fs::remove_file(p.at("tmp").join(n)).unwrap())
         }),
     ];
-    for (what, deed) in removed {
+    for (what, change) in removed {
         let place = log.copy();
         let (mut log, _) = Log::open(place.at(""), options().background(true)).unwrap();
         append(&mut log, 25);
@@ -138,20 +138,20 @@ fn a_running_log_goes_on_without_the_spare_file_that_was_removed() {
             assert!(began.elapsed() < Duration::from_secs(60), "nothing was preallocated");
             sleep(Duration::from_millis(20));
         }
-        deed(&place);
+        change(&place);
         append(&mut log, 80);
         assert!(log.halted().is_none(), "{what}: {:?}", log.halted());
         log.close().unwrap();
         let (log, report) = Log::open(place.at(""), options()).unwrap();
         assert!(report.is_clean(), "{what}: {report}");
-        whole(&log, NEXT + 105);
+        assert_complete(&log, NEXT + 105);
     }
 }
 
 /// Regression test: the segments after the missing one stayed until the next open.
 #[test]
-fn a_trim_removes_the_segments_behind_one_that_is_gone_already() {
-    let log = Place::new();
+fn a_trim_deletes_the_segments_after_a_missing_one() {
+    let log = LogDir::new();
     let left = [false, true].map(|removed| {
         let place = log.copy();
         let (mut log, _) = Log::open(place.at(""), options()).unwrap();
@@ -167,8 +167,8 @@ fn a_trim_removes_the_segments_behind_one_that_is_gone_already() {
 
 /// A cleanup job may delete the active segment of an idle log, because that file is old too.
 #[test]
-fn what_was_acknowledged_is_there_though_the_newest_segment_was_removed() {
-    let log = Place::new();
+fn acknowledged_entries_survive_the_deletion_of_the_active_segment() {
+    let log = LogDir::new();
     let place = log.copy();
     let (mut log, _) = Log::open(place.at(""), options()).unwrap();
     append(&mut log, 5);
@@ -177,13 +177,13 @@ fn what_was_acknowledged_is_there_though_the_newest_segment_was_removed() {
     log.close().unwrap();
     let (log, report) = Log::open(place.at(""), options()).unwrap();
     assert!(report.is_clean(), "{report}");
-    whole(&log, NEXT + 85);
+    assert_complete(&log, NEXT + 85);
 }
 
 /// An open handle can still read the file, but the next open reports it as missing.
 #[test]
 fn a_sealed_segment_that_was_removed_is_named_by_the_next_open() {
-    let log = Place::new();
+    let log = LogDir::new();
     let place = log.copy();
     let (mut log, _) = Log::open(place.at(""), options()).unwrap();
     let name = place.segments()[2].clone();

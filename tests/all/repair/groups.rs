@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use hardlog::repair::{Ask, Fate, plan};
 use hardlog_tests::repair::{
-    Came,
-    groups::{Harm, Store},
+    RepairOutcome,
+    groups::{Damage, Store},
     repair, view,
 };
 
@@ -27,61 +27,65 @@ fn every() -> bool {
 #[test]
 fn each_group_ends_as_the_plan_says() {
     let store = Store::new().unwrap();
-    let harms = store.harms(1);
+    let damages = store.damages(1);
     // For each file, the damage to its headers and its deletion come last.
-    let is_chosen = |(nth, harm): &(usize, Harm)| match harm {
-        Harm::Zero(..) | Harm::Garble(..) => every() || nth % 23 == 0,
-        Harm::Headless(name) | Harm::Missing(name) => {
+    let is_chosen = |(nth, damage): &(usize, Damage)| match damage {
+        Damage::Zero(..) | Damage::Garble(..) => every() || nth % 23 == 0,
+        Damage::BothHeaders(name) | Damage::Missing(name) => {
             every() || nth % 5 == 0 || *name == store.newest()
         }
     };
     let (mut table, mut bad) = (BTreeMap::new(), Vec::new());
-    for (_, harm) in harms.into_iter().enumerate().filter(is_chosen) {
-        match store.heal(&harm) {
+    for (_, damage) in damages.into_iter().enumerate().filter(is_chosen) {
+        match store.heal(&damage) {
             Ok(counts) => {
-                counts.into_iter().for_each(|(came, n)| *table.entry(came).or_insert(0) += n)
+                counts.into_iter().for_each(|(outcome, n)| *table.entry(outcome).or_insert(0) += n)
             }
-            Err(what) => bad.push(format!("{harm:?}: {what}")),
+            Err(what) => bad.push(format!("{damage:?}: {what}")),
         }
     }
     println!("{table:?}");
     assert!(bad.is_empty(), "{} failed; {}", bad.len(), bad[..bad.len().min(9)].join("\n"));
-    for came in [Came::Whole, Came::Unproven, Came::Doubtful] {
-        assert!(table.contains_key(&came), "{came:?}: {table:?}");
+    for outcome in [RepairOutcome::Complete, RepairOutcome::Unproven, RepairOutcome::Doubtful] {
+        assert!(table.contains_key(&outcome), "{outcome:?}: {table:?}");
     }
 }
 
 #[test]
-fn a_repair_of_groups_that_is_cut_off_anywhere_ends_the_same() {
+fn an_interrupted_repair_of_groups_can_be_repeated() {
     let store = Store::new().unwrap();
-    let mut harms = vec![store.untold().unwrap()];
+    let mut damages = vec![store.unattributable_damage().unwrap()];
     if every() {
-        harms.extend([Harm::Headless(store.newest()), Harm::Missing(store.newest())]);
+        damages.extend([Damage::BothHeaders(store.newest()), Damage::Missing(store.newest())]);
     }
-    for harm in harms {
+    for damage in damages {
         let limit = if every() { 12 } else { 1 };
-        let states = store.cut_off(&harm, limit).unwrap_or_else(|e| panic!("{harm:?}: {e}"));
-        println!("{harm:?}: {states} states");
-        assert!(states > 20, "{harm:?}: {states} states");
+        let states = store.interrupt(&damage, limit).unwrap_or_else(|e| panic!("{damage:?}: {e}"));
+        println!("{damage:?}: {states} states");
+        assert!(states > 20, "{damage:?}: {states} states");
     }
 }
 
 #[test]
-fn a_replica_gives_back_the_log_of_group_0() {
+fn a_replica_restores_the_default_log() {
     let store = Store::new().unwrap();
-    let harm = store.costly().unwrap();
-    let (alone, helped) = (store.harmed(&harm), store.harmed(&harm));
+    let damage = store.damage_losing_default_entry().unwrap();
+    let (alone, helped) = (store.damaged(&damage), store.damaged(&damage));
     let (planned, _) = repair(&alone, &Ask::default()).unwrap();
-    assert!(planned.loss.is_some() && !store.has_own(&alone), "{harm:?}: {:?}", planned.steps);
+    assert!(
+        planned.loss.is_some() && !store.has_default_log(&alone),
+        "{damage:?}: {:?}",
+        planned.steps
+    );
     let peer = store.fs();
     let ask = Ask { replica: Some(&peer), ..Ask::default() };
     let (planned, _) = repair(&helped, &ask).unwrap();
-    assert_eq!(planned.loss, None, "{harm:?}: {:?}", planned.steps);
-    assert!(store.has_own(&helped), "{harm:?}: {:?}", planned.steps);
+    assert_eq!(planned.loss, None, "{damage:?}: {:?}", planned.steps);
+    assert!(store.has_default_log(&helped), "{damage:?}: {:?}", planned.steps);
 }
 
 #[test]
-fn group_0_is_mended_after_an_open_has_called_it_corrupt() {
+fn the_default_log_is_repaired_after_an_open_marked_it_corrupt() {
     let store = Store::new().unwrap();
     let (alone, helped) = (store.noted().unwrap(), store.noted().unwrap());
     let (planned, _) = repair(&alone, &Ask::default()).unwrap();
@@ -91,5 +95,5 @@ fn group_0_is_mended_after_an_open_has_called_it_corrupt() {
     assert!(view(&alone).unwrap().lost.is_some(), "the loss must be reported");
     let peer = store.fs();
     repair(&helped, &Ask { replica: Some(&peer), ..Ask::default() }).unwrap();
-    assert!(store.has_own(&helped));
+    assert!(store.has_default_log(&helped));
 }

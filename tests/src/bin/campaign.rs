@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use hardlog::fs::{SyncPoint, sim::Model};
 use hardlog_tests::crash::{
     explore::{Opts, explore},
-    search::{Campaign, Result, table, tell},
+    search::{Campaign, Result, format_failure, table},
     world::OPS,
 };
 
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
     println!("{}", table(&result));
     match &result.found {
         Some(found) => {
-            println!("{}", tell(found));
+            println!("{}", format_failure(found));
             ExitCode::FAILURE
         }
         None => ExitCode::SUCCESS,

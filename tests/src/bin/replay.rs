@@ -59,13 +59,13 @@ fn args() -> Result<Args, String> {
 fn main() -> ExitCode {
     let args = match args() {
         Ok(args) => args,
-        Err(why) => return say(2, &why),
+        Err(why) => return exit_with(2, &why),
     };
     if let Some(history) = &args.history {
         let stats = explore(history, args.check);
         return match stats.found {
-            Some(found) => tell(history, &found),
-            None => say(0, &format!("{} states passed", stats.states)),
+            Some(found) => report_failure(history, &found),
+            None => exit_with(0, &format!("{} states passed", stats.states)),
         };
     }
     let (states, histories) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -78,11 +78,11 @@ fn main() -> ExitCode {
     match found {
         Some((history, found)) => {
             let (history, found) = shorten(history, found, args.check);
-            tell(&history, &found)
+            report_failure(&history, &found)
         }
         None => {
             let (histories, states) = (histories.into_inner(), states.into_inner());
-            say(0, &format!("{histories} histories, {states} states passed"))
+            exit_with(0, &format!("{histories} histories, {states} states passed"))
         }
     }
 }
@@ -123,8 +123,8 @@ fn shorten(mut history: String, mut found: Found, check: Check) -> (String, Foun
     (history, found)
 }
 
-fn tell(history: &str, found: &Found) -> ExitCode {
-    say(
+fn report_failure(history: &str, found: &Found) -> ExitCode {
+    exit_with(
         1,
         &format!(
             "COUNTER-EXAMPLE {history}\n  violation: {}\n  state: {}",
@@ -133,7 +133,7 @@ fn tell(history: &str, found: &Found) -> ExitCode {
     )
 }
 
-fn say(code: u8, what: &str) -> ExitCode {
+fn exit_with(code: u8, what: &str) -> ExitCode {
     // Ignore a closed standard output, because the exit code also reports the result.
     let _ = writeln!(std::io::stdout(), "{what}");
     ExitCode::from(code)

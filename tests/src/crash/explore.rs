@@ -30,9 +30,9 @@ use hardlog::{
 };
 
 use super::{
-    ledger::{Fault, Ledger, Scene, row_of},
-    rot::rotten,
-    world::{Did, World, lock, options},
+    corruption::corrupted,
+    ledger::{Fault, Ledger, RecoveredDisk, row_of},
+    world::{StepResult, World, lock, options},
 };
 use crate::{evidence, view::View};
 
@@ -130,10 +130,10 @@ pub struct Outcome {
     pub used: bool,
 }
 
-struct Looker {
+struct Checker {
     opts: Opts,
     ledger: Arc<Mutex<Ledger>>,
-    looking: AtomicBool,
+    checking: AtomicBool,
     inner: Mutex<Inner>,
 }
 
@@ -148,10 +148,10 @@ struct Inner {
 #[must_use]
 pub fn explore(history: &str, opts: &Opts) -> Outcome {
     let ledger = Arc::new(Mutex::new(Ledger::default()));
-    let looker = Arc::new(Looker {
+    let checker = Arc::new(Checker {
         opts: opts.clone(),
         ledger: Arc::clone(&ledger),
-        looking: AtomicBool::new(history.is_empty() || opts.every),
+        checking: AtomicBool::new(history.is_empty() || opts.every),
         inner: Mutex::new(Inner {
             rng: Rng::new(opts.seed),
             seen: HashSet::new(),
@@ -160,23 +160,23 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
         }),
     });
     let hook = {
-        let looker = Arc::clone(&looker);
-        Arc::new(move |fs: &SimFs| looker.look(fs))
+        let checker = Arc::clone(&checker);
+        Arc::new(move |fs: &SimFs| checker.check_now(fs))
     };
     let mut world = World::new(opts.seed, opts.model, ledger, hook);
     world.choose(opts.gather, opts.reuse, opts.carry);
     world.groups = opts.groups;
-    if let Some((bytes, said)) = opts.block {
-        world.set_block(bytes, said);
+    if let Some((bytes, expected)) = opts.block {
+        world.set_block(bytes, expected);
     }
-    let run = catch_unwind(AssertUnwindSafe(|| run(&mut world, history, &looker)));
+    let run = catch_unwind(AssertUnwindSafe(|| run(&mut world, history, &checker)));
     let (used, broken) = match run {
         Ok(Ok(used)) => (used, None),
         Ok(Err(broken)) => (true, Some(broken)),
         Err(panic) => (true, Some(format!("panic: {}", message(&*panic)))),
     };
     drop(world);
-    let mut inner = lock(&looker.inner);
+    let mut inner = lock(&checker.inner);
     let here = |broken| Found { broken, state: "the running log, without a crash".to_owned() };
     let found = inner.found.take().or_else(|| broken.map(here));
     Outcome { tally: std::mem::take(&mut inner.tally), found, used }
@@ -185,10 +185,10 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
 /// A history that leaves a recycled segment active, full of stale batches, markers and a vote.
 const REUSED: &str = "evbbbbibbrerTrr";
 
-fn run(world: &mut World, history: &str, looker: &Looker) -> Result<bool, String> {
-    let Opts { omit, reuse, .. } = looker.opts;
-    let looking = looker.looking.load(Ordering::Relaxed);
-    looker.looking.store(looking && omit.is_none() && !reuse, Ordering::Relaxed);
+fn run(world: &mut World, history: &str, checker: &Checker) -> Result<bool, String> {
+    let Opts { omit, reuse, .. } = checker.opts;
+    let checking = checker.checking.load(Ordering::Relaxed);
+    checker.checking.store(checking && omit.is_none() && !reuse, Ordering::Relaxed);
     world.create()?;
     if let Some(point) = omit {
         world.omit(point)?;
@@ -197,52 +197,54 @@ fn run(world: &mut World, history: &str, looker: &Looker) -> Result<bool, String
         for op in REUSED.chars() {
             world.run(op)?;
         }
-        if !world.stands_in_used_file() && omit.is_none() {
+        if !world.is_active_recycled() && omit.is_none() {
             return Err(format!("{REUSED} did not recycle a segment"));
         }
     }
-    looker.looking.store(looking, Ordering::Relaxed);
-    looker.look(&world.fs);
+    checker.checking.store(checking, Ordering::Relaxed);
+    checker.check_now(&world.fs);
     let count = history.chars().count();
     for (n, op) in history.chars().enumerate() {
-        let look = looker.opts.every || n + 1 == count;
-        looker.looking.store(look, Ordering::Relaxed);
-        if let Did::Unused = world.run(op)? {
-            return Ok(looker.opts.every);
+        let check_now = checker.opts.every || n + 1 == count;
+        checker.checking.store(check_now, Ordering::Relaxed);
+        if let StepResult::Unused = world.run(op)? {
+            return Ok(checker.opts.every);
         }
-        looker.look(&world.fs);
-        if lock(&looker.inner).found.is_some() {
+        checker.check_now(&world.fs);
+        if lock(&checker.inner).found.is_some() {
             break;
         }
     }
     Ok(true)
 }
 
-impl Looker {
-    fn look(&self, fs: &SimFs) {
+impl Checker {
+    fn check_now(&self, fs: &SimFs) {
         let mut inner = lock(&self.inner);
-        if !self.looking.load(Ordering::Relaxed) || inner.found.is_some() {
+        if !self.checking.load(Ordering::Relaxed) || inner.found.is_some() {
             return;
         }
         let mut ledger = lock(&self.ledger);
         ledger.acknowledge();
-        let looked = self.look_at(fs, &ledger, &mut inner);
-        inner.found = looked.err();
+        let checked = self.check_disk(fs, &ledger, &mut inner);
+        inner.found = checked.err();
     }
 
-    fn look_at(&self, fs: &SimFs, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
+    fn check_disk(&self, fs: &SimFs, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
         let images = fs.crash_images(self.opts.model, self.opts.limit, &mut inner.rng.clone());
         let images: Vec<Image> = images.collect();
         inner.rng.next_u64();
         if !ledger.is_open() {
-            return images.iter().try_for_each(|image| self.unborn(&image.fs, inner));
+            return images
+                .iter()
+                .try_for_each(|image| self.check_interrupted_create(&image.fs, inner));
         }
         let pick = inner.rng.below(images.len());
         let base = images.iter().cycle().skip(pick).find(|image| image.harmed.is_none());
         let base = base.map(|image| image.fs.kill_image());
         for image in images {
-            let fault = harm_of(&image).then_some(Fault::Harm);
-            let case = Case { fs: &image.fs, sound: None, fault: fault.as_ref() };
+            let fault = damages_newest_segment(&image).then_some(Fault::FailedWriteback);
+            let case = Case { fs: &image.fs, undamaged: None, fault: fault.as_ref() };
             self.check(&case, ledger, inner)?;
         }
         if self.opts.nested {
@@ -251,15 +253,15 @@ impl Looker {
         let Some(base) = base.filter(|_| self.opts.rot > 0) else { return Ok(()) };
         // Do not combine a full disk with corruption, which may hit the trim that freed space.
         base.set_capacity(None);
-        for (bad, fault) in rotten(&base, fs, self.opts.rot, &mut inner.rng) {
-            let case = Case { fs: &bad, sound: Some(&base), fault: Some(&fault) };
+        for (bad, fault) in corrupted(&base, fs, self.opts.rot, &mut inner.rng) {
+            let case = Case { fs: &bad, undamaged: Some(&base), fault: Some(&fault) };
             self.check(&case, ledger, inner)?;
         }
         Ok(())
     }
 
     /// Checks an interrupted create: either the log opens, or a second create succeeds.
-    fn unborn(&self, fs: &SimFs, inner: &mut Inner) -> Result<(), Found> {
+    fn check_interrupted_create(&self, fs: &SimFs, inner: &mut Inner) -> Result<(), Found> {
         let found = fs.kill_image();
         let broken = match self.open(fs)? {
             Ok((log, report)) => {
@@ -278,7 +280,7 @@ impl Looker {
 
     /// Opens and checks a disk state, and then checks that a second open agrees.
     fn check(&self, case: &Case<'_>, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
-        let Case { fs, sound, fault } = *case;
+        let Case { fs, undamaged, fault } = *case;
         let tag = tag(fs, ledger, fault);
         if !inner.seen.insert(tag) {
             return Ok(());
@@ -286,7 +288,7 @@ impl Looker {
         let found = fs.kill_image();
         let broken = |broken: String| Found { broken, state: describe(&found, fault) };
         if fault.is_none() {
-            names_are_true(&found).map_err(broken)?;
+            check_segment_names(&found).map_err(broken)?;
         }
         let cuts = Arc::new(Mutex::new(Vec::new()));
         if self.opts.nested && fault.is_none() && tag.is_multiple_of(4) {
@@ -302,8 +304,8 @@ impl Looker {
             }
         };
         inner.tally.count(row_of(&report));
-        let scene = Scene { fault, sound: sound.unwrap_or(&found), found: &found };
-        let view = judged(&log, &report, ledger, &scene).map_err(broken)?;
+        let scene = RecoveredDisk { fault, undamaged: undamaged.unwrap_or(&found), found: &found };
+        let view = read_and_check(&log, &report, ledger, &scene).map_err(broken)?;
         let live = fs.kill_image();
         drop(log);
         let cuts = std::mem::take(&mut *lock(&cuts));
@@ -315,7 +317,7 @@ impl Looker {
         }
         if tag.is_multiple_of(8) {
             fs.set_capacity(None);
-            self.goes_on(fs, &view).map_err(broken)?;
+            self.check_append(fs, &view).map_err(broken)?;
         }
         Ok(())
     }
@@ -327,36 +329,36 @@ impl Looker {
         if !inner.seen.insert(tag) {
             return Ok(());
         }
-        let sound = killed.kill_image();
+        let undamaged = killed.kill_image();
         let cuts = Arc::new(Mutex::new(Vec::new()));
         collect_cuts(&killed, &cuts);
         let opened = self.open(&killed);
         killed.clear_hook();
-        let at = |what: &str| format!("kill -9 here, {what}; {}", describe(&sound, None));
+        let at = |what: &str| format!("kill -9 here, {what}; {}", describe(&undamaged, None));
         let broken = |what: &'static str| {
             let state = at(what);
             move |broken: String| Found { broken, state }
         };
-        let scene = Scene { fault: None, sound: &sound, found: &sound };
+        let scene = RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
         let (log, report) = opened?.map_err(|e| broken("open")(format!("open failed: {e}")))?;
         inner.tally.count(format!("kill -9: {}", row_of(&report)));
-        let view = judged(&log, &report, ledger, &scene).map_err(broken("open"))?;
-        let behind = killed.crash_images(self.opts.model, 6, &mut inner.rng.clone());
-        let behind: Vec<SimFs> =
-            behind.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
+        let view = read_and_check(&log, &report, ledger, &scene).map_err(broken("open"))?;
+        let after_open = killed.crash_images(self.opts.model, 6, &mut inner.rng.clone());
+        let after_open: Vec<SimFs> =
+            after_open.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
         drop(log);
-        for image in behind {
+        for image in after_open {
             inner.tally.states += 1;
             self.same(&image, &view).map_err(broken("open, power cut after it"))?;
         }
         for image in std::mem::take(&mut *lock(&cuts)) {
             let found = image.kill_image();
-            let scene = Scene { fault: None, sound: &found, found: &found };
+            let scene = RecoveredDisk { fault: None, undamaged: &found, found: &found };
             let what = "open, power cut during it";
             let opened = self.open(&image)?;
             let (log, report) = opened.map_err(|e| broken(what)(format!("open failed: {e}")))?;
             inner.tally.count(format!("kill -9 and cut: {}", row_of(&report)));
-            judged(&log, &report, ledger, &scene).map_err(broken(what))?;
+            read_and_check(&log, &report, ledger, &scene).map_err(broken(what))?;
         }
         Ok(())
     }
@@ -364,7 +366,7 @@ impl Looker {
     /// Opens the log. The outer error reports a panic.
     fn open(&self, fs: &SimFs) -> Result<hardlog::Result<(Log, RecoveryReport)>, Found> {
         let fs: SimFs = fs.clone();
-        hold_what_is_there(&fs);
+        fit_capacity_to_usage(&fs);
         let state = describe(&fs, None);
         let options = options().carry(self.opts.carry || is_bounded(&fs));
         // With recycling enabled, the open adopts the files that it finds in tmp/.
@@ -393,7 +395,7 @@ impl Looker {
     }
 
     /// Checks that an entry synced after a recovery survives the loss of all unsynced data.
-    fn goes_on(&self, fs: &SimFs, view: &View) -> Result<(), String> {
+    fn check_append(&self, fs: &SimFs, view: &View) -> Result<(), String> {
         let wrong = |e: Error| format!("cannot append to the recovered log: {e}");
         let opened = self.open(fs).map_err(|found| found.broken)?;
         let (mut log, _) = opened.map_err(wrong)?;
@@ -420,7 +422,7 @@ pub(super) fn is_bounded(fs: &SimFs) -> bool {
 /// A power cut restores files whose deletion was not durable, but the simulated disk has already
 /// reused their space. A real disk reuses space only after the deletion is durable, so its usage
 /// never exceeds its capacity.
-fn hold_what_is_there(fs: &SimFs) {
+fn fit_capacity_to_usage(fs: &SimFs) {
     if is_full(fs) {
         fs.set_capacity(Some(fs.used()));
     }
@@ -435,16 +437,16 @@ fn is_full(fs: &SimFs) -> bool {
 struct Case<'a> {
     fs: &'a SimFs,
     /// The same state without the corrupt sector, if there is one.
-    sound: Option<&'a SimFs>,
+    undamaged: Option<&'a SimFs>,
     fault: Option<&'a Fault>,
 }
 
 /// Reads the log back, checks it against the ledger, and verifies the marked snapshot.
-fn judged(
+fn read_and_check(
     log: &Log,
     report: &RecoveryReport,
     ledger: &Ledger,
-    scene: &Scene<'_>,
+    scene: &RecoveredDisk<'_>,
 ) -> Result<View, String> {
     let view = View::of(log)?;
     if let Some(why) = &report.read_only {
@@ -486,7 +488,7 @@ fn refusal(e: &Error) -> String {
 
 /// Whether a sector damaged by a failed writeback may affect recovery. It must not once a later
 /// segment exists. The file may also have a name in `tmp/`, if that unlink was lost.
-fn harm_of(image: &Image) -> bool {
+fn damages_newest_segment(image: &Image) -> bool {
     image.harmed.as_ref().is_some_and(|harm| {
         let names = image.fs.names(Dir::Root);
         let later = |name: &String| name.ends_with(".wal") && *name > harm.name;
@@ -499,22 +501,22 @@ fn collect_cuts(fs: &SimFs, cuts: &Arc<Mutex<Vec<SimFs>>>) {
     let cuts = Arc::clone(cuts);
     fs.on_step(move |fs, step| {
         let images = fs.crash_images(Model::Strict, 12, &mut Rng::new(step.number));
-        let sound = images.filter(|image| image.harmed.is_none()).map(|image| image.fs);
-        let mut sound: Vec<SimFs> = sound.collect();
-        Rng::new(!step.number).shuffle(&mut sound);
-        sound.truncate(3);
-        lock(&cuts).append(&mut sound);
+        let undamaged = images.filter(|image| image.harmed.is_none()).map(|image| image.fs);
+        let mut undamaged: Vec<SimFs> = undamaged.collect();
+        Rng::new(!step.number).shuffle(&mut undamaged);
+        undamaged.truncate(3);
+        lock(&cuts).append(&mut undamaged);
     });
 }
 
 /// Checks that each segment file's header matches its name, including files outside the chain.
-fn names_are_true(fs: &SimFs) -> Result<(), String> {
+fn check_segment_names(fs: &SimFs) -> Result<(), String> {
     let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
     for name in names {
         let bytes = fs.read_file(Dir::Root, &name).unwrap_or_default();
-        let said = evidence::number(&bytes).map(hardlog::layout::segment_name);
-        if said.as_ref() != Some(&name) {
-            return Err(format!("{name} has the header of {said:?}"));
+        let expected = evidence::number(&bytes).map(hardlog::layout::segment_name);
+        if expected.as_ref() != Some(&name) {
+            return Err(format!("{name} has the header of {expected:?}"));
         }
     }
     Ok(())

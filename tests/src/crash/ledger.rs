@@ -12,7 +12,7 @@ use hardlog::{Index, RecoveryReport, Row, Syncer, Verdict, fs::sim::SimFs};
 
 use crate::{
     evidence::{self, Head},
-    view::{Op, View, Vows},
+    view::{HardStateView, Op, View},
 };
 
 const SECTOR: usize = 512;
@@ -39,16 +39,16 @@ pub enum Fault {
         how: &'static str,
     },
     /// A failed writeback damaged a sector of the newest segment.
-    Harm,
+    FailedWriteback,
 }
 
 /// The disk from which a log was recovered.
 #[derive(Debug)]
-pub struct Scene<'a> {
+pub struct RecoveredDisk<'a> {
     /// Any damage in addition to the crash.
     pub fault: Option<&'a Fault>,
     /// The disk before the fault.
-    pub sound: &'a SimFs,
+    pub undamaged: &'a SimFs,
     /// The disk with the fault, before the open modified it.
     pub found: &'a SimFs,
 }
@@ -57,9 +57,9 @@ pub struct Scene<'a> {
 #[derive(Debug, Default)]
 pub struct Ledger {
     hist: Vec<State>,
-    vows: Vec<(Vows, u64, bool)>,
+    vows: Vec<(HardStateView, u64, bool)>,
     /// Sequence numbers of the batches that changed the hard state.
-    vow_seqs: Vec<u64>,
+    hard_state_seqs: Vec<u64>,
     syncer: Option<Syncer>,
     acked: u64,
 }
@@ -69,7 +69,7 @@ impl Ledger {
     pub fn rebase(&mut self, view: View, seq: u64, syncer: Syncer) {
         self.vows = vec![(view.vows.clone(), seq, false)];
         self.hist = vec![State { view, lowest: None, seq, unknown: false }];
-        self.vow_seqs.clear();
+        self.hard_state_seqs.clear();
         self.syncer = Some(syncer);
         self.acked = seq;
     }
@@ -84,7 +84,7 @@ impl Ledger {
     pub fn wrote(&mut self, view: &View, ops: &[Op], seq: u64) {
         if self.hist.last().is_some_and(|last| last.view.vows != view.vows) {
             self.vows.push((view.vows.clone(), seq, false));
-            self.vow_seqs.push(seq);
+            self.hard_state_seqs.push(seq);
         }
         let lowest = ops.iter().filter_map(Op::lowest).min();
         self.hist.push(State { view: view.clone(), lowest, seq, unknown: false });
@@ -99,7 +99,8 @@ impl Ledger {
     /// Records that the write was rejected, so its batch cannot survive. Earlier failed ones can.
     pub fn refused(&mut self, seq: u64) {
         self.hist.pop();
-        self.vows.pop_if(|vow| vow.1 == seq && self.vow_seqs.pop_if(|s| *s == seq).is_some());
+        self.vows
+            .pop_if(|vow| vow.1 == seq && self.hard_state_seqs.pop_if(|s| *s == seq).is_some());
     }
 
     /// Discards failed writes once a successor is durable: they are past the sealed length.
@@ -135,7 +136,7 @@ impl Ledger {
         &self,
         view: &View,
         report: &RecoveryReport,
-        scene: &Scene<'_>,
+        scene: &RecoveredDisk<'_>,
     ) -> Result<(), String> {
         let row = row_of(report);
         let fits = |state: &&State| view.shows(&state.view);
@@ -147,7 +148,7 @@ impl Ledger {
                 "recovered a state that was never written ({row}): {shown}, not one of\n    {known}"
             ));
         };
-        self.judge_vows(view).map_err(|what| format!("{what} ({row})"))?;
+        self.check_hard_state(view).map_err(|what| format!("{what} ({row})"))?;
         if view.refused() > 0 && scene.fault.is_none() {
             return Err(format!("a crash made entries unreadable ({row}): {}", view.brief()));
         }
@@ -166,10 +167,10 @@ impl Ledger {
         if lost.is_empty() {
             return Ok(());
         }
-        self.judge_loss(&lost, view, report, scene)
+        self.check_loss(&lost, view, report, scene)
     }
 
-    fn judge_vows(&self, view: &View) -> Result<(), String> {
+    fn check_hard_state(&self, view: &View) -> Result<(), String> {
         let acked = self.vows.iter().rposition(|v| v.1 <= self.acked && !v.2).unwrap_or(0);
         let legal = &self.vows[acked..];
         if !legal.iter().any(|(vows, ..)| vows.hard == view.vows.hard) {
@@ -181,12 +182,12 @@ impl Ledger {
         Ok(())
     }
 
-    fn judge_loss(
+    fn check_loss(
         &self,
         lost: &[&State],
         view: &View,
         report: &RecoveryReport,
-        scene: &Scene<'_>,
+        scene: &RecoveredDisk<'_>,
     ) -> Result<(), String> {
         let row = row_of(report);
         let seqs: Vec<u64> = lost.iter().map(|state| state.seq).collect();
@@ -198,15 +199,15 @@ impl Ledger {
         }
         if report.verdict == Some(Verdict::Unproven) {
             let low = lost.iter().filter_map(|state| state.lowest).min();
-            let said = view.lost;
+            let reported = view.lost;
             return match low {
-                Some(low) if said.is_none_or(|said| said > low) => {
-                    Err(format!("{what} from index {low} on, but maybe_lost says {said:?}"))
+                Some(low) if reported.is_none_or(|reported| reported > low) => {
+                    Err(format!("{what} from index {low} on, but maybe_lost says {reported:?}"))
                 }
                 _ => Ok(()),
             };
         }
-        if self.is_residue(&seqs, fault, scene.sound) {
+        if self.is_undetectable_loss(&seqs, fault, scene.undamaged) {
             return Ok(());
         }
         Err(format!("{what} silently ({row})"))
@@ -214,18 +215,18 @@ impl Ledger {
 
     /// Whether the loss leaves no evidence: all non-zero bytes of the lost final batches were in
     /// one sector, which was zeroed or reverted to its old contents.
-    fn is_residue(&self, lost: &[u64], fault: &Fault, sound: &SimFs) -> bool {
+    fn is_undetectable_loss(&self, lost: &[u64], fault: &Fault, undamaged: &SimFs) -> bool {
         let Fault::Rot { file, sector, how: "zero" | "stale" } = fault else { return false };
-        let segments = evidence::segments(sound);
+        let segments = evidence::segments(undamaged);
         let Some(segment) = segments.iter().find(|s| s.name == *file) else { return false };
-        let bytes = sound.read_file(hardlog::fs::Dir::Root, file).unwrap_or_default();
+        let bytes = undamaged.read_file(hardlog::fs::Dir::Root, file).unwrap_or_default();
         let hit = sector * SECTOR..(sector + 1) * SECTOR;
         let is_hit = |h: &&Head| h.at < hit.end && h.end > hit.start;
-        let vow_marker = |h: &Head| {
+        let hard_state_marker = |h: &Head| {
             let first = segment.heads.iter().find(|m| m.marker && m.seq == h.seq);
-            h.marker && self.vow_seqs.contains(&h.seq) && first.is_some_and(|m| m.at == h.at)
+            h.marker && self.hard_state_seqs.contains(&h.seq) && first.is_some_and(|m| m.at == h.at)
         };
-        if segment.heads.iter().filter(is_hit).any(vow_marker) {
+        if segment.heads.iter().filter(is_hit).any(hard_state_marker) {
             return false;
         }
         lost.iter().all(|seq| {

@@ -63,7 +63,7 @@ impl Campaign {
             jobs: self.short_histories(),
             rng: Rng::new(self.seed),
             result: Result::default(),
-            told: Instant::now(),
+            last_progress: Instant::now(),
         });
         let threads = thread::available_parallelism().map_or(1, usize::from);
         thread::scope(|scope| {
@@ -141,8 +141,8 @@ impl Campaign {
         if let (Some(found), None) = (found, &shared.result.found) {
             shared.result.found = Some((history, opts, found));
         }
-        if self.progress && shared.told.elapsed() > Duration::from_secs(10) {
-            shared.told = Instant::now();
+        if self.progress && shared.last_progress.elapsed() > Duration::from_secs(10) {
+            shared.last_progress = Instant::now();
             let (histories, states) = (shared.result.histories, shared.result.tally.states);
             eprintln!("  {histories} histories, {states} states");
         }
@@ -154,7 +154,7 @@ struct Shared {
     jobs: VecDeque<(String, Opts)>,
     rng: Rng,
     result: Result,
-    told: Instant,
+    last_progress: Instant,
 }
 
 /// Shrinks a failing history by removing operations for as long as it still fails.
@@ -176,7 +176,7 @@ pub fn shorten(history: &str, opts: Opts, found: Found) -> (String, Opts, Found)
 
 /// Formats a counter-example with the command that reproduces it.
 #[must_use]
-pub fn tell((history, opts, found): &(String, Opts, Found)) -> String {
+pub fn format_failure((history, opts, found): &(String, Opts, Found)) -> String {
     let mut out = String::from("COUNTER-EXAMPLE\n");
     for letter in history.chars() {
         let what = OPS.iter().find(|(of, _)| *of == letter).map_or("", |(_, what)| *what);

@@ -5,6 +5,7 @@
 //! operation can be checked. It then runs, and compares what readers see with the prediction.
 
 mod full_disk;
+mod payloads;
 
 use std::{
     io::Write,
@@ -22,11 +23,11 @@ use hardlog::{
 
 use super::{
     explore::is_bounded,
-    ledger::{Ledger, Scene, row_of},
+    ledger::{Ledger, RecoveredDisk, row_of},
 };
 use crate::{
     evidence,
-    groups::{alone, last_of},
+    groups::{create_default_log_only, last_of},
     view::{Op, View, batch_of},
 };
 
@@ -72,7 +73,7 @@ pub const OPS: [(char, &str); 36] = [
 
 /// The result of an operation.
 #[derive(Debug)]
-pub enum Did {
+pub enum StepResult {
     /// The operation ran.
     Done,
     /// The operation does not apply in this state, or the log is poisoned.
@@ -80,7 +81,7 @@ pub enum Did {
 }
 
 /// A description of a violated guarantee.
-pub type Broken = String;
+pub type Violation = String;
 /// Called after each call that changes the disk.
 pub type Hook = Arc<dyn Fn(&SimFs) + Send + Sync>;
 
@@ -92,15 +93,15 @@ pub struct World {
     log: Option<Log>,
     view: View,
     options: Options,
-    gathers: bool,
-    carries: bool,
+    buffers: bool,
+    replaces_tail: bool,
     ledger: Arc<Mutex<Ledger>>,
     hook: Hook,
     model: Model,
     rng: Rng,
     payloads: u64,
     /// Whether a fault was injected since the last open.
-    hurt: bool,
+    fault_injected: bool,
     /// With an even seed, the log computes the page checksums of recycled files.
     seed: u64,
 }
@@ -121,14 +122,14 @@ impl World {
             log: None,
             view: View::new(1),
             options: options(),
-            gathers: false,
-            carries: false,
+            buffers: false,
+            replaces_tail: false,
             ledger,
             hook,
             model,
             rng: Rng::new(seed ^ 0x5EED),
             payloads: 0,
-            hurt: false,
+            fault_injected: false,
             seed,
         }
     }
@@ -136,7 +137,7 @@ impl World {
     /// Sets, for later opens, whether batches are buffered until a sync, whether trimmed segments
     /// are recycled, and whether an open replaces a nearly empty last segment.
     pub fn choose(&mut self, gather: bool, reuse: bool, carry: bool) {
-        (self.gathers, self.carries) = (gather, carry);
+        (self.buffers, self.replaces_tail) = (gather, carry);
         let reuse_files = usize::from(reuse) * 2;
         let options = options().gather_always(gather).reuse_files(reuse_files);
         // Both cases occur in production, since the background worker computes the checksums late.
@@ -144,28 +145,32 @@ impl World {
     }
 
     /// Sets the actual and the reported block size, and makes a segment hold at least four blocks.
-    pub fn set_block(&mut self, bytes: u64, said: u64) {
-        self.fs.set_block(bytes, said);
+    pub fn set_block(&mut self, bytes: u64, reported: u64) {
+        self.fs.set_block(bytes, reported);
         self.options = self.options.clone().segment_size((4 * bytes).max(32 << 10));
     }
 
     /// Whether the newest segment is a recycled file.
     #[must_use]
-    pub fn stands_in_used_file(&self) -> bool {
+    pub fn is_active_recycled(&self) -> bool {
         let mut names = self.fs.names(Dir::Root);
         names.retain(|name| name.ends_with(".wal"));
         let newest = names.iter().max().and_then(|name| self.fs.read_file(Dir::Root, name));
-        newest.is_some_and(|bytes| evidence::is_used_file(&bytes))
+        newest.is_some_and(|bytes| evidence::is_recycled(&bytes))
     }
 
     /// Creates the log.
     ///
     /// # Errors
     /// If that fails.
-    pub fn create(&mut self) -> Result<(), Broken> {
+    pub fn create(&mut self) -> Result<(), Violation> {
         self.arm();
         let (fs, options) = (Arc::new(self.fs.clone()), self.options.clone());
-        let log = if self.groups { alone(fs, options) } else { Log::create_on(fs, options) };
+        let log = if self.groups {
+            create_default_log_only(fs, options)
+        } else {
+            Log::create_on(fs, options)
+        };
         let log = log.map_err(|e| format!("create failed: {e}"))?;
         self.rebase(log)
     }
@@ -174,7 +179,7 @@ impl World {
     ///
     /// # Errors
     /// If the log does not open.
-    pub fn omit(&mut self, point: SyncPoint) -> Result<(), Broken> {
+    pub fn omit(&mut self, point: SyncPoint) -> Result<(), Violation> {
         self.options = self.options.clone().omit_sync(point);
         self.kill()?;
         self.fs.settle();
@@ -185,9 +190,9 @@ impl World {
     ///
     /// # Errors
     /// A description of the violated guarantee.
-    pub fn run(&mut self, op: char) -> Result<Did, Broken> {
+    pub fn run(&mut self, op: char) -> Result<StepResult, Violation> {
         let done = self.operate(op)?;
-        if let (Did::Done, Some(log)) = (&done, &self.log) {
+        if let (StepResult::Done, Some(log)) = (&done, &self.log) {
             let seen = View::of(log).map_err(|what| format!("after {op}: {what}"))?;
             if seen != self.view {
                 let (seen, wanted) = (seen.brief(), self.view.brief());
@@ -197,7 +202,7 @@ impl World {
         Ok(done)
     }
 
-    fn operate(&mut self, op: char) -> Result<Did, Broken> {
+    fn operate(&mut self, op: char) -> Result<StepResult, Violation> {
         let last = self.view.next().saturating_sub(1);
         match op {
             'e' => self.append(20),
@@ -218,9 +223,9 @@ impl World {
             'C' => self.commit(last),
             'm' => self.set_slot(Class::Ordered),
             'M' => self.set_slot(Class::Promise),
-            'A' if self.view.lost.is_none() => Ok(Did::Unused),
+            'A' if self.view.lost.is_none() => Ok(StepResult::Unused),
             'A' => self.write(&[Op::Acknowledge]),
-            'l' if self.view.entries.len() < 2 => Ok(Did::Unused),
+            'l' if self.view.entries.len() < 2 => Ok(StepResult::Unused),
             'l' => self.write(&[Op::Trim(last)]),
             's' => self.sync(&[]),
             'f' => self.sync(&[(Call::Sync, 0, Effect::Fail(EIO))]),
@@ -252,8 +257,8 @@ impl World {
 
     // ---- writing
 
-    fn write(&mut self, ops: &[Op]) -> Result<Did, Broken> {
-        let Some(log) = &mut self.log else { return Ok(Did::Unused) };
+    fn write(&mut self, ops: &[Op]) -> Result<StepResult, Violation> {
+        let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let mut after = self.view.clone();
         ops.iter().for_each(|op| after.apply(op));
         let seq = last_of(log) + 1;
@@ -264,30 +269,30 @@ impl World {
             Ok(ticket) if ticket.sequence() == seq => {
                 self.view = after;
                 ledger.settle();
-                Ok(Did::Done)
+                Ok(StepResult::Done)
             }
             Ok(ticket) => Err(format!("got sequence {}, expected {seq}", ticket.sequence())),
             Err(Error::Poisoned { .. }) => {
                 ledger.refused(seq);
-                Ok(Did::Unused)
+                Ok(StepResult::Unused)
             }
-            Err(Error::Io { .. } | Error::Full { .. }) if self.hurt => {
+            Err(Error::Io { .. } | Error::Full { .. }) if self.fault_injected => {
                 ledger.failed(seq);
                 if log.halted().is_none() {
                     ledger.settle();
                 }
-                Ok(Did::Done)
+                Ok(StepResult::Done)
             }
             Err(e) => Err(format!("a write failed: {e}")),
         }
     }
 
-    fn append(&mut self, len: usize) -> Result<Did, Broken> {
+    fn append(&mut self, len: usize) -> Result<StepResult, Violation> {
         let payload = self.payload(len);
         self.write(&[self.entry_of(payload)])
     }
 
-    fn append_three(&mut self) -> Result<Did, Broken> {
+    fn append_three(&mut self) -> Result<StepResult, Violation> {
         let (at, term) = (self.view.next(), self.view.vows.hard.0.max(self.last_term()));
         let payloads = [Bytes::new(), self.payload(300), self.payload(9)];
         let entries = (at..).zip(payloads).map(|(i, p)| Entry::new(i, term, p));
@@ -295,30 +300,30 @@ impl World {
     }
 
     /// Appends until the log has rotated.
-    fn fill_segment(&mut self) -> Result<Did, Broken> {
+    fn fill_segment(&mut self) -> Result<StepResult, Violation> {
         let before = self.log.as_ref().map(Log::incarnation);
         for _ in 0..3 {
             match self.append(9000)? {
-                Did::Done if self.log.as_ref().map(Log::incarnation) == before => {}
+                StepResult::Done if self.log.as_ref().map(Log::incarnation) == before => {}
                 other => return Ok(other),
             }
         }
         Err("three large entries did not fill a segment".to_owned())
     }
 
-    fn replace_last(&mut self, count: u64) -> Result<Did, Broken> {
+    fn replace_last(&mut self, count: u64) -> Result<StepResult, Violation> {
         let at = self.view.next().saturating_sub(count);
         if at <= self.view.commit || at < self.view.first {
-            return Ok(Did::Unused);
+            return Ok(StepResult::Unused);
         }
         let entry = Entry::new(at, self.last_term() + 1, self.payload(24));
         self.write(&[Op::Truncate(at), Op::Entries(vec![entry])])
     }
 
-    fn vote_and_replace(&mut self) -> Result<Did, Broken> {
+    fn vote_and_replace(&mut self) -> Result<StepResult, Violation> {
         let at = self.view.next().saturating_sub(1);
         if at <= self.view.commit || at < self.view.first {
-            return Ok(Did::Unused);
+            return Ok(StepResult::Unused);
         }
         let hs = self.next_vote();
         let entry = Entry::new(at, hs.term, self.payload(600));
@@ -331,24 +336,24 @@ impl World {
         HardState { term, vote, commit: self.view.commit }
     }
 
-    fn commit(&mut self, last: u64) -> Result<Did, Broken> {
+    fn commit(&mut self, last: u64) -> Result<StepResult, Violation> {
         if last <= self.view.commit {
-            return Ok(Did::Unused);
+            return Ok(StepResult::Unused);
         }
         self.write(&[Op::Hard(HardState { commit: last, ..self.view.hard_state() })])
     }
 
-    fn set_slot(&mut self, class: Class) -> Result<Did, Broken> {
+    fn set_slot(&mut self, class: Class) -> Result<StepResult, Violation> {
         let value = self.payload(8);
         self.write(&[Op::Meta(class, value)])
     }
 
-    fn failing_append(&mut self, effect: Effect) -> Result<Did, Broken> {
-        if self.gathers {
+    fn failing_append(&mut self, effect: Effect) -> Result<StepResult, Violation> {
+        if self.buffers {
             // A buffered batch is written by the sync.
             return match self.append(900)? {
-                Did::Done => self.sync(&[(Call::Write, 0, effect)]),
-                Did::Unused => Ok(Did::Unused),
+                StepResult::Done => self.sync(&[(Call::Write, 0, effect)]),
+                StepResult::Unused => Ok(StepResult::Unused),
             };
         }
         self.inject(Call::Write, 0, effect);
@@ -359,14 +364,14 @@ impl World {
 
     // ---- durability
 
-    fn sync(&mut self, faults: &[(Call, u64, Effect)]) -> Result<Did, Broken> {
-        let Some(log) = &self.log else { return Ok(Did::Unused) };
+    fn sync(&mut self, faults: &[(Call, u64, Effect)]) -> Result<StepResult, Violation> {
+        let Some(log) = &self.log else { return Ok(StepResult::Unused) };
         if log.durable() >= log.written() && log.halted().is_none() {
-            return Ok(Did::Unused);
+            return Ok(StepResult::Unused);
         }
         let halted = log.halted().is_some();
         faults.iter().for_each(|&(call, nth, effect)| self.inject(call, nth, effect));
-        let Some(log) = &self.log else { return Ok(Did::Unused) };
+        let Some(log) = &self.log else { return Ok(StepResult::Unused) };
         let result = log.sync();
         self.fs.clear_faults();
         let mut ledger = lock(&self.ledger);
@@ -376,34 +381,34 @@ impl World {
                 if log.halted().is_none() {
                     ledger.settle();
                 }
-                Ok(Did::Done)
+                Ok(StepResult::Done)
             }
             Ok(()) => Err("sync succeeded but left unsynced writes".to_owned()),
-            Err(Error::Poisoned { .. }) if halted => Ok(Did::Unused),
+            Err(Error::Poisoned { .. }) if halted => Ok(StepResult::Unused),
             Err(e) if faults.len() < 2 => Err(format!("sync failed: {e}")),
-            Err(_) => Ok(Did::Done),
+            Err(_) => Ok(StepResult::Done),
         }
     }
 
-    fn marker(&mut self) -> Result<Did, Broken> {
-        let Some(log) = &mut self.log else { return Ok(Did::Unused) };
+    fn marker(&mut self) -> Result<StepResult, Violation> {
+        let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         match log.marker_now() {
-            Ok(true) => Ok(Did::Done),
-            Ok(false) | Err(Error::Poisoned { .. }) => Ok(Did::Unused),
+            Ok(true) => Ok(StepResult::Done),
+            Ok(false) | Err(Error::Poisoned { .. }) => Ok(StepResult::Unused),
             Err(e) => Err(format!("a marker failed: {e}")),
         }
     }
 
-    fn rotate(&mut self, fault: Option<(Call, u64, Effect)>) -> Result<Did, Broken> {
-        let Some(log) = &self.log else { return Ok(Did::Unused) };
+    fn rotate(&mut self, fault: Option<(Call, u64, Effect)>) -> Result<StepResult, Violation> {
+        let Some(log) = &self.log else { return Ok(StepResult::Unused) };
         if let Some((call, nth, effect)) = fault {
             if log.sync().is_err() {
-                return Ok(Did::Unused);
+                return Ok(StepResult::Unused);
             }
             self.inject(call, nth, effect);
         }
         let waits = self.fs.names(Dir::Tmp).iter().any(|name| name.starts_with("spare-of-"));
-        let Some(log) = &mut self.log else { return Ok(Did::Unused) };
+        let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let result = log.rotate_now();
         self.fs.clear_faults();
         let mut ledger = lock(&self.ledger);
@@ -413,18 +418,18 @@ impl World {
         match (result, fault.filter(|(call, ..)| *call != Call::Create || !helped)) {
             (Ok(()), None) => {
                 ledger.settle();
-                Ok(Did::Done)
+                Ok(StepResult::Done)
             }
             (Ok(()), Some(_)) => Err("a rotation succeeded although a call failed".to_owned()),
-            (Err(Error::Poisoned { .. }), _) => Ok(Did::Unused),
-            (Err(_), Some(_)) => Ok(Did::Done),
+            (Err(Error::Poisoned { .. }), _) => Ok(StepResult::Unused),
+            (Err(_), Some(_)) => Ok(StepResult::Done),
             (Err(e), None) => Err(format!("a rotation failed: {e}")),
         }
     }
 
     // ---- snapshots
 
-    fn snapshot(&mut self, id: EntryId) -> Result<Option<SnapshotMark>, Broken> {
+    fn snapshot(&mut self, id: EntryId) -> Result<Option<SnapshotMark>, Violation> {
         let payload = self.payload(700);
         let Some(log) = &self.log else { return Ok(None) };
         let wrong = |e: &dyn std::fmt::Display| format!("a snapshot failed: {e}");
@@ -433,60 +438,60 @@ impl World {
         writer.commit().map(Some).map_err(|e| wrong(&e))
     }
 
-    fn snapshot_and_trim(&mut self) -> Result<Did, Broken> {
+    fn snapshot_and_trim(&mut self) -> Result<StepResult, Violation> {
         let last = self.view.next().saturating_sub(1);
         let Some(id) = last.checked_sub(1).and_then(|index| self.view.id(index)) else {
-            return Ok(Did::Unused);
+            return Ok(StepResult::Unused);
         };
         if id.index < self.view.first || self.view.mark.is_some_and(|m| m.id.index >= id.index) {
-            return Ok(Did::Unused);
+            return Ok(StepResult::Unused);
         }
-        let Some(mark) = self.snapshot(id)? else { return Ok(Did::Unused) };
-        self.forget(&[Op::Mark(mark), Op::Trim(last)])
+        let Some(mark) = self.snapshot(id)? else { return Ok(StepResult::Unused) };
+        self.write_and_reclaim(&[Op::Mark(mark), Op::Trim(last)])
     }
 
-    fn install(&mut self) -> Result<Did, Broken> {
+    fn install(&mut self) -> Result<StepResult, Violation> {
         let term = self.view.vows.hard.0.max(self.last_term()).max(1);
         let id = EntryId::new(self.view.next() + 2, term);
-        let Some(mark) = self.snapshot(id)? else { return Ok(Did::Unused) };
+        let Some(mark) = self.snapshot(id)? else { return Ok(StepResult::Unused) };
         let hs = HardState { term, commit: id.index, ..self.view.hard_state() };
         let hs = if hs.term > self.view.vows.hard.0 { HardState { vote: None, ..hs } } else { hs };
-        self.forget(&[Op::Reset(id.index + 1, Some(id)), Op::Hard(hs), Op::Mark(mark)])
+        self.write_and_reclaim(&[Op::Reset(id.index + 1, Some(id)), Op::Hard(hs), Op::Mark(mark)])
     }
 
-    fn forget(&mut self, ops: &[Op]) -> Result<Did, Broken> {
-        if let Did::Unused = self.write(ops)? {
-            return Ok(Did::Unused);
+    fn write_and_reclaim(&mut self, ops: &[Op]) -> Result<StepResult, Violation> {
+        if let StepResult::Unused = self.write(ops)? {
+            return Ok(StepResult::Unused);
         }
-        let Some(log) = &mut self.log else { return Ok(Did::Unused) };
+        let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let result = log.reclaim();
         lock(&self.ledger).acknowledge();
         match result {
-            Ok(()) => Ok(Did::Done),
-            Err(Error::Poisoned { .. }) => Ok(Did::Unused),
+            Ok(()) => Ok(StepResult::Done),
+            Err(Error::Poisoned { .. }) => Ok(StepResult::Unused),
             Err(e) => Err(format!("reclaim failed: {e}")),
         }
     }
 
     // ---- restarts
 
-    fn reopen(&mut self) -> Result<Did, Broken> {
-        let Some(log) = self.log.take() else { return Ok(Did::Unused) };
+    fn reopen(&mut self) -> Result<StepResult, Violation> {
+        let Some(log) = self.log.take() else { return Ok(StepResult::Unused) };
         let clean = match log.close() {
             Ok(()) => true,
             Err(Error::Poisoned { .. }) => false,
             Err(e) => return Err(format!("close failed: {e}")),
         };
         lock(&self.ledger).acknowledge();
-        self.open(clean && !self.hurt)
+        self.open(clean && !self.fault_injected)
     }
 
-    fn kill(&mut self) -> Result<Did, Broken> {
+    fn kill(&mut self) -> Result<StepResult, Violation> {
         self.switch(self.fs.kill_image());
-        self.open(!self.hurt)
+        self.open(!self.fault_injected)
     }
 
-    fn power_cut(&mut self) -> Result<Did, Broken> {
+    fn power_cut(&mut self) -> Result<StepResult, Violation> {
         let images = self.fs.crash_images(self.model, 6, &mut self.rng);
         let mut images: Vec<SimFs> =
             images.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
@@ -503,9 +508,9 @@ impl World {
         self.arm();
     }
 
-    fn open(&mut self, clean: bool) -> Result<Did, Broken> {
-        let sound = self.fs.kill_image();
-        let options = self.options.clone().carry(self.carries || is_bounded(&self.fs));
+    fn open(&mut self, clean: bool) -> Result<StepResult, Violation> {
+        let undamaged = self.fs.kill_image();
+        let options = self.options.clone().carry(self.replaces_tail || is_bounded(&self.fs));
         let opened = Log::open_on(Arc::new(self.fs.clone()), options);
         let (log, report) = opened.map_err(|e| format!("open failed: {e}"))?;
         let view = View::of(&log)?;
@@ -514,12 +519,12 @@ impl World {
         }
         {
             let ledger = lock(&self.ledger);
-            let scene = Scene { fault: None, sound: &sound, found: &sound };
+            let scene = RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
             ledger.judge(&view, &report, &scene)?;
             self.is_clean(&report, clean, ledger.newest())?;
         }
         self.rebase(log)?;
-        Ok(Did::Done)
+        Ok(StepResult::Done)
     }
 
     /// If `clean`, as after a close or a SIGKILL without faults, checks that no new loss is
@@ -529,7 +534,7 @@ impl World {
         report: &RecoveryReport,
         clean: bool,
         before: Option<&View>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let new = report.maybe_lost.is_some() && before.is_some_and(|view| view.lost.is_none());
         if clean && (new || report.verdict != Some(Verdict::CleanEnd)) {
             let row = row_of(report);
@@ -538,7 +543,7 @@ impl World {
         Ok(())
     }
 
-    fn rebase(&mut self, log: Log) -> Result<(), Broken> {
+    fn rebase(&mut self, log: Log) -> Result<(), Violation> {
         self.view = View::of(&log)?;
         if log.durable() < log.written() {
             return Err("the open left unsynced writes".to_owned());
@@ -546,7 +551,7 @@ impl World {
         let seq = last_of(&log);
         lock(&self.ledger).rebase(self.view.clone(), seq, log.syncer());
         self.log = Some(log);
-        self.hurt = false;
+        self.fault_injected = false;
         Ok(())
     }
 
@@ -556,37 +561,9 @@ impl World {
     }
 
     fn inject(&mut self, call: Call, nth: u64, effect: Effect) {
-        self.hurt = true;
+        self.fault_injected = true;
         let when = When::Kind(call, self.fs.count(call) + nth);
         self.fs.inject(Fault::once(when, effect));
-    }
-
-    // ---- payloads
-
-    fn payload(&mut self, len: usize) -> Bytes {
-        self.payloads += 1;
-        let mut bytes = vec![b'p'; len];
-        let number = self.payloads.to_le_bytes();
-        bytes.iter_mut().zip(number).for_each(|(to, from)| *to = from);
-        bytes.into()
-    }
-
-    fn entry_of(&self, payload: Bytes) -> Op {
-        let term = self.view.vows.hard.0.max(self.last_term());
-        Op::Entries(vec![Entry::new(self.view.next(), term, payload)])
-    }
-
-    fn last_term(&self) -> u64 {
-        let before = self.view.next().checked_sub(1);
-        before.and_then(|index| self.view.id(index)).map_or(0, |id| id.term)
-    }
-
-    /// Returns the payload length that makes the next batch end at `rest` modulo `unit`.
-    fn fill(&self, unit: usize, rest: usize) -> usize {
-        const HEAD_AND_SECTION: usize = 40 + 16 + 32 + 8;
-        let end = evidence::end_of_log(&self.fs) + HEAD_AND_SECTION;
-        let len = (rest + unit - end % unit) % unit;
-        if len == 0 { unit } else { len }
     }
 }
 

@@ -13,10 +13,10 @@ use hardlog::{
     repair::{Ask, Fate, Plan, RepairError, Step, apply, plan},
 };
 
-use super::{Came, accepting, repair};
+use super::{RepairOutcome, accepting, repair};
 use crate::{
     crash::world::options,
-    lazy::Lazy,
+    skip_sync::SyncSkippingFs,
     view::{Op, View, batch_of},
 };
 
@@ -27,18 +27,18 @@ const SECTOR: u64 = 512;
 
 /// One way to damage the directory.
 #[derive(Clone, Debug)]
-pub enum Harm {
+pub enum Damage {
     /// A sector of a file is zeroed.
     Zero(String, u64),
     /// A sector of a file is overwritten with garbage.
     Garble(String, u64),
     /// Both copies of a segment's header are overwritten with garbage.
-    Headless(String),
+    BothHeaders(String),
     /// A file is missing.
     Missing(String),
 }
 
-impl Harm {
+impl Damage {
     /// Returns a copy of `fs` with this damage.
     fn done_to(&self, fs: &SimFs) -> SimFs {
         let fs = fs.kill_image();
@@ -46,7 +46,7 @@ impl Harm {
         match self {
             Self::Zero(name, at) => fs.zero(Dir::Root, name, sector(*at)),
             Self::Garble(name, at) => fs.garble(Dir::Root, name, sector(*at), 3),
-            Self::Headless(name) => {
+            Self::BothHeaders(name) => {
                 [0, 4096].into_iter().for_each(|at| fs.garble(Dir::Root, name, sector(at), 5))
             }
             Self::Missing(name) => fs.remove_file(Dir::Root, name),
@@ -64,12 +64,12 @@ pub struct Store {
 }
 
 /// Writes to the groups and tracks their expected contents.
-struct Scribe {
+struct SampleWriter {
     groups: Groups,
     logs: BTreeMap<Key, (Log, View)>,
 }
 
-impl Scribe {
+impl SampleWriter {
     fn add(&mut self, key: u64) -> hardlog::Result<()> {
         let log = self.groups.add(key)?;
         self.logs.insert(Some(key), (log, View::new(1)));
@@ -115,44 +115,44 @@ impl Store {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
         let own = (groups.own()?, View::new(1));
-        let mut scribe = Scribe { groups, logs: BTreeMap::from([(None, own)]) };
-        (10..16).try_for_each(|key| scribe.add(key))?;
-        scribe.write(&[(None, vec![scribe.vote(None)])])?;
+        let mut writer = SampleWriter { groups, logs: BTreeMap::from([(None, own)]) };
+        (10..16).try_for_each(|key| writer.add(key))?;
+        writer.write(&[(None, vec![writer.vote(None)])])?;
         let keys = [None, Some(10), Some(11), Some(12), Some(13)];
         for round in 0..14 {
             for key in keys {
-                let mut ops = vec![scribe.append(key, 400 + 90 * round)];
+                let mut ops = vec![writer.append(key, 400 + 90 * round)];
                 if round % 5 == 0 {
                     ops.insert(0, Op::Meta(Class::Promise, format!("{key:?} {round}").into()));
                 }
-                scribe.write(&[(key, ops)])?;
+                writer.write(&[(key, ops)])?;
             }
             if round == 6 {
-                scribe.write(&[(
+                writer.write(&[(
                     Some(12),
                     vec![Op::Trim(4), Op::Meta(Class::Ordered, "x".into())],
                 )])?;
-                scribe.write(&[(Some(13), vec![Op::Truncate(6), scribe.vote(Some(13))])])?;
+                writer.write(&[(Some(13), vec![Op::Truncate(6), writer.vote(Some(13))])])?;
             }
         }
         // Fill the newest segment with all kinds of batches, changing groups every page or two.
-        if let Some((log, _)) = scribe.logs.get_mut(&None) {
+        if let Some((log, _)) = writer.logs.get_mut(&None) {
             log.rotate_now()?;
         }
-        scribe.add(20)?;
+        writer.add(20)?;
         for round in 0..5 {
             for key in [Some(10), Some(11), Some(20), None] {
-                let ops = vec![scribe.append(key, if round % 2 == 0 { 300 } else { 1200 })];
-                scribe.write(&[(key, ops)])?;
+                let ops = vec![writer.append(key, if round % 2 == 0 { 300 } else { 1200 })];
+                writer.write(&[(key, ops)])?;
             }
             if round < 3 {
                 let key = Some(10 + round);
-                scribe.write(&[(key, vec![scribe.vote(key)])])?;
+                writer.write(&[(key, vec![writer.vote(key)])])?;
             }
         }
-        let both = [Some(10), Some(12)].map(|key| (key, vec![scribe.append(key, 700)]));
-        scribe.write(&both)?;
-        let logs = scribe.logs.iter().map(|(key, (_, view))| (*key, view.clone())).collect();
+        let both = [Some(10), Some(12)].map(|key| (key, vec![writer.append(key, 700)]));
+        writer.write(&both)?;
+        let logs = writer.logs.iter().map(|(key, (_, view))| (*key, view.clone())).collect();
         Ok(Self { fs: fs.kill_image(), logs })
     }
 
@@ -174,46 +174,46 @@ impl Store {
     /// Lists damage to each non-zero sector of the newest segment, to every `part`th such sector of
     /// the others, to each segment header, and to each whole file.
     #[must_use]
-    pub fn harms(&self, part: usize) -> Vec<Harm> {
-        let (mut harms, newest) = (Vec::new(), self.newest());
+    pub fn damages(&self, part: usize) -> Vec<Damage> {
+        let (mut damages, newest) = (Vec::new(), self.newest());
         for name in self.segments() {
             let bytes = self.fs.read_file(Dir::Root, &name).unwrap_or_default();
             let sectors = (0..).step_by(512).zip(bytes.chunks(512));
             let full = sectors.filter(|(_, old)| old.iter().any(|byte| *byte != 0));
             for (nth, (at, _)) in full.enumerate() {
                 if name == newest || nth % part == 0 {
-                    let harm = if nth % 2 == 0 { Harm::Zero } else { Harm::Garble };
-                    harms.push(harm(name.clone(), at));
+                    let damage = if nth % 2 == 0 { Damage::Zero } else { Damage::Garble };
+                    damages.push(damage(name.clone(), at));
                 }
             }
-            harms.push(Harm::Headless(name.clone()));
-            harms.push(Harm::Missing(name));
+            damages.push(Damage::BothHeaders(name.clone()));
+            damages.push(Damage::Missing(name));
         }
-        harms
+        damages
     }
 
     /// Finds damage that cannot be attributed to a group: it hits the last sector of a batch that
     /// is followed by other batches but by no marker.
     #[must_use]
-    pub fn untold(&self) -> Option<Harm> {
+    pub fn unattributable_damage(&self) -> Option<Damage> {
         let newest = self.newest();
-        let is_refused = |harm: &Harm| {
-            let found = Groups::open_on(Arc::new(self.harmed(harm)), options());
+        let is_refused = |damage: &Damage| {
+            let found = Groups::open_on(Arc::new(self.damaged(damage)), options());
             matches!(found, Err(Error::Corrupt(_)))
         };
-        let sectors = (0..).step_by(512).take(64).map(|at| Harm::Zero(newest.clone(), at));
+        let sectors = (0..).step_by(512).take(64).map(|at| Damage::Zero(newest.clone(), at));
         sectors.filter(is_refused).last()
     }
 
     /// Finds the first damage to the newest segment that costs the default log an entry.
     #[must_use]
-    pub fn costly(&self) -> Option<Harm> {
-        let costs = |harm: &Harm| {
-            let planned = plan(&self.harmed(harm), &Ask::default());
+    pub fn damage_losing_default_entry(&self) -> Option<Damage> {
+        let costs = |damage: &Damage| {
+            let planned = plan(&self.damaged(damage), &Ask::default());
             planned.is_ok_and(|plan| plan.loss.is_some())
         };
         let newest = self.newest();
-        let mut sectors = (0..).step_by(512).take(64).map(|at| Harm::Zero(newest.clone(), at));
+        let mut sectors = (0..).step_by(512).take(64).map(|at| Damage::Zero(newest.clone(), at));
         sectors.find(costs)
     }
 
@@ -221,9 +221,9 @@ impl Store {
     #[must_use]
     pub fn noted(&self) -> Option<SimFs> {
         let newest = self.newest();
-        let sectors = (0..).step_by(512).take(64).map(|at| Harm::Zero(newest.clone(), at));
-        let mut opened = sectors.filter_map(|harm| {
-            let fs = self.harmed(&harm);
+        let sectors = (0..).step_by(512).take(64).map(|at| Damage::Zero(newest.clone(), at));
+        let mut opened = sectors.filter_map(|damage| {
+            let fs = self.damaged(&damage);
             let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).ok()?;
             matches!(groups.own(), Err(Error::Corrupt(_))).then_some(fs)
         });
@@ -232,7 +232,7 @@ impl Store {
 
     /// Whether the default log in `fs` is complete.
     #[must_use]
-    pub fn has_own(&self, fs: &SimFs) -> bool {
+    pub fn has_default_log(&self, fs: &SimFs) -> bool {
         let (found, was) = (shown(fs), &self.logs[&None]);
         found.is_ok_and(|found| found[&None].as_ref().is_some_and(|log| log.shows(was)))
     }
@@ -245,8 +245,8 @@ impl Store {
 
     /// The directory after `harm`.
     #[must_use]
-    pub fn harmed(&self, harm: &Harm) -> SimFs {
-        harm.done_to(&self.fs)
+    pub fn damaged(&self, damage: &Damage) -> SimFs {
+        damage.done_to(&self.fs)
     }
 
     /// Repairs the directory after `harm`, and compares each group with its original contents.
@@ -254,8 +254,8 @@ impl Store {
     ///
     /// # Errors
     /// A description of the difference from the plan.
-    pub fn heal(&self, harm: &Harm) -> Result<BTreeMap<Came, u64>, String> {
-        let fs = self.harmed(harm);
+    pub fn heal(&self, damage: &Damage) -> Result<BTreeMap<RepairOutcome, u64>, String> {
+        let fs = self.damaged(damage);
         let before = fs.digest();
         let planned = plan(&fs, &Ask::default()).map_err(|e| format!("planning failed: {e}"))?;
         if fs.digest() != before {
@@ -279,28 +279,28 @@ impl Store {
     }
 
     /// Checks each group against its planned fate.
-    fn compare(&self, fs: &SimFs, planned: &Plan) -> Result<BTreeMap<Came, u64>, String> {
+    fn compare(&self, fs: &SimFs, planned: &Plan) -> Result<BTreeMap<RepairOutcome, u64>, String> {
         let opened = Groups::open_on(Arc::new(fs.clone()), options());
         let (groups, report) = opened.map_err(|e| format!("does not open: {e}"))?;
         let mut counts = BTreeMap::new();
         for (key, was) in &self.logs {
             let fate = |key| planned.groups.iter().find(|group| group.key == key);
             let (log, fate) = match key {
-                None => (groups.own(), own_fate(planned)),
+                None => (groups.own(), default_log_fate(planned)),
                 Some(key) => {
                     let said = fate(*key).ok_or_else(|| format!("the plan omits group {key}"))?;
                     (groups.get(*key), said.fate)
                 }
             };
-            let came = match (log, fate) {
-                (Err(Error::Corrupt(_)), Fate::Corrupt) if key.is_some() => Came::Doubtful,
+            let outcome = match (log, fate) {
+                (Err(Error::Corrupt(_)), Fate::Corrupt) if key.is_some() => RepairOutcome::Doubtful,
                 (Ok(log), fate) => {
-                    as_said(was, &View::of(&log)?, (fate, planned, key.is_none()))
+                    check_fate(was, &View::of(&log)?, (fate, planned, key.is_none()))
                         .map_err(|what| format!("group {key:?}, {fate:?}: {what}\n{report}"))?
                 }
                 (Err(e), fate) => return Err(format!("group {key:?}, {fate:?}: {e}\n{report}")),
             };
-            *counts.entry(came).or_default() += 1;
+            *counts.entry(outcome).or_default() += 1;
         }
         Ok(counts)
     }
@@ -311,20 +311,21 @@ impl Store {
     ///
     /// # Errors
     /// If a repair fails or gives a different result.
-    pub fn cut_off(&self, harm: &Harm, limit: usize) -> Result<u64, String> {
+    pub fn interrupt(&self, damage: &Damage, limit: usize) -> Result<u64, String> {
         let ask = Ask::default();
-        let whole = self.harmed(harm);
+        let whole = self.damaged(damage);
         let begun = whole.ops();
         let planned = plan(&whole, &ask).map_err(|e| e.to_string())?;
         let run = |fs: &SimFs| -> Result<_, RepairError> {
-            let shared: Arc<dyn Fs> = Arc::new(Lazy::with_links(fs, crate::lazy::Skip::Nothing));
+            let shared: Arc<dyn Fs> =
+                Arc::new(SyncSkippingFs::with_links(fs, crate::skip_sync::Skip::Nothing));
             apply(&shared, &ask, &accepting(&planned))
         };
         run(&whole).map_err(|e| e.to_string())?;
         let (ended, wanted) = (whole.ops(), shown(&whole)?);
         let mut states = 0;
         for cut in begun..=ended {
-            let fs = self.harmed(harm);
+            let fs = self.damaged(damage);
             fs.cut_at(cut);
             if run(&fs).is_ok() != (cut == ended) {
                 return Err(format!("unexpected result when interrupted at call {cut}"));
@@ -369,17 +370,17 @@ fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
 }
 
 /// The planned fate of the default log.
-fn own_fate(planned: &Plan) -> Fate {
+fn default_log_fate(planned: &Plan) -> Fate {
     let is_whole = planned.loss.is_none() && planned.unproven.is_none() && !planned.vows_doubtful;
     if is_whole { Fate::Kept } else { Fate::Doubtful }
 }
 
 /// Checks a log against its planned fate.
-fn as_said(
+fn check_fate(
     was: &View,
     found: &View,
     (fate, planned, is_own): (Fate, &Plan, bool),
-) -> Result<Came, String> {
+) -> Result<RepairOutcome, String> {
     let brief = || format!("{} was {}", found.brief(), was.brief());
     if found.vows != was.vows && !(is_own && planned.vows_doubtful) {
         return Err(format!(
@@ -399,14 +400,18 @@ fn as_said(
                 && found.entries.iter().zip(&was.entries).all(is_same);
             let rest = (found.first, found.prev, found.commit, &found.slot, found.lost);
             let same = entries && rest == (was.first, was.prev, was.commit, &was.slot, None);
-            if same { Ok(Came::Whole) } else { Err(format!("incomplete: {}", brief())) }
+            if same { Ok(RepairOutcome::Complete) } else { Err(format!("incomplete: {}", brief())) }
         }
         Fate::Doubtful => {
             let low = found.lost.ok_or_else(|| format!("maybe_lost is not set: {}", brief()))?;
             let sure = found.entries.iter().filter(|(id, _)| id.index < low);
             let known = was.entries.iter().filter(|(id, _)| id.index < low);
             let same = found.first <= was.first && sure.map(|e| e.0).eq(known.map(|e| e.0));
-            if same { Ok(Came::Unproven) } else { Err(format!("lost from {low} on: {}", brief())) }
+            if same {
+                Ok(RepairOutcome::Unproven)
+            } else {
+                Err(format!("lost from {low} on: {}", brief()))
+            }
         }
         other => Err(format!("{other:?}, but the group opens: {}", brief())),
     }

@@ -12,8 +12,8 @@ use hardlog::fs::{
 
 use super::{
     ledger::{Fault, Ledger, Place, SECTOR},
-    letters::{AFTER_POISON, Did, World, note, segments, word},
-    look::{Outcome, recover},
+    letters::{AFTER_POISON, StepResult, World, note, segments, word},
+    state::{Outcome, recover},
 };
 
 /// Selects the crash states to check.
@@ -78,7 +78,7 @@ struct Watch {
     states: u64,
     found: Option<Found>,
     /// Whether crash states are being checked. Writes are recorded either way.
-    looking: bool,
+    checking: bool,
 }
 
 /// Creates a log and runs `history` on it.
@@ -92,7 +92,7 @@ pub fn explore(history: &str, check: Check) -> Stats {
         seen: HashSet::new(),
         states: 0,
         found: None,
-        looking: history.is_empty() || check.every,
+        checking: history.is_empty() || check.every,
     }));
     let watching = Arc::clone(&watch);
     world.watch(move |fs| attach(fs, &watching));
@@ -116,15 +116,15 @@ fn run(history: &str, world: &mut World, watch: &Arc<Mutex<Watch>>) -> bool {
         if world.is_poisoned() && !AFTER_POISON.contains(letter) {
             return false;
         }
-        lock(watch).looking = i == last || lock(watch).check.every;
+        lock(watch).checking = i == last || lock(watch).check.every;
         match world.step(letter) {
-            Ok(Did::Nothing) => return false,
-            Ok(Did::Done | Did::Reopened) => {}
+            Ok(StepResult::Nothing) => return false,
+            Ok(StepResult::Done | StepResult::Reopened) => {}
             Err(e) => return fail(format!("operation {letter} fails: {e}")),
         }
         let mut now = lock(watch);
-        if now.looking {
-            now.look(&world.fs);
+        if now.checking {
+            now.check_now(&world.fs);
         }
         if now.found.is_some() {
             return true;
@@ -140,15 +140,15 @@ fn attach(fs: &SimFs, watch: &Arc<Mutex<Watch>>) {
     fs.on_step(move |fs, step| {
         let mut watch = lock(&watch);
         note(&watch.ledger, fs, step);
-        if watch.looking && lock(&watch.ledger).is_begun() {
-            watch.look(fs);
+        if watch.checking && lock(&watch.ledger).has_started() {
+            watch.check_now(fs);
         }
     });
 }
 
 impl Watch {
     /// Checks the states that a crash at this point may leave.
-    fn look(&mut self, fs: &SimFs) {
+    fn check_now(&mut self, fs: &SimFs) {
         if self.found.is_some() {
             return;
         }
@@ -162,7 +162,7 @@ impl Watch {
             let fault = harmed.as_ref().filter(|_| counts).map(|harm| {
                 let start = harm.sector * SECTOR;
                 let place = Place { file: harm.name.clone(), start, end: start + SECTOR };
-                Fault::Harmed { place }
+                Fault::FailedWriteback { place }
             });
             self.visit(&image, fault, || format!("{harmed:?}"));
         }
@@ -248,20 +248,22 @@ impl Watch {
             for (k, sector) in (0..).zip(bytes.chunks(512)).filter(|(_, sector)| full(sector)) {
                 let start = k * SECTOR;
                 let place = Place { file: file.clone(), start, end: start + sector.len() as u64 };
-                self.rotten(&base, &place, true, |bad| {
+                self.corrupted(&base, &place, true, |bad| {
                     bad.zero(Dir::Root, &file, start..place.end)
                 });
-                self.rotten(&base, &place, false, |bad| {
+                self.corrupted(&base, &place, false, |bad| {
                     (start..place.end).for_each(|at| bad.flip_bit(Dir::Root, &file, at, 4));
                 });
                 for at in (start..place.end).step_by(8).filter(|at| is_head(&bytes, *at)) {
-                    self.rotten(&base, &place, false, |bad| bad.flip_bit(Dir::Root, &file, at, 0));
+                    self.corrupted(&base, &place, false, |bad| {
+                        bad.flip_bit(Dir::Root, &file, at, 0)
+                    });
                 }
             }
         }
     }
 
-    fn rotten(&mut self, base: &SimFs, place: &Place, zeroed: bool, harm: impl Fn(&SimFs)) {
+    fn corrupted(&mut self, base: &SimFs, place: &Place, zeroed: bool, harm: impl Fn(&SimFs)) {
         let bad = base.kill_image();
         harm(&bad);
         self.visit(&bad, Some(Fault::Rotten { place: place.clone(), zeroed }), String::new);

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use hardlog::{Error, error::Reason};
 
-use super::look::{Outcome, Seen, View, Vows};
+use super::state::{HardStateView, Outcome, Seen, View};
 
 /// Bytes of a sector.
 pub(super) const SECTOR: u64 = 512;
 /// A batch records the durable watermark within this many bytes of its start.
-const STATED_WITHIN: u64 = 104;
+const WATERMARK_WITHIN: u64 = 104;
 
 /// A byte range of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    fn meets(&self, other: &Self) -> bool {
+    fn overlaps(&self, other: &Self) -> bool {
         self.file == other.file && self.start < other.end && other.start < self.end
     }
 }
@@ -33,7 +33,7 @@ impl Place {
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
     /// A failed writeback damaged this sector of the newest segment.
-    Harmed { place: Place },
+    FailedWriteback { place: Place },
     /// This sector is corrupt: all zeros if `zeroed`, otherwise with flipped bits.
     Rotten { place: Place, zeroed: bool },
 }
@@ -59,15 +59,15 @@ struct Statement {
 pub(super) struct Ledger {
     stages: Vec<Stage>,
     acked: usize,
-    vows: Vec<Vows>,
-    vows_acked: usize,
+    hard_state: Vec<HardStateView>,
+    hard_state_acked: usize,
     /// Whether the write of the newest batch failed.
     unknown: bool,
     /// The sequence number of the batch being written, and whether it changes the hard state.
     writing: Option<(u64, bool)>,
     /// The location and bytes of each batch.
     places: BTreeMap<u64, (Place, Vec<u8>)>,
-    vow_markers: Vec<Place>,
+    hard_state_markers: Vec<Place>,
     last_write: Option<Place>,
     proof: Vec<Statement>,
     unsynced: Vec<Statement>,
@@ -78,21 +78,21 @@ impl Ledger {
     pub(super) fn rebase(&mut self, seen: &Seen, seq: u64) {
         *self = Self {
             stages: vec![Stage { view: seen.view.clone(), lowest: None, seq }],
-            vows: vec![seen.vows.clone()],
+            hard_state: vec![seen.hard_state.clone()],
             proof: vec![Statement { durable: seq, place: None }],
             ..Self::default()
         };
     }
 
     /// Records a batch that is about to be written.
-    pub(super) fn writes(&mut self, view: View, vows: &Vows, lowest: Option<u64>) {
+    pub(super) fn writes(&mut self, view: View, hard_state: &HardStateView, lowest: Option<u64>) {
         let seq = self.last_seq() + 1;
         self.stages.push(Stage { view, lowest, seq });
-        let vow = self.vows.last() != Some(vows);
-        if vow {
-            self.vows.push(vows.clone());
+        let changes_hard_state = self.hard_state.last() != Some(hard_state);
+        if changes_hard_state {
+            self.hard_state.push(hard_state.clone());
         }
-        self.writing = Some((seq, vow));
+        self.writing = Some((seq, changes_hard_state));
     }
 
     /// Records that the next write will fail, although some of it may reach the file.
@@ -104,7 +104,7 @@ impl Ledger {
         self.stages.last().map_or(0, |stage| stage.seq)
     }
 
-    pub(super) fn is_begun(&self) -> bool {
+    pub(super) fn has_started(&self) -> bool {
         !self.stages.is_empty()
     }
 
@@ -119,19 +119,19 @@ impl Ledger {
         const PAGE: u64 = 4096;
         let durable = self.stages.get(self.acked).map_or(0, |stage| stage.seq);
         self.last_write = Some(place.clone());
-        let Some((seq, vow)) = self.writing.take() else {
+        let Some((seq, changes_hard_state)) = self.writing.take() else {
             self.unsynced.push(Statement { durable, place: Some(place) });
             return;
         };
         let mut batch = place.clone();
-        if vow {
+        if changes_hard_state {
             // The marker is the last part of the write, and is page-aligned.
             batch.end = (place.end.saturating_sub(1) / PAGE * PAGE).max(place.start);
             let marker = Place { start: batch.end, ..place.clone() };
-            self.vow_markers.push(marker.clone());
+            self.hard_state_markers.push(marker.clone());
             self.unsynced.push(Statement { durable, place: Some(marker) });
         }
-        let head = Place { end: batch.end.min(batch.start + STATED_WITHIN), ..batch.clone() };
+        let head = Place { end: batch.end.min(batch.start + WATERMARK_WITHIN), ..batch.clone() };
         self.unsynced.push(Statement { durable, place: Some(head) });
         let len = usize::try_from(batch.end - batch.start).expect("within a segment");
         self.places.insert(seq, (batch, bytes.get(..len).unwrap_or_default().to_vec()));
@@ -150,7 +150,7 @@ impl Ledger {
             self.unknown = false;
         }
         self.acked = self.stages.len() - 1;
-        self.vows_acked = self.vows.len() - 1;
+        self.hard_state_acked = self.hard_state.len() - 1;
         self.proof.append(&mut self.unsynced);
         self.writing = None;
     }
@@ -177,10 +177,11 @@ impl Ledger {
                 seen.view
             ));
         };
-        let vows = &self.vows[self.vows_acked..];
-        let kept = |holds: &dyn Fn(&Vows) -> bool| vows.iter().any(holds);
-        if !kept(&|v| v.hard == seen.vows.hard) || !kept(&|v| v.slot == seen.vows.slot) {
-            return Some(format!("the hard state was rolled back ({row}): {:?}", seen.vows));
+        let hard_state = &self.hard_state[self.hard_state_acked..];
+        let kept = |holds: &dyn Fn(&HardStateView) -> bool| hard_state.iter().any(holds);
+        if !kept(&|v| v.hard == seen.hard_state.hard) || !kept(&|v| v.slot == seen.hard_state.slot)
+        {
+            return Some(format!("the hard state was rolled back ({row}): {:?}", seen.hard_state));
         }
         let lost = self.stages.get(at + 1..=self.acked).unwrap_or_default();
         let first = lost.first()?;
@@ -195,26 +196,27 @@ impl Ledger {
         if outcome.is_unproven() {
             let low = lost.iter().filter_map(|stage| stage.lowest).min()?;
             let honest = seen.maybe_lost.is_some_and(|index| index <= low);
-            let said = seen.maybe_lost;
-            return (!honest).then(|| format!("{what} from {low} on, but maybe_lost is {said:?}"));
+            let reported = seen.maybe_lost;
+            return (!honest)
+                .then(|| format!("{what} from {low} on, but maybe_lost is {reported:?}"));
         }
-        (!self.is_residue(lost, fault)).then(|| format!("{what} silently ({row})"))
+        (!self.is_undetectable_loss(lost, fault)).then(|| format!("{what} silently ({row})"))
     }
 
     /// The highest sequence number that is recorded as durable outside the damaged range.
     fn proof_left(&self, fault: &Fault) -> u64 {
-        let (Fault::Rotten { place: bad, .. } | Fault::Harmed { place: bad }) = fault;
+        let (Fault::Rotten { place: bad, .. } | Fault::FailedWriteback { place: bad }) = fault;
         let harmed = |statement: &Statement| {
-            statement.place.as_ref().is_some_and(|stated| stated.meets(bad))
+            statement.place.as_ref().is_some_and(|stated| stated.overlaps(bad))
         };
         self.proof.iter().filter(|s| !harmed(s)).map(|s| s.durable).max().unwrap_or(0)
     }
 
     /// Whether the loss leaves no evidence: all non-zero bytes of the lost final batches were in
     /// one zeroed sector, which held no required marker.
-    fn is_residue(&self, lost: &[Stage], fault: &Fault) -> bool {
+    fn is_undetectable_loss(&self, lost: &[Stage], fault: &Fault) -> bool {
         let Fault::Rotten { place: rot, zeroed: true } = fault else { return false };
-        if self.vow_markers.iter().any(|marker| marker.meets(rot)) {
+        if self.hard_state_markers.iter().any(|marker| marker.overlaps(rot)) {
             return false;
         }
         lost.iter().all(|stage| {

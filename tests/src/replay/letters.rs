@@ -15,7 +15,7 @@ use hardlog::{
 
 use super::{
     ledger::{Ledger, Place},
-    look::{SLOT, Seen, VOW, View, Vows, options},
+    state::{HardStateView, PROMISE_SLOT, SLOT, Seen, View, options},
 };
 
 /// All letters.
@@ -40,7 +40,7 @@ pub struct World {
     pub(super) ledger: Arc<Mutex<Ledger>>,
     log: Option<Log>,
     view: View,
-    vows: Vows,
+    hard_state: HardStateView,
     payloads: u64,
     dirty: bool,
     poisoned: bool,
@@ -51,7 +51,7 @@ pub struct World {
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Did {
+pub enum StepResult {
     /// The operation ran.
     Done,
     /// The operation does not apply in this state, so the history ends before it.
@@ -60,7 +60,7 @@ pub enum Did {
     Reopened,
 }
 
-type Result<T = Did> = std::result::Result<T, Error>;
+type Result<T = StepResult> = std::result::Result<T, Error>;
 
 impl World {
     /// Starts with an empty disk and no log. The log will omit the sync `omitted`, if given.
@@ -73,7 +73,7 @@ impl World {
             ledger: Arc::default(),
             log: None,
             view: View::new(),
-            vows: Vows::default(),
+            hard_state: HardStateView::default(),
             payloads: 0,
             dirty: false,
             poisoned: false,
@@ -101,7 +101,7 @@ impl World {
     /// Any error from the engine.
     pub fn create(&mut self) -> Result<()> {
         let log = Log::create_on(Arc::new(self.fs.clone()), options(self.omitted))?;
-        self.handed_out(log)
+        self.on_opened(log)
     }
 
     /// Whether the log is poisoned.
@@ -118,7 +118,7 @@ impl World {
     /// # Panics
     /// If the letter is unknown, or the log's contents differ from what was written.
     pub fn step(&mut self, letter: char) -> Result {
-        let (before, stopped) = ((self.view.clone(), self.vows.clone()), self.poisoned);
+        let (before, stopped) = ((self.view.clone(), self.hard_state.clone()), self.poisoned);
         let did = match letter {
             'e' => self.append(20),
             'b' => self.append(900),
@@ -145,13 +145,17 @@ impl World {
             'x' => self.power_cut(),
             other => panic!("unknown operation {other}"),
         }?;
-        if did == Did::Done && !self.poisoned {
+        if did == StepResult::Done && !self.poisoned {
             let seen = Seen::of(self.log())?;
-            let expected = (&self.view, &self.vows);
-            assert_eq!((&seen.view, &seen.vows), expected, "after {letter}, before any crash");
+            let expected = (&self.view, &self.hard_state);
+            assert_eq!(
+                (&seen.view, &seen.hard_state),
+                expected,
+                "after {letter}, before any crash"
+            );
         }
         if matches!(letter, 'o' | 'k') && !stopped {
-            assert_eq!((&self.view, &self.vows), (&before.0, &before.1), "after {letter}");
+            assert_eq!((&self.view, &self.hard_state), (&before.0, &before.1), "after {letter}");
         }
         Ok(did)
     }
@@ -168,19 +172,25 @@ impl World {
         self.log.as_mut().expect("the log is open between operations")
     }
 
-    fn handed_out(&mut self, log: Log) -> Result<()> {
+    fn on_opened(&mut self, log: Log) -> Result<()> {
         let seen = Seen::of(&log)?;
         self.ledger().rebase(&seen, log.durable().sequence());
-        (self.view, self.vows) = (seen.view, seen.vows);
+        (self.view, self.hard_state) = (seen.view, seen.hard_state);
         (self.dirty, self.poisoned) = (false, false);
         self.log = Some(log);
         Ok(())
     }
 
-    /// Writes a batch after which the log must show `view` and `vows`.
-    fn write(&mut self, batch: &Batch, view: View, vows: Vows, lowest: Option<u64>) -> Result {
-        self.ledger().writes(view.clone(), &vows, lowest);
-        (self.view, self.vows) = (view, vows);
+    /// Writes a batch after which the log must show `view` and `hard_state`.
+    fn write(
+        &mut self,
+        batch: &Batch,
+        view: View,
+        hard_state: HardStateView,
+        lowest: Option<u64>,
+    ) -> Result {
+        self.ledger().writes(view.clone(), &hard_state, lowest);
+        (self.view, self.hard_state) = (view, hard_state);
         self.dirty = true;
         let ticket = self.log_mut().write(batch)?;
         assert_eq!(
@@ -188,7 +198,7 @@ impl World {
             self.ledger().last_seq(),
             "each batch takes one sequence number"
         );
-        Ok(Did::Done)
+        Ok(StepResult::Done)
     }
 
     // ---- entries
@@ -224,7 +234,7 @@ impl World {
     fn append_entry(&mut self, payload: Vec<u8>) -> Result {
         let (batch, view) = self.appended(payload);
         let lowest = Some(self.view.next());
-        self.write(&batch, view, self.vows.clone(), lowest)
+        self.write(&batch, view, self.hard_state.clone(), lowest)
     }
 
     fn appended(&self, payload: Vec<u8>) -> (Batch, View) {
@@ -237,13 +247,13 @@ impl World {
 
     /// The term for a new entry, which is never lower than that of the previous entry.
     fn term(&self) -> u64 {
-        self.vows.hard.0.max(self.view.last_term())
+        self.hard_state.hard.0.max(self.view.last_term())
     }
 
     fn replace_last(&mut self, count: u64) -> Result {
         let at = self.view.next().saturating_sub(count);
         if at <= self.view.commit || at < self.view.first {
-            return Ok(Did::Nothing);
+            return Ok(StepResult::Nothing);
         }
         let (term, payload) = (self.term() + 1, self.payload(24));
         let mut view = self.view.clone();
@@ -251,56 +261,56 @@ impl World {
         view.entries.push((term, payload.clone()));
         let mut batch = Batch::new();
         batch.truncate_from(at).append([Entry::new(at, term, payload)]);
-        self.write(&batch, view, self.vows.clone(), Some(at))
+        self.write(&batch, view, self.hard_state.clone(), Some(at))
     }
 
     // ---- hard state, slots
 
     fn hard(&mut self, term: u64, vote: Option<u64>, commit: u64) -> Result {
-        let (mut view, mut vows) = (self.view.clone(), self.vows.clone());
-        (vows.hard, view.commit) = ((term, vote), commit);
+        let (mut view, mut hard_state) = (self.view.clone(), self.hard_state.clone());
+        (hard_state.hard, view.commit) = ((term, vote), commit);
         let mut batch = Batch::new();
         batch.hard_state(HardState { term, vote, commit });
-        self.write(&batch, view, vows, None)
+        self.write(&batch, view, hard_state, None)
     }
 
     fn vote(&mut self) -> Result {
-        let term = self.vows.hard.0 + 1;
+        let term = self.hard_state.hard.0 + 1;
         self.hard(term, Some(1 + term % 3), self.view.commit)
     }
 
     fn commit(&mut self) -> Result {
         let last = self.view.next() - 1;
         if last == self.view.commit {
-            return Ok(Did::Nothing);
+            return Ok(StepResult::Nothing);
         }
-        self.hard(self.vows.hard.0, self.vows.hard.1, last)
+        self.hard(self.hard_state.hard.0, self.hard_state.hard.1, last)
     }
 
     fn meta(&mut self, promise: bool) -> Result {
-        let (mut view, mut vows) = (self.view.clone(), self.vows.clone());
+        let (mut view, mut hard_state) = (self.view.clone(), self.hard_state.clone());
         let value = format!("value {}", self.ledger().last_seq()).into_bytes();
         let mut batch = Batch::new();
         if promise {
-            vows.slot = Some(value.clone());
-            batch.meta(VOW, Class::Promise, value);
+            hard_state.slot = Some(value.clone());
+            batch.meta(PROMISE_SLOT, Class::Promise, value);
         } else {
             view.slot = Some(value.clone());
             batch.meta(SLOT, Class::Ordered, value);
         }
-        self.write(&batch, view, vows, None)
+        self.write(&batch, view, hard_state, None)
     }
 
     // ---- durability
 
     fn sync(&mut self) -> Result {
         if !self.dirty {
-            return Ok(Did::Nothing);
+            return Ok(StepResult::Nothing);
         }
         self.log().sync()?;
         self.ledger().ack();
         self.dirty = false;
-        Ok(Did::Done)
+        Ok(StepResult::Done)
     }
 
     /// Injects a fault at the nth call of a kind, counted from now.
@@ -313,7 +323,7 @@ impl World {
     /// too, and with `G` its rename does.
     fn failing_sync(&mut self, letter: char) -> Result {
         if !self.dirty {
-            return Ok(Did::Nothing);
+            return Ok(StepResult::Nothing);
         }
         self.inject(Call::Sync, 0, Effect::Fail(EIO), letter == 'F');
         if letter == 'G' {
@@ -325,7 +335,7 @@ impl World {
             result?;
             self.ledger().ack_in_successor();
             self.dirty = false;
-            return Ok(Did::Done);
+            return Ok(StepResult::Done);
         }
         self.stopped(&result.expect_err("the sync must fail if its successor does"))
     }
@@ -335,7 +345,7 @@ impl World {
         assert!(matches!(again, Err(Error::Poisoned { .. })), "after {error}: {again:?}");
         assert!(matches!(write, Err(Error::Poisoned { .. })), "after {error}: {write:?}");
         self.poisoned = true;
-        Ok(Did::Done)
+        Ok(StepResult::Done)
     }
 
     fn append_refused(&mut self) -> Result<()> {
@@ -348,7 +358,7 @@ impl World {
     fn failing_append(&mut self) -> Result {
         let at = self.end();
         if at >= 5 * PAGE {
-            return Ok(Did::Nothing);
+            return Ok(StepResult::Nothing);
         }
         let payload = self.payload(900);
         let (batch, view) = self.appended(payload);
@@ -356,7 +366,7 @@ impl World {
         for nth in 0..100 {
             let before = self.ledger().clone();
             let lowest = Some(self.view.next());
-            self.ledger().writes(view.clone(), &self.vows, lowest);
+            self.ledger().writes(view.clone(), &self.hard_state, lowest);
             self.ledger().will_fail();
             self.inject(Call::Write, nth, Effect::DoneButFail(EIO), false);
             let result = self.log_mut().write(&batch);
@@ -368,7 +378,7 @@ impl World {
             if failed.offset == at {
                 self.ledger().ack_in_successor();
                 self.dirty = false;
-                return Ok(Did::Done);
+                return Ok(StepResult::Done);
             }
             *self.ledger() = before;
         }
@@ -378,14 +388,14 @@ impl World {
     fn marker(&mut self) -> Result {
         let written = self.log_mut().marker_now()?;
         self.dirty |= written;
-        Ok(if written { Did::Done } else { Did::Nothing })
+        Ok(if written { StepResult::Done } else { StepResult::Nothing })
     }
 
     fn rotate(&mut self) -> Result {
         self.log_mut().rotate_now()?;
         self.ledger().ack_in_successor();
         self.dirty = false;
-        Ok(Did::Done)
+        Ok(StepResult::Done)
     }
 
     /// Fails a rotation. With `q` the successor's sync fails and the old segment stays active. With
@@ -401,7 +411,7 @@ impl World {
         let error = result.expect_err("the rotation must fail");
         self.ledger().ack();
         self.dirty = false;
-        if letter == 'w' { self.stopped(&error) } else { Ok(Did::Done) }
+        if letter == 'w' { self.stopped(&error) } else { Ok(StepResult::Done) }
     }
 
     // ---- snapshots and trims
@@ -418,11 +428,11 @@ impl World {
     fn trim(&mut self) -> Result {
         let last = self.view.next() - 1;
         if last <= self.view.first {
-            return Ok(Did::Nothing);
+            return Ok(StepResult::Nothing);
         }
         let mut batch = Batch::new();
         batch.trim_before(last);
-        self.write(&batch, self.trimmed(last), self.vows.clone(), None)
+        self.write(&batch, self.trimmed(last), self.hard_state.clone(), None)
     }
 
     fn put_snapshot(&self, id: EntryId) -> Result<hardlog::SnapshotMark> {
@@ -435,22 +445,22 @@ impl World {
     fn snapshot(&mut self) -> Result {
         let last = self.view.next() - 1;
         if last <= self.view.first || self.view.mark.is_some_and(|mark| mark + 1 >= last) {
-            return Ok(Did::Nothing);
+            return Ok(StepResult::Nothing);
         }
         let mark = self.put_snapshot(self.log().id_at(last - 1)?)?;
         let mut view = self.trimmed(last);
         view.mark = Some(last - 1);
         let mut batch = Batch::new();
         batch.snapshot_mark(mark).trim_before(last);
-        self.write(&batch, view, self.vows.clone(), None)?;
-        self.forget()
+        self.write(&batch, view, self.hard_state.clone(), None)?;
+        self.reclaim()
     }
 
     fn install(&mut self) -> Result {
         let (at, term) = (self.view.next() + 2, self.term());
         let id = EntryId::new(at, term);
         let mark = self.put_snapshot(id)?;
-        let ((hard_term, vote), slot) = (self.vows.hard, self.view.slot.clone());
+        let ((hard_term, vote), slot) = (self.hard_state.hard, self.view.slot.clone());
         let (first, prev, mark_at) = (at + 1, (at, term), Some(at));
         let view = View { first, prev, entries: Vec::new(), commit: at, slot, mark: mark_at };
         let mut batch = Batch::new();
@@ -458,16 +468,16 @@ impl World {
             .reset(first, Some(id))
             .hard_state(HardState { term: hard_term, vote, commit: at })
             .snapshot_mark(mark);
-        self.write(&batch, view, self.vows.clone(), Some(first))?;
-        self.forget()
+        self.write(&batch, view, self.hard_state.clone(), Some(first))?;
+        self.reclaim()
     }
 
     /// Syncs, records the trim as durable, and deletes obsolete files.
-    fn forget(&mut self) -> Result {
+    fn reclaim(&mut self) -> Result {
         self.log_mut().reclaim()?;
         self.ledger().ack();
         self.dirty = false;
-        Ok(Did::Done)
+        Ok(StepResult::Done)
     }
 
     // ---- restarts
@@ -489,8 +499,8 @@ impl World {
         (self.watch)(&fs);
         let (log, _) = Log::open_on(Arc::new(fs.clone()), options(self.omitted))?;
         self.fs = fs;
-        self.handed_out(log)?;
-        Ok(Did::Reopened)
+        self.on_opened(log)?;
+        Ok(StepResult::Reopened)
     }
 
     fn power_cut(&mut self) -> Result {

@@ -10,7 +10,7 @@ use hardlog::{
 /// The key of the ordered slot.
 pub(super) const SLOT: u64 = 1;
 /// The key of the promise slot.
-pub(super) const VOW: u64 = 2;
+pub(super) const PROMISE_SLOT: u64 = 2;
 
 /// The state that a crash may roll back to an earlier batch: everything but the hard state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Default for View {
 
 /// The hard state, which a recovery must never roll back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Vows {
+pub struct HardStateView {
     /// Term and vote.
     pub hard: (u64, Option<u64>),
     /// The promise slot.
@@ -70,7 +70,7 @@ pub struct Seen {
     /// The state that follows the order of batches.
     pub view: View,
     /// The hard state.
-    pub vows: Vows,
+    pub hard_state: HardStateView,
     /// The lowest index that an open may have lost.
     pub maybe_lost: Option<u64>,
 }
@@ -99,8 +99,11 @@ impl Seen {
         if let Some(mark) = log.snapshot_mark() {
             log.snapshots().verify(mark.id)?;
         }
-        let vows = Vows { hard: (hard.term, hard.vote), slot: log.meta(VOW).map(|v| v.to_vec()) };
-        Ok(Self { view, vows, maybe_lost: log.maybe_lost() })
+        let hard_state = HardStateView {
+            hard: (hard.term, hard.vote),
+            slot: log.meta(PROMISE_SLOT).map(|v| v.to_vec()),
+        };
+        Ok(Self { view, hard_state, maybe_lost: log.maybe_lost() })
     }
 }
 
@@ -152,15 +155,15 @@ impl Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ok(seen) = &self.seen else { return f.write_str("refused") };
-        let Seen { view, vows, maybe_lost } = seen;
+        let Seen { view, hard_state, maybe_lost } = seen;
         let row = self.report.as_ref().and_then(|report| report.row).unwrap_or(Row::Zeros);
         let terms: Vec<u64> = view.entries.iter().map(|entry| entry.0).collect();
         write!(f, "row={} first={} ", row as u8, view.first)?;
         write!(f, "prev={}/{} terms={terms:?} ", view.prev.0, view.prev.1)?;
         write!(f, "commit={} mark={} ", view.commit, view.mark.unwrap_or(0))?;
-        write!(f, "hard={}/{} ", vows.hard.0, vows.hard.1.unwrap_or(0))?;
+        write!(f, "hard={}/{} ", hard_state.hard.0, hard_state.hard.1.unwrap_or(0))?;
         let slots: Vec<u64> = view.slot.iter().map(|_| SLOT).collect();
-        let promised: Vec<u64> = vows.slot.iter().map(|_| VOW).collect();
+        let promised: Vec<u64> = hard_state.slot.iter().map(|_| PROMISE_SLOT).collect();
         write!(f, "slots={slots:?} vows={promised:?} lost=")?;
         match maybe_lost {
             Some(index) => write!(f, "{index}"),

@@ -12,7 +12,7 @@ const SECTOR: usize = 512;
 
 /// Returns up to `limit` copies of `base`, each with one corrupt sector. `live` supplies the
 /// previous contents of overwritten sectors.
-pub(super) fn rotten(
+pub(super) fn corrupted(
     base: &SimFs,
     live: &SimFs,
     limit: usize,

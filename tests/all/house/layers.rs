@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Source, none, sources};
+use super::{Source, assert_none, sources};
 
 /// All layers, lowest first.
-const ROOMS: [&str; 21] = [
+const LAYERS: [&str; 21] = [
     "fs",
     "entry",
     "hard_state",
@@ -30,40 +30,40 @@ const ROOMS: [&str; 21] = [
     "fuzzing",
 ];
 /// These two layers are independent: neither may use the other.
-const BESIDE: [&str; 2] = ["stream", "group"];
+const INDEPENDENT: [&str; 2] = ["stream", "group"];
 /// Files that are allowed to use a higher layer. Do not add to this list.
 const EXCEPTIONS: [(&str, &str); 1] = [("fs/disk.rs", "batch")];
 
 /// Files that are allowed to be in an import cycle within their layer. Do not add to this list.
-const IN_CIRCLE: [&str; 0] = [];
+const IN_CYCLE: [&str; 0] = [];
 
 #[test]
-fn nouns_stand_below_and_verbs_above() {
-    let uses = Uses::of(&sources());
+fn modules_use_only_lower_layers() {
+    let uses = Imports::of(&sources());
     let found = uses.upward();
-    let known: BTreeSet<_> = EXCEPTIONS.map(|(file, room)| (file.into(), room.into())).into();
-    let say = |what| move |(file, room): &(String, String)| format!("{file}: {what} `{room}`");
-    none(found.difference(&known).map(say("may not use the layer")).collect());
-    none(known.difference(&found).map(say("remove the unused exception for")).collect());
+    let known: BTreeSet<_> = EXCEPTIONS.map(|(file, layer)| (file.into(), layer.into())).into();
+    let say = |what| move |(file, layer): &(String, String)| format!("{file}: {what} `{layer}`");
+    assert_none(found.difference(&known).map(say("may not use the layer")).collect());
+    assert_none(known.difference(&found).map(say("remove the unused exception for")).collect());
 }
 
 #[test]
-fn only_a_parent_and_its_child_name_each_other() {
-    let found = Uses::of(&sources()).circles();
-    let known: BTreeSet<_> = IN_CIRCLE.map(String::from).into();
+fn sibling_modules_have_no_import_cycles() {
+    let found = Imports::of(&sources()).cycles();
+    let known: BTreeSet<_> = IN_CYCLE.map(String::from).into();
     let say = |what| move |file: &String| format!("{file}: {what}");
-    none(found.difference(&known).map(say("is in an import cycle")).collect());
-    none(known.difference(&found).map(say("remove the unused exception")).collect());
+    assert_none(found.difference(&known).map(say("is in an import cycle")).collect());
+    assert_none(known.difference(&found).map(say("remove the unused exception")).collect());
 }
 
 /// The import graph of the engine's modules.
-struct Uses {
+struct Imports {
     /// The file of each module.
     files: BTreeMap<String, String>,
     named: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Uses {
+impl Imports {
     fn of(all: &[Source]) -> Self {
         let engine = || all.iter().filter(|file| file.is_engine()).filter_map(module);
         let files = engine().map(|(path, file)| (path, file.path["storage/src/".len()..].into()));
@@ -91,32 +91,33 @@ impl Uses {
 
     /// Returns each file that uses a layer that it may not use, with that layer.
     fn upward(&self) -> BTreeSet<(String, String)> {
-        let place = |room: &str| {
-            let at = ROOMS.iter().position(|known| *known == room);
-            at.unwrap_or_else(|| panic!("`{room}` is missing from LAYERS"))
+        let place = |layer: &str| {
+            let at = LAYERS.iter().position(|known| *known == layer);
+            at.unwrap_or_else(|| panic!("`{layer}` is missing from LAYERS"))
         };
         let pairs = self.named.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
         let upward = pairs.filter(|(from, to)| {
-            let (from, to) = (room(from), room(to));
-            let beside = from != to && BESIDE.contains(&from) && BESIDE.contains(&to);
-            place(to) > place(from) || beside
+            let (from, to) = (layer(from), layer(to));
+            let independent =
+                from != to && INDEPENDENT.contains(&from) && INDEPENDENT.contains(&to);
+            place(to) > place(from) || independent
         });
-        upward.map(|(from, to)| (self.files[from].clone(), room(to).to_owned())).collect()
+        upward.map(|(from, to)| (self.files[from].clone(), layer(to).to_owned())).collect()
     }
 
     /// Returns the files in import cycles within a layer, ignoring parent and child imports.
-    fn circles(&self) -> BTreeSet<String> {
+    fn cycles(&self) -> BTreeSet<String> {
         let within = |inner: &str, outer: &str| {
             let rest = inner.strip_prefix(outer);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
         };
         let next = |from: &String| {
             let named = self.named.get(from).into_iter().flatten();
-            let of_kin = |to: &str| within(to, from) || within(from, to);
-            let next = named.filter(|to| room(to) == room(from) && !of_kin(to));
+            let is_related = |to: &str| within(to, from) || within(from, to);
+            let next = named.filter(|to| layer(to) == layer(from) && !is_related(to));
             next.cloned().collect::<Vec<_>>()
         };
-        let in_circle = |start: &&String| {
+        let in_cycle = |start: &&String| {
             let (mut seen, mut due) = (BTreeSet::new(), next(start));
             while let Some(at) = due.pop() {
                 if seen.insert(at.clone()) {
@@ -125,7 +126,7 @@ impl Uses {
             }
             seen.contains(*start)
         };
-        self.named.keys().filter(in_circle).map(|module| self.files[module].clone()).collect()
+        self.named.keys().filter(in_cycle).map(|module| self.files[module].clone()).collect()
     }
 }
 
@@ -137,7 +138,7 @@ fn module(file: &Source) -> Option<(String, &Source)> {
     is_part.then(|| (path.replace('/', "::"), file))
 }
 
-fn room(module: &str) -> &str {
+fn layer(module: &str) -> &str {
     module.split("::").next().unwrap_or_default()
 }
 
@@ -176,22 +177,22 @@ fn paths(file: &Source, start: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn uses(files: &[(&str, &str)]) -> Uses {
+    fn uses(files: &[(&str, &str)]) -> Imports {
         let file = |(path, text): &(&str, &str)| Source {
             path: format!("storage/src/{path}"),
             text: (*text).to_owned(),
         };
-        Uses::of(&files.iter().map(file).collect::<Vec<_>>())
+        Imports::of(&files.iter().map(file).collect::<Vec<_>>())
     }
 
     #[test]
-    fn a_room_above_is_noticed_however_it_is_named() {
+    fn an_upward_import_is_noticed_in_any_form() {
         let found = |text| {
             let root = ("lib.rs", "pub use log::{Durable, Log};\npub use batch::Batch;");
             let others = [root, ("log/mod.rs", ""), ("batch/mod.rs", ""), ("group/mod.rs", "")];
             let all = [&others[..], &[("stream/mod.rs", text)]].concat();
             let upward = uses(&all).upward().into_iter();
-            upward.map(|(file, room)| format!("{file} {room}")).collect::<Vec<_>>().join(", ")
+            upward.map(|(file, layer)| format!("{file} {layer}")).collect::<Vec<_>>().join(", ")
         };
         assert_eq!(found("use crate::log::Ticket;"), "stream/mod.rs log");
         assert_eq!(
@@ -204,11 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_of_siblings_is_noticed_and_one_through_a_parent_is_not() {
+    fn a_sibling_cycle_is_noticed_but_one_through_a_parent_is_not() {
         let a = ("write/a.rs", "use crate::write::b::B;");
         let b = |text| ("write/b.rs", text);
         let parent = ("write/mod.rs", "use crate::write::a::A;");
-        assert_eq!(uses(&[parent, a, b("use crate::write::{Wal, a::A};")]).circles().len(), 2);
-        assert_eq!(uses(&[parent, a, b("use crate::write::Wal;")]).circles().len(), 0);
+        assert_eq!(uses(&[parent, a, b("use crate::write::{Wal, a::A};")]).cycles().len(), 2);
+        assert_eq!(uses(&[parent, a, b("use crate::write::Wal;")]).cycles().len(), 0);
     }
 }

@@ -31,7 +31,7 @@ pub enum Skip {
 
 /// A simulated disk that omits a sync.
 #[derive(Debug)]
-pub struct Lazy {
+pub struct SyncSkippingFs {
     disk: SimFs,
     skip: Skip,
     /// Whether hard links are supported.
@@ -40,7 +40,7 @@ pub struct Lazy {
     synced: AtomicU64,
 }
 
-impl Lazy {
+impl SyncSkippingFs {
     /// Wraps `disk`, without support for hard links.
     #[must_use]
     pub fn new(disk: &SimFs, skip: Skip) -> Self {
@@ -60,7 +60,7 @@ impl Lazy {
     }
 }
 
-impl Fs for Lazy {
+impl Fs for SyncSkippingFs {
     fn root(&self) -> &Path {
         self.disk.root()
     }

@@ -1,0 +1,35 @@
+//! Generates the entries and payloads that operations write.
+
+use bytes::Bytes;
+use hardlog::Entry;
+
+use super::World;
+use crate::{evidence, view::Op};
+
+impl World {
+    pub(super) fn payload(&mut self, len: usize) -> Bytes {
+        self.payloads += 1;
+        let mut bytes = vec![b'p'; len];
+        let number = self.payloads.to_le_bytes();
+        bytes.iter_mut().zip(number).for_each(|(to, from)| *to = from);
+        bytes.into()
+    }
+
+    pub(super) fn entry_of(&self, payload: Bytes) -> Op {
+        let term = self.view.vows.hard.0.max(self.last_term());
+        Op::Entries(vec![Entry::new(self.view.next(), term, payload)])
+    }
+
+    pub(super) fn last_term(&self) -> u64 {
+        let before = self.view.next().checked_sub(1);
+        before.and_then(|index| self.view.id(index)).map_or(0, |id| id.term)
+    }
+
+    /// Returns the payload length that makes the next batch end at `rest` modulo `unit`.
+    pub(super) fn fill(&self, unit: usize, rest: usize) -> usize {
+        const HEAD_AND_SECTION: usize = 40 + 16 + 32 + 8;
+        let end = evidence::end_of_log(&self.fs) + HEAD_AND_SECTION;
+        let len = (rest + unit - end % unit) % unit;
+        if len == 0 { unit } else { len }
+    }
+}
