@@ -166,8 +166,8 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
     let mut world = World::new(opts.seed, opts.model, ledger, hook);
     world.choose(opts.gather, opts.reuse, opts.carry);
     world.groups = opts.groups;
-    if let Some((bytes, expected)) = opts.block {
-        world.set_block(bytes, expected);
+    if let Some((bytes, reported)) = opts.block {
+        world.set_block(bytes, reported);
     }
     let run = catch_unwind(AssertUnwindSafe(|| run(&mut world, history, &checker)));
     let (used, broken) = match run {
@@ -514,9 +514,9 @@ fn check_segment_names(fs: &SimFs) -> Result<(), String> {
     let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
     for name in names {
         let bytes = fs.read_file(Dir::Root, &name).unwrap_or_default();
-        let expected = evidence::number(&bytes).map(hardlog::layout::segment_name);
-        if expected.as_ref() != Some(&name) {
-            return Err(format!("{name} has the header of {expected:?}"));
+        let in_header = evidence::number(&bytes).map(hardlog::layout::segment_name);
+        if in_header.as_ref() != Some(&name) {
+            return Err(format!("{name} has the header of {in_header:?}"));
         }
     }
     Ok(())
