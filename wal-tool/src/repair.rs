@@ -341,7 +341,8 @@ fn describe_loss(loss: &Loss) -> String {
 
 /// Prints wrapped text with `sign` as the prefix of its first line.
 fn paragraph(sign: &str, text: &str, out: &mut Out) -> io::Result<()> {
-    for (at, line) in number::wrapped(text, 64).into_iter().enumerate() {
+    let width = COLUMNS.saturating_sub(number::columns(sign)).min(64);
+    for (at, line) in number::wrapped(text, width).into_iter().enumerate() {
         let front = if at == 0 { sign } else { "       " };
         out.line(&format!("{front}{line}"))?;
     }
@@ -371,8 +372,8 @@ fn print_applied(
     }
     losses(plan, out)?;
     out.line(&format!("  backup: {}", backup.display()))?;
-    let message = out.styled(Style::Strong, report.outcome().name());
-    out.line(&format!("RESULT  {message} after full verification"))
+    let verdict = out.styled(Style::Strong, report.outcome().name());
+    out.line(&format!("RESULT  {verdict} after full verification"))
 }
 
 fn loss(loss: &Loss) -> Value {

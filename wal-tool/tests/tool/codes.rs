@@ -68,9 +68,17 @@ fn missing_marker() -> SimFs {
     })
 }
 
+/// The newest segment is truncated. It starts with the final hard state, so W404 does not apply.
 fn truncated() -> SimFs {
     let disk = logs::healthy();
-    disk.truncate_file(Dir::Root, &segment_name(5), 20_000);
+    let fs = std::sync::Arc::new(disk.clone());
+    let (mut log, _) = Log::open_on(fs, logs::options()).expect("opens");
+    for first in (601..651).step_by(10) {
+        log.append(&logs::entries(first..first + 10, 7)).expect("appends");
+        log.sync().expect("syncs");
+    }
+    log.close().expect("closes");
+    disk.truncate_file(Dir::Root, &segment_name(6), 20_000);
     disk
 }
 

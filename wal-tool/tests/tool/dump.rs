@@ -332,7 +332,8 @@ fn read_only_commands_work_on_a_read_only_mount() {
         ("repair n1", 3),
         ("snapshot verify n1", 0),
         ("bundle n1", 3),
-        ("backup n1 kept", 0),
+        // The backup is written, but reports the damage that it copied.
+        ("backup n1 kept", 3),
         // A command that has to write fails with an I/O error.
         ("bench-disk n1 --seconds 0.05", 4),
     ];
