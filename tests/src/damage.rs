@@ -355,7 +355,7 @@ impl SampleLog {
         fs
     }
 
-    /// Opens a damaged copy for each of `harms`, in parallel, and counts the outcomes.
+    /// Opens a damaged copy for each of `damages`, in parallel, and counts the outcomes.
     #[must_use]
     pub fn run_all(&self, damages: &[Damage], on_damage: OnDamage) -> Table {
         let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));

@@ -27,7 +27,7 @@ struct Peer {
     snapshots: SnapshotStore,
 }
 
-/// Repairs the sample log from a peer after each of `harms`.
+/// Repairs the sample log from a peer after each of `damages`.
 ///
 /// # Errors
 /// If the peer's log cannot be created.

@@ -105,7 +105,7 @@ pub fn view(fs: &SimFs) -> Result<View, String> {
     View::of(&log)
 }
 
-/// Repairs the sample log after each of `harms`, in parallel.
+/// Repairs the sample log after each of `damages`, in parallel.
 #[must_use]
 pub fn run_all(sample: &SampleLog, damages: &[Damage], peer: Option<&SimFs>) -> Table {
     each(damages, &|damage| healed(sample, damage, peer))
@@ -114,7 +114,7 @@ pub fn run_all(sample: &SampleLog, damages: &[Damage], peer: Option<&SimFs>) -> 
 /// Checks one damage, and returns the outcome and the number of entries named as lost.
 type One<'a> = &'a (dyn Fn(&Damage) -> Result<(RepairOutcome, u64), String> + Sync);
 
-/// Runs `one` for each of `harms`, in parallel, and counts the outcomes.
+/// Runs `one` for each of `damages`, in parallel, and counts the outcomes.
 pub(crate) fn each(damages: &[Damage], one: One<'_>) -> Table {
     let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
     let work = || {

@@ -243,13 +243,13 @@ impl Store {
         self.fs.kill_image()
     }
 
-    /// The directory after `harm`.
+    /// The directory after `damage`.
     #[must_use]
     pub fn damaged(&self, damage: &Damage) -> SimFs {
         damage.done_to(&self.fs)
     }
 
-    /// Repairs the directory after `harm`, and compares each group with its original contents.
+    /// Repairs the directory after `damage`, and compares each group with its original contents.
     /// Returns the number of groups with each outcome.
     ///
     /// # Errors
